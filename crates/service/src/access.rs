@@ -14,7 +14,9 @@ use kvstore_storage::RejectionReason;
 use kvstore_types::{Key, KeyRange, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Permission, PermissionGrant, ServiceError, TokenRecord, messages};
+use crate::{
+    Permission, PermissionGrant, ServiceError, TokenRecord, collections::is_part, messages,
+};
 
 /// The name of the root token, which is also used for callers that need no token.
 pub(crate) const ROOT_NAME: &str = "-";
@@ -85,6 +87,19 @@ impl Caller {
             is_revoked: AtomicBool::new(false),
             revocation: CancellationToken::new(),
         }
+    }
+
+    /// Encodes the caller's name and grants, so that the leader can run its transaction.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(&(&self.name, &self.grants)).unwrap_or_default()
+    }
+
+    /// Decodes a caller that another cluster node has authenticated and rate-limited.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (name, grants): (String, _) = serde_json::from_slice(bytes).ok()?;
+        Some(Self::new(&name, grants, None))
     }
 
     /// Returns the token's name, which is `-` for the root token or if no token is required.
@@ -174,6 +189,7 @@ impl Caller {
     pub(crate) fn may_read_str(&self, key: &str) -> bool {
         !self.is_revoked()
             && !messages::is_reserved(key)
+            && !is_part(key)
             && self.covers(Permission::Read, |prefix| key.starts_with(prefix))
     }
 
@@ -198,9 +214,13 @@ impl Caller {
     /// # Errors
     /// Fails if the permission is missing or does not cover the key.
     pub fn check_key(&self, permission: Permission, key: &Key) -> Result<(), ServiceError> {
-        if messages::is_reserved(key.as_str()) {
-            let keys =
-                format!("{:?}, because that name is reserved for published messages", key.as_str());
+        if messages::is_reserved(key.as_str()) || is_part(key.as_str()) {
+            let purpose = if is_part(key.as_str()) {
+                "the elements of collections"
+            } else {
+                "published messages"
+            };
+            let keys = format!("{:?}, because that name is reserved for {purpose}", key.as_str());
             return Err(ServiceError::Forbidden { permission, keys: keys.into() });
         }
         self.check_keys(

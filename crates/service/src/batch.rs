@@ -66,7 +66,7 @@ impl Session<'_> {
                 self.caller.check_key(Permission::Read, &item.key)
             }
             Mutation::Put { value, .. } | Mutation::Update { value } => {
-                self.check_value_size(value.len(), Some(index))
+                self.check_value(value, Some(index))
             }
             _ => Ok(()),
         }
@@ -78,7 +78,7 @@ impl Session<'_> {
         batch: WriteBatch,
     ) -> Result<BatchOutcome, ServiceError> {
         let batch = Arc::new(batch);
-        Ok(match self.write(&batch).await? {
+        Ok(match self.write_with_patches(&batch).await? {
             BatchWriteOutcome::Applied(Applied { revision, items, values, replayed, .. }) => {
                 let mut patched = values.into_iter().peekable();
                 let outcomes = batch.items().iter().zip(&items).enumerate();

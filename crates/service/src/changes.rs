@@ -21,19 +21,21 @@
 //! keys that were deleted in the gap. The cursor advances only when that page has been returned, so
 //! the flag cannot be lost.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use kvstore_storage::{RejectionReason, Reservation, ReservedRead, Store, StoreError};
+use kvstore_storage::{RejectionReason, Reservation, ReservedRead, StoreError};
 use kvstore_types::{
-    ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection,
-    RangeQuery,
+    ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, Key, KeyRange, KnownKeys,
+    Projection, RangeQuery, limits::PAGE_BYTES_MAX,
 };
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Caller, Permission, ResourceDemand, Service, ServiceError, Session, messages,
-    read_range::read_page,
+    Caller, Permission, ResourceDemand, Service, ServiceError, Session,
+    collections::{is_hash_head, is_part},
+    messages,
+    read_page::read_page,
 };
 
 /// The delay before retrying a read that failed with a retryable error, such as an exhausted memory
@@ -94,7 +96,7 @@ impl ChangesPage {
 
 /// A client's subscription to the change feed.
 pub struct Watcher {
-    store: Arc<dyn Store>,
+    service: Service,
     cursor: ChangesCursor,
     range: KeyRange,
     query: ChangesQuery,
@@ -103,7 +105,6 @@ pub struct Watcher {
     /// Whether events are returned unfiltered, so that published messages appear as the entries in
     /// which they are stored.
     is_internal: bool,
-    stopping: CancellationToken,
     /// Canceled when the client's token is revoked or expires.
     revocation: CancellationToken,
     /// The permit that counts a waiting watcher against the watcher limit.
@@ -128,17 +129,14 @@ impl Session<'_> {
             Some(cursor) => cursor,
             None => ChangesCursor { feed: self.store.changes_end().await?, known },
         };
-        let (store, stopping, revocation) =
-            (Arc::clone(&self.store), self.stopping.clone(), self.caller.revocation());
         Ok(Watcher {
-            store,
+            service: Service::clone(self),
             cursor,
             range,
             query,
             is_current: false,
             is_internal: false,
-            stopping,
-            revocation,
+            revocation: self.caller.revocation(),
             _permit: permit,
         })
     }
@@ -150,20 +148,37 @@ impl Session<'_> {
     /// # Errors
     /// Fails if the store has no change feed.
     pub async fn watch_messages(&self) -> Result<Watcher, ServiceError> {
-        let prefix = messages::PREFIX.into();
-        let query = ChangesQuery {
-            after: None,
-            from_beginning: false,
-            prefix,
-            limit: 1_000,
-            projection: Projection::Full,
-        };
-        let session = self.enter(Caller::unrestricted(), ResourceDemand::Control)?;
-        Ok(Watcher { is_internal: true, ..session.watch(query, false).await? })
+        self.watch_internally(messages::PREFIX, Projection::Full).await
     }
 }
 
 impl Service {
+    /// Starts one watcher for the headers of all entries, which checks no permissions.
+    ///
+    /// # Errors
+    /// Fails if the store has no change feed.
+    pub async fn watch_headers(&self) -> Result<Watcher, ServiceError> {
+        self.watch_internally("", Projection::Header).await
+    }
+
+    async fn watch_internally(
+        &self,
+        prefix: &str,
+        projection: Projection,
+    ) -> Result<Watcher, ServiceError> {
+        let prefix = prefix.into();
+        let query =
+            ChangesQuery { after: None, from_beginning: false, prefix, limit: 1_000, projection };
+        let session = self.enter(Caller::unrestricted(), ResourceDemand::Control)?;
+        Ok(Watcher { is_internal: true, ..session.watch(query, false).await? })
+    }
+
+    /// Returns a token that is canceled when clients must stop waiting, at shutdown.
+    #[must_use]
+    pub const fn stopping(&self) -> &CancellationToken {
+        &self.stopping
+    }
+
     /// Returns whether the store has a change feed.
     #[must_use]
     pub fn has_change_feed(&self) -> bool {
@@ -212,14 +227,16 @@ impl Watcher {
         let deadline = Instant::now() + wait;
         let page = tokio::select! {
             biased;
-            () = self.stopping.cancelled() => return Ok(None),
+            () = self.service.stopping.cancelled() => return Ok(None),
             () = self.revocation.cancelled() => return Ok(None),
             page = self.page_after(&self.cursor, deadline) => page,
         };
         let mut page = match page {
             Err(ServiceError::Store(StoreError::Purged)) if self.query.from_beginning => {
-                let restart =
-                    ChangesCursor { feed: self.store.changes_end().await?, known: KnownKeys::None };
+                let restart = ChangesCursor {
+                    feed: self.service.store.changes_end().await?,
+                    known: KnownKeys::None,
+                };
                 ChangesPage { is_reset: true, ..self.page_after(&restart, deadline).await? }
             }
             page => page?,
@@ -244,18 +261,22 @@ impl Watcher {
             let (limit, projection) = (self.query.limit, self.query.projection);
             let scan =
                 RangeQuery { after, limit, projection, ..RangeQuery::of(self.range.clone()) };
-            let ReservedRead { value: entries, reservation } =
-                read_page(&*self.store, &scan, Consistency::Linearizable).await?;
-            page.events.extend(entries.entries.into_iter().map(ChangeEvent::Put));
-            page.next.known = entries.next.map_or(KnownKeys::All, KnownKeys::UpTo);
+            let consistency = Consistency::Linearizable;
+            let ReservedRead { value: mut listed, reservation } =
+                read_page(&*self.service.store, &scan, consistency).await?;
+            let last =
+                self.service.assemble_documents(&mut listed.entries, projection, consistency);
+            let last = last.await?;
+            page.events.extend(listed.entries.into_iter().map(ChangeEvent::Put));
+            page.next.known = last.or(listed.next).map_or(KnownKeys::All, KnownKeys::UpTo);
             page.reservations.push(reservation);
         }
-        self.store.check_change_feed()?;
+        self.service.store.check_change_feed()?;
         // Finding the end costs a database query on PostgreSQL, so skip it if this page cannot make
         // the client current.
         let may_be_current =
             page.next.known == KnownKeys::All && (is_listing || self.query.from_beginning);
-        let end = if may_be_current { Some(self.store.changes_end().await) } else { None };
+        let end = if may_be_current { Some(self.service.store.changes_end().await) } else { None };
         let end = match end.transpose().map_err(ServiceError::from) {
             // A client that waits for changes also waits for the store to recover.
             Err(error) if error.is_retryable() && !is_listing && Instant::now() < deadline => None,
@@ -294,6 +315,7 @@ impl Watcher {
         loop {
             let wait = deadline.saturating_duration_since(Instant::now());
             let mut page = match self
+                .service
                 .store
                 .read_changes(query.clone(), wait)
                 .await
@@ -306,17 +328,31 @@ impl Watcher {
                 page => page?,
             };
             let mut events = std::mem::take(&mut page.value.events);
-            if !self.store.capabilities().store_wide_order {
+            if !self.service.store.capabilities().store_wide_order {
                 messages::sort_within_batches(&mut events);
             }
             if self.is_internal || events.is_empty() {
                 page.value.events = events;
                 return Ok(page);
             }
-            let visible = events.into_iter().filter(|event| !event.key().is_of_access_document());
-            page.value
-                .events
-                .extend(visible.filter_map(|event| messages::for_watcher(event, prefix)));
+            let visible = events
+                .into_iter()
+                .filter(|event| {
+                    !event.key().is_of_access_document() && !is_part(event.key().as_str())
+                })
+                .filter_map(|event| messages::for_watcher(event, prefix));
+            match self.with_documents(visible.collect(), query.limit > 1).await {
+                Ok(Some(events)) => page.value.events = events,
+                Ok(None) => {
+                    query.limit = (query.limit / 8).max(1);
+                    continue;
+                }
+                Err(error) if error.is_retryable() && !wait.is_zero() => {
+                    tokio::time::sleep(RETRY_DELAY.min(wait)).await;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            }
             // Hidden changes must neither end a long poll nor make the client think that it has
             // caught up.
             if !page.value.events.is_empty() || Instant::now() >= skip_deadline {
@@ -324,5 +360,43 @@ impl Watcher {
             }
             query.after = page.value.next;
         }
+    }
+
+    /// Replaces the heads of paged hashes with their JSON objects. A change that a later one has
+    /// superseded is omitted, because its object no longer exists. Returns `None` if the page
+    /// becomes too large and `can_shrink` is set.
+    async fn with_documents(
+        &self,
+        events: Vec<ChangeEvent>,
+        can_shrink: bool,
+    ) -> Result<Option<Vec<ChangeEvent>>, ServiceError> {
+        let is_head = |event: &_| matches!(event, ChangeEvent::Put(entry) if is_hash_head(entry));
+        if !events.iter().any(is_head) {
+            return Ok(Some(events));
+        }
+        let last_changes: HashMap<Key, usize> =
+            events.iter().enumerate().map(|(index, event)| (event.key().clone(), index)).collect();
+        let (mut assembled, mut bytes) = (Vec::with_capacity(events.len()), 0);
+        for (index, event) in events.into_iter().enumerate() {
+            match event {
+                ChangeEvent::Put(head) if is_hash_head(&head) => {
+                    if last_changes.get(&head.key) != Some(&index) {
+                        continue;
+                    }
+                    if bytes >= PAGE_BYTES_MAX && can_shrink {
+                        return Ok(None);
+                    }
+                    let (projection, consistency) =
+                        (self.query.projection, Consistency::Linearizable);
+                    let entry =
+                        Box::pin(self.service.document_at(head, projection, consistency)).await?;
+                    bytes +=
+                        entry.iter().flat_map(|entry| &entry.value).map(|v| v.len()).sum::<usize>();
+                    assembled.extend(entry.map(ChangeEvent::Put));
+                }
+                event => assembled.push(event),
+            }
+        }
+        Ok(Some(assembled))
     }
 }

@@ -7,7 +7,7 @@ use kvstore_types::{
     Consistency, Item, Key, KeyRange, Kind, Mutation, Projection, RangeQuery, WriteBatch,
 };
 
-use crate::{Permission, ServiceError, Session, read_range::read_page, service::BatchWriteOutcome};
+use crate::{Permission, ServiceError, Session, read_page::read_page, service::BatchWriteOutcome};
 
 /// The result of deleting one batch of a range.
 #[derive(Debug, Clone, PartialEq, Eq)]

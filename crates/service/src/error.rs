@@ -15,6 +15,13 @@ pub enum ServiceError {
         /// The value's index, if it is part of a batch.
         item: Option<usize>,
     },
+    /// A value has the media type of a collection but cannot be stored as one.
+    #[error("the value is not a valid collection: {reason}")]
+    InvalidCollection {
+        reason: String,
+        /// The value's index, if it is part of a batch.
+        item: Option<usize>,
+    },
     /// A read requests too many keys.
     #[error(
         "the request contains {keys} keys; the limit is {}",
@@ -74,6 +81,12 @@ impl ServiceError {
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Rejected(rejection) if rejection.0.is_retryable())
+    }
+
+    /// Returns whether a write that failed with this error may have been applied.
+    #[must_use]
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Self::Rejected(rejection) if rejection.0.class == RejectionClass::OutcomeUnknown)
     }
 
     /// Returns the reason code if the request was rejected.

@@ -13,6 +13,7 @@ mod backup_tracker;
 mod batch;
 mod caller_cache;
 mod changes;
+mod collections;
 mod delete_range;
 mod delete_value;
 mod error;
@@ -30,6 +31,7 @@ mod put_value;
 mod read_delimited;
 mod read_each;
 mod read_many;
+mod read_page;
 mod read_previews;
 mod read_range;
 mod read_value;
@@ -51,15 +53,19 @@ pub use backup_tracker::BackupHealth;
 pub use batch::{BatchItemOutcome, BatchOutcome};
 pub use caller_cache::CallerCache;
 pub use changes::{ChangesPage, ChangesQuery, Watcher};
+pub use collections::{
+    AppendElements, AppendOutcome, Collection, CollectionSettings, Element, ElementsOutcome,
+    ElementsPage, format_double, format_stream_id, parse_score, parse_stream_id, score_key,
+};
 pub use delete_range::DeletedRange;
 pub use delete_value::{DeleteOutcome, DeleteValue};
 pub use error::ServiceError;
 pub use grant::PermissionGrant;
 pub use health::NodeHealth;
 pub use kvstore_storage::{
-    ArchiveHealth, Budget, ClusterStatus, DiskShortage, MemberRole, MemberStatus, MembershipChange,
-    Rejection, RejectionClass, RejectionReason, Reservation, ReservedRead, Store, StoreError,
-    StoreState, StoreStatus,
+    ArchiveHealth, Budget, ClusterStatus, DiskShortage, ForwardTopic, ForwardedRequest, MemberRole,
+    MemberStatus, MembershipChange, Rejection, RejectionClass, RejectionReason, Reservation,
+    ReservedRead, Store, StoreError, StoreState, StoreStatus,
 };
 pub use messages::Channel;
 pub use nodes::{NodeProbeState, OtherNodes};

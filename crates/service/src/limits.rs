@@ -55,3 +55,40 @@ pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
 /// A group of transactions runs on an async worker thread only if it processes at most this many
 /// bytes in the worst case.
 pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;
+/// The time limit for reading and writing the parts of collections in one attempt of a transaction.
+pub(crate) const PARTS_TIME_MS_MAX: u64 = 5_000;
+/// The maximum number of messages in one commit. Their keys have room for four digits.
+pub(crate) const MESSAGES_MAX: usize = 10_000;
+/// A transaction reserves memory for its undeclared keys and its parts in steps of this size.
+pub(crate) const UNRESERVED_BYTES_MAX: usize = 1 << 20;
+/// The maximum delay before a transaction that keeps conflicting is retried.
+pub(crate) const RETRY_DELAY_MS_MAX: u32 = 32;
+
+/// The size at which a page of a collection splits. PostgreSQL stores such a page in its row.
+pub(crate) const COLLECTION_PAGE_BYTES_DEFAULT: usize = 1_800;
+/// A larger element is stored outside its page.
+pub(crate) const PAYLOAD_IN_PAGE_BYTES_DEFAULT: usize = 400;
+/// A collection with several elements becomes paged if its head would be larger.
+pub(crate) const INLINE_HEAD_BYTES_DEFAULT: usize = 4 << 10;
+/// The maximum size of any inline head.
+pub(crate) const INLINE_HEAD_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of elements in an inline head, which every command parses.
+pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
+/// The maximum number of parts that are read ahead from a database with one query.
+pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
+/// Larger parts are neither read ahead nor cached.
+pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
+/// The size of a transaction's cache of the parts that it has read from a database.
+pub(crate) const PART_CACHE_BYTES_MAX: usize = 2 << 20;
+/// A page of elements ends once its JSON has this size.
+pub(crate) const ELEMENTS_PAGE_BYTES_MAX: usize = 1 << 20;
+/// A page of a listing ends once assembling its paged hashes has taken this long.
+pub(crate) const DOCUMENT_PAGE_MS_MAX: u64 = 1_000;
+/// How often a multi-key read is attempted to get its paged hashes from the same snapshot.
+pub(crate) const DOCUMENT_ATTEMPTS_MAX: usize = 3;
+/// The time between two rounds of the garbage collector.
+pub(crate) const COLLECT_INTERVAL_MS_DEFAULT: u64 = 60_000;
+/// The maximum number of parts that the garbage collector deletes in one batch.
+pub(crate) const COLLECTED_PARTS_MAX: usize = 1_000;
+/// The maximum number of trees that the garbage collector works on at the same time.
+pub(crate) const COLLECTED_TREES_MAX: usize = 4;

@@ -65,7 +65,7 @@ impl Session<'_> {
         if let Some(hash) = hash {
             batch = batch.for_request(hash);
         }
-        match self.write(&Arc::new(batch)).await? {
+        match self.write_with_patches(&Arc::new(batch)).await? {
             BatchWriteOutcome::Applied(mut applied) => {
                 let stored = applied
                     .items

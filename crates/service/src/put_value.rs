@@ -44,7 +44,7 @@ impl Session<'_> {
     pub async fn put_value(&self, put: PutValue) -> Result<PutOutcome, ServiceError> {
         self.caller.check_key(Permission::Write, &put.key)?;
         self.check_channel(&put.key)?;
-        self.check_value_size(put.value.len(), None)?;
+        self.check_value(&put.value, None)?;
         let mutation = Mutation::put(put.value.clone(), put.expiry);
         let item = Item { key: put.key.clone(), mutation, condition: put.condition };
         let batch = Arc::new(WriteBatch::one(item, put.idempotency_key));

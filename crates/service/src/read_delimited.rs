@@ -12,7 +12,7 @@ use kvstore_types::{
 };
 
 use crate::{
-    Permission, ServiceError, Session, limits::DELIMITED_LISTING_MS_MAX, read_range::read_page,
+    Permission, ServiceError, Session, limits::DELIMITED_LISTING_MS_MAX, read_page::read_page,
 };
 
 /// The parameters of a listing with a delimiter.
@@ -93,7 +93,16 @@ impl Session<'_> {
             let is_full = listing.entries.len() + listing.prefixes.len() >= limit
                 || started.elapsed() > Duration::from_millis(DELIMITED_LISTING_MS_MAX);
             if next.is_none() || is_full {
-                listing.next = next;
+                let consistency = Consistency::Linearizable;
+                let last = self
+                    .assemble_documents(&mut listing.entries, query.projection, consistency)
+                    .await?;
+                if let Some(last) = &last {
+                    listing
+                        .prefixes
+                        .retain(|prefix| (prefix.as_str() < last.as_str()) != query.reverse);
+                }
+                listing.next = last.or(next);
                 return Ok(listing);
             }
             query.after = next;

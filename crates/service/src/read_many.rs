@@ -1,9 +1,11 @@
 //! Reads multiple keys from one consistent snapshot.
 
 use kvstore_storage::{Reservation, ReservedRead};
-use kvstore_types::{Consistency, Entry, Key, Revision, limits::READ_KEYS_MAX};
+use kvstore_types::{Consistency, Entry, Key, Projection, Revision, limits::READ_KEYS_MAX};
 
-use crate::{Permission, ServiceError, Session};
+use crate::{
+    Permission, ServiceError, Session, collections::is_hash_head, limits::DOCUMENT_ATTEMPTS_MAX,
+};
 
 /// The result of reading multiple keys.
 #[derive(Debug)]
@@ -32,8 +34,22 @@ impl Session<'_> {
         }
         keys.iter().try_for_each(|key| self.caller.check_key(Permission::Read, key))?;
         let applied = self.stale_read_revision(consistency);
-        let ReservedRead { value: entries, reservation } =
-            self.store.read_many(keys, consistency).await?;
-        Ok(ReadManyResult { entries, applied, reservation })
+        let mut attempts_left = DOCUMENT_ATTEMPTS_MAX;
+        'attempt: loop {
+            attempts_left -= 1;
+            let ReservedRead { value: mut entries, reservation } =
+                self.store.read_many(keys, consistency).await?;
+            for entry in &mut entries {
+                let Some(head) = entry.take_if(|entry| is_hash_head(entry)) else { continue };
+                // A paged hash that keeps changing is finally returned in a later state.
+                let revision = head.header.revision;
+                *entry = Box::pin(self.document_of(head, Projection::Full, consistency)).await?;
+                if attempts_left > 0 && entry.as_ref().is_none_or(|e| e.header.revision != revision)
+                {
+                    continue 'attempt;
+                }
+            }
+            return Ok(ReadManyResult { entries, applied, reservation });
+        }
     }
 }

@@ -7,11 +7,13 @@
 use bytes::Bytes;
 use kvstore_storage::{Reservation, ReservedRead};
 use kvstore_types::{
-    Consistency, Entry, Key,
+    Consistency, Entry, Key, Projection,
     limits::{PAGE_BYTES_MAX, PREVIEWED_VALUE_BYTES_LIMIT, READ_KEYS_MAX},
 };
 
-use crate::{Permission, ServiceError, Session, limits::PREVIEWS_READ_BYTES_MAX};
+use crate::{
+    Permission, ServiceError, Session, collections::is_hash_head, limits::PREVIEWS_READ_BYTES_MAX,
+};
 
 /// A page whose entries contain previews instead of their full values.
 #[derive(Debug)]
@@ -72,12 +74,13 @@ impl Session<'_> {
             self.store.read_many(&keys, consistency).await?;
         let mut preview_bytes = 0;
         for (entry, found) in entries.iter_mut().zip(found) {
-            let Some(value) = found
-                .filter(|found| found.header.revision == entry.header.revision)
-                .and_then(|found| found.value)
-            else {
-                continue;
+            let found = match found.filter(|found| found.header.revision == entry.header.revision) {
+                Some(head) if is_hash_head(&head) => {
+                    Box::pin(self.document_at(head, Projection::Full, consistency)).await?
+                }
+                found => found,
             };
+            let Some(value) = found.and_then(|found| found.value) else { continue };
             let preview = value.get(..bytes).unwrap_or(&value);
             preview_bytes += preview.len() as u64;
             // Copy the bytes, because a slice would keep the whole value in memory.

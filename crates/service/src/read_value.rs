@@ -2,7 +2,7 @@
 
 use kvstore_types::{Consistency, Entry, Key, Projection, Revision};
 
-use crate::{Permission, ServiceError, Session};
+use crate::{Permission, ServiceError, Session, collections::is_hash_head};
 
 /// The result of reading one key.
 #[derive(Debug)]
@@ -27,7 +27,12 @@ impl Session<'_> {
     ) -> Result<ReadValueResult, ServiceError> {
         self.caller.check_key(Permission::Read, key)?;
         let applied = self.stale_read_revision(consistency);
-        let entry = self.store.read(key, projection, consistency).await?;
+        let entry = match self.store.read(key, projection, consistency).await? {
+            Some(head) if is_hash_head(&head) => {
+                Box::pin(self.document_of(head, projection, consistency)).await?
+            }
+            entry => entry,
+        };
         Ok(ReadValueResult { entry, applied })
     }
 }

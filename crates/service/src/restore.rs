@@ -18,7 +18,7 @@ impl Session<'_> {
         self.caller.check_range(Permission::Write, &KeyRange::all())?;
         for (index, item) in batch.items().iter().enumerate() {
             self.caller.check_key(Permission::Write, &item.key)?;
-            self.check_value_size(item.value.len(), Some(index))?;
+            self.check_value(&item.value, Some(index))?;
         }
         tracing::info!(by = self.caller.name(), entries = batch.items().len(), "restoring entries");
         Ok(self.store.restore(Arc::new(batch)).await?)

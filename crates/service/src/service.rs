@@ -4,23 +4,27 @@
 use std::sync::Arc;
 
 use kvstore_storage::{
-    ArchiveControl, Budget, Clock, RejectionReason, Reservation, Store, StoreError, SystemClock,
+    ArchiveControl, Budget, Clock, ForwardTopic, ForwardedRequest, RejectionReason, Reservation,
+    Store, StoreError, SystemClock,
 };
 use kvstore_types::{
-    Consistency, FailedCondition, Key, Outcome, Projection, Revision, Timestamp, UnfitItem,
-    WriteBatch, limits,
+    CollectionKind, Consistency, FailedCondition, Key, Outcome, Projection, Revision, Timestamp,
+    UnfitItem, Value, WriteBatch, limits,
 };
 
-use tokio::sync::Semaphore;
+use bytes::Bytes;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    OtherNodes, ServiceError, TokenCache,
+    CollectionSettings, OtherNodes, ServiceError, TokenCache,
     backup_limiter::BackupLimiter,
     backup_tracker::BackupTracker,
+    collections::check_inline_head,
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     load::NodeLoad,
     rejections,
+    transact::TransactionState,
     uploads::Uploads,
 };
 
@@ -65,6 +69,8 @@ pub struct Service {
     pub(crate) others: OtherNodes,
     pub(crate) watcher_permits: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
+    pub(crate) collections: CollectionSettings,
+    pub(crate) transactions: Arc<TransactionState>,
 }
 
 impl Service {
@@ -87,6 +93,8 @@ impl Service {
             others: OtherNodes::default(),
             watcher_permits: Arc::new(Semaphore::new(limits.watchers_max)),
             stopping: CancellationToken::new(),
+            collections: CollectionSettings::default(),
+            transactions: Arc::default(),
         }
     }
 
@@ -100,6 +108,39 @@ impl Service {
     #[must_use]
     pub fn with_archive(self, archive: Arc<dyn ArchiveControl>) -> Self {
         Self { archive: Some(archive), ..self }
+    }
+
+    /// Sets the settings of collections.
+    #[must_use]
+    pub fn with_collection_settings(self, collections: CollectionSettings) -> Self {
+        Self { collections, ..self }
+    }
+
+    /// Returns whether another cluster node is the leader.
+    #[must_use]
+    pub fn is_follower(&self) -> bool {
+        self.store.is_follower()
+    }
+
+    /// Hands a request to the leader. See [`Store::forward`].
+    ///
+    /// # Errors
+    /// Fails if the outcome is unknown.
+    pub async fn forward(
+        &self,
+        topic: ForwardTopic,
+        body: Bytes,
+    ) -> Result<Option<Bytes>, ServiceError> {
+        Ok(self.store.forward(topic, body).await?)
+    }
+
+    /// Starts receiving the requests that followers hand to this node, if it is part of a cluster.
+    #[must_use]
+    pub fn forwarded_requests(
+        &self,
+        topic: ForwardTopic,
+    ) -> Option<mpsc::Receiver<ForwardedRequest>> {
+        self.store.forwarded_requests(topic)
     }
 
     /// Sets the clock that determines when tokens and signed URLs expire.
@@ -167,6 +208,28 @@ impl Service {
     #[must_use]
     pub fn reports_applied_revision(&self) -> bool {
         self.store.capabilities().store_wide_order
+    }
+
+    /// Checks a value that a client wants to store. In particular, a client must not be able to
+    /// copy or forge a reference to the parts of a collection.
+    pub(crate) fn check_value(
+        &self,
+        value: &Value,
+        item: Option<usize>,
+    ) -> Result<(), ServiceError> {
+        self.check_value_size(value.len(), item)?;
+        let Some(kind) = CollectionKind::of(value.media_type.as_ref()) else { return Ok(()) };
+        check_inline_head(kind, &value.bytes).map_err(|reason| {
+            ServiceError::InvalidCollection {
+                reason: format!("{reason}; add elements with the elements endpoint instead"),
+                item,
+            }
+        })?;
+        if self.store.supports_collections() {
+            Ok(())
+        } else {
+            Err(RejectionReason::UpgradeIncomplete.into())
+        }
     }
 
     pub(crate) fn check_value_size(

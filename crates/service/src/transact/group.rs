@@ -14,19 +14,36 @@ use tokio::{runtime::Handle, time::Instant};
 
 use super::{
     job::{GroupAttempt, ReadRequirement, TransactionJob},
-    key_locks::{KeyLocks, LockRequest},
-    threads::{ThreadPool, ThreadPools},
-    view::TransactionView,
+    key_locks::LockRequest,
+    state::TransactionState,
+    threads::ThreadPool,
+    view::{TransactionView, ViewResources},
 };
 use crate::{
-    Caller, Service, ServiceError, limits::TRANSACTION_READS_MAX, service::BatchWriteOutcome,
+    Caller, Service, ServiceError,
+    limits::{RETRY_DELAY_MS_MAX, TRANSACTION_READS_MAX},
+    service::BatchWriteOutcome,
 };
 
 /// The service, key locks and thread pools that all groups on a node share.
 pub(super) struct GroupResources {
     pub(super) service: Service,
-    pub(super) locks: KeyLocks<TransactionJob>,
-    pub(super) threads: ThreadPools,
+    pub(super) state: Arc<TransactionState>,
+}
+
+impl Service {
+    /// Creates an empty view with capacity for this number of keys.
+    pub(super) fn view(&self, caller: Arc<Caller>, keys: usize) -> TransactionView {
+        let limits = self.limits();
+        let resources = ViewResources {
+            store: Arc::clone(&self.store),
+            budget: self.budget().clone(),
+            value_bytes_max: limits.value_bytes_max,
+            written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
+            collections: self.collections,
+        };
+        TransactionView::new(resources, caller, self.store_clock(), keys)
+    }
 }
 
 impl GroupResources {
@@ -53,7 +70,7 @@ pub(super) struct TransactionGroup {
 
 impl Drop for TransactionGroup {
     fn drop(&mut self) {
-        self.resources.start(self.resources.locks.unlock(&self.keys));
+        self.resources.start(self.resources.state.locks.unlock(&self.keys));
     }
 }
 
@@ -104,6 +121,9 @@ impl TransactionGroup {
                 Some(view) => view,
                 None => self.read(jobs, Arc::clone(&caller)).await?,
             };
+            if view.has_paged_heads() {
+                jobs.iter_mut().for_each(|job| job.prepare_for_parts(&view));
+            }
             let has_multiple_jobs = jobs.len() > 1;
             let GroupAttempt { jobs: ran, postponed, batch, torn, has_reached_limit: is_full } =
                 match self.pool_for(&view, jobs) {
@@ -161,7 +181,8 @@ impl TransactionGroup {
             conflicts += 1;
             if conflicts > 2 {
                 // Back off with jitter, because nodes that retry in lockstep would conflict again.
-                let delay_ms = getrandom::u32().unwrap_or_default() % conflicts;
+                let delay_ms =
+                    getrandom::u32().unwrap_or_default() % conflicts.min(RETRY_DELAY_MS_MAX);
                 tokio::time::sleep(Duration::from_millis(delay_ms.into())).await;
             }
         }
@@ -177,8 +198,9 @@ impl TransactionGroup {
     ) -> Result<TransactionView, ServiceError> {
         let service = &self.resources.service;
         let keys = declared_reads(jobs);
-        let mut view = TransactionView::new(service, caller, keys.len());
+        let mut view = service.view(caller, keys.len());
         let Err(error) = read_into(&mut view, &*service.store, &keys).await else {
+            view.allow_undeclared_reads(!keys.is_empty());
             return Ok(view);
         };
         drop(view);
@@ -209,17 +231,20 @@ impl TransactionGroup {
             return Ok(None);
         }
         let keys = Vec::from_iter(keys);
+        // A cluster node has passed its read barrier in the attempt that is being validated.
+        let is_local = service.store.capabilities().store_wide_order;
         match service
             .store
-            .read_many(&keys, Consistency::Linearizable)
+            .read_many(&keys, if is_local { Consistency::Stale } else { Consistency::Linearizable })
             .await
             .map_err(ServiceError::from)
         {
             Ok(ReservedRead { value: entries, reservation }) => {
-                let mut view = TransactionView::new(service, caller, keys.len());
+                let mut view = service.view(caller, keys.len());
                 keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
                 view.reservations.push(reservation);
                 view.snapshot_slot_count = keys.len();
+                view.allow_undeclared_reads(true);
                 Ok(Some(view))
             }
             Err(error) if error.is_too_large_to_read() || error.may_succeed_in_parts() => Ok(None),
@@ -229,7 +254,7 @@ impl TransactionGroup {
 
     /// Returns the thread pool that the jobs need, or `None` if they can run on an async worker.
     fn pool_for(&self, view: &TransactionView, jobs: &[TransactionJob]) -> Option<&ThreadPool> {
-        let threads = &self.resources.threads;
+        let threads = &self.resources.state.threads;
         let is_heavy = view.is_heavy(jobs.iter().map(|job| job.transaction.steps).sum());
         if jobs.iter().any(|job| job.needs_thread || (is_heavy && job.transaction.may_block)) {
             Some(&threads.blocking)
@@ -265,7 +290,7 @@ impl TransactionGroup {
         let lacks_lock = |job: &mut TransactionJob| {
             let missing: Vec<Key> =
                 job.usage.keys.iter().filter(|key| !held.contains(*key)).cloned().collect();
-            if missing.is_empty() || self.resources.locks.try_lock(&missing) {
+            if missing.is_empty() || self.resources.state.locks.try_lock(&missing) {
                 held.extend(missing.iter().cloned());
                 self.keys.extend(missing);
                 return false;
@@ -293,7 +318,7 @@ impl TransactionGroup {
 
     fn requeue(&self, jobs: Vec<TransactionJob>) {
         if !jobs.is_empty() {
-            self.resources.start(self.resources.locks.requeue(jobs));
+            self.resources.start(self.resources.state.locks.requeue(jobs));
         }
     }
 }

@@ -39,7 +39,7 @@ pub struct TransactionSpec {
     /// Whether the transaction may be slow, list keys, or use undeclared keys. If so, it must fail
     /// once [`TransactionView::time_limit`] has passed. Most such transactions are short scripts,
     /// so each one starts on an async worker. It runs again on a blocking thread if it reaches the
-    /// time limit there or has to read more data.
+    /// time limit there or needs data that is not in memory.
     pub may_block: bool,
     /// The maximum number of retries after conflicts on keys that the transaction used.
     pub retries: u32,
@@ -62,8 +62,9 @@ pub(super) struct TransactionJob {
     /// The keys that the latest attempt used.
     pub(super) usage: KeyUsage,
     pub(super) conflicts: u32,
-    /// Whether the job exceeded a group's time limit. If so, it runs in a group of one from now on.
-    is_slow: bool,
+    /// Whether the job shares its keys with no other job of its group, for example because it has
+    /// exceeded a group's time limit.
+    pub(super) is_slow: bool,
     /// Whether the job could not finish on an async worker.
     pub(super) needs_thread: bool,
 }
@@ -84,6 +85,14 @@ impl TransactionJob {
             conflicts: 0,
             is_slow: false,
             needs_thread: false,
+        }
+    }
+
+    /// Treats the job as one that may block if it has declared the key of a paged collection.
+    pub(super) fn prepare_for_parts(&mut self, view: &TransactionView) {
+        if self.keys().any(|key| view.is_paged_head(key)) {
+            self.transaction.may_block = true;
+            self.needs_thread |= !view.reads_locally();
         }
     }
 }
@@ -136,7 +145,8 @@ impl GroupAttempt {
         for (index, mut job) in all.into_iter().enumerate() {
             let now = Instant::now();
             if now > job.deadline {
-                job.work.finish(Err(RejectionReason::WriteQueueTimeout.into()));
+                let timeout = Err(RejectionReason::WriteQueueTimeout.into());
+                job.work.finish(if job.conflicts > 0 { Ok(false) } else { timeout });
                 continue;
             }
             let group_deadline = group_deadline.filter(|_| job.transaction.may_block);
@@ -147,13 +157,22 @@ impl GroupAttempt {
             let is_trial = job.transaction.may_block && !is_on_thread;
             let time_limit = if is_trial { Some(now + inline_limit) } else { group_deadline };
             let is_timed_out = || time_limit.is_some_and(|limit| Instant::now() >= limit);
-            view.begin_job(Arc::clone(&job.transaction.caller), time_limit.map(Instant::into_std));
+            view.begin_job(
+                Arc::clone(&job.transaction.caller),
+                now.into_std(),
+                time_limit.map(Instant::into_std),
+            );
             let result = view.atomically(|view| {
                 (job.work.run(view) && view.failure.is_none()).then_some(()).ok_or(())
             });
             job.usage = std::mem::take(&mut view.usage);
             match view.failure.take() {
-                failure if is_trial && result.is_err() && (failure.is_some() || is_timed_out()) => {
+                failure
+                    if !is_on_thread
+                        && result.is_err()
+                        && (failure.is_some() || is_timed_out()) =>
+                {
+                    job.transaction.may_block = true;
                     postponed.push(TransactionJob { needs_thread: true, ..job })
                 }
                 Some(error) => job.work.finish(Err(error)),

@@ -5,7 +5,7 @@
 //! no keys. No timer is involved: the group starts as soon as its async worker has no other ready
 //! task, so a single client does not wait.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use super::{
     group::{GroupResources, TransactionGroup},
@@ -17,22 +17,19 @@ use crate::{Service, limits::COMBINED_STEPS_MAX};
 #[derive(Clone)]
 pub struct TransactionManager {
     pub(super) resources: Arc<GroupResources>,
-    /// Jobs that hold their locks and will start together.
-    arrivals: Arc<Mutex<Vec<TransactionJob>>>,
 }
 
 impl TransactionManager {
-    /// Creates the transaction manager for a service. A node must have only one, or its
-    /// transactions would conflict instead of waiting for each other.
+    /// Creates a transaction manager. All managers of a service share its locks and threads.
     #[must_use]
     pub fn new(service: Service) -> Self {
-        let (locks, threads, arrivals) = Default::default();
-        Self { resources: Arc::new(GroupResources { service, locks, threads }), arrivals }
+        let state = Arc::clone(&service.transactions);
+        Self { resources: Arc::new(GroupResources { service, state }) }
     }
 
     /// Starts a job, or queues it if another job holds one of its keys.
     pub(super) fn submit(&self, job: TransactionJob) {
-        let Some(job) = self.resources.locks.lock(job) else { return };
+        let Some(job) = self.resources.state.locks.lock(job) else { return };
         let mut arrivals = self.arrivals();
         arrivals.push(job);
         if arrivals.len() == 1 {
@@ -58,6 +55,6 @@ impl TransactionManager {
     }
 
     fn arrivals(&self) -> MutexGuard<'_, Vec<TransactionJob>> {
-        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.resources.state.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

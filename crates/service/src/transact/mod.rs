@@ -10,18 +10,20 @@ mod job;
 mod key_locks;
 mod manager;
 mod slot;
+mod state;
 #[cfg(test)]
 mod tests;
 mod threads;
 mod undo_log;
 mod view;
+mod view_error;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use kvstore_storage::{RejectionReason, ReservedRead};
 use kvstore_types::{
-    Consistency, Item, Key, Mutation, Patch, Projection, Value, WriteBatch,
-    limits::{BATCH_ITEMS_MAX, READ_KEYS_MAX},
+    Consistency, Entry, Item, Key, Mutation, Patch, Projection, Value, WriteBatch,
+    limits::{READ_KEYS_MAX, TRANSACTION_ITEMS_MAX},
 };
 use tokio::{
     runtime::Handle,
@@ -30,15 +32,17 @@ use tokio::{
 };
 
 use self::job::{TransactionJob, TransactionWork};
+pub(crate) use self::state::TransactionState;
 pub use self::{
     job::{ReadRequirement, TransactionSpec},
     manager::TransactionManager,
     slot::TransactionValue,
     threads::ReadPool,
-    view::{TransactionView, ViewError},
+    view::TransactionView,
+    view_error::ViewError,
 };
 use crate::{
-    BatchOutcome, Caller, Channel, Permission, ServiceError, Session,
+    BatchOutcome, Caller, Channel, Permission, Service, ServiceError, Session,
     limits::TRANSACTION_WAIT_MS_MAX, messages,
 };
 
@@ -64,8 +68,8 @@ impl Session<'_> {
             "the transaction must belong to the session's caller"
         );
         let keys = &transaction.keys;
-        if keys.len() > BATCH_ITEMS_MAX
-            && keys.iter().map(|(key, _)| key).collect::<HashSet<_>>().len() > BATCH_ITEMS_MAX
+        if keys.len() > TRANSACTION_ITEMS_MAX
+            && keys.iter().map(|(key, _)| key).collect::<HashSet<_>>().len() > TRANSACTION_ITEMS_MAX
         {
             return Err(ViewError::TooManyKeys);
         }
@@ -74,28 +78,7 @@ impl Session<'_> {
         transaction.keys.retain(|(key, _)| {
             self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
         });
-        let (reply, mut response) = oneshot::channel();
-        let job = TransactionJob::new(
-            transactions.resources.locks.next_id(),
-            transaction,
-            Box::new(ClosureWork { closure, result: None, reply }),
-        );
-        let (id, mut deadline) = (job.id, job.deadline);
-        transactions.submit(job);
-        loop {
-            if let Ok(result) = timeout_at(deadline, &mut response).await {
-                return Ok(result.unwrap_or_else(|_| {
-                    Err(RejectionReason::StoreFailed
-                        .outcome_unknown("the transaction was interrupted")
-                        .into())
-                })?);
-            }
-            if let Some(groups) = transactions.resources.locks.withdraw(id) {
-                transactions.resources.start(groups);
-                return Err(ServiceError::from(RejectionReason::WriteQueueTimeout).into());
-            }
-            deadline = Instant::now() + OVERDUE_CHECK_INTERVAL;
-        }
+        transactions.run(transaction, false, closure).await
     }
 
     /// Runs a read on a blocking thread, where it can also list keys.
@@ -110,8 +93,8 @@ impl Session<'_> {
         read: impl FnOnce(TransactionView) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let pool = match pool {
-            ReadPool::Heavy => &transactions.resources.threads.heavy_reads,
-            ReadPool::Listing => &transactions.resources.threads.listings,
+            ReadPool::Heavy => &transactions.resources.state.threads.heavy_reads,
+            ReadPool::Listing => &transactions.resources.state.threads.listings,
         };
         let thread =
             pool.acquire(Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)).await?;
@@ -157,7 +140,7 @@ impl Session<'_> {
                 && self.caller.check_key(Permission::Write, &item.key).is_ok()
         };
         if !items.iter().all(is_permitted)
-            || transactions.resources.locks.is_any_held(items.iter().map(|item| &item.key))
+            || transactions.resources.state.locks.is_any_held(items.iter().map(|item| &item.key))
         {
             return Ok(false);
         }
@@ -184,7 +167,7 @@ impl Session<'_> {
             return self.view_key_by_key(caller, keys, consistency).await;
         }
         let (keys, _) = self.readable(keys);
-        let mut view = TransactionView::new(self, Arc::clone(caller), keys.len());
+        let mut view = self.view(Arc::clone(caller), keys.len());
         for keys in keys.chunks(READ_KEYS_MAX) {
             let ReservedRead { value: entries, reservation } =
                 self.store.read_many(keys, consistency).await?;
@@ -206,7 +189,7 @@ impl Session<'_> {
         consistency: Consistency,
     ) -> Result<TransactionView, ServiceError> {
         let (keys, projection) = self.readable(keys);
-        let mut view = TransactionView::new(self, Arc::clone(caller), keys.len());
+        let mut view = self.view(Arc::clone(caller), keys.len());
         for key in &keys {
             match self.store.read(key, projection, consistency).await {
                 Ok(entry) => view.insert(key, entry),
@@ -232,6 +215,83 @@ impl Session<'_> {
         keys.sort_unstable();
         keys.dedup();
         (keys, projection)
+    }
+}
+
+impl TransactionManager {
+    async fn run<T: Send + 'static, E: Send + 'static>(
+        &self,
+        transaction: TransactionSpec,
+        is_alone: bool,
+        closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
+    ) -> Result<Option<Result<T, E>>, ViewError> {
+        let (reply, mut response) = oneshot::channel();
+        let mut job = TransactionJob::new(
+            self.resources.state.locks.next_id(),
+            transaction,
+            Box::new(ClosureWork { closure, result: None, reply }),
+        );
+        job.is_slow = is_alone;
+        let (id, mut deadline) = (job.id, job.deadline);
+        self.submit(job);
+        loop {
+            if let Ok(result) = timeout_at(deadline, &mut response).await {
+                return Ok(result.unwrap_or_else(|_| {
+                    Err(RejectionReason::StoreFailed
+                        .outcome_unknown("the transaction was interrupted")
+                        .into())
+                })?);
+            }
+            if let Some(groups) = self.resources.state.locks.withdraw(id) {
+                self.resources.start(groups);
+                return Err(ServiceError::from(RejectionReason::WriteQueueTimeout).into());
+            }
+            deadline = Instant::now() + OVERDUE_CHECK_INTERVAL;
+        }
+    }
+}
+
+impl Service {
+    /// Runs the service's own transaction on one key. If `is_alone` is set, it sees no uncommitted
+    /// write to that key.
+    pub(crate) async fn transact_on_key<T: Send + 'static>(
+        &self,
+        (caller, key): (Arc<Caller>, Key),
+        (steps, is_alone): (usize, bool),
+        closure: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let keys = vec![(key, ReadRequirement::Value)];
+        let spec = TransactionSpec { caller, keys, steps, may_block: true, retries: u32::MAX };
+        let result = TransactionManager::new(self.clone()).run(spec, is_alone, closure).await?;
+        Ok(result.ok_or(RejectionReason::Contention)??)
+    }
+
+    /// Reads the parts of a collection on a thread, without its lock. Returns `None` if its head
+    /// has changed in the meantime.
+    pub(crate) async fn read_unlocked<T: Send + 'static>(
+        &self,
+        head: Entry,
+        read: impl FnOnce(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
+    ) -> Result<Option<T>, ServiceError> {
+        let capabilities = self.store.capabilities();
+        let deadline = Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX);
+        let thread = self.transactions.threads.listings.acquire(deadline).await?;
+        let (key, revision) = (head.key.clone(), head.header.revision);
+        let mut view = self.view(Arc::clone(Caller::unrestricted()), 1);
+        view.insert(&key, Some(head));
+        view.allow_undeclared_reads(true);
+        view.runtime = Some(Handle::current());
+        let result = thread.run(move || read(&mut view)).await?;
+        let consistency = if capabilities.store_wide_order {
+            Consistency::Stale
+        } else {
+            Consistency::Linearizable
+        };
+        let current = self.store.read(&key, Projection::Header, consistency).await?;
+        if current.is_none_or(|current| current.header.revision != revision) {
+            return Ok(None);
+        }
+        Ok(Some(result?))
     }
 }
 

@@ -137,9 +137,9 @@ async fn transaction_that_may_block_moves_to_a_thread_only_if_it_has_to() {
     assert!(matches!(fixture.run("a", true, short).await, Some(Ok(false))));
     // Ignoring the error must not let the first attempt commit.
     let undeclared = |view: &mut TransactionView| {
-        Ok((append(view, "a")?, append(view, "b").ok(), view.is_on_thread()))
+        Ok((append(view, "a")?, view.require_thread().ok(), view.is_on_thread()))
     };
-    assert!(matches!(fixture.run("a", true, undeclared).await, Some(Ok((2, Some(1), true)))));
+    assert!(matches!(fixture.run("a", true, undeclared).await, Some(Ok((2, Some(()), true)))));
     let slow = |view: &mut TransactionView| {
         let length = append(view, "a")?;
         let Some(limit) = view.time_limit() else { return Ok((length, view.is_on_thread())) };

@@ -2,44 +2,33 @@
 //! checks the caller's permissions on every access, and it is finally converted into the batch that
 //! commits the transaction.
 
+mod parts;
+mod store_reads;
+
 use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use foldhash::{HashMap, HashMapExt};
-use kvstore_storage::{Budget, RejectionReason, Reservation, ReservedRead, Store, StoreError};
+use kvstore_storage::{Budget, RejectionReason, Reservation, Store, StoreError};
 use kvstore_types::{
-    Consistency, Entry, Item, Key, Mutation, Page, Projection, RangeQuery, Revision, Timestamp,
-    Ttl, WriteBatch,
-    limits::{BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX},
+    Consistency, Entry, Item, Key, Mutation, Projection, Revision, Timestamp, Ttl, WriteBatch,
+    limits::{BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX, ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX},
 };
 use tokio::runtime::Handle;
 
 use super::{
     slot::{BufferedWrite, KeySlot, ReadDependency, TransactionValue},
     undo_log::UndoLog,
+    view_error::ViewError,
 };
 use crate::{
-    Caller, Channel, Permission, Service, ServiceError,
-    limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
+    Caller, Channel, CollectionSettings, Permission, ServiceError,
+    collections::{is_paged_head, is_part},
+    limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX, MESSAGES_MAX, UNRESERVED_BYTES_MAX},
     messages,
-    read_range::read_page,
 };
 
-/// The reason why an access to a view failed.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum ViewError {
-    /// The commit would have more keys than a batch allows.
-    #[error("a transaction can use at most {BATCH_ITEMS_MAX} keys")]
-    TooManyKeys,
-    /// The commit would exceed the maximum request size.
-    #[error("a transaction can write at most {0} bytes (max_body_bytes)")]
-    TooManyBytes(usize),
-    /// A permission is missing, a limit was reached, or the store failed.
-    #[error(transparent)]
-    Service(#[from] ServiceError),
-}
-
-/// The keys that one job has used, not counting messages.
+/// The keys that one job has used, not counting messages and parts.
 #[derive(Default)]
 pub(super) struct KeyUsage {
     pub(super) keys: Vec<Key>,
@@ -50,14 +39,33 @@ pub(super) struct KeyUsage {
     may_see_others: bool,
 }
 
+/// The store and the limits that a view works with.
+pub(super) struct ViewResources {
+    pub(super) store: Arc<dyn Store>,
+    pub(super) budget: Budget,
+    pub(super) value_bytes_max: usize,
+    pub(super) written_bytes_max: usize,
+    pub(super) collections: CollectionSettings,
+}
+
 /// The entries that a transaction works on.
 pub struct TransactionView {
-    store: Arc<dyn Store>,
-    budget: Budget,
-    value_bytes_max: usize,
+    resources: ViewResources,
     /// The total size of the values in pending writes.
     written_bytes: usize,
-    written_bytes_max: usize,
+    /// The memory of undeclared keys and of parts that has not been reserved yet.
+    unreserved_bytes: usize,
+    messages: usize,
+    /// Whether the store keeps its data on this node. Undeclared keys are then read even on an
+    /// async worker if they are in memory, and only the first read needs to be linearizable.
+    reads_locally: bool,
+    consistency: Consistency,
+    has_paged_heads: bool,
+    /// Whether parts were read without a condition, so that their heads must be validated.
+    has_read_parts: bool,
+    /// Recently read parts, if the store is remote, and their total size.
+    part_cache: (HashMap<Key, Option<Bytes>>, usize),
+    part_accesses: u32,
     /// Whether an access was rejected because of the limit on keys, bytes or memory.
     pub(super) has_reached_limit: bool,
     caller: Arc<Caller>,
@@ -71,9 +79,10 @@ pub struct TransactionView {
     pub(super) torn: Vec<Key>,
     /// The number of leading slots that were read from one snapshot.
     pub(super) snapshot_slot_count: usize,
-    /// The number of the running job. `usage` and `time_limit` belong to that job.
+    /// The number of the running job. `usage`, `started` and `time_limit` belong to that job.
     job: usize,
     pub(super) usage: KeyUsage,
+    started: Option<Instant>,
     time_limit: Option<Instant>,
     pub(super) reservations: Vec<Reservation>,
     /// The keys in order of first use, which is also their order in the batch and in the change
@@ -85,19 +94,27 @@ pub struct TransactionView {
 
 impl TransactionView {
     /// Creates an empty view with capacity for this number of keys.
-    pub(super) fn new(service: &Service, caller: Arc<Caller>, keys: usize) -> Self {
+    pub(super) fn new(
+        resources: ViewResources,
+        caller: Arc<Caller>,
+        now: Timestamp,
+        keys: usize,
+    ) -> Self {
         Self {
-            store: Arc::clone(&service.store),
-            budget: service.budget().clone(),
-            value_bytes_max: service.limits().value_bytes_max,
+            resources,
             written_bytes: 0,
-            written_bytes_max: service
-                .limits()
-                .body_bytes_max
-                .max(service.limits().value_bytes_max),
+            unreserved_bytes: 0,
+            messages: 0,
+            reads_locally: false,
+            consistency: Consistency::Linearizable,
+            has_paged_heads: false,
+            has_read_parts: false,
+            part_cache: Default::default(),
+            part_accesses: 0,
+            started: None,
             has_reached_limit: false,
             caller,
-            now: service.store_clock(),
+            now,
             runtime: None,
             failure: None,
             torn: Vec::new(),
@@ -135,15 +152,6 @@ impl TransactionView {
     #[must_use]
     pub const fn is_on_thread(&self) -> bool {
         self.runtime.is_some()
-    }
-
-    /// Call this before work that may be slow or may block.
-    ///
-    /// # Errors
-    /// Fails on an async worker. A transaction that [may block](super::TransactionSpec::may_block)
-    /// is then rolled back and runs again on a thread.
-    pub fn require_thread(&mut self) -> Result<(), ServiceError> {
-        self.block_on_read(async { Ok(()) })
     }
 
     /// Returns whether `steps` operations on the values that were read could occupy an async worker
@@ -231,8 +239,8 @@ impl TransactionView {
     /// See [`ViewError`].
     pub fn publish(&mut self, channel: &Channel, payload: Bytes) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, channel.permission_key())?;
-        let key =
-            channel.message_key(self.slots.len()).filter(|_| self.slots.len() < BATCH_ITEMS_MAX);
+        let key = channel.message_key(self.messages).filter(|_| self.messages < MESSAGES_MAX);
+        self.messages += 1;
         self.has_reached_limit |= key.is_none();
         let content = TransactionValue {
             bytes: self.admit(payload)?,
@@ -269,10 +277,14 @@ impl TransactionView {
     /// Fails if the memory budget is exhausted. The error is permanent if this transaction needs
     /// most of the budget, because a retry would fail too.
     pub fn reserve(&mut self, bytes: usize) -> Result<Reservation, ServiceError> {
-        self.budget.reserve(bytes as u64).ok_or_else(|| {
+        self.resources.budget.reserve(bytes as u64).ok_or_else(|| {
             self.has_reached_limit = true;
-            let limit = self.budget.limit() / 4 * 3;
-            let is_too_large = (self.bytes_read() + self.written_bytes + bytes) as u64 > limit;
+            let limit = self.resources.budget.limit() / 4 * 3;
+            let is_too_large = (self.bytes_read()
+                + self.written_bytes
+                + self.slots.len() * ITEM_OVERHEAD_BYTES
+                + bytes) as u64
+                > limit;
             if is_too_large {
                 StoreError::TooLarge { limit }.into()
             } else {
@@ -301,54 +313,21 @@ impl TransactionView {
         result
     }
 
-    /// Calls `visit` for each key in one page of a range, taking pending writes into account. The
-    /// query's projection determines whether values are included. Returns the cursor for the next
-    /// page.
-    ///
-    /// Listed keys do not become conditions of the commit.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
-    pub fn list(
-        &mut self,
-        query: &RangeQuery,
-        mut visit: impl FnMut(&Key, &TransactionValue),
-    ) -> Result<Option<Key>, ViewError> {
-        self.caller.check_range(Permission::Read, &query.range)?;
-        self.usage.may_see_others = true;
-        let store = Arc::clone(&self.store);
-        let ReservedRead { value: Page { entries, next, .. }, reservation: _reservation } =
-            self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
-        let is_changed = |key| {
-            self.slot_indexes
-                .get(key)
-                .and_then(|index| self.slots.get(*index))
-                .is_some_and(|slot| slot.change.is_some())
-        };
-        entries
-            .iter()
-            .filter(|entry| !is_changed(&entry.key))
-            .for_each(|entry| visit(&entry.key, &TransactionValue::from_entry(entry)));
-        let is_on_page = |key: &Key| {
-            query.range.contains(key)
-                && !messages::is_reserved(key.as_str())
-                && query.after.as_ref().is_none_or(|after| key > after)
-                && next.as_ref().is_none_or(|last| key <= last)
-        };
-        for slot in self.slots.iter().filter(|slot| is_on_page(&slot.key)) {
-            slot.change.iter().flatten().for_each(|content| visit(&slot.key, content));
-        }
-        Ok(next)
-    }
-
     /// Records the stored entry for a key.
     pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
         self.now = entry.iter().fold(self.now, |now, entry| now.max(entry.header.updated_at));
+        self.has_paged_heads |= entry.as_ref().is_some_and(is_paged_entry);
         self.slot_indexes.insert(key.clone(), self.slots.len());
         self.slots.push(KeySlot::new(key.clone(), Some(entry)));
     }
 
-    pub(super) fn begin_job(&mut self, caller: Arc<Caller>, time_limit: Option<Instant>) {
+    pub(super) fn begin_job(
+        &mut self,
+        caller: Arc<Caller>,
+        now: Instant,
+        time_limit: Option<Instant>,
+    ) {
+        self.started = Some(now);
         (self.job, self.caller, self.time_limit) = (self.job + 1, caller, time_limit);
     }
 
@@ -369,8 +348,7 @@ impl TransactionView {
     /// Returns the keys of a batch whose conditions fail for the entries in this view.
     pub(super) fn failed_conditions(&self, batch: &WriteBatch) -> impl Iterator<Item = Key> {
         let fails = |item: &&Item| {
-            let entry =
-                self.slot_indexes.get(&item.key).and_then(|index| self.slots.get(*index)?.entry());
+            let entry = self.find_slot(&item.key).and_then(KeySlot::entry);
             item.condition
                 .is_some_and(|condition| !condition.holds(entry.map(|entry| &entry.header)))
         };
@@ -379,11 +357,12 @@ impl TransactionView {
 
     /// Returns the batch that commits the writes on the condition that all reads are still valid.
     /// Returns `None` if there is nothing to commit or validate, because reads of a single key or
-    /// from a single snapshot are already linearizable.
+    /// from a single snapshot are already linearizable. That is not true for a collection's parts.
     pub(super) fn into_batch(self) -> Option<WriteBatch> {
         let is_snapshot = self.slots.len() == self.snapshot_slot_count;
         let items: Vec<Item> = self.slots.into_iter().filter_map(KeySlot::into_item).collect();
-        let needs_nothing = (is_snapshot || items.len() == 1)
+        let needs_nothing = !self.has_read_parts
+            && (is_snapshot || items.len() == 1)
             && items.iter().all(|item| item.mutation == Mutation::Check);
         if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() }
     }
@@ -395,14 +374,14 @@ impl TransactionView {
 
     fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
         let index = self.slot_indexes.get(key).copied().unwrap_or(self.slots.len());
-        if index == self.slots.len() && index < BATCH_ITEMS_MAX {
+        if index == self.slots.len() && index < TRANSACTION_ITEMS_MAX {
             self.slot_indexes.insert(key.clone(), index);
             self.slots.push(KeySlot::new(key.clone(), None));
         }
         self.has_reached_limit |= index == self.slots.len();
         let slot = self.slots.get_mut(index).ok_or(ViewError::TooManyKeys)?;
         let last_job = std::mem::replace(&mut slot.last_job, self.job);
-        if last_job != self.job && !messages::is_reserved(key.as_str()) {
+        if last_job != self.job && !messages::is_reserved(key.as_str()) && !is_part(key.as_str()) {
             self.usage.may_see_others |= last_job != 0;
             self.usage.keys.push(key.clone());
         }
@@ -411,8 +390,9 @@ impl TransactionView {
 
     /// Writes an ordinary key, and makes sure that the write publishes no message.
     fn store_key(&mut self, key: &Key, content: TransactionValue) -> Result<(), ViewError> {
-        let has_feed =
-            || !matches!(self.store.check_change_feed(), Err(StoreError::NotSupported(_)));
+        let has_feed = || {
+            !matches!(self.resources.store.check_change_feed(), Err(StoreError::NotSupported(_)))
+        };
         if let Some(marker) = messages::silence_marker_for(key).filter(|_| has_feed()) {
             self.change(
                 &marker,
@@ -422,17 +402,52 @@ impl TransactionView {
         self.change(key, Some(content))
     }
 
+    /// Checks that a value or an element of a collection is within the limit for values.
+    ///
+    /// # Errors
+    /// Fails if it is not.
+    pub const fn check_value_size(&self, bytes: usize) -> Result<(), ServiceError> {
+        let limit = self.resources.value_bytes_max;
+        if bytes > limit {
+            Err(ServiceError::ValueTooLarge { bytes, limit, item: None })
+        } else {
+            Ok(())
+        }
+    }
+
     /// Checks the size of a new value and reserves memory for it.
     fn admit(&mut self, value: Bytes) -> Result<Bytes, ServiceError> {
-        let (bytes, limit) = (value.len(), self.value_bytes_max);
-        if bytes > limit {
-            return Err(ServiceError::ValueTooLarge { bytes, limit, item: None });
-        }
+        self.check_value_size(value.len())?;
+        self.reserve_if_large(value)
+    }
+
+    fn reserve_if_large(&mut self, value: Bytes) -> Result<Bytes, ServiceError> {
+        let bytes = value.len();
         Ok(if bytes > INLINE_VALUE_BYTES_MAX { self.reserve(bytes)?.attach(value) } else { value })
     }
 
+    /// Accounts for a slot that admission control does not know about. A large value has its own
+    /// reservation.
+    fn charge_slot(&mut self, value: Option<&Bytes>) -> Result<(), ServiceError> {
+        let value_bytes = value.map(Bytes::len).filter(|bytes| *bytes <= INLINE_VALUE_BYTES_MAX);
+        self.unreserved_bytes += ITEM_OVERHEAD_BYTES + value_bytes.unwrap_or(0);
+        if self.unreserved_bytes >= UNRESERVED_BYTES_MAX {
+            let reservation = self.reserve(self.unreserved_bytes)?;
+            self.reservations.push(reservation);
+            self.unreserved_bytes = 0;
+        }
+        Ok(())
+    }
+
+    fn find_slot(&self, key: &Key) -> Option<&KeySlot> {
+        self.slots.get(*self.slot_indexes.get(key)?)
+    }
+
     fn change(&mut self, key: &Key, change: BufferedWrite) -> Result<(), ViewError> {
-        let (written_bytes, limit) = (self.written_bytes, self.written_bytes_max);
+        if self.slots.len() >= BATCH_ITEMS_MAX && self.find_slot(key).is_none() {
+            self.charge_slot(None)?;
+        }
+        let (written_bytes, limit) = (self.written_bytes, self.resources.written_bytes_max);
         let (index, slot) = self.slot(key)?;
         let written_bytes =
             written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(Some(&change));
@@ -444,47 +459,12 @@ impl TransactionView {
         self.undo_log.replace(&mut self.slots, index, change);
         Ok(())
     }
-
-    fn read_value(
-        &mut self,
-        key: &Key,
-        projection: Projection,
-        dependency: ReadDependency,
-    ) -> Result<Option<TransactionValue>, ViewError> {
-        self.usage.has_read = true;
-        let (_, slot) = self.slot(key)?;
-        if let Some(change) = &slot.change {
-            return Ok(change.clone());
-        }
-        let lacks_value = |entry: &Entry| projection == Projection::Full && entry.value.is_none();
-        if slot.stored.as_ref().is_none_or(|stored| stored.as_ref().is_some_and(lacks_value)) {
-            let revision =
-                |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
-            let before = slot.stored.as_ref().map(revision);
-            let store = Arc::clone(&self.store);
-            let entry =
-                self.block_on_read(store.read(key, projection, Consistency::Linearizable))?;
-            self.torn
-                .extend(before.filter(|before| *before != revision(&entry)).map(|_| key.clone()));
-            self.slot(key)?.1.stored = Some(entry);
-        }
-        let (_, slot) = self.slot(key)?;
-        slot.dependency = slot.dependency.max(dependency);
-        Ok(slot.entry().map(TransactionValue::from_entry))
-    }
-
-    fn block_on_read<T>(
-        &mut self,
-        read: impl Future<Output = Result<T, StoreError>>,
-    ) -> Result<T, ServiceError> {
-        let result = match &self.runtime {
-            Some(runtime) => runtime.block_on(read),
-            None => Err(StoreError::NotSupported("a transaction tried to block an async worker")),
-        };
-        result.map_err(|error| self.failure.insert(error.into()).clone())
-    }
 }
 
 fn bytes_of(change: Option<&BufferedWrite>) -> usize {
     change.and_then(Option::as_ref).map_or(0, |content| content.bytes.len())
+}
+
+fn is_paged_entry(entry: &Entry) -> bool {
+    is_paged_head(entry.media_type.as_ref(), entry.value.as_deref().unwrap_or_default())
 }

@@ -1,0 +1,390 @@
+//! Defines `Collection`, which gives a transaction access to the elements of a collection by rank,
+//! whether they are inline or paged.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_types::{CollectionKind, Key, Projection, Ttl};
+
+use super::{
+    element::Element,
+    head::{CollectionHead, HeadBody, PagedHead, is_paged_head},
+    paged::{LeafCell, PagedElements},
+    part_keys::{TreeId, hash},
+};
+use crate::{
+    Permission, ServiceError, TransactionValue, TransactionView, ViewError,
+    limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX},
+};
+
+/// A collection that a transaction has opened. A missing key is an empty collection.
+///
+/// Changes must be completed with [`Self::save`]. If any step fails, the caller must roll back the
+/// view to a savepoint from before the first change. Ranges of ranks must be within the length.
+#[derive(Debug)]
+pub struct Collection {
+    pub(super) key: Key,
+    pub(super) kind: CollectionKind,
+    pub(super) head: CollectionHead,
+    pub(super) ttl: Option<Ttl>,
+    exists: bool,
+    pub(super) is_changed: bool,
+}
+
+impl Collection {
+    /// Opens a collection for reading.
+    ///
+    /// # Errors
+    /// Fails with [`ViewError::WrongType`] if the key holds anything else.
+    pub fn open(
+        view: &mut TransactionView,
+        key: Key,
+        kind: CollectionKind,
+    ) -> Result<Self, ViewError> {
+        let Some(value) = view.get(&key, Projection::Full)? else {
+            return Ok(Self::empty(key, kind, None));
+        };
+        if CollectionKind::of(value.media_type.as_ref()) != Some(kind) {
+            return Err(ViewError::WrongType);
+        }
+        let head = CollectionHead::decode(kind, &value.bytes).map_err(|problem| {
+            ServiceError::from(StoreError::Corrupt(format!("the head of {key:?}: {problem}")))
+        })?;
+        Ok(Self { key, kind, head, ttl: value.ttl, exists: true, is_changed: false })
+    }
+
+    /// Opens a collection for a command that needs the write permission even if it changes nothing.
+    ///
+    /// # Errors
+    /// See [`Self::open`].
+    pub fn open_for_write(
+        view: &mut TransactionView,
+        key: Key,
+        kind: CollectionKind,
+    ) -> Result<Self, ViewError> {
+        view.caller().check_key(Permission::Write, &key)?;
+        Self::open(view, key, kind)
+    }
+
+    /// Starts a collection that replaces the key's value when it is saved.
+    #[must_use]
+    pub const fn empty(key: Key, kind: CollectionKind, ttl: Option<Ttl>) -> Self {
+        Self { key, kind, head: CollectionHead::EMPTY, ttl, exists: false, is_changed: false }
+    }
+
+    /// Returns the kind of a paged collection if `value` is its head.
+    #[must_use]
+    pub fn paged_kind(value: &TransactionValue) -> Option<CollectionKind> {
+        CollectionKind::of(value.media_type.as_ref())
+            .filter(|_| is_paged_head(value.media_type.as_ref(), &value.bytes))
+    }
+
+    #[must_use]
+    pub fn len(&self) -> u64 {
+        self.head.len()
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns whether the key existed when the collection was opened.
+    #[must_use]
+    pub const fn exists(&self) -> bool {
+        self.exists
+    }
+
+    /// Returns the total size of the elements of a paged collection, or `None` if it is inline.
+    #[must_use]
+    pub fn paged_bytes(&self) -> Option<u64> {
+        self.head.paged().map(|paged| paged.bytes)
+    }
+
+    /// Returns the highest ID that a stream has ever had.
+    #[must_use]
+    pub const fn last_id(&self) -> u128 {
+        self.head.last_key
+    }
+
+    /// Returns the ID for a new entry of a stream, or `None` if all IDs are used up.
+    #[must_use]
+    pub fn next_id(&self, view: &TransactionView) -> Option<u128> {
+        let now = u128::from(view.now().as_micros().unsigned_abs() / 1_000) << 64;
+        Some(self.head.last_key.checked_add(1)?.max(now))
+    }
+
+    /// Passes the elements in a range of ranks to `visit`, until it returns `false`.
+    ///
+    /// # Errors
+    /// Returns the error of `visit`, or see [`ViewError`].
+    pub fn visit<E: From<ViewError>>(
+        &self,
+        view: &mut TransactionView,
+        mut range: Range<u64>,
+        reverse: bool,
+        mut visit: impl FnMut(&mut TransactionView, Element) -> Result<bool, E>,
+    ) -> Result<(), E> {
+        match &self.head.body {
+            HeadBody::Inline(elements) => {
+                while let Some(rank) = if reverse { range.next_back() } else { range.next() } {
+                    match elements.get(rank as usize) {
+                        Some(element) if visit(view, element.clone())? => {}
+                        _ => break,
+                    }
+                }
+            }
+            HeadBody::Paged(head) => {
+                let mut paged = self.paged(view, *head);
+                while !range.is_empty() {
+                    let cells = paged.next_cells(&mut range, reverse)?;
+                    paged.prefetch_payloads(&cells);
+                    for cell in cells {
+                        let element = paged.load(cell)?;
+                        if !visit(paged.view, element)? {
+                            return Ok(());
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the element with this rank.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn get(&self, view: &mut TransactionView, rank: u64) -> Result<Element, ViewError> {
+        let mut found = None;
+        self.visit(view, rank..rank + 1, false, |_, element| {
+            Ok::<_, ViewError>(found.replace(element).is_some())
+        })?;
+        found.ok_or_else(|| view.inconsistent_parts(&self.key))
+    }
+
+    /// Passes the rank of each list element that equals `payload` to `found`, until it returns
+    /// `false`. Overflow values are compared by their hashes, without reading them.
+    ///
+    /// # Errors
+    /// Returns the error of `found`, or see [`ViewError`].
+    pub fn find<E: From<ViewError>>(
+        &self,
+        view: &mut TransactionView,
+        (mut range, reverse): (Range<u64>, bool),
+        payload: &[u8],
+        mut found: impl FnMut(u64) -> Result<bool, E>,
+    ) -> Result<(), E> {
+        let mut ranks = range.clone();
+        let mut step = |is_match: bool| match if reverse { ranks.next_back() } else { ranks.next() }
+        {
+            Some(rank) if is_match => found(rank),
+            _ => Ok(true),
+        };
+        let Some(head) = self.head.paged() else {
+            return self.visit(view, range, reverse, |_, element| step(element.payload == payload));
+        };
+        let (mut paged, payload_hash) = (self.paged(view, *head), hash(payload));
+        while !range.is_empty() {
+            for cell in paged.next_cells(&mut range, reverse)? {
+                let is_match = match cell {
+                    LeafCell::InPage(element) => element.payload == payload,
+                    LeafCell::Overflow { member_hash, .. } => member_hash == payload_hash,
+                };
+                if !step(is_match)? {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of elements whose sort key is less than `sort_key`.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn rank_of(&self, view: &mut TransactionView, sort_key: u128) -> Result<u64, ViewError> {
+        match &self.head.body {
+            HeadBody::Inline(elements) => {
+                Ok(elements.partition_point(|element| element.sort_key < sort_key) as u64)
+            }
+            HeadBody::Paged(head) => self.paged(view, *head).rank_of(sort_key),
+        }
+    }
+
+    /// Returns the number of elements whose sort key is not greater than `sort_key`.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn rank_after(&self, view: &mut TransactionView, sort_key: u128) -> Result<u64, ViewError> {
+        sort_key.checked_add(1).map_or(Ok(self.len()), |next| self.rank_of(view, next))
+    }
+
+    /// Inserts an element. The caller must keep sort keys in order and members distinct.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn insert(
+        &mut self,
+        view: &mut TransactionView,
+        rank: u64,
+        element: Element,
+    ) -> Result<(), ViewError> {
+        self.splice(view, rank..rank, element)
+    }
+
+    /// Replaces a range of ranks with one element.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn splice(
+        &mut self,
+        view: &mut TransactionView,
+        range: Range<u64>,
+        element: Element,
+    ) -> Result<(), ViewError> {
+        match self.kind {
+            CollectionKind::Hash | CollectionKind::Stream => {
+                element.fields().try_for_each(|field| view.check_value_size(field.len()))?
+            }
+            _ => view.check_value_size(element.payload.len())?,
+        }
+        if self.kind != CollectionKind::SortedSet {
+            self.head.last_key = self.head.last_key.max(element.sort_key);
+        }
+        // Other collections that outgrow their head become paged when they are saved.
+        if self.kind == CollectionKind::Hash
+            || self.len() >= INLINE_ELEMENTS_MAX as u64
+            || element.payload.len() > INLINE_HEAD_BYTES_MAX
+        {
+            self.make_paged(view)?;
+        }
+        self.edit(view, range, Some(element))
+    }
+
+    /// Removes a range of ranks.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn remove(
+        &mut self,
+        view: &mut TransactionView,
+        range: Range<u64>,
+    ) -> Result<(), ViewError> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        let Some(PagedHead { tree, length, .. }) =
+            self.head.paged().copied().filter(|_| range == (0..self.len()))
+        else {
+            return self.edit(view, range, None);
+        };
+        // A large tree is left to the garbage collector.
+        if length <= INLINE_ELEMENTS_MAX as u64 {
+            self.edit(view, range, None)?;
+            view.write_part(&tree.owner_key(), None, None)?;
+        }
+        (self.head.body, self.is_changed) = (HeadBody::Inline(Vec::new()), true);
+        Ok(())
+    }
+
+    /// Writes the head if the collection has changed. Deletes the key if no element remains, unless
+    /// it is a stream.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn save(mut self, view: &mut TransactionView) -> Result<(), ViewError> {
+        if !self.is_changed {
+            return Ok(());
+        }
+        if self.is_empty() && self.kind != CollectionKind::Stream {
+            return view.delete(&self.key);
+        }
+        if !self.exists && !view.supports_collections() {
+            return Err(ServiceError::from(RejectionReason::UpgradeIncomplete).into());
+        }
+        let mut bytes = self.head.encode(self.kind);
+        // A single element, such as a job's result, may be larger, so that it needs no tree.
+        let limit =
+            if self.len() == 1 { INLINE_HEAD_BYTES_MAX } else { view.collections().inline_bytes() };
+        let fits = bytes.len() <= limit && view.check_value_size(bytes.len()).is_ok();
+        if !fits && !self.is_empty() && self.head.paged().is_none() {
+            self.make_paged(view)?;
+            bytes = self.head.encode(self.kind);
+        }
+        let media_type = Some(self.kind.media_type());
+        view.put(&self.key, TransactionValue { bytes, media_type, ttl: self.ttl })
+    }
+
+    /// Hands the tree to the key `to`, under which the caller stores the same head.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn transfer_to(&self, view: &mut TransactionView, to: &Key) -> Result<(), ViewError> {
+        self.head.paged().map_or(Ok(()), |paged| set_owner(view, paged.tree, to))
+    }
+
+    /// Stores a copy of the elements and the expiry under the key `to`.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn copy_to(&self, view: &mut TransactionView, to: Key) -> Result<(), ViewError> {
+        view.caller().check_key(Permission::Write, &to)?;
+        let mut copy = Self::empty(to, self.kind, self.ttl);
+        self.visit(view, 0..self.len(), false, |view, element| {
+            copy.insert(view, copy.len(), element).map(|()| true)
+        })?;
+        (copy.head.last_key, copy.is_changed) = (self.head.last_key, true);
+        copy.save(view)
+    }
+
+    pub(super) fn paged<'a>(
+        &'a self,
+        view: &'a mut TransactionView,
+        head: PagedHead,
+    ) -> PagedElements<'a> {
+        PagedElements { view, key: &self.key, kind: self.kind, head }
+    }
+
+    fn edit(
+        &mut self,
+        view: &mut TransactionView,
+        range: Range<u64>,
+        element: Option<Element>,
+    ) -> Result<(), ViewError> {
+        if range.start > range.end || range.end > self.len() {
+            return Err(view.inconsistent_parts(&self.key));
+        }
+        self.is_changed = true;
+        match &mut self.head.body {
+            HeadBody::Inline(elements) => {
+                elements.splice(range.start as usize..range.end as usize, element);
+            }
+            HeadBody::Paged(head) => {
+                let mut paged =
+                    PagedElements { view, key: &self.key, kind: self.kind, head: *head };
+                paged.splice(range, element)?;
+                *head = paged.head;
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves inline elements into a new tree.
+    fn make_paged(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
+        let HeadBody::Inline(elements) = &mut self.head.body else { return Ok(()) };
+        let elements = std::mem::take(elements);
+        let tree = TreeId::random()
+            .map_err(|error| ServiceError::from(RejectionReason::StoreFailed.caused_by(error)))?;
+        set_owner(view, tree, &self.key)?;
+        self.head.body = HeadBody::Paged(PagedHead { tree, length: 0, bytes: 0, last_part: 0 });
+        elements
+            .into_iter()
+            .try_for_each(|element| self.edit(view, self.len()..self.len(), Some(element)))
+    }
+}
+
+fn set_owner(view: &mut TransactionView, tree: TreeId, key: &Key) -> Result<(), ViewError> {
+    view.write_part(&tree.owner_key(), Some(Bytes::copy_from_slice(key.as_bytes())), None)
+}

@@ -1,0 +1,199 @@
+//! The garbage collector, which deletes the trees that no head names anymore.
+//!
+//! It lists the owner records and reads the head that each one points to. A tree whose head is gone
+//! can never come back, because heads are only derived from current heads. The one race is with a
+//! rename between the two reads. A rename rewrites the owner record, so every delete is conditional
+//! on that record's revision. The head's revision is not a condition, because its key may already
+//! hold a new, busy collection.
+//!
+//! The owner record is deleted last and nothing else is stored, so the collector survives crashes
+//! and works on a full disk. It rests for as long as it has worked, instead of having a fixed rate
+//! that a fast writer could exceed.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_types::{
+    CollectionKind, Condition, Consistency, Entry, Item, Key, MediaType, Mutation, Projection,
+    RangeQuery, WriteBatch,
+};
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    head::CollectionHead,
+    part_keys::{TreeId, owner_keys},
+};
+use crate::{
+    Caller, Service, ServiceError,
+    limits::{COLLECTED_PARTS_MAX, COLLECTED_TREES_MAX},
+    service::BatchWriteOutcome,
+};
+
+const DELETED_PARTS: &str = "kvstore_collector_deleted_parts_total";
+const BACKLOG: &str = "kvstore_collector_backlog";
+
+impl Service {
+    pub(super) async fn run_collector(&self) {
+        describe_counter!(
+            DELETED_PARTS,
+            "Entries that the garbage collector has deleted, because they held the elements of \
+             large collections that no longer exist."
+        );
+        describe_gauge!(
+            BACKLOG,
+            "Large collections that no longer exist and whose elements the garbage collector has \
+             yet to delete, as far as its current round has found them."
+        );
+        counter!(DELETED_PARTS).increment(0);
+        gauge!(BACKLOG).set(0);
+        loop {
+            sleep(self.collections.collect_every).await;
+            match self.collect_garbage().await {
+                Err(error) if !error.is_retryable() => {
+                    tracing::warn!(%error, "failed to delete the elements of deleted collections")
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Runs one round. An error in one tree does not keep the others from being collected.
+    pub(super) async fn collect_garbage(&self) -> Result<(), ServiceError> {
+        let mut query = RangeQuery { limit: COLLECTED_PARTS_MAX, ..RangeQuery::of(owner_keys()) };
+        let (mut backlog, mut first_error) = (0_u32, None);
+        while self.store.may_collect_garbage() {
+            let started = Instant::now();
+            let page = self.store.read_range(&query, Consistency::Linearizable).await?.value;
+            let check =
+                |owner: Entry| async { self.is_dead(&owner).await.map(|dead| (owner, dead)) };
+            let checks =
+                stream::iter(page.entries).map(check).buffer_unordered(COLLECTED_TREES_MAX);
+            let mut dead = Vec::new();
+            for result in checks.collect::<Vec<_>>().await {
+                match result {
+                    Ok((owner, is_dead)) => dead.extend(is_dead.then_some(owner)),
+                    Err(error) => first_error = first_error.or(Some(error)),
+                }
+            }
+            backlog += dead.len() as u32;
+            gauge!(BACKLOG).set(backlog);
+            let rest = started.elapsed();
+            let mut deletions = stream::iter(dead)
+                .map(|owner| self.delete_tree(owner))
+                .buffer_unordered(COLLECTED_TREES_MAX);
+            while let Some(result) = deletions.next().await {
+                backlog -= u32::from(result.is_ok());
+                gauge!(BACKLOG).set(backlog);
+                first_error = first_error.or(result.err());
+            }
+            if page.next.is_none() || page.next <= query.after {
+                break;
+            }
+            query.after = page.next;
+            sleep(rest).await;
+        }
+        gauge!(BACKLOG).set(backlog);
+        first_error.map_or(Ok(()), Err)
+    }
+
+    /// Returns whether the key in an owner record no longer names the record's tree.
+    async fn is_dead(&self, owner: &Entry) -> Result<bool, ServiceError> {
+        let (tree, name) = (tree_of(owner)?, owner.value.clone().ok_or_else(|| corrupt(owner))?);
+        if name.is_empty() && !self.store.capabilities().common_snapshot {
+            return Ok(true);
+        }
+        let key = Key::from_bytes(&name).map_err(|_| corrupt(owner))?;
+        let read = |projection| self.store.read(&key, projection, Consistency::Linearizable);
+        // The key may now hold a large value, so look at its type first.
+        let head = match read(Projection::Header).await? {
+            Some(entry) if CollectionKind::of(entry.media_type.as_ref()).is_some() => {
+                read(Projection::Full).await?
+            }
+            _ => None,
+        };
+        let is_named = head.is_some_and(|head| {
+            may_name(tree, head.media_type.as_ref(), &head.value.unwrap_or_default())
+        });
+        if is_named || !self.store.may_collect_garbage() {
+            return Ok(false);
+        }
+        if self.store.capabilities().common_snapshot {
+            return Ok(true);
+        }
+        // Without common snapshots, an owner record can become visible before its head. Only a
+        // write waits for that commit, so mark the record as dead for the next round.
+        let caller = Arc::clone(Caller::unrestricted());
+        self.transact_on_key((caller, key.clone()), (1, false), move |view| {
+            let head = view.get(&key, Projection::Full)?;
+            if !head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes))
+                && view.read_validated_part(&tree.owner_key())?.as_ref() == Some(&name)
+            {
+                view.write_part(&tree.owner_key(), Some(Bytes::new()), None)?;
+            }
+            Ok(false)
+        })
+        .await
+    }
+
+    /// Deletes the parts of a tree, unless its owner record has changed.
+    pub(super) async fn delete_tree(&self, owner: Entry) -> Result<(), ServiceError> {
+        let condition = Some(Condition::Revision(owner.header.revision));
+        #[cfg(feature = "mutants")]
+        let condition = condition.filter(|_| !self.collections.collector_ignores_renames);
+        let guard = |mutation| Item { key: owner.key.clone(), mutation, condition };
+        let range = tree_of(&owner)?.parts();
+        let mut query = RangeQuery { projection: Projection::Header, ..RangeQuery::of(range) };
+        loop {
+            let read = self.store.read_range(&query, Consistency::Linearizable).await?;
+            for entries in read.value.entries.chunks(COLLECTED_PARTS_MAX) {
+                let started = Instant::now();
+                let delete = |entry: &Entry| Item {
+                    key: entry.key.clone(),
+                    mutation: Mutation::Delete,
+                    condition: None,
+                };
+                let items = entries.iter().map(delete).chain([guard(Mutation::Check)]).collect();
+                if !self.delete_parts(items, entries.len()).await? {
+                    return Ok(());
+                }
+                sleep(started.elapsed()).await;
+            }
+            match read.value.next {
+                None => return self.delete_parts(vec![guard(Mutation::Delete)], 1).await.map(drop),
+                next if next > query.after => query.after = next,
+                _ => {
+                    return Err(RejectionReason::StoreFailed.caused_by("a listing is stuck").into());
+                }
+            }
+        }
+    }
+
+    /// Writes a batch of deletes. Returns `false` if its condition failed.
+    async fn delete_parts(&self, items: Vec<Item>, parts: usize) -> Result<bool, ServiceError> {
+        let batch = WriteBatch::new(items, None).map_err(|_| ServiceError::unexpected_outcome())?;
+        let outcome = self.write(&Arc::new(batch)).await?;
+        if matches!(outcome, BatchWriteOutcome::Applied(_)) {
+            counter!(DELETED_PARTS).increment(parts as u64);
+        }
+        Ok(!matches!(outcome, BatchWriteOutcome::ConditionFailed(_)))
+    }
+}
+
+/// Returns whether a value is a head that names `tree`. A corrupt head may do so.
+fn may_name(tree: TreeId, media_type: Option<&MediaType>, bytes: &[u8]) -> bool {
+    CollectionKind::of(media_type).is_some_and(|kind| match CollectionHead::decode(kind, bytes) {
+        Ok(head) => head.paged().is_some_and(|paged| paged.tree == tree),
+        Err(_) => true,
+    })
+}
+
+fn tree_of(owner: &Entry) -> Result<TreeId, ServiceError> {
+    TreeId::from_owner_key(&owner.key).ok_or_else(|| corrupt(owner))
+}
+
+fn corrupt(owner: &Entry) -> ServiceError {
+    StoreError::Corrupt(format!("the owner record {:?} is invalid", owner.key)).into()
+}

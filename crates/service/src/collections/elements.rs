@@ -1,0 +1,271 @@
+//! Reading a page of elements and appending elements, as steps of a transaction. These are the
+//! operations that HTTP offers for collections.
+
+use bytes::Bytes;
+use kvstore_types::{
+    CollectionKind, Expiry, IdempotencyKey, Key, Projection, RequestHash, Ttl,
+    limits::{ELEMENTS_MAX, IDEMPOTENCY_KEPT_SECONDS},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::{
+    collection::Collection,
+    element::{Element, format_stream_id, parse_stream_id},
+    part_keys::idempotency_record_key,
+};
+use crate::{ServiceError, TransactionView, ViewError, limits::ELEMENTS_PAGE_BYTES_MAX};
+
+/// The result of reading elements.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum ElementsOutcome {
+    Page(ElementsPage),
+    NotFound,
+    /// The key holds a string or a JSON document.
+    WrongType,
+    BadCursor,
+}
+
+/// Consecutive elements from one state of a collection.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ElementsPage {
+    pub kind: CollectionKind,
+    pub revision: u64,
+    /// The number of elements in the whole collection.
+    pub length: u64,
+    /// The highest ID that a stream has ever had.
+    pub last_id: Option<String>,
+    /// A JSON array.
+    pub elements: Box<RawValue>,
+    /// The cursor for the next page, if there are more elements.
+    pub next: Option<String>,
+}
+
+/// A request to add elements to a collection, which is created if it does not exist.
+#[derive(Debug, Clone)]
+pub struct AppendElements {
+    pub key: Key,
+    pub kind: CollectionKind,
+    /// A JSON array.
+    pub elements: Box<RawValue>,
+    /// Whether each element goes to the front of a list.
+    pub at_front: bool,
+    /// Whether the key is deleted first.
+    pub replace: bool,
+    /// An ID to which a stream's last ID is raised afterward.
+    pub last_id: Option<String>,
+    pub expiry: Expiry,
+    /// The idempotency key that identifies retries, and the hash of the request.
+    pub idempotency: Option<(IdempotencyKey, RequestHash)>,
+}
+
+/// The outcome of an append.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppendOutcome {
+    Appended {
+        /// The number of elements after the append.
+        length: u64,
+        /// Whether this is a replay of an earlier request's result.
+        replayed: bool,
+    },
+    /// The key holds something else.
+    WrongType,
+    /// Nothing was changed, for this reason.
+    Invalid(String),
+}
+
+/// An append in the form in which a follower can send it to the leader.
+#[derive(Serialize, Deserialize)]
+pub(super) struct AppendStep {
+    kind: CollectionKind,
+    pub(super) elements: Box<RawValue>,
+    at_front: bool,
+    replace: bool,
+    last_id: Option<String>,
+    /// `None` keeps the expiry, and 0 clears it.
+    ttl_code: Option<u64>,
+    idempotency: Option<(String, [u8; 32])>,
+}
+
+impl From<AppendElements> for AppendStep {
+    fn from(append: AppendElements) -> Self {
+        let AppendElements { kind, elements, at_front, replace, last_id, .. } = append;
+        let ttl_code = match append.expiry {
+            Expiry::Keep => None,
+            Expiry::Set(ttl) => Some(ttl.map_or(0, Ttl::code)),
+        };
+        let idempotency = append.idempotency.map(|(key, hash)| (key.as_str().into(), hash.0));
+        Self { kind, elements, at_front, replace, last_id, ttl_code, idempotency }
+    }
+}
+
+/// Reads the elements from a cursor on. A cursor is a sort key and the number of elements with that
+/// sort key to skip, so it stays in place when other sort keys are added or removed.
+pub(super) fn read_page(
+    view: &mut TransactionView,
+    key: &Key,
+    cursor: Option<&str>,
+    limit: usize,
+) -> Result<ElementsOutcome, ViewError> {
+    let parse = |cursor: &str| {
+        let (sort_key, skipped) = cursor.split_once('-')?;
+        Some((u128::from_str_radix(sort_key, 16).ok()?, u64::from_str_radix(skipped, 16).ok()?))
+    };
+    let Some((sort_key, skipped)) = cursor.map_or(Some((0, 0)), parse) else {
+        return Ok(ElementsOutcome::BadCursor);
+    };
+    let Some(value) = view.get(key, Projection::Header)? else {
+        return Ok(ElementsOutcome::NotFound);
+    };
+    let Some(kind) = CollectionKind::of(value.media_type.as_ref()) else {
+        return Ok(ElementsOutcome::WrongType);
+    };
+    let collection = Collection::open(view, key.clone(), kind)?;
+    let length = collection.len();
+    let start = match kind {
+        CollectionKind::List => skipped.min(length),
+        _ => (collection.rank_of(view, sort_key)?.saturating_add(skipped))
+            .min(collection.rank_after(view, sort_key)?),
+    };
+    let (mut json, mut end, mut last_key, mut reservations) = (vec![b'['], start, 0, Vec::new());
+    let range = start..length.min(start + limit.clamp(1, ELEMENTS_MAX) as u64);
+    collection.visit(view, range, false, |view, element| {
+        if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 16 {
+            reservations.push(view.reserve(element.json_size() as usize)?);
+        }
+        json.extend((end > start).then_some(b','));
+        element.write_json(kind, &mut json);
+        (end, last_key) = (end + 1, element.sort_key);
+        Ok::<_, ViewError>(json.len() < ELEMENTS_PAGE_BYTES_MAX)
+    })?;
+    json.push(b']');
+    let next = match kind {
+        _ if end >= length => None,
+        CollectionKind::List => Some(end),
+        _ => Some(end.saturating_sub(collection.rank_of(view, last_key)?)),
+    };
+    let elements = String::from_utf8(json).ok().and_then(|json| RawValue::from_string(json).ok());
+    Ok(ElementsOutcome::Page(ElementsPage {
+        kind,
+        revision: view.stored_header(key).map_or(0, |header| header.revision.0),
+        length,
+        last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
+        elements: elements.ok_or_else(|| view.inconsistent_parts(key))?,
+        next: next.map(|skipped| format!("{last_key:x}-{skipped:x}")),
+    }))
+}
+
+impl AppendStep {
+    /// Appends the elements unless the idempotency key has been used. Its record is a part, because
+    /// the batch of a transaction is shared with other requests.
+    pub(super) fn run(
+        &self,
+        view: &mut TransactionView,
+        key: &Key,
+    ) -> Result<AppendOutcome, ViewError> {
+        let record =
+            self.idempotency.as_ref().map(|(key, hash)| (idempotency_record_key(key), hash));
+        if let Some((record_key, hash)) = &record
+            && let Some(stored) = view.read_validated_part(record_key)?
+        {
+            let length = stored.strip_prefix(&hash[..]).and_then(|length| length.try_into().ok());
+            let length = u64::from_le_bytes(length.ok_or(ServiceError::IdempotencyMismatch)?);
+            return Ok(AppendOutcome::Appended { length, replayed: true });
+        }
+        let length = match view.atomically(|view| self.append(view, key)) {
+            Ok(length) => length,
+            Err(ViewError::WrongType) => return Ok(AppendOutcome::WrongType),
+            Err(ViewError::Service(ServiceError::InvalidCollection { reason, .. })) => {
+                return Ok(AppendOutcome::Invalid(reason));
+            }
+            Err(error) => return Err(error),
+        };
+        if let Some((record_key, hash)) = record {
+            let stored = Bytes::from([&hash[..], &length.to_le_bytes()].concat());
+            let ttl = Ttl::from_seconds(IDEMPOTENCY_KEPT_SECONDS).ok();
+            view.write_part(&record_key, Some(stored), ttl)?;
+        }
+        Ok(AppendOutcome::Appended { length, replayed: false })
+    }
+
+    fn append(&self, view: &mut TransactionView, key: &Key) -> Result<u64, ViewError> {
+        let elements = self.split_elements()?;
+        if self.replace {
+            view.delete(key)?;
+        }
+        let mut collection = Collection::open(view, key.clone(), self.kind)?;
+        for (index, json) in elements.into_iter().enumerate() {
+            let _reservation = view.reserve(json.get().len() * 2)?;
+            let element = Element::from_json(self.kind, json)
+                .map_err(|problem| invalid(format!("element {index} {problem}")))?;
+            self.add(view, &mut collection, element)?;
+        }
+        if let Some(last_id) = &self.last_id {
+            let id = parse_stream_id(last_id.as_bytes(), 0)
+                .filter(|_| self.kind == CollectionKind::Stream)
+                .ok_or_else(|| {
+                    invalid("last_id must be an ID, and only a stream has one".into())
+                })?;
+            collection.head.last_key = collection.head.last_key.max(id);
+            collection.is_changed = true;
+        }
+        if let Some(code) = self.ttl_code {
+            collection.ttl =
+                Some(code).filter(|code| *code > 0).and_then(|c| Ttl::from_code(c).ok());
+            collection.is_changed |= collection.exists();
+        }
+        let length = collection.len();
+        collection.save(view).map(|()| length)
+    }
+
+    /// Splits the array, without collecting more elements than the limit allows.
+    fn split_elements(&self) -> Result<Vec<&RawValue>, ViewError> {
+        let not_an_array = || invalid("elements must be an array".into());
+        let mut rest = self.elements.get().trim().strip_prefix('[').ok_or_else(not_an_array)?;
+        let mut elements = Vec::new();
+        while rest.trim_start() != "]" {
+            if elements.len() == ELEMENTS_MAX {
+                return Err(invalid(format!("a request can add at most {ELEMENTS_MAX} elements")));
+            }
+            let mut values = serde_json::Deserializer::from_str(rest).into_iter();
+            elements.push(values.next().and_then(Result::ok).ok_or_else(not_an_array)?);
+            rest = rest.get(values.byte_offset()..).unwrap_or_default().trim_start();
+            rest = rest.strip_prefix(',').unwrap_or(rest);
+        }
+        Ok(elements)
+    }
+
+    fn add(
+        &self,
+        view: &mut TransactionView,
+        collection: &mut Collection,
+        element: Element,
+    ) -> Result<(), ViewError> {
+        view.check_time()?;
+        match self.kind {
+            CollectionKind::Set => collection.add_member(view, element.payload).map(drop),
+            CollectionKind::SortedSet => {
+                let previous = collection.sort_key_of(view, &element.payload)?;
+                collection.set_score(view, previous, element)
+            }
+            CollectionKind::Hash => {
+                let value = element.fields().nth(1).unwrap_or_default();
+                collection.set_field(view, element.member(self.kind), &value).map(drop)
+            }
+            CollectionKind::Stream => {
+                let id = Some(element.sort_key).filter(|id| *id > 0).or(collection.next_id(view));
+                let id = id.filter(|id| *id > collection.last_id()).ok_or_else(|| {
+                    let last = format_stream_id(collection.last_id());
+                    invalid(format!("each ID must be greater than the stream's last ID, {last}"))
+                })?;
+                collection.insert(view, collection.len(), Element::new(id, element.payload))
+            }
+            _ => collection.insert(view, if self.at_front { 0 } else { collection.len() }, element),
+        }
+    }
+}
+
+fn invalid(reason: String) -> ViewError {
+    ServiceError::InvalidCollection { reason, item: None }.into()
+}

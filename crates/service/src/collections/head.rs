@@ -1,0 +1,185 @@
+//! The JSON form of a head.
+//!
+//! An inline head is `{"length":2,"elements":["a","b"]}`, and a client may store one. A paged head
+//! starts with `{"tree":"` and is only ever written by the server. The head of a stream also has
+//! `last_id`.
+
+use std::{collections::HashSet, io::Write as _};
+
+use bytes::Bytes;
+use kvstore_types::{CollectionKind, MediaType};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::{
+    element::{Element, format_stream_id, parse_stream_id},
+    part_keys::TreeId,
+};
+use crate::limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX};
+
+const PAGED_START: &str = "{\"tree\":\"";
+
+#[derive(Debug, Clone)]
+pub(super) struct CollectionHead {
+    pub(super) body: HeadBody,
+    /// The highest stream ID or insertion counter that has been used.
+    pub(super) last_key: u128,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum HeadBody {
+    Inline(Vec<Element>),
+    Paged(PagedHead),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PagedHead {
+    pub(super) tree: TreeId,
+    pub(super) length: u64,
+    /// The sum of the elements' sizes.
+    pub(super) bytes: u64,
+    /// The highest number of a page or overflow value that has been used.
+    pub(super) last_part: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct InlineJson<'a> {
+    length: usize,
+    #[serde(borrow)]
+    elements: Vec<&'a RawValue>,
+    last_id: Option<&'a str>,
+}
+
+#[derive(Deserialize)]
+struct PagedJson<'a> {
+    tree: &'a str,
+    length: u64,
+    bytes: u64,
+    last_part: u64,
+    #[serde(default)]
+    last_member: u64,
+    last_id: Option<&'a str>,
+}
+
+/// Returns whether a stored value is the head of a paged collection.
+pub(crate) fn is_paged_head(media_type: Option<&MediaType>, bytes: &[u8]) -> bool {
+    CollectionKind::of(media_type).is_some() && bytes.starts_with(PAGED_START.as_bytes())
+}
+
+/// Checks a head that a client wants to store.
+pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<(), String> {
+    if bytes.len() > INLINE_HEAD_BYTES_MAX {
+        return Err(format!("it is larger than {INLINE_HEAD_BYTES_MAX} bytes"));
+    }
+    let CollectionHead { body: HeadBody::Inline(elements), last_key } =
+        CollectionHead::decode(kind, bytes)?
+    else {
+        return Err("it refers to stored elements instead of containing them".into());
+    };
+    let are_distinct = || {
+        let mut members = HashSet::new();
+        elements.iter().all(|element| members.insert(&element.payload))
+    };
+    let order = |element: &Element| (element.sort_key, element.payload.clone());
+    let ids = || [0].into_iter().chain(elements.iter().map(|element| element.sort_key));
+    let problem = match kind {
+        CollectionKind::Hash => "a hash must be stored as a JSON object",
+        _ if elements.len() > INLINE_ELEMENTS_MAX => {
+            return Err(format!("it has more than {INLINE_ELEMENTS_MAX} elements"));
+        }
+        CollectionKind::Stream
+            if ids().is_sorted_by(|a, b| a < b) && ids().max() <= Some(last_key) =>
+        {
+            return Ok(());
+        }
+        CollectionKind::Stream => "its IDs must increase and must not exceed last_id",
+        _ if elements.is_empty() => "only a stream can be empty",
+        CollectionKind::List => return Ok(()),
+        _ if !are_distinct() => "its members must be distinct",
+        _ if !elements.is_sorted_by_key(order) => "it must be sorted by score and then by member",
+        _ => return Ok(()),
+    };
+    Err(problem.into())
+}
+
+impl CollectionHead {
+    pub(super) const EMPTY: Self = Self { body: HeadBody::Inline(Vec::new()), last_key: 0 };
+
+    pub(super) fn decode(kind: CollectionKind, bytes: &[u8]) -> Result<Self, String> {
+        let last_id = |text: Option<&str>| match (kind, text) {
+            (CollectionKind::Stream, text) => text
+                .and_then(|text| parse_stream_id(text.as_bytes(), 0))
+                .ok_or("a stream needs a valid last_id"),
+            (_, Some(_)) => Err("only a stream has a last_id"),
+            (_, None) => Ok(0),
+        };
+        let json = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8")?;
+        if json.starts_with(PAGED_START) {
+            let head: PagedJson<'_> = serde_json::from_str(json).map_err(|e| e.to_string())?;
+            let PagedJson { length, bytes, last_part, .. } = head;
+            let tree = TreeId::parse(head.tree).ok_or("its tree ID is invalid")?;
+            return Ok(Self {
+                body: HeadBody::Paged(PagedHead { tree, length, bytes, last_part }),
+                last_key: last_id(head.last_id)?.max(head.last_member.into()),
+            });
+        }
+        let head: InlineJson<'_> = serde_json::from_str(json).map_err(|e| e.to_string())?;
+        if head.length != head.elements.len() || !json.trim_start().starts_with('{') {
+            return Err("it must be an object whose length is the number of its elements".into());
+        }
+        let (mut elements, mut last_key) =
+            (Vec::with_capacity(head.length + 1), last_id(head.last_id)?);
+        for (index, json) in head.elements.into_iter().enumerate() {
+            let mut element = Element::from_json(kind, json)
+                .map_err(|problem| format!("element {index} {problem}"))?;
+            if kind == CollectionKind::Set {
+                last_key += 1;
+                element.sort_key = last_key;
+            }
+            elements.push(element);
+        }
+        Ok(Self { body: HeadBody::Inline(elements), last_key })
+    }
+
+    pub(super) fn encode(&self, kind: CollectionKind) -> Bytes {
+        let mut out = Vec::with_capacity(160);
+        // Writing to memory cannot fail.
+        match &self.body {
+            HeadBody::Inline(elements) => {
+                let _ = write!(out, "{{\"length\":{},\"elements\":[", elements.len());
+                for (index, element) in elements.iter().enumerate() {
+                    out.extend((index > 0).then_some(b','));
+                    element.write_json(kind, &mut out);
+                }
+                out.push(b']');
+            }
+            HeadBody::Paged(PagedHead { tree, length, bytes, last_part }) => {
+                let _ = write!(
+                    out,
+                    "{PAGED_START}{}\",\"length\":{length},\"bytes\":{bytes},\"last_part\":{last_part}",
+                    tree.as_str()
+                );
+                if matches!(kind, CollectionKind::Set | CollectionKind::Hash) {
+                    let _ = write!(out, ",\"last_member\":{}", self.last_key);
+                }
+            }
+        }
+        if kind == CollectionKind::Stream {
+            let _ = write!(out, ",\"last_id\":\"{}\"", format_stream_id(self.last_key));
+        }
+        out.push(b'}');
+        out.into()
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        match &self.body {
+            HeadBody::Inline(elements) => elements.len() as u64,
+            HeadBody::Paged(paged) => paged.length,
+        }
+    }
+
+    pub(super) const fn paged(&self) -> Option<&PagedHead> {
+        if let HeadBody::Paged(paged) = &self.body { Some(paged) } else { None }
+    }
+}

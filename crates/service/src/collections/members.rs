@@ -1,0 +1,197 @@
+//! Operations by member on sets, sorted sets and paged hashes.
+//!
+//! The index maps a member to its sort key, and the tree maps the sort key to a rank. Members with
+//! equal scores are ordered by a binary search that compares them, so members never appear in inner
+//! pages or keys, and they may have any length.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kvstore_types::CollectionKind;
+
+use super::{
+    collection::Collection,
+    element::{Element, write_json_string},
+    head::HeadBody,
+};
+use crate::{TransactionView, ViewError};
+
+impl Collection {
+    /// Returns the sort key of a member, or `None` if it is not in the collection.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn sort_key_of(
+        &self,
+        view: &mut TransactionView,
+        member: &[u8],
+    ) -> Result<Option<u128>, ViewError> {
+        match &self.head.body {
+            HeadBody::Inline(elements) => Ok(elements
+                .iter()
+                .find(|element| element.member(self.kind) == member)
+                .map(|element| element.sort_key)),
+            HeadBody::Paged(head) => self.paged(view, *head).sort_key_of(member),
+        }
+    }
+
+    /// Returns the rank that a member with this sort key has, or would have if it were added.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn rank_of_member(
+        &self,
+        view: &mut TransactionView,
+        sort_key: u128,
+        member: &[u8],
+    ) -> Result<u64, ViewError> {
+        let start = self.rank_of(view, sort_key)?;
+        if self.kind != CollectionKind::SortedSet || start == self.len() {
+            return Ok(start);
+        }
+        let end = self.rank_after(view, sort_key)?;
+        self.partition_point(view, start..end, |other| other < member)
+    }
+
+    /// Returns the first rank in a range for whose member `is_before` is false. The search starts
+    /// with the last member, because new members with equal scores usually sort last.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn partition_point(
+        &self,
+        view: &mut TransactionView,
+        mut range: Range<u64>,
+        is_before: impl Fn(&[u8]) -> bool,
+    ) -> Result<u64, ViewError> {
+        let mut probe = range.end.saturating_sub(1);
+        while !range.is_empty() {
+            if is_before(&self.get(view, probe)?.payload) {
+                range.start = probe + 1;
+            } else {
+                range.end = probe;
+            }
+            probe = range.start.midpoint(range.end);
+        }
+        Ok(range.start)
+    }
+
+    /// Adds a member to a set, and returns whether it is new.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn add_member(
+        &mut self,
+        view: &mut TransactionView,
+        member: Bytes,
+    ) -> Result<bool, ViewError> {
+        let is_new = self.sort_key_of(view, &member)?.is_none();
+        if is_new {
+            self.insert(view, self.len(), Element::new(self.head.last_key + 1, member))?;
+        }
+        Ok(is_new)
+    }
+
+    /// Stores a member of a sorted set. `previous` is the result of [`Self::sort_key_of`].
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn set_score(
+        &mut self,
+        view: &mut TransactionView,
+        previous: Option<u128>,
+        element: Element,
+    ) -> Result<(), ViewError> {
+        if let Some(previous) = previous {
+            let rank = self.rank_of_member(view, previous, &element.payload)?;
+            self.remove(view, rank..rank + 1)?;
+        }
+        let rank = self.rank_of_member(view, element.sort_key, &element.payload)?;
+        self.insert(view, rank, element)
+    }
+
+    /// Removes a member or a field, and returns whether it existed.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn remove_member(
+        &mut self,
+        view: &mut TransactionView,
+        member: &[u8],
+    ) -> Result<bool, ViewError> {
+        let Some(sort_key) = self.sort_key_of(view, member)? else { return Ok(false) };
+        let rank = self.rank_of_member(view, sort_key, member)?;
+        self.remove(view, rank..rank + 1).map(|()| true)
+    }
+
+    /// Returns the value of a hash's field.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn field(
+        &self,
+        view: &mut TransactionView,
+        field: &[u8],
+    ) -> Result<Option<Bytes>, ViewError> {
+        let Some(sort_key) = self.sort_key_of(view, field)? else { return Ok(None) };
+        let rank = self.rank_of(view, sort_key)?;
+        let element = self.get(view, rank)?;
+        let value = element.fields().nth(1).filter(|_| element.member(self.kind) == field);
+        value.map(Some).ok_or_else(|| view.inconsistent_parts(&self.key))
+    }
+
+    /// Sets a hash's field, and returns whether it is new.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn set_field(
+        &mut self,
+        view: &mut TransactionView,
+        field: &[u8],
+        value: &[u8],
+    ) -> Result<bool, ViewError> {
+        let Some(sort_key) = self.sort_key_of(view, field)? else {
+            return self.append_field(view, field, value).map(|()| true);
+        };
+        let rank = self.rank_of(view, sort_key)?;
+        self.splice(view, rank..rank + 1, Element::packed(sort_key, &[field, value]))
+            .map(|()| false)
+    }
+
+    /// Adds a field that the hash is known not to have.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn append_field(
+        &mut self,
+        view: &mut TransactionView,
+        field: &[u8],
+        value: &[u8],
+    ) -> Result<(), ViewError> {
+        self.insert(view, self.len(), Element::packed(self.head.last_key + 1, &[field, value]))
+    }
+
+    /// Returns a paged hash as a JSON object, or `None` if that would exceed the limit for values.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn document(&self, view: &mut TransactionView) -> Result<Option<Bytes>, ViewError> {
+        let size = usize::try_from(self.paged_bytes().unwrap_or(0) + 1).unwrap_or(usize::MAX);
+        if view.check_value_size(size).is_err() {
+            return Ok(None);
+        }
+        let (reservation, mut json) = (view.reserve(size)?, Vec::with_capacity(size));
+        self.visit(view, 0..self.len(), false, |_, element| {
+            for (text, separator) in element.fields().zip([b',', b':']) {
+                json.push(if json.is_empty() { b'{' } else { separator });
+                write_json_string(&text, &mut json);
+            }
+            Ok::<_, ViewError>(json.len() < size)
+        })?;
+        json.push(b'}');
+        if json.len() != size {
+            return Err(view.inconsistent_parts(&self.key));
+        }
+        Ok(Some(reservation.attach(json.into())))
+    }
+}

@@ -1,0 +1,41 @@
+//! Lists, sets, sorted sets, streams and large hashes, built from ordinary entries.
+//!
+//! The entry under a collection's key is its *head*. It holds the expiry, and its media type names
+//! the kind of collection. A small collection is stored *inline*, as JSON in its head. A large one
+//! is *paged*: its head names a counted B+tree whose *parts* are entries under a reserved prefix.
+//! Commands use only point reads and commit one batch, so no store needs to know about collections.
+//! One entry per element would write less, but a queue would then scan exactly where it has just
+//! deleted, and ranks would take linear time.
+//!
+//! Every change rewrites the head, so the head's revision guards all parts. A transaction reads
+//! parts without conditions and validates only the head. It may therefore see parts of different
+//! ages before its validation fails, and the tree must report any inconsistency as an error.
+//!
+//! Deleting or overwriting a head takes constant time. The garbage collector removes the parts
+//! later.
+
+mod collection;
+mod collector;
+mod documents;
+mod element;
+mod elements;
+mod head;
+mod members;
+mod page;
+mod paged;
+mod part_keys;
+mod requests;
+mod settings;
+mod tree;
+
+pub use self::{
+    collection::Collection,
+    element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
+    elements::{AppendElements, AppendOutcome, ElementsOutcome, ElementsPage},
+    settings::CollectionSettings,
+};
+pub(crate) use self::{
+    documents::is_hash_head,
+    head::{check_inline_head, is_paged_head},
+    part_keys::{AFTER_PARTS, BEFORE_PARTS, is_part},
+};

@@ -1,0 +1,204 @@
+//! Stores the elements of a paged collection in its tree, its overflow values and its index.
+//!
+//! A leaf cell is the sort key followed by a tag. Tag 0 is followed by the payload. Tag 1 is
+//! followed by the hash of the member, the number of the overflow value that holds the payload, and
+//! the element's size. An element can therefore be found and removed without reading its payload.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kvstore_types::{
+    CollectionKind, Key,
+    encoding::{Reader as _, Writer as _},
+};
+
+use super::{
+    element::{Element, has_members, sort_key_bytes},
+    head::PagedHead,
+    part_keys::hash,
+    tree::{CountedTree, PageStore},
+};
+use crate::{TransactionView, ViewError, limits::PREFETCHED_PART_BYTES_MAX};
+
+const IN_PAGE: u8 = 0;
+const IN_OVERFLOW: u8 = 1;
+
+/// A paged collection within a transaction.
+pub(super) struct PagedElements<'a> {
+    pub(super) view: &'a mut TransactionView,
+    pub(super) key: &'a Key,
+    pub(super) kind: CollectionKind,
+    pub(super) head: PagedHead,
+}
+
+/// An element as its leaf stores it.
+pub(super) enum LeafCell {
+    InPage(Element),
+    Overflow { sort_key: u128, member_hash: u128, part: u64, size: u64 },
+}
+
+impl PagedElements<'_> {
+    /// Returns the next cells of a scan in scan order, and removes their ranks from `range`.
+    pub(super) fn next_cells(
+        &mut self,
+        range: &mut Range<u64>,
+        reverse: bool,
+    ) -> Result<Vec<LeafCell>, ViewError> {
+        let mut cells = self.tree().cells(self, range.clone(), reverse)?;
+        if reverse {
+            cells.reverse();
+            range.end -= cells.len() as u64;
+        } else {
+            range.start += cells.len() as u64;
+        }
+        cells.iter().map(|cell| self.decode(cell).ok_or_else(|| self.inconsistency())).collect()
+    }
+
+    /// Reads the small overflow values of several cells at once, where that saves round trips.
+    pub(super) fn prefetch_payloads(&mut self, cells: &[LeafCell]) {
+        self.prefetch(cells.iter().filter_map(|cell| match cell {
+            LeafCell::Overflow { part, size: ..=PREFETCHED_PART_BYTES_MAX, .. } => Some(*part),
+            _ => None,
+        }));
+    }
+
+    pub(super) fn load(&mut self, cell: LeafCell) -> Result<Element, ViewError> {
+        match cell {
+            LeafCell::InPage(element) => Ok(element),
+            LeafCell::Overflow { sort_key, part, .. } => {
+                Ok(Element::new(sort_key, self.read(part)?.ok_or_else(|| self.inconsistency())?))
+            }
+        }
+    }
+
+    /// Returns the number of elements whose sort key is less than `sort_key`.
+    pub(super) fn rank_of(&mut self, sort_key: u128) -> Result<u64, ViewError> {
+        self.tree().rank_of(self, &self.encode_sort_key(sort_key))
+    }
+
+    /// Looks up a member in the index.
+    pub(super) fn sort_key_of(&mut self, member: &[u8]) -> Result<Option<u128>, ViewError> {
+        match self.view.read_part(&self.head.tree.index_key(hash(member)))? {
+            Some(bytes) if bytes.len() != sort_key_bytes(self.kind) => Err(self.inconsistency()),
+            bytes => Ok(bytes.as_deref().map(decode_sort_key)),
+        }
+    }
+
+    /// Removes a range of ranks, which may be empty, and inserts `element` in its place.
+    pub(super) fn splice(
+        &mut self,
+        range: Range<u64>,
+        element: Option<Element>,
+    ) -> Result<(), ViewError> {
+        let mut remaining = range.clone();
+        while !remaining.is_empty() {
+            let cells = self.next_cells(&mut remaining, false)?;
+            cells.into_iter().try_for_each(|cell| self.release(cell))?;
+        }
+        let cell = element.map(|element| self.store(element)).transpose()?;
+        let mut tree = self.tree();
+        tree.splice(self, range, cell.as_deref())?;
+        self.head.length = tree.length;
+        Ok(())
+    }
+
+    /// Writes an element's overflow value and index entry, and returns its cell.
+    fn store(&mut self, element: Element) -> Result<Vec<u8>, ViewError> {
+        let (mut cell, size) = (self.encode_sort_key(element.sort_key), element.size(self.kind));
+        let is_large = element.payload.len() > self.view.collections().payload_in_page_bytes();
+        let is_indexed = has_members(self.kind);
+        let member_hash = if is_large || is_indexed { hash(element.member(self.kind)) } else { 0 };
+        if is_indexed {
+            let key = self.head.tree.index_key(member_hash);
+            self.view.write_part(&key, Some(cell.clone().into()), None)?;
+        }
+        self.head.bytes += size;
+        if is_large {
+            let part = self.allocate();
+            cell.push(IN_OVERFLOW);
+            cell.extend_from_slice(&member_hash.to_le_bytes());
+            cell.put_varint(part);
+            cell.put_varint(size);
+            self.write(part, Some(element.payload))?;
+        } else {
+            cell.reserve(1 + element.payload.len());
+            cell.push(IN_PAGE);
+            cell.extend_from_slice(&element.payload);
+        }
+        Ok(cell)
+    }
+
+    /// Deletes the overflow value and the index entry of a cell.
+    fn release(&mut self, cell: LeafCell) -> Result<(), ViewError> {
+        let is_indexed = has_members(self.kind);
+        let (member_hash, size) = match cell {
+            LeafCell::InPage(element) => {
+                (is_indexed.then(|| hash(element.member(self.kind))), element.size(self.kind))
+            }
+            LeafCell::Overflow { member_hash, part, size, .. } => {
+                self.write(part, None)?;
+                (is_indexed.then_some(member_hash), size)
+            }
+        };
+        self.head.bytes = self.head.bytes.saturating_sub(size);
+        member_hash.map_or(Ok(()), |member_hash| {
+            self.view.write_part(&self.head.tree.index_key(member_hash), None, None)
+        })
+    }
+
+    fn decode(&self, cell: &Bytes) -> Option<LeafCell> {
+        let (sort_key, mut rest) = cell.split_at_checked(sort_key_bytes(self.kind))?;
+        let sort_key = decode_sort_key(sort_key);
+        match rest.take_u8().ok()? {
+            IN_PAGE => Some(LeafCell::InPage(Element::new(sort_key, cell.slice_ref(rest)))),
+            IN_OVERFLOW => Some(LeafCell::Overflow {
+                sort_key,
+                member_hash: u128::from_le_bytes(rest.take_array().ok()?),
+                part: rest.take_varint().ok()?,
+                size: rest.take_varint().ok()?,
+            }),
+            _ => None,
+        }
+    }
+
+    fn encode_sort_key(&self, sort_key: u128) -> Vec<u8> {
+        sort_key.to_be_bytes().into_iter().skip(16 - sort_key_bytes(self.kind)).collect()
+    }
+
+    fn tree(&self) -> CountedTree {
+        CountedTree {
+            key_bytes: sort_key_bytes(self.kind),
+            page_bytes: self.view.collections().page_bytes,
+            length: self.head.length,
+        }
+    }
+}
+
+impl PageStore for PagedElements<'_> {
+    type Error = ViewError;
+
+    fn read(&mut self, page: u64) -> Result<Option<Bytes>, ViewError> {
+        self.view.read_part(&self.head.tree.part_key(page))
+    }
+
+    fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), ViewError> {
+        self.view.write_part(&self.head.tree.part_key(page), bytes, None)
+    }
+
+    fn allocate(&mut self) -> u64 {
+        self.head.last_part += 1;
+        self.head.last_part
+    }
+
+    fn prefetch(&mut self, pages: impl Iterator<Item = u64>) {
+        self.view.prefetch_parts(pages.map(|page| self.head.tree.part_key(page)));
+    }
+
+    fn inconsistency(&self) -> ViewError {
+        self.view.inconsistent_parts(self.key)
+    }
+}
+
+fn decode_sort_key(bytes: &[u8]) -> u128 {
+    bytes.iter().fold(0, |key, byte| key << 8 | u128::from(*byte))
+}

@@ -1,0 +1,281 @@
+//! A counted B+tree of opaque cells. It is a pure data structure that keeps its pages in a
+//! `PageStore`.
+//!
+//! Each inner page counts the elements below each child, so every operation by rank is logarithmic.
+//! Pages are updated in place, and the root is always page 0. A page splits in the middle, except
+//! that an insert at either end of the tree starts a new page, which keeps a queue's pages full. A
+//! page below a quarter of its size merges with a neighbor if both fit. The pages at either end do
+//! not merge, because a queue is about to empty or fill them.
+
+#[cfg(test)]
+mod tests;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::page::{ChildRef, TreePage};
+
+pub(super) const ROOT_PAGE: u64 = 0;
+
+/// The storage for the pages of one tree.
+pub(super) trait PageStore {
+    type Error;
+
+    fn read(&mut self, page: u64) -> Result<Option<Bytes>, Self::Error>;
+    /// Stores a page, or deletes it if `bytes` is `None`.
+    fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), Self::Error>;
+    /// Returns a page number that has never been used.
+    fn allocate(&mut self) -> u64;
+    /// Announces the pages that are likely to be read next.
+    fn prefetch(&mut self, pages: impl Iterator<Item = u64>);
+    /// Returns the error for pages that are missing or do not fit together.
+    fn inconsistency(&self) -> Self::Error;
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CountedTree {
+    /// The width of the sort key at the start of each cell.
+    pub(super) key_bytes: usize,
+    pub(super) page_bytes: usize,
+    pub(super) length: u64,
+}
+
+/// Where a page that has become too large is split.
+#[derive(Clone, Copy)]
+enum SplitPoint {
+    AfterFirst,
+    Middle,
+    BeforeLast,
+}
+
+/// The part of a splice that concerns one page.
+struct PageEdit<'a> {
+    /// The ranks to remove, relative to the page.
+    range: Range<u64>,
+    cell: Option<&'a [u8]>,
+    split: SplitPoint,
+    /// Whether the page is the first and the last one of its level.
+    is_first: bool,
+    is_last: bool,
+}
+
+impl CountedTree {
+    /// Returns the first cells of a range of ranks, or the last ones if `from_end` is set. They are
+    /// in rank order and come from one leaf. The range must not be empty.
+    pub(super) fn cells<S: PageStore>(
+        &self,
+        store: &mut S,
+        range: Range<u64>,
+        from_end: bool,
+    ) -> Result<Vec<Bytes>, S::Error> {
+        let (mut page, mut base) = (self.root(store)?, 0);
+        while page.level() > 0 {
+            let mut end = base;
+            let with_start = page.children().map(|child| {
+                end += child.count;
+                (end - child.count, child)
+            });
+            let mut children: Vec<_> = with_start
+                .skip_while(|(start, child)| start + child.count <= range.start)
+                .take_while(|(start, _)| *start < range.end)
+                .collect();
+            if from_end {
+                children.reverse();
+            }
+            store.prefetch(children.iter().map(|(_, child)| child.page));
+            let &(start, child) = children.first().ok_or_else(|| store.inconsistency())?;
+            (page, base) = (self.child(store, &page, child)?, start);
+        }
+        let position = |rank: u64| usize::try_from(rank.saturating_sub(base)).unwrap_or(usize::MAX);
+        let cells = page.shared_cells(position(range.start)..position(range.end));
+        if cells.is_empty() { Err(store.inconsistency()) } else { Ok(cells) }
+    }
+
+    /// Returns the number of cells whose sort key is less than `key`.
+    pub(super) fn rank_of<S: PageStore>(&self, store: &mut S, key: &[u8]) -> Result<u64, S::Error> {
+        let is_less = |cell: &&[u8]| cell.get(..self.key_bytes).is_some_and(|own| own < key);
+        let (mut page, mut rank) = (self.root(store)?, 0);
+        while page.level() > 0 {
+            let mut last: Option<ChildRef> = None;
+            for cell in page.cells().take_while(is_less) {
+                rank += last.replace(ChildRef::from_cell(cell)).map_or(0, |child| child.count);
+            }
+            let Some(child) = last else { return Ok(rank) };
+            page = self.child(store, &page, child)?;
+        }
+        Ok(rank + page.cells().take_while(is_less).count() as u64)
+    }
+
+    /// Removes a range of ranks, which may be empty, and inserts `cell` in its place. The caller
+    /// must keep the sort keys in order. After an error, the writes must be rolled back.
+    pub(super) fn splice<S: PageStore>(
+        &mut self,
+        store: &mut S,
+        range: Range<u64>,
+        cell: Option<&[u8]>,
+    ) -> Result<(), S::Error> {
+        if range.start > range.end || range.end > self.length {
+            return Err(store.inconsistency());
+        }
+        let split = match (range.end, range.start == self.length) {
+            (0, _) => SplitPoint::AfterFirst,
+            (_, true) => SplitPoint::BeforeLast,
+            _ => SplitPoint::Middle,
+        };
+        let length = self.length - (range.end - range.start) + u64::from(cell.is_some());
+        let (root, edit) =
+            (self.root(store)?, PageEdit { range, cell, split, is_first: true, is_last: true });
+        let mut root = self.edit(store, &root, edit)?;
+        while let Some(child) = only_child(&root) {
+            root = self.child(store, &root, child)?;
+            store.write(child.page, None)?;
+        }
+        if self.must_split(&root) {
+            let (level, number, mut cells) = (root.level(), store.allocate(), Vec::new());
+            self.save(store, (number, root, length), split, &mut cells)?;
+            root = TreePage::empty(level.saturating_add(1)).splice(0..0, &cells);
+        }
+        self.length = length;
+        store.write(ROOT_PAGE, (!root.is_empty()).then(|| root.into_bytes()))
+    }
+
+    /// Applies an edit below a page. Returns the new page, which may be empty or too large.
+    fn edit<S: PageStore>(
+        &self,
+        store: &mut S,
+        page: &TreePage,
+        edit: PageEdit<'_>,
+    ) -> Result<TreePage, S::Error> {
+        let PageEdit { range, mut cell, split, is_first, is_last } = edit;
+        if page.level() == 0 {
+            return Ok(page.splice(range.start as usize..range.end as usize, cell.as_slice()));
+        }
+        let (mut cells, mut underfull, mut replaced) = (Vec::new(), Vec::new(), None);
+        let (mut children, mut end) = (page.children().enumerate().peekable(), 0);
+        while let Some((index, child)) = children.next() {
+            let (start, is_last_child) = (end, children.peek().is_none());
+            end += child.count;
+            if end <= range.start && !is_last_child {
+                continue;
+            }
+            let first_index = replaced.map_or(index, |replaced: Range<usize>| replaced.start);
+            replaced = Some(first_index..index + 1);
+            let edit = PageEdit {
+                range: range.start.saturating_sub(start)..range.end.min(end) - start,
+                cell: cell.take(),
+                split,
+                is_first: is_first && index == 0,
+                is_last: is_last && is_last_child,
+            };
+            let removed = edit.range.end - edit.range.start;
+            let count = child.count - removed + u64::from(edit.cell.is_some());
+            if count == 0 && page.level() == 1 {
+                store.write(child.page, None)?;
+            } else {
+                let may_merge =
+                    (1..child.count).contains(&count) && !edit.is_first && !edit.is_last;
+                let loaded = self.child(store, page, child)?;
+                let edited = self.edit(store, &loaded, edit)?;
+                if may_merge && edited.size() < self.page_bytes / 4 {
+                    underfull.push(first_index + cells.len());
+                }
+                self.save(store, (child.page, edited, count), split, &mut cells)?;
+            }
+            if range.end <= end {
+                break;
+            }
+        }
+        let page = page.splice(replaced.ok_or_else(|| store.inconsistency())?, &cells);
+        underfull.into_iter().rev().try_fold(page, |page, index| self.merge(store, page, index))
+    }
+
+    /// Stores a page with `count` elements as zero, one or two pages, and appends the cells that
+    /// refer to them.
+    fn save<S: PageStore>(
+        &self,
+        store: &mut S,
+        (number, page, count): (u64, TreePage, u64),
+        split: SplitPoint,
+        cells: &mut Vec<Vec<u8>>,
+    ) -> Result<(), S::Error> {
+        if page.is_empty() {
+            return store.write(number, None);
+        }
+        if !self.must_split(&page) {
+            cells.push(page.parent_cell(self.key_bytes, number, count));
+            return store.write(number, Some(page.into_bytes()));
+        }
+        let last = page.cells().count() - 1;
+        let index = match split {
+            SplitPoint::AfterFirst => 1,
+            SplitPoint::Middle => page.middle().clamp(1, last),
+            SplitPoint::BeforeLast => last,
+        };
+        for (number, half) in [number, store.allocate()].into_iter().zip(page.split(index)) {
+            cells.push(half.parent_cell(self.key_bytes, number, half.count()));
+            store.write(number, Some(half.into_bytes()))?;
+        }
+        Ok(())
+    }
+
+    /// Merges the child at `index` with its left or right neighbor, if both fit into one page.
+    fn merge<S: PageStore>(
+        &self,
+        store: &mut S,
+        parent: TreePage,
+        index: usize,
+    ) -> Result<TreePage, S::Error> {
+        for first in index.checked_sub(1).into_iter().chain([index]) {
+            let pair: Vec<ChildRef> = parent.children().skip(first).take(2).collect();
+            let [left, right] = *pair else { continue };
+            let joined =
+                self.child(store, &parent, left)?.join(&self.child(store, &parent, right)?);
+            if !self.must_split(&joined) {
+                let cell = joined.parent_cell(self.key_bytes, left.page, left.count + right.count);
+                store.write(left.page, Some(joined.into_bytes()))?;
+                store.write(right.page, None)?;
+                return Ok(parent.splice(first..first + 2, &[cell]));
+            }
+        }
+        Ok(parent)
+    }
+
+    /// An inner page needs four children to split, so that the height stays logarithmic even if the
+    /// pages are tiny.
+    fn must_split(&self, page: &TreePage) -> bool {
+        let cells_min = if page.level() == 0 { 2 } else { 4 };
+        page.size() > self.page_bytes && page.cells().nth(cells_min - 1).is_some()
+    }
+
+    fn root<S: PageStore>(&self, store: &mut S) -> Result<TreePage, S::Error> {
+        match self.length {
+            0 => Ok(TreePage::empty(0)),
+            count => self.load(store, ChildRef { page: ROOT_PAGE, count }),
+        }
+    }
+
+    /// Loads a child. Checking its level makes every descent end, even in inconsistent pages.
+    fn child<S: PageStore>(
+        &self,
+        store: &mut S,
+        parent: &TreePage,
+        child: ChildRef,
+    ) -> Result<TreePage, S::Error> {
+        let page = self.load(store, child)?;
+        let fits = parent.level().checked_sub(1) == Some(page.level());
+        if fits { Ok(page) } else { Err(store.inconsistency()) }
+    }
+
+    fn load<S: PageStore>(&self, store: &mut S, child: ChildRef) -> Result<TreePage, S::Error> {
+        let bytes = store.read(child.page)?;
+        bytes
+            .and_then(|bytes| TreePage::decode(bytes, self.key_bytes, child.count))
+            .ok_or_else(|| store.inconsistency())
+    }
+}
+
+fn only_child(page: &TreePage) -> Option<ChildRef> {
+    let mut children = page.children();
+    children.next().filter(|_| page.level() > 0 && children.next().is_none())
+}

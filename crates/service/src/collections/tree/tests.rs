@@ -1,0 +1,192 @@
+//! Compares the tree with a vector, and checks its structure after every operation.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+
+use super::*;
+
+#[derive(Clone, Default)]
+struct MemoryPages {
+    pages: BTreeMap<u64, Bytes>,
+    last: u64,
+}
+
+impl PageStore for MemoryPages {
+    type Error = ();
+
+    fn read(&mut self, page: u64) -> Result<Option<Bytes>, ()> {
+        Ok(self.pages.get(&page).cloned())
+    }
+
+    fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), ()> {
+        match bytes {
+            Some(bytes) => self.pages.insert(page, bytes),
+            None => self.pages.remove(&page),
+        };
+        Ok(())
+    }
+
+    fn allocate(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
+    fn prefetch(&mut self, _: impl Iterator<Item = u64>) {}
+
+    fn inconsistency(&self) {}
+}
+
+#[derive(Debug, Clone)]
+enum TreeOperation {
+    /// Inserts several cells with this sort key and payload size. Keys 0 and 255 are the ends.
+    Insert(u8, usize, usize),
+    Replace(prop::sample::Index, usize),
+    Remove(prop::sample::Index, usize),
+}
+
+fn operations() -> impl Strategy<Value = Vec<TreeOperation>> {
+    let key = prop_oneof![Just(0), Just(255), any::<u8>()];
+    let index = any::<prop::sample::Index>;
+    let operation = prop_oneof![
+        6 => (key, 0..20_usize, 1..20_usize)
+            .prop_map(|(key, size, count)| TreeOperation::Insert(key, size, count)),
+        1 => (index(), 0..40_usize).prop_map(|(at, size)| TreeOperation::Replace(at, size)),
+        4 => (index(), prop_oneof![4 => 0..4_usize, 1 => 0..120_usize])
+            .prop_map(|(at, count)| TreeOperation::Remove(at, count)),
+    ];
+    prop::collection::vec(operation, 1..100)
+}
+
+#[derive(Clone)]
+struct TreeModel {
+    tree: CountedTree,
+    store: MemoryPages,
+    cells: Vec<Vec<u8>>,
+}
+
+impl TreeModel {
+    fn new(page_bytes: usize) -> Self {
+        let tree = CountedTree { key_bytes: 1, page_bytes, length: 0 };
+        Self { tree, store: MemoryPages::default(), cells: Vec::new() }
+    }
+
+    fn splice(&mut self, range: Range<usize>, cell: Option<Vec<u8>>) {
+        let ranks = range.start as u64..range.end as u64;
+        self.tree.splice(&mut self.store, ranks, cell.as_deref()).unwrap();
+        self.cells.splice(range, cell);
+    }
+
+    fn apply(&mut self, operation: &TreeOperation) {
+        let cell = |key, size, tag: usize| [vec![key], vec![tag as u8; size]].concat();
+        match *operation {
+            TreeOperation::Insert(key, size, count) => {
+                for _ in 0..count {
+                    let at = self.cells.partition_point(|cell| key > 0 && cell[0] <= key);
+                    self.splice(at..at, Some(cell(key, size, self.cells.len())));
+                }
+            }
+            TreeOperation::Replace(at, size) if !self.cells.is_empty() => {
+                let at = at.index(self.cells.len());
+                self.splice(at..at + 1, Some(cell(self.cells[at][0], size, at)));
+            }
+            TreeOperation::Replace(..) => {}
+            TreeOperation::Remove(at, count) => {
+                let at = at.index(self.cells.len() + 1);
+                self.splice(at..(at + count).min(self.cells.len()), None);
+            }
+        }
+    }
+
+    fn read(&mut self, mut range: Range<u64>, from_end: bool) -> Result<Vec<Bytes>, ()> {
+        let mut found = Vec::new();
+        while !range.is_empty() {
+            let cells = self.tree.cells(&mut self.store, range.clone(), from_end)?;
+            if from_end {
+                range.end -= cells.len() as u64;
+                found.splice(0..0, cells);
+            } else {
+                range.start += cells.len() as u64;
+                found.extend(cells);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Checks the sort keys of inner pages, and returns the number of pages below `page`.
+    fn check_page(&mut self, page: &TreePage) -> usize {
+        let cells = page.cells().filter(|_| page.level() > 0);
+        let check_child = |cell: &[u8]| {
+            let child = self.tree.child(&mut self.store, page, ChildRef::from_cell(cell)).unwrap();
+            assert_eq!(child.cells().next().unwrap()[0], cell[0], "the lowest sort key");
+            1 + self.check_page(&child)
+        };
+        cells.map(check_child).sum()
+    }
+
+    fn check(&mut self) {
+        let length = self.cells.len();
+        assert_eq!(self.tree.length, length as u64);
+        assert_eq!(self.read(0..length as u64, false).unwrap(), self.cells);
+        let middle = self.read(length as u64 / 3..length as u64 / 2, true).unwrap();
+        assert_eq!(middle, self.cells[length / 3..length / 2]);
+        for key in [0, 1, 77, 200, 255] {
+            let expected = self.cells.partition_point(|cell| cell[0] < key) as u64;
+            assert_eq!(self.tree.rank_of(&mut self.store, &[key]), Ok(expected), "key {key}");
+        }
+        let root = self.tree.root(&mut self.store).unwrap();
+        let reachable = self.check_page(&root) + usize::from(length > 0);
+        assert_eq!(reachable, self.store.pages.len(), "a page has leaked");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(150))]
+
+    #[test]
+    fn tree_behaves_like_a_vector(operations in operations(), page_bytes in 32..300_usize) {
+        let mut model = TreeModel::new(page_bytes);
+        for operation in &operations {
+            model.apply(operation);
+            model.check();
+        }
+        model.splice(0..model.cells.len(), None);
+        model.check();
+    }
+
+    /// A transaction sees such a mixture if another node writes while it reads.
+    #[test]
+    fn pages_of_different_ages_cause_no_panic_or_endless_loop(
+        (before, after) in (operations(), operations()),
+        stale in any::<u64>(),
+    ) {
+        let mut old = TreeModel::new(64);
+        before.iter().for_each(|operation| old.apply(operation));
+        let mut new = old.clone();
+        after.iter().take(3).for_each(|operation| new.apply(operation));
+        new.store.pages.retain(|page, _| stale >> (page % 64) & 1 == 0);
+        old.store.pages.extend(new.store.pages);
+        let length = old.tree.length;
+        if let Ok(cells) = old.read(0..length, stale % 2 == 0) {
+            prop_assert_eq!(cells.len() as u64, length);
+        }
+        prop_assert!(old.tree.rank_of(&mut old.store, &[99]).unwrap_or(0) <= length);
+        let _ = old.tree.splice(&mut old.store, length / 3..length / 2, Some(&[99]));
+    }
+}
+
+#[test]
+fn queue_keeps_its_pages_full_and_random_removals_merge_them() {
+    let mut model = TreeModel::new(200);
+    let size = |model: &TreeModel| model.store.pages.len() * 200;
+    for key in [0, 255] {
+        model.apply(&TreeOperation::Insert(key, 7, 2_000));
+    }
+    assert!(size(&model) < 4_000 * 10 * 5 / 4, "{} bytes", size(&model));
+    for step in 0..3_800 {
+        let at = step * 7_919 % model.cells.len();
+        model.splice(at..at + 1, None);
+    }
+    model.check();
+    assert!(size(&model) < 200 * 10 * 5, "{} bytes", size(&model));
+}

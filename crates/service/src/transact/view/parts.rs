@@ -1,0 +1,159 @@
+//! A transaction's access to the parts of collections. The caller has checked the permission for
+//! the head, and the head's revision guards the parts, so they get no conditions and no locks. A
+//! part occupies a slot only if it is written.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_types::{Header, Key, Projection, Ttl, limits::ITEM_OVERHEAD_BYTES};
+
+use super::{TransactionView, is_paged_entry};
+use crate::{
+    CollectionSettings, ServiceError, TransactionValue, ViewError,
+    limits::{
+        INLINE_TIME_MS_MAX, PART_CACHE_BYTES_MAX, PARTS_TIME_MS_MAX, PREFETCHED_PART_BYTES_MAX,
+        PREFETCHED_PARTS_MAX,
+    },
+    transact::slot::{KeySlot, ReadDependency},
+};
+
+/// The clock is read once in this many accesses.
+const ACCESSES_PER_TIME_CHECK: u32 = 16;
+
+impl TransactionView {
+    #[must_use]
+    pub const fn collections(&self) -> &CollectionSettings {
+        &self.resources.collections
+    }
+
+    /// Returns whether collections may be created. See [`kvstore_storage::Store`].
+    #[must_use]
+    pub fn supports_collections(&self) -> bool {
+        self.resources.store.supports_collections()
+    }
+
+    /// Returns whether the value of any declared key is the head of a paged collection.
+    #[must_use]
+    pub const fn has_paged_heads(&self) -> bool {
+        self.has_paged_heads
+    }
+
+    /// Returns whether the value that was read for a key is the head of a paged collection.
+    #[must_use]
+    pub fn is_paged_head(&self, key: &Key) -> bool {
+        self.find_slot(key).and_then(KeySlot::entry).is_some_and(is_paged_entry)
+    }
+
+    /// Returns the header that was read for a key.
+    pub(crate) fn stored_header(&self, key: &Key) -> Option<Header> {
+        Some(self.find_slot(key)?.entry()?.header)
+    }
+
+    pub(crate) fn read_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {
+        self.check_time()?;
+        // The job must wait for the validation of its group.
+        self.usage.may_see_others = true;
+        if let Some(change) = self.find_slot(key).and_then(|slot| slot.change.as_ref()) {
+            return Ok(change.as_ref().map(|content| content.bytes.clone()));
+        }
+        self.has_read_parts = true;
+        if self.reads_locally {
+            return Ok(self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value));
+        }
+        if !self.resources.store.capabilities().common_snapshot {
+            // A new head may become visible before its parts, so each part needs a condition.
+            return self.read_validated_part(key);
+        }
+        if let Some(cached) = self.part_cache.0.get(key) {
+            return Ok(cached.clone());
+        }
+        let value = self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value);
+        self.cache_part(key.clone(), value.clone());
+        Ok(value)
+    }
+
+    /// Reads a part that no head guards, and makes it a condition of the commit.
+    pub(crate) fn read_validated_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {
+        self.usage.may_see_others = true;
+        Ok(self.read_value(key, Projection::Full, ReadDependency::Revision)?.map(|part| part.bytes))
+    }
+
+    /// Stores a part, or deletes it if `bytes` is `None`.
+    pub(crate) fn write_part(
+        &mut self,
+        key: &Key,
+        bytes: Option<Bytes>,
+        ttl: Option<Ttl>,
+    ) -> Result<(), ViewError> {
+        self.check_time()?;
+        if bytes.is_some() && self.find_slot(key).is_none() {
+            self.charge_slot(bytes.as_ref())?;
+        }
+        let bytes = bytes.map(|bytes| self.reserve_if_large(bytes)).transpose()?;
+        self.change(key, bytes.map(|bytes| TransactionValue { bytes, media_type: None, ttl }))
+    }
+
+    /// Reads several parts from a remote store with one query, unless the first one is known.
+    pub(crate) fn prefetch_parts(&mut self, keys: impl Iterator<Item = Key>) {
+        let store = &self.resources.store;
+        if self.reads_locally || !store.capabilities().common_snapshot {
+            return;
+        }
+        let is_unknown =
+            |key: &Key| !self.part_cache.0.contains_key(key) && self.find_slot(key).is_none();
+        let keys: Vec<Key> = keys.take(PREFETCHED_PARTS_MAX).take_while(is_unknown).collect();
+        // After an error, the parts are read one at a time, which reports it.
+        if let ([_, _, ..], Some(runtime)) = (&*keys, &self.runtime)
+            && let Ok(read) = runtime.block_on(Arc::clone(store).read_many(&keys, self.consistency))
+        {
+            for (key, entry) in keys.into_iter().zip(read.value) {
+                self.cache_part(key, entry.and_then(|entry| entry.value));
+            }
+        }
+    }
+
+    /// Returns the error for parts that do not fit together. Usually another node has changed the
+    /// collection. The validation of the head then fails, and no client sees this error.
+    pub(crate) fn inconsistent_parts(&self, head: &Key) -> ViewError {
+        let problem = format!("the elements of {head:?} are incomplete");
+        let error = if self.resources.store.capabilities().common_snapshot {
+            StoreError::Corrupt(problem)
+        } else {
+            // Even the validation can see part of a commit here.
+            RejectionReason::Contention.caused_by(problem)
+        };
+        ServiceError::from(error).into()
+    }
+
+    /// Counts a step of work. Fails if the job must move to a thread or has run out of time.
+    pub(crate) fn check_time(&mut self) -> Result<(), ViewError> {
+        self.part_accesses = self.part_accesses.wrapping_add(1);
+        if !self.part_accesses.is_multiple_of(ACCESSES_PER_TIME_CHECK) {
+            return Ok(());
+        }
+        let now = Instant::now();
+        let elapsed = now - *self.started.get_or_insert(now);
+        if elapsed > Duration::from_millis(INLINE_TIME_MS_MAX) && !self.is_on_thread() {
+            self.require_thread()?;
+        }
+        let is_over = elapsed > Duration::from_millis(PARTS_TIME_MS_MAX)
+            || self.time_limit.is_some_and(|limit| now >= limit);
+        if is_over { Err(ViewError::TimedOut) } else { Ok(()) }
+    }
+
+    fn cache_part(&mut self, key: Key, value: Option<Bytes>) {
+        let ((parts, total), bytes) = (&mut self.part_cache, value.as_ref().map_or(0, Bytes::len));
+        if bytes as u64 <= PREFETCHED_PART_BYTES_MAX {
+            if *total > PART_CACHE_BYTES_MAX {
+                parts.clear();
+                *total = 0;
+            }
+            *total += bytes + ITEM_OVERHEAD_BYTES;
+            parts.insert(key, value);
+        }
+    }
+}

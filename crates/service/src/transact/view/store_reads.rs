@@ -1,0 +1,135 @@
+//! The reads that a transaction makes while it runs: undeclared keys and listings.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use kvstore_storage::{ReservedRead, StoreError};
+use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
+
+use super::TransactionView;
+use crate::{
+    Permission, ServiceError, TransactionValue, ViewError, collections::is_part,
+    limits::INLINE_READ_BYTES_MAX, messages, read_page::read_page, transact::slot::ReadDependency,
+};
+
+impl TransactionView {
+    /// Call this before work that may be slow or may block.
+    ///
+    /// # Errors
+    /// Fails on an async worker. A transaction that [may block](super::TransactionSpec::may_block)
+    /// is then rolled back and runs again on a thread.
+    pub fn require_thread(&mut self) -> Result<(), ServiceError> {
+        self.block_on_read(async { Ok(()) })
+    }
+
+    /// Calls `visit` for each key in one page of a range, taking pending writes into account. The
+    /// query's projection determines whether values are included. Returns the cursor for the next
+    /// page.
+    ///
+    /// Listed keys do not become conditions of the commit.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn list(
+        &mut self,
+        query: &RangeQuery,
+        mut visit: impl FnMut(&Key, &TransactionValue),
+    ) -> Result<Option<Key>, ViewError> {
+        self.caller.check_range(Permission::Read, &query.range)?;
+        self.usage.may_see_others = true;
+        let store = Arc::clone(&self.resources.store);
+        let ReservedRead { value: Page { entries, next, .. }, reservation: _reservation } =
+            self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
+        let is_changed = |key| self.find_slot(key).is_some_and(|slot| slot.change.is_some());
+        entries
+            .iter()
+            .filter(|entry| !is_changed(&entry.key))
+            .for_each(|entry| visit(&entry.key, &TransactionValue::from_entry(entry)));
+        let is_on_page = |key: &Key| {
+            query.range.contains(key)
+                && !messages::is_reserved(key.as_str())
+                && !is_part(key.as_str())
+                && query.after.as_ref().is_none_or(|after| key > after)
+                && next.as_ref().is_none_or(|last| key <= last)
+        };
+        for slot in self.slots.iter().filter(|slot| is_on_page(&slot.key)) {
+            slot.change.iter().flatten().for_each(|content| visit(&slot.key, content));
+        }
+        Ok(next)
+    }
+
+    /// Prepares for reads of undeclared keys. `has_read` says whether a linearizable read has
+    /// finished since the transactions arrived. A cluster node's own data is then recent enough, so
+    /// a group waits for only one read barrier.
+    pub(in crate::transact) fn allow_undeclared_reads(&mut self, has_read: bool) {
+        self.reads_locally = self.resources.store.capabilities().store_wide_order;
+        if self.reads_locally && has_read {
+            self.consistency = Consistency::Stale;
+        }
+    }
+
+    pub(in crate::transact) const fn reads_locally(&self) -> bool {
+        self.reads_locally
+    }
+
+    /// Reads an entry from the store. On an async worker, this only succeeds if the entry is small
+    /// and in memory.
+    pub(super) fn read_stored(
+        &mut self,
+        key: &Key,
+        projection: Projection,
+    ) -> Result<Option<Entry>, ServiceError> {
+        let store = Arc::clone(&self.resources.store);
+        let mut read = store.read(key, projection, self.consistency);
+        let is_small = |entry: &Option<Entry>| {
+            entry.iter().flat_map(|entry| &entry.value).all(|v| v.len() <= INLINE_READ_BYTES_MAX)
+        };
+        let entry = match self.reads_locally.then(|| (&mut read).now_or_never()).flatten() {
+            Some(Ok(entry)) if self.is_on_thread() || is_small(&entry) => entry,
+            Some(result) => self.block_on_read(async { result })?,
+            None => self.block_on_read(read)?,
+        };
+        if self.reads_locally {
+            self.consistency = Consistency::Stale;
+        }
+        Ok(entry)
+    }
+
+    pub(super) fn read_value(
+        &mut self,
+        key: &Key,
+        projection: Projection,
+        dependency: ReadDependency,
+    ) -> Result<Option<TransactionValue>, ViewError> {
+        self.usage.has_read = true;
+        let (_, slot) = self.slot(key)?;
+        if let Some(change) = &slot.change {
+            return Ok(change.clone());
+        }
+        let lacks_value = |entry: &Entry| projection == Projection::Full && entry.value.is_none();
+        if slot.stored.as_ref().is_none_or(|stored| stored.as_ref().is_some_and(lacks_value)) {
+            let revision =
+                |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
+            let before = slot.stored.as_ref().map(revision);
+            let entry = self.read_stored(key, projection)?;
+            self.charge_slot(entry.as_ref().and_then(|entry| entry.value.as_ref()))?;
+            self.torn
+                .extend(before.filter(|before| *before != revision(&entry)).map(|_| key.clone()));
+            self.slot(key)?.1.stored = Some(entry);
+        }
+        let (_, slot) = self.slot(key)?;
+        slot.dependency = slot.dependency.max(dependency);
+        Ok(slot.entry().map(TransactionValue::from_entry))
+    }
+
+    pub(super) fn block_on_read<T>(
+        &mut self,
+        read: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, ServiceError> {
+        let result = match &self.runtime {
+            Some(runtime) => runtime.block_on(read),
+            None => Err(StoreError::NotSupported("a transaction tried to block an async worker")),
+        };
+        result.map_err(|error| self.failure.insert(error.into()).clone())
+    }
+}

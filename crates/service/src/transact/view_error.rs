@@ -1,0 +1,40 @@
+//! The errors that a transaction gets from its view.
+
+use kvstore_storage::RejectionReason;
+use kvstore_types::limits::TRANSACTION_ITEMS_MAX;
+
+use crate::{ServiceError, limits::MESSAGES_MAX};
+
+/// The reason why an access to a view failed.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ViewError {
+    /// The commit would have too many entries.
+    #[error(
+        "a transaction can use at most {TRANSACTION_ITEMS_MAX} keys, including the entries that \
+         hold the elements that it changes, and can publish at most {MESSAGES_MAX} messages"
+    )]
+    TooManyKeys,
+    /// The commit would exceed the maximum request size.
+    #[error("a transaction can write at most {0} bytes (max_body_bytes)")]
+    TooManyBytes(usize),
+    /// The transaction spent too much time on the parts of collections.
+    #[error("the command ran for too long and was rolled back")]
+    TimedOut,
+    /// The key does not hold the expected kind of collection.
+    #[error("the key holds a different type of value")]
+    WrongType,
+    /// A permission is missing, a limit was reached, or the store failed.
+    #[error(transparent)]
+    Service(#[from] ServiceError),
+}
+
+/// Converts the error of an HTTP request's transaction on a collection.
+impl From<ViewError> for ServiceError {
+    fn from(error: ViewError) -> Self {
+        match error {
+            ViewError::Service(error) => error,
+            ViewError::TimedOut => RejectionReason::ReadTimeout.into(),
+            error => Self::InvalidCollection { reason: error.to_string(), item: None },
+        }
+    }
+}
