@@ -46,6 +46,8 @@ pub(crate) enum CommandKind {
     Write,
     /// Writes its keys, possibly in another database.
     Transfer,
+    /// Waits for elements, unless it is part of a transaction. The handler makes one attempt.
+    Blocking,
     /// May list keys.
     Listing,
     /// `FLUSHDB` and `FLUSHALL`.
@@ -70,6 +72,12 @@ pub(crate) enum KeyPositions {
     Pairs,
     /// The second argument is the number of keys that follow it.
     Counted,
+    /// The first argument is the number of keys that follow it.
+    CountedFirst,
+    /// All arguments except the timeout at the end.
+    AllButLast,
+    /// The first half of the arguments after `STREAMS`.
+    Streams,
 }
 
 /// An entry in the command table.
@@ -91,8 +99,9 @@ impl CommandSpec {
         arity_allows(self.arity, arguments)
     }
 
-    pub(crate) const fn writes(&self) -> bool {
+    pub(crate) fn writes(&self) -> bool {
         matches!(self.kind, CommandKind::Write | CommandKind::Transfer | CommandKind::Flush)
+            || (self.kind == CommandKind::Blocking && self.keys != KeyPositions::Streams)
     }
 
     /// Returns whether the transaction may need a blocking thread. That is the case if this
@@ -115,6 +124,24 @@ impl CommandSpec {
             || self.name.contains("expire")
     }
 
+    /// Returns whether the command may need more than the head of a paged collection.
+    pub(crate) fn reads_elements(&self) -> bool {
+        !self.ignores_value()
+            && !matches!(self.name, "llen" | "scard" | "zcard" | "xlen" | "hlen" | "memory")
+    }
+
+    /// Returns whether the command parses its values, which takes time if they are large.
+    pub(crate) fn parses_values(&self) -> bool {
+        self.kind != CommandKind::Get
+            && self.read_requirement == ReadRequirement::Value
+            && !matches!(self.name, "mget" | "strlen" | "getrange" | "substr" | "type")
+    }
+
+    /// Returns whether the command removes a range of elements, which it can do in batches.
+    pub(crate) fn removes_range(&self) -> bool {
+        matches!(self.name, "ltrim" | "xtrim") || self.name.starts_with("zremrange")
+    }
+
     /// Returns the maximum number of keys in a call with this number of arguments, including the
     /// command name.
     pub(crate) const fn keys_max(&self, arguments: usize) -> usize {
@@ -122,7 +149,7 @@ impl CommandSpec {
             KeyPositions::None | KeyPositions::First | KeyPositions::Second => 1,
             KeyPositions::FirstTwo => 2,
             KeyPositions::Pairs => arguments / 2,
-            KeyPositions::All | KeyPositions::Counted => arguments,
+            _ => arguments,
         }
     }
 
@@ -130,8 +157,11 @@ impl CommandSpec {
         &self,
         arguments: &'a [Bytes],
     ) -> impl Iterator<Item = &'a Bytes> + use<'a> {
-        let counted = || {
-            arguments.get(1).and_then(|count| usize::try_from(integer(count)?).ok()).unwrap_or(0)
+        let counted = |index: usize| {
+            arguments
+                .get(index)
+                .and_then(|count| usize::try_from(integer(count)?).ok())
+                .unwrap_or(0)
         };
         let (skipped, step, count) = match self.keys {
             KeyPositions::None => (0, 1, 0),
@@ -140,14 +170,20 @@ impl CommandSpec {
             KeyPositions::FirstTwo => (0, 1, 2),
             KeyPositions::All => (0, 1, usize::MAX),
             KeyPositions::Pairs => (0, 2, usize::MAX),
-            KeyPositions::Counted => (2, 1, counted()),
+            KeyPositions::Counted => (2, 1, counted(1)),
+            KeyPositions::CountedFirst => (1, 1, counted(0)),
+            KeyPositions::AllButLast => (0, 1, arguments.len().saturating_sub(1)),
+            KeyPositions::Streams => {
+                let at = arguments.iter().position(|word| word.eq_ignore_ascii_case(b"streams"));
+                at.map_or((0, 1, 0), |at| (at + 1, 1, (arguments.len() - at - 1) / 2))
+            }
         };
         arguments.iter().skip(skipped).step_by(step).take(count)
     }
 }
 
 /// A command with its arguments.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct CommandCall {
     pub(crate) spec: &'static CommandSpec,
     pub(crate) arguments: Vec<Bytes>,
@@ -158,8 +194,11 @@ impl CommandCall {
     pub(crate) fn steps(&self) -> usize {
         let bytes: usize = self.arguments.iter().map(Bytes::len).sum();
         let extra = match (self.spec.name, &*self.arguments) {
-            // Each byte of the pattern can be compared with each byte of the hash.
-            ("hscan", _) => bytes,
+            // Each byte of the pattern can be compared with each byte of the value.
+            ("hscan" | "sscan" | "zscan", _) => bytes,
+            ("srandmember", [_, count]) => {
+                integer(count).map_or(0, |count| count.unsigned_abs().min(u32::MAX.into()) as usize)
+            }
             ("setrange", [_, offset, _]) => {
                 integer(offset).and_then(|offset| u32::try_from(offset).ok()).unwrap_or(0) as usize
                     / STEP_BYTES
@@ -230,6 +269,17 @@ pub(crate) struct GroupState {
     /// The memory used by the replies so far.
     pub(crate) meter: MemoryMeter,
     pub(crate) counted: CountedReceivers,
+    /// Set if the command removes a range that is too large for one transaction.
+    pub(crate) removal: Option<RemovalBatch>,
+}
+
+/// One of the transactions that together remove a large range of elements.
+pub(crate) struct RemovalBatch {
+    pub(crate) elements_left: u64,
+    /// Whether the command must be repeated.
+    pub(crate) is_incomplete: bool,
+    /// The indexes with which it must be repeated, if it has any.
+    pub(crate) indexes: Option<[i64; 2]>,
 }
 
 /// The context in which a command runs.

@@ -16,7 +16,7 @@ use kvstore_types::{Key, Revision};
 use crate::{
     channels::{Subscription, SubscriptionKind},
     client::{ClientSettings, ReplyMode},
-    command::{CommandCall, CommandResult, CommandSpec, KeyPositions},
+    command::{CommandCall, CommandKind, CommandResult, CommandSpec},
     error::{CommandError, display_bytes},
     mailbox::Mailbox,
     metrics::CommandMetrics,
@@ -179,7 +179,7 @@ impl RespConnection<'_> {
             peer = self.client.peer.map(tracing::field::display),
             token = Some(&*self.client.user).filter(|user| !user.is_empty()),
             command = request.spec.map_or("unknown", |spec| spec.name),
-            key = request.spec.filter(|spec| !matches!(spec.keys, KeyPositions::None | KeyPositions::Counted)).map(|_| tracing::field::debug(display_bytes(request.argument(1)))),
+            key = request.call().filter(|call| call.spec.kind != CommandKind::Script).and_then(|call| Some(tracing::field::debug(display_bytes(call.spec.key_names(&call.arguments).next()?).into_owned()))),
             error = error.map(|code| tracing::field::debug(display_bytes(code))),
             "answered"
         );

@@ -19,6 +19,7 @@ pub(crate) const NOT_FINITE: CommandError =
     CommandError::text("ERR increment would produce NaN or Infinity");
 pub(crate) const WRONG_TYPE: CommandError =
     CommandError::text("WRONGTYPE Operation against a key holding the wrong kind of value");
+pub(crate) const NO_KEY: CommandError = CommandError::text("ERR no such key");
 pub(crate) const NO_AUTH: CommandError = CommandError::text("NOAUTH Authentication required.");
 pub(crate) const TIMED_OUT: CommandError =
     CommandError::Limit("the command ran for too long and was rolled back");
@@ -37,6 +38,16 @@ pub(crate) enum CommandError {
     /// whole `EXEC`.
     Limit(&'static str),
     Rejected(Box<ViewError>),
+    /// The error that the leader reported for a forwarded transaction.
+    Remote(Box<RemoteError>),
+}
+
+/// An error message together with the answers of the `CommandError` methods of the same names.
+#[derive(Debug, Clone)]
+pub(crate) struct RemoteError {
+    pub(crate) text: String,
+    pub(crate) is_retryable: bool,
+    pub(crate) may_succeed_individually: bool,
 }
 
 impl CommandError {
@@ -57,6 +68,7 @@ impl CommandError {
         let error = match self {
             Self::Text(text) => return text.into_owned(),
             Self::Limit(text) => return format!("ERR {text}"),
+            Self::Remote(error) => return error.text,
             Self::Rejected(error) => *error,
         };
         match error {
@@ -84,12 +96,32 @@ impl CommandError {
 
     /// Returns whether the same command may succeed later.
     pub(crate) fn is_retryable(&self) -> bool {
-        matches!(self, Self::Rejected(error) if matches!(&**error, ViewError::Service(error) if error.is_retryable()))
+        match self {
+            Self::Rejected(error) => {
+                matches!(&**error, ViewError::Service(error) if error.is_retryable())
+            }
+            Self::Remote(error) => error.is_retryable,
+            Self::Text(_) | Self::Limit(_) => false,
+        }
+    }
+
+    /// Returns whether the command may have been applied.
+    pub(crate) fn is_outcome_unknown(&self) -> bool {
+        match self {
+            Self::Rejected(error) => {
+                matches!(&**error, ViewError::Service(error) if error.is_outcome_unknown())
+            }
+            Self::Remote(error) => error.text.starts_with("UNKNOWN "),
+            Self::Text(_) | Self::Limit(_) => false,
+        }
     }
 
     /// Returns whether, after a group of pipelined commands failed with this error, the commands
     /// may succeed if they are retried one at a time. If so, none of them was applied.
     pub(crate) fn may_succeed_individually(&self) -> bool {
+        if let Self::Remote(error) = self {
+            return error.may_succeed_individually;
+        }
         let Self::Rejected(error) = self else { return matches!(self, Self::Limit(_)) };
         match &**error {
             ViewError::Service(error @ ServiceError::Rejected(_)) => error.may_succeed_in_parts(),
@@ -145,7 +177,11 @@ impl From<String> for CommandError {
 
 impl From<ViewError> for CommandError {
     fn from(error: ViewError) -> Self {
-        Self::Rejected(Box::new(error))
+        match error {
+            ViewError::WrongType => WRONG_TYPE,
+            ViewError::TimedOut => TIMED_OUT,
+            error => Self::Rejected(Box::new(error)),
+        }
     }
 }
 

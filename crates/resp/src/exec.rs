@@ -4,19 +4,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_service::{Caller, RejectionReason, Session, ViewError};
+use kvstore_service::{Caller, RejectionReason, Session};
 use kvstore_types::{
     Consistency, Projection,
     limits::{BATCH_ITEMS_MAX, ITEM_OVERHEAD_BYTES},
 };
 
 use crate::{
-    command::{CommandCall, CommandContext, CommandKind, CommandResult},
+    command::{CommandCall, CommandKind, CommandResult},
     connection::{RespConnection, TransactionQueue, WatchedKeys},
     error::CommandError,
     limits::RETRIES_MAX,
     reply::Reply,
-    writes::{CommandResults, TransactionPlan},
+    transaction::{CommandResults, TransactionMode, TransactionPlan},
 };
 
 impl RespConnection<'_> {
@@ -99,7 +99,7 @@ impl RespConnection<'_> {
         let watched = self.watched();
         let had_failed = std::mem::replace(&mut watched.has_failed, true);
         if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
-            return Err(ViewError::TooManyKeys.into());
+            return Err(format!("ERR a connection can watch at most {BATCH_ITEMS_MAX} keys").into());
         }
         for name in names {
             let key = database.key(name)?;
@@ -140,26 +140,10 @@ impl RespConnection<'_> {
         let changes_client = calls
             .iter()
             .any(|call| matches!(call.spec.kind, CommandKind::Session | CommandKind::Plain));
-        let keys = watched.iter().map(|(key, _)| key.clone()).collect();
-        let plan = TransactionPlan { calls: calls.into(), watched: keys, retries: RETRIES_MAX };
-        let body = move |context: &mut CommandContext<'_>, calls: &[CommandCall]| {
-            for (key, revision) in &watched {
-                if !context.view.is_unchanged(key, *revision)? {
-                    return Ok(CommandResults::new(vec![Ok(Reply::NullArray)]));
-                }
-            }
-            let CommandResults { results: call_results, meter } =
-                CommandResults::execute(context, calls, |failure| {
-                    !matches!(failure, CommandError::Text(_))
-                })?;
-            let replies = call_results
-                .into_iter()
-                .map(|result| result.unwrap_or_else(CommandError::into_reply))
-                .collect();
-            Ok(CommandResults { results: vec![Ok(Reply::Array(replies))], meter })
-        };
+        let mode = TransactionMode::Exec(watched);
+        let plan = TransactionPlan { calls: calls.into(), mode, retries: RETRIES_MAX };
         let results =
-            self.transact(session, caller, plan, body).await?.ok_or(RejectionReason::Contention)?;
+            self.transact(session, caller, plan).await?.ok_or(RejectionReason::Contention)?;
         if changes_client {
             self.register();
         }

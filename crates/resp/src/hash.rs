@@ -81,6 +81,16 @@ impl RedisHash {
             .map(|(name, json)| [HashElement::Name(name), HashElement::Value(json)])
     }
 
+    /// Returns whether a paged hash would show the same JSON values. That requires strings that
+    /// survive the conversion to bytes and back.
+    pub(crate) fn has_only_strings(&self) -> bool {
+        let survives = |text: &str| escape::to_text(&escape::to_bytes(text)) == text;
+        self.fields.iter().filter(|(_, json)| !json.is_empty()).all(|(name, json)| {
+            unquote(json).is_some_and(|text| survives(&text))
+                && survives(&String::from_utf8_lossy(name))
+        })
+    }
+
     /// Sets a field and returns whether it is new.
     pub(crate) fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
         self.set_json(field, serde_json::to_string(&escape::to_text(value)).unwrap_or_default())

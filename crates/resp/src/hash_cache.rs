@@ -3,15 +3,20 @@
 //!
 //! The `TransactionView` is always up to date on whether a hash exists and when it expires, but the
 //! value in the view may be older than the cached one. The caller must write the changes back to
-//! the view before any other command uses the value and before the commit.
+//! the view before any other command uses the value and before the commit. A hash becomes paged
+//! when such a write first takes it past the limits for a JSON object.
 
 use foldhash::HashMap;
 use kvstore_service::{
-    Budget, Permission, RejectionReason, Reservation, TransactionValue, TransactionView,
+    Budget, Collection, Permission, RejectionReason, Reservation, TransactionValue, TransactionView,
 };
-use kvstore_types::{Key, MediaType, Projection};
+use kvstore_types::{CollectionKind, Key, MediaType, Projection, Ttl};
 
-use crate::{error::CommandError, hash::RedisHash};
+use crate::{
+    error::CommandError,
+    hash::RedisHash,
+    limits::{DOCUMENT_FIELDS_MIN, PAGED_FIELDS_MAX},
+};
 
 /// Smaller hashes are parsed and written by each command, which is cheaper than caching them.
 const CACHED_BYTES_MIN: usize = 512;
@@ -28,6 +33,9 @@ pub(crate) struct OpenHash {
     /// An upper bound on the number of bytes that the unwritten changes add to `stored_bytes`.
     growth_bytes: usize,
     reservation: Option<Reservation>,
+    /// Whether the hash was already past the limits when it was parsed, so that it stays JSON.
+    was_large: bool,
+    has_tried_conversion: bool,
 }
 
 impl HashCache {
@@ -47,10 +55,10 @@ impl HashCache {
         match (content, self.0.remove(key)) {
             (None, _) => Ok(OpenHash::default()),
             (Some(_), Some(cached)) => Ok(cached),
-            (Some(content), None) => match OpenHash::parse(&content, budget) {
+            (Some(content), None) => match OpenHash::parse(view, &content, budget) {
                 Err(error) if error.is_retryable() && !self.is_empty() => {
                     self.evict_all(view)?;
-                    OpenHash::parse(&content, budget)
+                    OpenHash::parse(view, &content, budget)
                 }
                 parsed => parsed,
             },
@@ -72,9 +80,14 @@ impl HashCache {
         (growth_bytes, value_bytes_max): (usize, usize),
         command: impl FnOnce(&mut RedisHash) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
-        view.caller().check_key(Permission::Write, &key)?;
         let mut open = self.open(view, budget, &key)?;
+        // A long pipeline must not take a hash past the number of fields that can be converted.
+        let is_conversion_due = !open.was_large
+            && (PAGED_FIELDS_MAX / 3..PAGED_FIELDS_MAX).contains(&open.hash.len())
+            && is_large(view, open.hash.len(), open.stored_bytes + open.hash.memory_bytes())
+            && !std::mem::replace(&mut open.has_tried_conversion, true);
         let can_defer_write = open.stored_bytes >= CACHED_BYTES_MIN
+            && !is_conversion_due
             && open.stored_bytes + open.growth_bytes + growth_bytes <= value_bytes_max
             && reserve(&mut open.reservation, budget, open.hash.memory_bytes() + growth_bytes)
                 .is_ok();
@@ -123,14 +136,26 @@ impl HashCache {
 }
 
 impl OpenHash {
-    fn parse(content: &TransactionValue, budget: &Budget) -> Result<Self, CommandError> {
+    fn parse(
+        view: &TransactionView,
+        content: &TransactionValue,
+        budget: &Budget,
+    ) -> Result<Self, CommandError> {
         let (mut reservation, stored_bytes) = (None, content.bytes.len());
         let hash =
             RedisHash::parse(content, &mut |bytes| reserve(&mut reservation, budget, bytes))?;
         if stored_bytes >= CACHED_BYTES_MIN {
             reserve(&mut reservation, budget, hash.memory_bytes())?;
         }
-        Ok(Self { hash, stored_bytes, growth_bytes: 0, reservation })
+        let was_large = is_large(view, hash.len(), stored_bytes);
+        Ok(Self {
+            hash,
+            stored_bytes,
+            growth_bytes: 0,
+            reservation,
+            was_large,
+            has_tried_conversion: false,
+        })
     }
 
     /// Writes the changes only if the key still exists, because setting a TTL in the past deletes
@@ -157,12 +182,40 @@ impl OpenHash {
         } else {
             let (bytes, ttl) = (self.hash.to_json(), view.ttl_before_write(key)?.flatten());
             let length = bytes.len();
-            view.put(key, TransactionValue { bytes, media_type: Some(MediaType::json()), ttl })
-                .map(|()| length)?
+            if !self.was_large
+                && is_large(view, self.hash.len(), length)
+                && self.hash.len() <= PAGED_FIELDS_MAX
+                && view.supports_collections()
+                && self.hash.has_only_strings()
+            {
+                view.atomically(|view| self.write_paged(view, key, ttl)).map(|()| 0)?
+            } else {
+                let media_type = Some(MediaType::json());
+                view.put(key, TransactionValue { bytes, media_type, ttl }).map(|()| length)?
+            }
         };
         (self.hash.is_changed, self.growth_bytes) = (false, 0);
         Ok(())
     }
+
+    fn write_paged(
+        &self,
+        view: &mut TransactionView,
+        key: &Key,
+        ttl: Option<Ttl>,
+    ) -> Result<(), CommandError> {
+        let mut paged = Collection::empty(key.clone(), CollectionKind::Hash, ttl);
+        for [field, value] in self.hash.pairs() {
+            paged.append_field(view, &field.bytes(), &value.bytes())?;
+        }
+        Ok(paged.save(view)?)
+    }
+}
+
+/// Returns whether a hash is past the limits for a JSON object.
+const fn is_large(view: &TransactionView, fields: usize, bytes: usize) -> bool {
+    let limit = view.collections().hash_document_bytes_max;
+    limit > 0 && bytes > limit && fields > DOCUMENT_FIELDS_MIN
 }
 
 /// Reserves memory for a hash. The reservation is capped at a third of the budget even if the hash

@@ -4,6 +4,7 @@
 //! This crate does not depend on HTTP or on a specific backend. `pipeline.rs` splits the commands
 //! that a connection receives into command groups, and `commands/` contains the command table.
 
+mod blocking;
 mod bulk_delete;
 mod channels;
 mod client;
@@ -14,6 +15,8 @@ mod databases;
 mod deadline;
 mod error;
 mod exec;
+mod forwarding;
+mod forwarding_codec;
 mod glob;
 mod hash;
 mod hash_cache;
@@ -34,6 +37,8 @@ mod reply;
 mod serve;
 mod socket;
 mod subscriptions;
+mod transaction;
+mod wait_queues;
 mod writes;
 
 pub use kvstore_net::{ListenerOptions, ListenerTls};

@@ -40,9 +40,8 @@ pub(crate) const DISCONNECT_GRACE: Duration = Duration::from_secs(2);
 /// How long the reads of a pipeline may occupy a thread before they yield it to other clients.
 pub(crate) const READ_SLICE_TIME: Duration = Duration::from_millis(50);
 
-/// The maximum number of retries of a transaction that conflicts with HTTP writes or with other
-/// nodes.
-pub(crate) const RETRIES_MAX: u32 = 32;
+/// A transaction that conflicts with HTTP writes or with other nodes is retried until its deadline.
+pub(crate) const RETRIES_MAX: u32 = u32::MAX;
 /// The maximum number of retries for commands that have a fallback. The fallback for a group of
 /// commands is to split it. The fallback for an increment or a TTL change is to let the store apply
 /// it directly.
@@ -65,6 +64,32 @@ pub(crate) const KEYS_BYTES_MAX: usize = 16 << 20;
 /// The maximum size of a pattern or a client name.
 pub(crate) const PATTERN_BYTES_MAX: usize = 1 << 10;
 
+/// The largest offset that `BITFIELD` accepts. It is the last bit of Redis's largest string.
+pub(crate) const BIT_OFFSET_MAX: usize = u32::MAX as usize;
+/// A `BITFIELD` that extends a string by more than this runs on a blocking thread.
+pub(crate) const INLINE_PADDING_BYTES_MAX: usize = 64 << 10;
+
+/// A hash with at most this many fields stays a JSON object, however large it is.
+pub(crate) const DOCUMENT_FIELDS_MIN: usize = 8;
+/// A JSON object with more fields cannot become a paged hash in one transaction.
+pub(crate) const PAGED_FIELDS_MAX: usize = 30_000;
+/// The number of elements that one scan of a paged collection examines, unless `COUNT` asks for
+/// more.
+pub(crate) const SCAN_ELEMENTS_MIN: usize = 100;
+/// A scan of a collection ends its page once it has examined this many bytes.
+pub(crate) const SCAN_REPLY_BYTES_MAX: usize = 4 << 20;
+/// The maximum total size of the members that `ZSCAN` cursors point to.
+pub(crate) const MEMBER_CURSORS_BYTES_MAX: usize = 32 << 20;
+/// The number of entries that `XADD` and `XTRIM` remove at most with `~` and without `LIMIT`.
+pub(crate) const APPROXIMATE_TRIM_LIMIT: u64 = 10_000;
+/// The number of elements in each batch of a removal that is too large for one transaction.
+pub(crate) const REMOVAL_BATCH_ELEMENTS: u64 = 10_000;
+/// How long a blocked client waits after a failed attempt. Without a change feed, this is also how
+/// often the oldest client of each key tries again.
+pub(crate) const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a node keeps watching the change feed after the last client has stopped waiting.
+pub(crate) const WATCH_LINGER: Duration = Duration::from_secs(2);
+
 /// The maximum size of a script's source code.
 pub(crate) const SCRIPT_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of compiled scripts that a node caches.
@@ -80,6 +105,8 @@ pub(crate) const SCRIPT_RUNS_ON_THREAD: u8 = 32;
 /// The maximum nesting depth of a table that a script returns, encodes or decodes. This is the
 /// default of `cjson` in Redis.
 pub(crate) const TABLE_DEPTH_MAX: usize = 1_000;
+/// `cmsgpack.pack` encodes this many levels of tables. As in Redis, a deeper table becomes nil.
+pub(crate) const PACK_DEPTH_MAX: usize = 16;
 
 /// The maximum number of channels and patterns that one connection can subscribe to.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 10_000;

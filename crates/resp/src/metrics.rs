@@ -32,7 +32,8 @@ impl CommandMetrics {
             Unit::Seconds,
             "Time to execute one Redis protocol command or one group of commands. The server \
              groups consecutive reads or consecutive writes in a pipeline and records one sample \
-             per group. The `command` label is the name of the group's first command."
+             per group. The `command` label is the name of the group's first command. \
+             Blocking commands are not recorded."
         );
         Self(
             table

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_service::{Budget, Service, TransactionManager};
+use kvstore_service::{Budget, Element, Service, TransactionManager};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
@@ -18,13 +18,17 @@ use crate::{
     channels::Channels,
     client::ClientSettings,
     keyspace::Keyspace,
-    limits::{CURSORS_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
+    limits::{CURSORS_MAX, MEMBER_CURSORS_BYTES_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
     lru_cache::LruCache,
+    wait_queues::WaitQueues,
 };
 
 /// A compiled script.
 #[derive(Debug, Clone)]
 pub(crate) struct CompiledScript {
+    /// The source code, which a follower sends to a leader that does not know the script.
+    pub(crate) source: Bytes,
+    pub(crate) may_publish: bool,
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.
     pub(crate) is_read_only: bool,
@@ -62,6 +66,9 @@ pub(crate) struct RespNode {
     /// The last key of each `SCAN` in progress. It is stored here because clients expect a cursor
     /// to be a number, which cannot hold a key.
     pub(crate) cursors: Mutex<LruCache<u64, Key>>,
+    /// The last element of each `ZSCAN` in progress.
+    pub(crate) member_cursors: Mutex<LruCache<u64, Element>>,
+    pub(crate) waiters: Arc<WaitQueues>,
     /// Compiled scripts, keyed by the SHA-1 digest of their source.
     pub(crate) scripts: Mutex<LruCache<String, CompiledScript>>,
 }
@@ -81,6 +88,8 @@ impl RespNode {
             started_at: Instant::now(),
             clients: Mutex::default(),
             cursors: Mutex::new(LruCache::new(CURSORS_MAX, usize::MAX)),
+            member_cursors: Mutex::new(LruCache::new(CURSORS_MAX, MEMBER_CURSORS_BYTES_MAX)),
+            waiters: Arc::default(),
             scripts: Mutex::new(LruCache::new(SCRIPTS_MAX, SCRIPTS_BYTES_MAX)),
         }
     }

@@ -12,6 +12,7 @@ use kvstore_service::{Caller, ResourceDemand, Session};
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 
 use crate::{
+    blocking::BlockingCall,
     bulk_delete::{delete_all, flush},
     channels::SubscriptionKind,
     client::{ClientSettings, ReplyMode},
@@ -21,7 +22,7 @@ use crate::{
     error::{ABANDONED, CommandError},
     limits::{GROUP_KEYS_MAX, OTHER_ARGUMENTS_MAX},
     reply::{Reply, RespVersion},
-    writes::CommandResults,
+    transaction::CommandResults,
 };
 
 /// Returns the leading commands that can run as one group, and an upper bound on their number of
@@ -54,7 +55,10 @@ impl RespConnection<'_> {
         while let Some(first) = requests.first().filter(|_| !self.is_closing) {
             let started = Instant::now();
             let handled = self.execute_group(first, requests).await?;
-            self.metrics.record_duration(first.table_index, started.elapsed());
+            // The time that a client chooses to wait is not latency.
+            if first.spec.is_none_or(|spec| spec.kind != CommandKind::Blocking) {
+                self.metrics.record_duration(first.table_index, started.elapsed());
+            }
             self.node.stats.commands.fetch_add(handled as u64, Ordering::Relaxed);
             requests = requests.get(handled..).unwrap_or_default();
         }
@@ -74,6 +78,12 @@ impl RespConnection<'_> {
         };
         let is_queued = self.queue.is_some()
             && !matches!(spec.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset");
+        if spec.kind == CommandKind::Blocking
+            && !is_queued
+            && let Some(call) = BlockingCall::parse(first)
+        {
+            return Box::pin(self.block(&caller, first, call)).await.map(|()| 1);
+        }
         let (group, keys) = match spec.kind {
             _ if is_queued => next_group(requests, |_| false),
             CommandKind::Get | CommandKind::Write => next_group(requests, |kind| kind == spec.kind),
@@ -102,7 +112,7 @@ impl RespConnection<'_> {
         };
         match (spec.kind, is_queued) {
             (CommandKind::Get, false) if self.client.reply_mode == ReplyMode::On => {
-                self.get_all(&session, group).await?
+                self.get_all(&session, &caller, group).await?
             }
             (CommandKind::Write, false)
                 if matches!(spec.name, "set" | "setex" | "psetex" | "mset")
@@ -237,7 +247,13 @@ impl RespConnection<'_> {
                 | CommandKind::Listing,
                 _,
             ) => return self.read_all(session, caller, group).await,
-            (CommandKind::Write | CommandKind::Transfer | CommandKind::Script, _) => {
+            (
+                CommandKind::Write
+                | CommandKind::Transfer
+                | CommandKind::Script
+                | CommandKind::Blocking,
+                _,
+            ) => {
                 return self.transact_all(session, caller, group).await;
             }
         };

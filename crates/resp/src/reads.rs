@@ -5,7 +5,8 @@
 use std::{io, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use kvstore_service::{Caller, ReadPool, Session, TransactionView};
+use kvstore_service::{Caller, ReadPool, ReadRequirement, Session, TransactionView};
+use kvstore_types::{CollectionKind, Projection, ValueParts};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
     memory_meter::MemoryMeter,
     node::RespNode,
     reply::{Reply, write_value},
-    writes::CommandResults,
+    transaction::CommandResults,
 };
 
 /// The memory used by one parsed argument.
@@ -33,6 +34,7 @@ impl RespConnection<'_> {
     pub(crate) async fn get_all(
         &mut self,
         session: &Session<'_>,
+        caller: &Arc<Caller>,
         requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
         let (database, version, consistency) =
@@ -45,10 +47,13 @@ impl RespConnection<'_> {
             );
             let keys: Vec<&str> = key_strings.iter().map(AsRef::as_ref).collect();
             let (output, mut written, mut large) = (&mut self.socket.output, 0, None);
+            let mut is_collection = false;
             output.reserve((keys.len() * 128).min(SEND_BYTES));
-            let mut write_reply = |value: Option<&kvstore_types::ValueParts>| {
+            let mut write_reply = |value: Option<&ValueParts>| {
+                is_collection =
+                    CollectionKind::of(value.and_then(|value| value.media_type.as_ref())).is_some();
                 let value = value.map(|value| &value.bytes);
-                if value.is_some_and(|value| value.len() >= SEND_BYTES) {
+                if is_collection || value.is_some_and(|value| value.len() >= SEND_BYTES) {
                     large = value.cloned();
                     return false;
                 }
@@ -66,6 +71,10 @@ impl RespConnection<'_> {
             let (completed, remaining) = rest.split_at(written.min(rest.len()));
             self.record_replies(completed);
             rest = remaining;
+            if is_collection && let Some(request) = rest.split_off(..1) {
+                Box::pin(self.read_all(session, caller, request)).await?;
+                continue;
+            }
             let (result, count) = match (read, large) {
                 (Ok(()), None) if !self.socket.is_full() => continue,
                 (Ok(()), large) => (Ok(large.clone().into()), usize::from(large.is_some())),
@@ -105,6 +114,14 @@ impl RespConnection<'_> {
                 Err(error) => Err(error),
             };
             match view {
+                // Parts are read one at a time, and only a transaction validates them.
+                Ok(view)
+                    if view.has_paged_heads()
+                        && calls.iter().any(|call| call.spec.reads_elements()) =>
+                {
+                    drop(view);
+                    Box::pin(self.transact_all(session, caller, group)).await?
+                }
                 Ok(view) => self.execute_reads(session, group, &calls, view).await?,
                 Err(error) if group.len() > 1 && error.may_succeed_individually() => {
                     groups.extend(group.chunks(1).rev())
@@ -135,12 +152,26 @@ impl RespConnection<'_> {
         }
         let (database, consistency) = (self.client.database, self.client.consistency);
         let keys = || calls.iter().flat_map(|call| call.keys(database)).collect();
-        Ok(match session.snapshot(caller, keys(), consistency).await {
+        let mut view = match session.snapshot(caller, keys(), consistency).await {
             Err(error) if calls.len() == 1 && error.is_too_large_to_read() => {
                 session.view_key_by_key(caller, keys(), consistency).await?
             }
             view => view?,
-        })
+        };
+        // `MEMORY USAGE` needs only the header of a value, but the whole head of a collection.
+        let mut sized = calls
+            .iter()
+            .filter(|call| call.spec.name == "memory")
+            .flat_map(|call| call.keys(database));
+        if sized.any(|(key, _)| {
+            let content = view.get(&key, Projection::Header).ok().flatten();
+            content.is_some_and(|content| CollectionKind::of(content.media_type.as_ref()).is_some())
+        }) {
+            let keys: Vec<_> = keys();
+            let keys = keys.into_iter().map(|(key, _)| (key, ReadRequirement::Value)).collect();
+            return Ok(session.snapshot(caller, keys, consistency).await?);
+        }
+        Ok(view)
     }
 
     /// Alternates between running some commands and sending their replies, so that only a few
@@ -235,7 +266,7 @@ impl RespConnection<'_> {
 fn pool_for(calls: &[CommandCall], view: &TransactionView) -> Option<ReadPool> {
     let can_be_slow = |call: &CommandCall| match call.spec.name {
         "info" => KeyCounts::from_arguments(&call.arguments) == KeyCounts::Exact,
-        "hscan" => {
+        "hscan" | "sscan" | "zscan" => {
             call.arguments.iter().skip(2).any(|pattern| pattern.len() > SHORT_PATTERN_BYTES_MAX)
         }
         "pubsub" => call
@@ -248,7 +279,7 @@ fn pool_for(calls: &[CommandCall], view: &TransactionView) -> Option<ReadPool> {
         return Some(ReadPool::Listing);
     }
     let steps: usize =
-        calls.iter().filter(|call| call.spec.is_hash_command()).map(CommandCall::steps).sum();
+        calls.iter().filter(|call| call.spec.parses_values()).map(CommandCall::steps).sum();
     (steps > 0 && view.is_heavy(steps)).then_some(ReadPool::Heavy)
 }
 

@@ -1,6 +1,7 @@
 //! Reply values and their RESP2 and RESP3 encodings. This module does no I/O.
 
 use bytes::Bytes;
+use kvstore_service::format_double;
 
 /// The protocol version that a connection uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -30,6 +31,10 @@ pub(crate) enum Reply {
     /// Alternating keys and values.
     Map(Vec<Self>),
     Push(Vec<Self>),
+    /// Alternating members and scores. RESP3 nests each pair in an array.
+    Pairs(Vec<Self>),
+    /// Alternating keys and values. RESP2 nests each pair in an array.
+    PairMap(Vec<Self>),
 }
 
 /// The part of a reply that follows its header.
@@ -72,9 +77,12 @@ impl Reply {
                 | Self::Bulk(bytes)
                 | Self::BigNumber(bytes)
                 | Self::Verbatim(_, bytes) => bytes.len(),
-                Self::Array(items) | Self::Set(items) | Self::Map(items) | Self::Push(items) => {
-                    items.iter().map(Self::memory_bytes).sum()
-                }
+                Self::Array(items)
+                | Self::Set(items)
+                | Self::Map(items)
+                | Self::Push(items)
+                | Self::Pairs(items)
+                | Self::PairMap(items) => items.iter().map(Self::memory_bytes).sum(),
                 Self::Integer(_) | Self::Double(_) | Self::Null | Self::NullArray => 0,
             }
     }
@@ -90,10 +98,10 @@ impl Reply {
                 return write_line(out, b':', itoa::Buffer::new().format(number).as_bytes());
             }
             Self::Double(number) if is_resp3 => {
-                return write_line(out, b',', number.to_string().to_lowercase().as_bytes());
+                return write_line(out, b',', format_double(number).as_bytes());
             }
             Self::Double(number) => {
-                return Self::bulk(number.to_string().to_lowercase()).write_header(out, version);
+                return Self::bulk(format_double(number)).write_header(out, version);
             }
             Self::Null | Self::NullArray if is_resp3 => return write_line(out, b'_', b""),
             Self::Null => return write_line(out, b'$', b"-1"),
@@ -110,11 +118,16 @@ impl Reply {
                 return ReplyBody::Bytes(bytes);
             }
             Self::Set(items) if is_resp3 => (b'~', items.len(), items),
-            Self::Map(items) if is_resp3 => (b'%', items.len() / 2, items),
+            Self::Pairs(items) if is_resp3 => (b'*', items.len() / 2, nest_pairs(items)),
+            Self::PairMap(items) if !is_resp3 => (b'*', items.len() / 2, nest_pairs(items)),
+            Self::Map(items) | Self::PairMap(items) if is_resp3 => (b'%', items.len() / 2, items),
             Self::Push(items) if is_resp3 => (b'>', items.len(), items),
-            Self::Array(items) | Self::Set(items) | Self::Map(items) | Self::Push(items) => {
-                (b'*', items.len(), items)
-            }
+            Self::Array(items)
+            | Self::Set(items)
+            | Self::Map(items)
+            | Self::Push(items)
+            | Self::Pairs(items)
+            | Self::PairMap(items) => (b'*', items.len(), items),
         };
         write_length(out, kind, count);
         ReplyBody::Elements(elements)
@@ -127,10 +140,22 @@ impl From<bool> for Reply {
     }
 }
 
+impl From<u64> for Reply {
+    fn from(count: u64) -> Self {
+        Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
+    }
+}
+
 impl From<Option<Bytes>> for Reply {
     fn from(bytes: Option<Bytes>) -> Self {
         bytes.map_or(Self::Null, Self::Bulk)
     }
+}
+
+/// Groups alternating replies into arrays of two.
+pub(crate) fn nest_pairs(items: Vec<Reply>) -> Vec<Reply> {
+    let mut items = items.into_iter();
+    std::iter::from_fn(|| Some(Reply::Array(vec![items.next()?, items.next()?]))).collect()
 }
 
 /// Appends a bulk string or a null without constructing a `Reply`.

@@ -50,7 +50,12 @@ pub fn serve(
         node: Arc::new(RespNode::new(service, port)),
         metrics: CommandMetrics::new(&COMMAND_TABLE),
     };
-    Box::pin(listen(listener, protocol, options, shutdown))
+    let followers = Arc::clone(&protocol.node).serve_followers(shutdown.clone());
+    Box::pin(async move {
+        // A separate task, so that forwarded transactions do not wait for the accept loop.
+        tokio::spawn(followers);
+        listen(listener, protocol, options, shutdown).await
+    })
 }
 
 struct RespProtocol {

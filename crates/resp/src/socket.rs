@@ -109,6 +109,23 @@ impl RespSocket {
         }
     }
 
+    /// Resolves when the client disconnects. Until then, this buffers the commands that it sends,
+    /// up to the limit of one iteration.
+    pub(crate) async fn disconnected(&mut self) -> io::Error {
+        while self.input.len() < ITERATION_BYTES_MAX {
+            if let Err(error) = poll_fn(|cx| self.poll_receive(cx)).await {
+                return error;
+            }
+        }
+        while !self.stream.is_closed_by_peer() {
+            if let Err(error) = poll_fn(|cx| Poll::Ready(self.send_backlog(cx))).await {
+                return error;
+            }
+            tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
+        }
+        io::ErrorKind::UnexpectedEof.into()
+    }
+
     /// Receives more input, up to the limit of one iteration. Fails with `OutOfMemory` if the
     /// budget is exhausted, and with `UnexpectedEof` at the end of the stream.
     pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -1,72 +1,20 @@
 //! Executes groups of pipelined writes. A group of unconditional puts is written as one batch, and
 //! any other group as one transaction, so each group needs only one sync.
 
-use std::{io, sync::Arc, time::Instant};
+use std::{io, sync::Arc};
 
-use kvstore_service::{
-    BatchItemOutcome, BatchOutcome, Caller, ReadRequirement, RejectionReason, Session,
-    TransactionSpec, TransactionView,
-};
-use kvstore_types::{Edit, Expiry, Key, Patch, Unfit};
+use kvstore_service::{BatchItemOutcome, BatchOutcome, Caller, RejectionReason, Session};
+use kvstore_types::{Edit, Expiry, Patch, Unfit};
 
 use crate::{
-    command::{CommandCall, CommandContext, CommandResult, GroupState, parse_integer},
-    commands::{COMMAND_TABLE, increment_of, plain_puts, plain_ttl},
+    command::{CommandCall, CommandResult, parse_integer},
+    commands::{increment_of, plain_puts, plain_ttl},
     connection::{RespConnection, RespRequest},
-    deadline::Deadline,
-    error::{CommandError, NOT_INTEGER, OVERFLOW, REPLY_TOO_LARGE},
-    limits::{REPLIES_BYTES_MAX, RETRIES_BEFORE_FALLBACK, RETRIES_MAX, TRANSACTION_TIME_MAX},
-    memory_meter::MemoryMeter,
+    error::{CommandError, NOT_INTEGER, OVERFLOW},
+    limits::{RETRIES_BEFORE_FALLBACK, RETRIES_MAX},
     reply::Reply,
+    transaction::{CommandResults, TransactionMode, TransactionPlan},
 };
-
-/// The results of several commands, together with their memory reservation.
-pub(crate) struct CommandResults {
-    pub(crate) results: Vec<CommandResult>,
-    pub(crate) meter: MemoryMeter,
-}
-
-impl CommandResults {
-    pub(crate) fn new(results: Vec<CommandResult>) -> Self {
-        Self { results, meter: MemoryMeter::default() }
-    }
-
-    /// Runs commands in order. A failed command does not affect the others, unless `aborts_all`
-    /// returns `true` for its error.
-    pub(crate) fn execute(
-        context: &mut CommandContext<'_>,
-        calls: &[CommandCall],
-        aborts_all: fn(&CommandError) -> bool,
-    ) -> Result<Self, CommandError> {
-        let mut results = Vec::with_capacity(calls.len());
-        for call in calls {
-            context.check_deadline()?;
-            let before = context.state.meter.bytes();
-            let result = match context.call(call.spec, &call.arguments) {
-                Err(error) if aborts_all(&error) => return Err(error),
-                result => result,
-            };
-            let reply_bytes =
-                result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
-            if before + reply_bytes > REPLIES_BYTES_MAX {
-                return Err(REPLY_TOO_LARGE);
-            }
-            context.state.meter.release_to(before + reply_bytes);
-            context.charge(before + reply_bytes - context.state.meter.bytes())?;
-            results.push(result);
-        }
-        context.state.hashes.evict_all(context.view)?;
-        Ok(Self { results, meter: std::mem::take(&mut context.state.meter) })
-    }
-}
-
-/// The parts of a transaction that are known before it runs.
-pub(crate) struct TransactionPlan {
-    pub(crate) calls: Arc<[CommandCall]>,
-    /// Keys to load in addition to the keys of the calls.
-    pub(crate) watched: Vec<Key>,
-    pub(crate) retries: u32,
-}
 
 impl RespConnection<'_> {
     /// Sends each result as the reply to the corresponding command in `group`. If there are fewer
@@ -127,11 +75,8 @@ impl RespConnection<'_> {
             } else {
                 RETRIES_MAX
             };
-            let plan = TransactionPlan { calls, watched: Vec::new(), retries };
-            let body = |context: &mut CommandContext<'_>, calls: &[CommandCall]| {
-                CommandResults::execute(context, calls, CommandError::is_resource_exhaustion)
-            };
-            let results = match (self.transact(session, caller, plan, body).await, group, patch) {
+            let plan = TransactionPlan { calls, mode: TransactionMode::Pipeline, retries };
+            let results = match (self.transact(session, caller, plan).await, group, patch) {
                 (Ok(Some(results)), ..) => results,
                 (Ok(None), [request], Some(patch)) => CommandResults::new(vec![
                     self.apply_patch(session, request.argument(1), patch).await,
@@ -149,6 +94,15 @@ impl RespConnection<'_> {
                     groups.extend(group.chunks(1).rev());
                     continue;
                 }
+                (Err(error), [request], _)
+                    if error.may_succeed_individually()
+                        && let Some(call) =
+                            request.call().filter(|call| call.spec.removes_range()) =>
+                {
+                    CommandResults::new(vec![
+                        Box::pin(self.remove_in_batches(session, caller, call)).await,
+                    ])
+                }
                 (Err(error), ..) => CommandResults::new(vec![Err(error); group.len()]),
             };
             self.send_results(session, group, results).await?;
@@ -156,64 +110,58 @@ impl RespConnection<'_> {
         Ok(())
     }
 
-    /// Runs `body` as a transaction. Returns `None` if every attempt conflicts.
-    pub(crate) async fn transact<T: Send + 'static>(
+    /// Runs one command as a transaction, and returns at least its reply.
+    pub(crate) async fn transact_one(
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        TransactionPlan { calls, watched, retries }: TransactionPlan,
-        body: impl Fn(&mut CommandContext<'_>, &[CommandCall]) -> Result<T, CommandError>
-        + Send
-        + 'static,
-    ) -> Result<Option<T>, CommandError> {
-        let mut database = self.client.database;
-        let mut keys: Vec<_> =
-            watched.into_iter().map(|key| (key, ReadRequirement::Header)).collect();
-        for call in &*calls {
-            if let ("select", [number]) = (call.spec.name, &*call.arguments) {
-                database = crate::databases::DatabaseNumber::parse(number).unwrap_or(database);
-            }
-            keys.extend(call.keys(database));
+        (call, mode): (&CommandCall, TransactionMode),
+    ) -> Result<CommandResults, CommandError> {
+        let plan = TransactionPlan { calls: Arc::new([call.clone()]), mode, retries: RETRIES_MAX };
+        let results =
+            self.transact(session, caller, plan).await?.ok_or(RejectionReason::Contention)?;
+        match results.results.first() {
+            Some(Err(error)) => Err(error.clone()),
+            _ => Ok(results),
         }
-        let may_block = calls.iter().any(|call| call.spec.may_block());
-        let transaction = TransactionSpec {
-            caller: Arc::clone(caller),
-            keys,
-            steps: calls.iter().map(CommandCall::steps).sum(),
-            may_block,
-            retries,
-        };
-        let (node, original_client) = (Arc::clone(self.node), Arc::clone(&self.client));
-        let closure = move |view: &mut TransactionView| {
-            let (mut client, mut state, at) = (
-                Arc::clone(&original_client),
-                GroupState::default(),
-                Instant::now() + TRANSACTION_TIME_MAX,
-            );
-            let deadline = &Deadline::at(view.time_limit().map_or(at, |limit| limit.min(at)));
-            let result = body(
-                &mut CommandContext {
-                    node: &node,
-                    table: &COMMAND_TABLE,
-                    client: &mut client,
-                    view,
-                    state: &mut state,
-                    deadline,
-                },
-                &calls,
-            );
-            result.map(|result| (result, client, state.counted))
-        };
-        // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers cannot
-        // finish unsubscribing. It can be dropped once the transaction has ended, because the
-        // transaction's messages are in the log by then.
-        let Some((result, client, _counted)) =
-            session.transact(&self.node.transactions, transaction, closure).await?.transpose()?
-        else {
-            return Ok(None);
-        };
-        self.client = client;
-        Ok(Some(result))
+    }
+
+    /// Removes a range of elements that is too large for one transaction. Like a large `DEL`, this
+    /// is not atomic.
+    async fn remove_in_batches(
+        &mut self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        mut call: CommandCall,
+    ) -> CommandResult {
+        let (mut removed, mut has_begun) = (0, false);
+        loop {
+            let batch = self.transact_one(session, caller, (&call, TransactionMode::RemovalBatch));
+            let mut results = match batch.await {
+                Ok(results) => results.results.into_iter().flatten(),
+                Err(error) if has_begun => {
+                    let cause = error.into_text();
+                    return Err(
+                        format!("UNKNOWN only part of the range was removed: {cause}").into()
+                    );
+                }
+                Err(error) => return Err(error),
+            };
+            let reply = match results.next() {
+                Some(Reply::Integer(count)) => {
+                    removed += count;
+                    Reply::Integer(removed)
+                }
+                _ => Reply::OK,
+            };
+            let Some(Reply::Array(indexes)) = results.next() else { return Ok(reply) };
+            for (argument, index) in call.arguments.iter_mut().skip(1).zip(indexes) {
+                if let Reply::Integer(index) = index {
+                    *argument = index.to_string().into();
+                }
+            }
+            has_begun = true;
+        }
     }
 
     async fn apply_patch(&self, session: &Session<'_>, name: &[u8], patch: Patch) -> CommandResult {

@@ -5,7 +5,7 @@ use std::{convert::Infallible, io::Write, net::SocketAddr, sync::Arc, time::Dura
 
 use anyhow::Context;
 use kvstore_api::{ApiOptions, ConnectionLimit, HttpApp, ServeOptions};
-use kvstore_service::{Service, ServiceLimits};
+use kvstore_service::{CollectionSettings, Service, ServiceLimits};
 use kvstore_storage::{Budget, MemoryPlan, SystemClock};
 use kvstore_types::Consistency;
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -71,7 +71,7 @@ pub(crate) fn serve(settings: ServerSettings, unknown: &[String]) -> anyhow::Res
 
 async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow::Result<Exit> {
     #[cfg(feature = "mutants")]
-    settings.mutant.take().into_iter().for_each(kvstore_embedded::mutate);
+    settings.mutant.clone().into_iter().for_each(kvstore_embedded::mutate);
     let signals = ShutdownSignals::register().context("failed to register signal handlers")?;
     let hangup = SighupHandler::register().context("failed to register signal handlers")?;
     let shutdown = CancellationToken::new();
@@ -147,6 +147,7 @@ async fn serve_store(
         ..ServiceLimits::default()
     };
     let mut service = Service::new(Arc::clone(&store), budget, limits)
+        .with_collection_settings(collection_settings(settings))
         .with_other_nodes(nodes::spawn_probes(settings.other_nodes()?));
     if let Some(archiver) = &archiver {
         service = service.with_archive(archiver.control());
@@ -194,6 +195,7 @@ async fn serve_store(
     let token_refresh = CancellationToken::new();
     let _token_refresh_guard = token_refresh.clone().drop_guard();
     spawn_token_refresh(settings, &service, &token_refresh);
+    tokio::spawn(service.clone().run_collection_tasks(background.clone()));
     let mut backup_task = settings.backup_schedule().map(|schedule| {
         let clock = Arc::new(SystemClock::default());
         tokio::spawn(service.clone().run_scheduled_backups(schedule, clock, background.clone()))
@@ -326,6 +328,22 @@ fn api_options(
         render_metrics,
         ..ApiOptions::default()
     }
+}
+
+fn collection_settings(settings: &ServerSettings) -> CollectionSettings {
+    let mut collections = CollectionSettings::default();
+    collections.hash_document_bytes_max = settings.hash_document_max_kb.saturating_mul(1 << 10);
+    if let Some(bytes) = settings.collection_page_bytes {
+        collections.page_bytes = bytes.into();
+    }
+    if let Some(millis) = settings.collect_every_ms {
+        collections.collect_every = Duration::from_millis(millis.into());
+    }
+    #[cfg(feature = "mutants")]
+    if settings.mutant.as_deref() == Some("collector-ignores-renames") {
+        collections.collector_ignores_renames = true;
+    }
+    collections
 }
 
 fn serve_options(settings: &ServerSettings) -> ServeOptions {

@@ -219,6 +219,25 @@ pub(crate) struct ServerSettings {
     #[arg(help_heading = LIMITS)]
     pub(crate) max_value_bytes: usize,
 
+    /// Size beyond which a Redis write splits a hash with more than 8 fields into pages, or 0 for
+    /// never
+    ///
+    /// Writing one field of a paged hash does not rewrite the others. HTTP still shows the hash as
+    /// one JSON object.
+    #[arg(long, env = "KVSTORE_HASH_DOCUMENT_MAX_KB", value_name = "KIB", default_value_t = limits::HASH_DOCUMENT_KB_MAX_DEFAULT)]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) hash_document_max_kb: usize,
+
+    /// Size of the pages of collections, which tests reduce to get deep trees
+    #[arg(long, env = "KVSTORE_COLLECTION_PAGE_BYTES", value_name = "BYTES", hide = true, help_heading = LIMITS)]
+    #[arg(value_parser = clap::value_parser!(u16).range(64..=16_384))]
+    pub(crate) collection_page_bytes: Option<u16>,
+
+    /// Time between two rounds of the garbage collector, which tests reduce
+    #[arg(long, env = "KVSTORE_COLLECT_EVERY_MS", value_name = "MS", hide = true, help_heading = LIMITS)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) collect_every_ms: Option<u32>,
+
     /// Maximum size of a request body, which must be at least `--max-value-bytes`
     #[arg(long, env = "KVSTORE_MAX_BODY_BYTES", value_name = "BYTES", default_value_t = limits::BODY_BYTES_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]

@@ -1,12 +1,13 @@
-//! The hash commands. Each one either fails before it changes anything or succeeds, so they run
-//! without a savepoint.
+//! The hash commands. On a JSON object, each one either fails before it changes anything or
+//! succeeds, so they run without a savepoint unless the hash is paged.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::Range};
 
 use bytes::Bytes;
-use kvstore_types::limits::INLINE_VALUE_BYTES_MAX;
+use kvstore_service::{Collection, Permission, TransactionView};
+use kvstore_types::{CollectionKind, Key, Projection, limits::INLINE_VALUE_BYTES_MAX};
 
-use super::{scan, strings::pairs};
+use super::{collections, scan, strings::pairs};
 use crate::{
     command::{CommandContext, CommandResult, parse_integer, split},
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW, SYNTAX},
@@ -53,14 +54,66 @@ impl HashReplyBuilder<'_, '_> {
     }
 }
 
+/// A hash that a command modifies, in either of its forms.
+enum HashEditor<'a> {
+    Document(&'a mut RedisHash),
+    Paged(&'a mut Collection, &'a mut TransactionView),
+}
+
+impl HashEditor<'_> {
+    fn get(&mut self, field: &[u8]) -> Result<Option<Cow<'_, [u8]>>, CommandError> {
+        Ok(match self {
+            Self::Document(hash) => hash.get(field).map(HashElement::bytes),
+            Self::Paged(hash, view) => {
+                hash.field(view, field)?.map(|value| Cow::Owned(value.into()))
+            }
+        })
+    }
+
+    /// Sets a field and returns whether it is new.
+    fn set(&mut self, field: &[u8], value: &[u8]) -> Result<bool, CommandError> {
+        match self {
+            Self::Document(hash) => Ok(hash.set(field, value)),
+            Self::Paged(hash, view) => Ok(hash.set_field(view, field, value)?),
+        }
+    }
+
+    fn set_number(&mut self, field: &[u8], number: &str) -> Result<(), CommandError> {
+        let Self::Document(hash) = self else {
+            return self.set(field, number.as_bytes()).map(drop);
+        };
+        hash.set_number(field, number);
+        Ok(())
+    }
+
+    fn remove(&mut self, field: &[u8]) -> Result<bool, CommandError> {
+        match self {
+            Self::Document(hash) => Ok(hash.remove(field)),
+            Self::Paged(hash, view) => Ok(hash.remove_member(view, field)?),
+        }
+    }
+}
+
+fn is_paged(context: &mut CommandContext<'_>, key: &Key) -> Result<bool, CommandError> {
+    let content = context.view.get(key, Projection::Full)?;
+    let kind = content.and_then(|content| CollectionKind::of(content.media_type.as_ref()));
+    Ok(kind == Some(CollectionKind::Hash))
+}
+
+/// Reads a hash with the function for its form.
 fn read(
     context: &mut CommandContext<'_>,
     name: &[u8],
-    command: impl FnOnce(&RedisHash, &mut HashReplyBuilder<'_, '_>) -> CommandResult,
+    document: impl FnOnce(&RedisHash, &mut HashReplyBuilder<'_, '_>) -> CommandResult,
+    paged: impl FnOnce(&mut CommandContext<'_>, &Collection) -> CommandResult,
 ) -> CommandResult {
     let key = context.key(name)?;
+    if is_paged(context, &key)? {
+        let hash = Collection::open(context.view, key, CollectionKind::Hash)?;
+        return paged(context, &hash);
+    }
     let cached = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
-    let result = command(
+    let result = document(
         &cached.hash,
         &mut HashReplyBuilder { context, can_slice: cached.stored_bytes > INLINE_VALUE_BYTES_MAX },
     );
@@ -68,23 +121,59 @@ fn read(
     result
 }
 
+fn paged_value(context: &mut CommandContext<'_>, hash: &Collection, field: &[u8]) -> CommandResult {
+    // A slice would keep the value's whole page in memory.
+    let value = hash.field(context.view, field)?;
+    context.charge(size_of::<Reply>() + value.as_ref().map_or(0, Bytes::len))?;
+    Ok(value.map(|value| Bytes::copy_from_slice(&value)).into())
+}
+
+/// Returns the names (0), the values (1) or both from all fields of a paged hash.
+fn paged_columns(
+    context: &mut CommandContext<'_>,
+    hash: &Collection,
+    columns: Range<usize>,
+) -> Result<Vec<Reply>, CommandError> {
+    collections::replies_while(context, hash, (0..hash.len(), false), |element, replies| {
+        let strings = element.fields().take(columns.end).skip(columns.start);
+        replies.extend(strings.map(|string| Reply::Bulk(Bytes::copy_from_slice(&string))));
+        Ok(true)
+    })
+}
+
 /// Modifies a hash. `added` contains the field names and values that the command may store.
 fn update(
     context: &mut CommandContext<'_>,
     name: &[u8],
     added: &[Bytes],
-    command: impl FnOnce(&mut RedisHash) -> CommandResult,
+    command: impl FnOnce(&mut HashEditor<'_>) -> CommandResult,
 ) -> CommandResult {
+    let (key, node) = (context.key(name)?, context.node);
+    context.view.caller().check_key(Permission::Write, &key)?;
+    if is_paged(context, &key)? {
+        return context.atomically(|context| {
+            collections::update(context, name, CollectionKind::Hash, |context, hash| {
+                command(&mut HashEditor::Paged(hash, context.view))
+            })
+        });
+    }
     // A byte needs up to six bytes in JSON, and each string needs quotes and a separator.
     let growth_bytes =
         added.iter().map(|bytes| bytes.len() * 6 + 3).sum::<usize>() + NUMBER_BYTES_MAX;
-    let (key, node) = (context.key(name)?, context.node);
     context.state.hashes.update(
         (context.view, &node.reply_budget),
         key,
         (growth_bytes, node.service.limits().value_bytes_max),
-        command,
+        |hash| command(&mut HashEditor::Document(hash)),
     )
+}
+
+/// Returns the number of items for which `step` returns `true`.
+fn count_where<T>(
+    items: &[T],
+    mut step: impl FnMut(&T) -> Result<bool, CommandError>,
+) -> CommandResult {
+    items.iter().try_fold(0, |count, item| Ok(count + usize::from(step(item)?))).map(Reply::count)
 }
 
 pub(super) fn hset(
@@ -95,86 +184,118 @@ pub(super) fn hset(
     let ([name], added) = split(arguments)?;
     let fields = pairs(command, added)?;
     update(context, name, added, |hash| {
-        Ok(Reply::count(fields.iter().filter(|[field, value]| hash.set(field, value)).count()))
+        count_where(fields, |[field, value]| hash.set(field, value))
     })
 }
 
 pub(super) fn hsetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field, value], _) = split(arguments)?;
     update(context, name, arguments, |hash| {
-        Ok((hash.get(field).is_none() && hash.set(field, value)).into())
+        Ok((hash.get(field)?.is_none() && hash.set(field, value)?).into())
     })
 }
 
 pub(super) fn hget(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
-    read(context, name, |hash, builder| builder.reply(hash.get(field)))
+    read(
+        context,
+        name,
+        |hash, builder| builder.reply(hash.get(field)),
+        |context, hash| paged_value(context, hash, field),
+    )
 }
 
 pub(super) fn hmget(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], fields) = split(arguments)?;
-    read(context, name, |hash, builder| {
-        fields
-            .iter()
-            .map(|field| builder.reply(hash.get(field)))
-            .collect::<Result<_, _>>()
-            .map(Reply::Array)
-    })
+    read(
+        context,
+        name,
+        |hash, builder| {
+            fields
+                .iter()
+                .map(|field| builder.reply(hash.get(field)))
+                .collect::<Result<_, _>>()
+                .map(Reply::Array)
+        },
+        |context, hash| {
+            let values = fields.iter().map(|field| paged_value(context, hash, field));
+            values.collect::<Result<_, _>>().map(Reply::Array)
+        },
+    )
 }
 
 pub(super) fn hgetall(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    read(context, name, |hash, builder| builder.replies(hash.pairs().flatten()).map(Reply::Map))
+    read(
+        context,
+        name,
+        |hash, builder| builder.replies(hash.pairs().flatten()).map(Reply::Map),
+        |context, hash| paged_columns(context, hash, 0..2).map(Reply::Map),
+    )
 }
 
 pub(super) fn hkeys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    read(context, name, |hash, builder| {
-        builder.replies(hash.pairs().map(|[field, _]| field)).map(Reply::Array)
-    })
+    read(
+        context,
+        name,
+        |hash, builder| builder.replies(hash.pairs().map(|[field, _]| field)).map(Reply::Array),
+        |context, hash| paged_columns(context, hash, 0..1).map(Reply::Array),
+    )
 }
 
 pub(super) fn hvals(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    read(context, name, |hash, builder| {
-        builder.replies(hash.pairs().map(|[_, value]| value)).map(Reply::Array)
-    })
+    read(
+        context,
+        name,
+        |hash, builder| builder.replies(hash.pairs().map(|[_, value]| value)).map(Reply::Array),
+        |context, hash| paged_columns(context, hash, 1..2).map(Reply::Array),
+    )
 }
 
 pub(super) fn hdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], fields) = split(arguments)?;
-    update(context, name, &[], |hash| {
-        Ok(Reply::count(fields.iter().filter(|field| hash.remove(field)).count()))
-    })
+    update(context, name, &[], |hash| count_where(fields, |field| hash.remove(field)))
 }
 
 pub(super) fn hexists(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
-    read(context, name, |hash, _| Ok(hash.get(field).is_some().into()))
+    read(
+        context,
+        name,
+        |hash, _| Ok(hash.get(field).is_some().into()),
+        |context, hash| Ok(hash.sort_key_of(context.view, field)?.is_some().into()),
+    )
 }
 
 pub(super) fn hlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    read(context, name, |hash, _| Ok(Reply::count(hash.len())))
+    read(context, name, |hash, _| Ok(Reply::count(hash.len())), |_, hash| Ok(hash.len().into()))
 }
 
 pub(super) fn hstrlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
-    read(context, name, |hash, _| {
-        Ok(Reply::count(hash.get(field).map_or(0, |value| value.bytes().len())))
-    })
+    read(
+        context,
+        name,
+        |hash, _| Ok(Reply::count(hash.get(field).map_or(0, |value| value.bytes().len()))),
+        |context, hash| {
+            Ok(Reply::count(hash.field(context.view, field)?.map_or(0, |value| value.len())))
+        },
+    )
 }
 
 pub(super) fn hincrby(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field, delta], _) = split(arguments)?;
     let delta = parse_integer(delta)?;
     update(context, name, arguments, |hash| {
-        let number = hash.get(field).map_or(Some(0), |value| integer(&value.bytes()));
+        let number = hash.get(field)?.map_or(Some(0), |value| integer(&value));
         let sum = number
             .ok_or(CommandError::text("ERR hash value is not an integer"))?
             .checked_add(delta)
             .ok_or(OVERFLOW)?;
-        hash.set_number(field, &sum.to_string());
+        hash.set_number(field, &sum.to_string())?;
         Ok(Reply::Integer(sum))
     })
 }
@@ -185,32 +306,39 @@ pub(super) fn hincrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes]
         .filter(|delta| delta.is_finite())
         .ok_or(CommandError::text("ERR value is NaN or Infinity"))?;
     update(context, name, arguments, |hash| {
-        let number =
-            hash.get(field).map_or(Some(Float::ZERO), |value| Float::parse(&value.bytes()));
+        let number = hash.get(field)?.map_or(Some(Float::ZERO), |value| Float::parse(&value));
         let sum = number
             .ok_or(CommandError::text("ERR hash value is not a float"))?
             .plus(delta)
             .ok_or(NOT_FINITE)?;
-        hash.set_number(field, &sum);
+        hash.set_number(field, &sum)?;
         Ok(Reply::bulk(sum))
     })
 }
 
-/// Returns all fields in the first page, as Redis does for small hashes.
+/// Returns all fields of a JSON object in the first page, as Redis does for small hashes.
 pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, cursor], options) = split(arguments)?;
     scan::parse_cursor(cursor)?;
-    read(context, name, |hash, builder| {
-        let options = scan::ScanOptions::parse(if hash.len() == 0 { &[] } else { options })?;
-        if options.type_name.is_some() {
-            return Err(SYNTAX);
-        }
-        let mut found = Vec::new();
-        for [field, value] in hash.pairs() {
-            if options.pattern.matches_with_deadline(&field.bytes(), builder.context.deadline)? {
-                found.extend([builder.reply(Some(field))?, builder.reply(Some(value))?]);
+    read(
+        context,
+        name,
+        |hash, builder| {
+            let options = scan::ScanOptions::parse(if hash.len() == 0 { &[] } else { options })?;
+            if options.type_name.is_some() {
+                return Err(SYNTAX);
             }
-        }
-        Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(found)]))
-    })
+            let mut found = Vec::new();
+            for [field, value] in hash.pairs() {
+                if options
+                    .pattern
+                    .matches_with_deadline(&field.bytes(), builder.context.deadline)?
+                {
+                    found.extend([builder.reply(Some(field))?, builder.reply(Some(value))?]);
+                }
+            }
+            Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(found)]))
+        },
+        |context, _| collections::scan_by_counter(context, CollectionKind::Hash, arguments),
+    )
 }

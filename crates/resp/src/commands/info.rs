@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use kvstore_service::Collection;
+use kvstore_types::{CollectionKind, Projection};
 
 use super::{scan, subcommands::other_subcommand};
 use crate::{
@@ -50,7 +52,7 @@ fn requests_section(arguments: &[Bytes], sections: &[&str]) -> bool {
 
 pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let node = context.node;
-    let (uptime, memory) = (node.started_at.elapsed().as_secs(), resident_bytes());
+    let (uptime, [memory, peak]) = (node.started_at.elapsed().as_secs(), resident_bytes());
     let server = format!(
         "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\n\
          uptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
@@ -74,13 +76,19 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         ("Server", server),
         (
             "Clients",
-            format!("connected_clients:{}\nblocked_clients:0\n", node.clients.lock().len()),
+            format!(
+                "connected_clients:{}\nblocked_clients:{}\n",
+                node.clients.lock().len(),
+                node.waiters.blocked_clients()
+            ),
         ),
         (
             "Memory",
             format!(
-                "used_memory:{memory}\nused_memory_human:{}M\nmaxmemory:0\nmaxmemory_policy:noeviction\n",
-                memory >> 20
+                "used_memory:{memory}\nused_memory_human:{}M\nused_memory_peak:{peak}\nused_memory_peak_human:{}M\n\
+                 maxmemory:0\nmaxmemory_policy:noeviction\n",
+                memory >> 20,
+                peak >> 20
             ),
         ),
         (
@@ -116,12 +124,15 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     Ok(Reply::text(sections.join("\n").replace('\n', "\r\n")))
 }
 
-fn resident_bytes() -> u64 {
+/// Returns the current and the highest resident memory of the process.
+fn resident_bytes() -> [u64; 2] {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let kib = status.lines().find_map(|line| {
-        line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok()
-    });
-    kib.unwrap_or(0) << 10
+    ["VmRSS:", "VmHWM:"].map(|name| {
+        let kib = status.lines().find_map(|line| {
+            line.strip_prefix(name)?.trim().strip_suffix(" kB")?.parse::<u64>().ok()
+        });
+        kib.unwrap_or(0) << 10
+    })
 }
 
 /// Reports the uncompressed size of an entry. That size is known without sampling, so `SAMPLES` is
@@ -140,9 +151,11 @@ pub(super) fn memory(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         }
     })?;
     let key = context.key(name)?;
-    let size = context
-        .view
-        .value_len(&key)?
-        .map(|length| length + key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES);
-    Ok(size.map_or(Reply::Null, |size| Reply::Integer(size.cast_signed())))
+    let Some(content) = context.view.get(&key, Projection::Header)? else { return Ok(Reply::Null) };
+    let mut size = key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES;
+    size += context.view.value_len(&key)?.unwrap_or(0);
+    if let Some(kind) = CollectionKind::of(content.media_type.as_ref()) {
+        size += Collection::open(context.view, key, kind)?.paged_bytes().unwrap_or(0);
+    }
+    Ok(size.into())
 }

@@ -1,18 +1,17 @@
 //! Commands for keys of any type: `DEL`, `EXISTS`, `TYPE`, `RENAME`, `COPY` and `MOVE`.
 
 use bytes::Bytes;
-use kvstore_service::Permission;
+use kvstore_service::{Collection, Permission};
 use kvstore_types::{Key, Projection};
 
 use super::values::type_name;
 use crate::{
     command::{CommandContext, CommandResult, keyword, split},
     databases::DatabaseNumber,
-    error::{CommandError, SYNTAX},
+    error::{CommandError, NO_KEY, SYNTAX},
     reply::Reply,
 };
 
-const NO_KEY: CommandError = CommandError::text("ERR no such key");
 const SAME_KEY: CommandError =
     CommandError::text("ERR source and destination objects are the same");
 
@@ -50,21 +49,32 @@ enum IfExists {
     Keep,
 }
 
-/// Copies a value with its type and expiration. Returns `None` if the source does not exist, and
-/// `Some(false)` if the destination is left unchanged.
-fn copy_key(
+/// Copies a value with its type and expiration, and deletes the source if `is_move` is set. Returns
+/// `None` if the source does not exist, and `Some(false)` if the destination is left unchanged.
+fn transfer(
     context: &mut CommandContext<'_>,
-    from: &Key,
-    to: &Key,
+    (from, to): (&Key, &Key),
     if_exists: IfExists,
+    is_move: bool,
 ) -> Result<Option<bool>, CommandError> {
-    let Some(content) = context.view.get(from, Projection::Full)? else { return Ok(None) };
-    if from == to
-        || (if_exists == IfExists::Keep && context.view.contains(to, Permission::Write)?)
-    {
+    let view = &mut *context.view;
+    let Some(content) = view.get(from, Projection::Full)? else { return Ok(None) };
+    if from == to || (if_exists == IfExists::Keep && view.contains(to, Permission::Write)?) {
         return Ok(Some(false));
     }
-    context.view.put(to, content)?;
+    // The parts of a paged collection belong to exactly one key.
+    let paged =
+        Collection::paged_kind(&content).map(|kind| Collection::open(view, from.clone(), kind));
+    match paged.transpose()? {
+        Some(paged) if is_move => {
+            view.put(to, content).and_then(|()| paged.transfer_to(view, to))?
+        }
+        Some(paged) => paged.copy_to(view, to.clone())?,
+        None => view.put(to, content)?,
+    }
+    if is_move {
+        view.delete(from)?;
+    }
     Ok(Some(true))
 }
 
@@ -74,11 +84,7 @@ fn rename_key(
     to: &Key,
     if_exists: IfExists,
 ) -> Result<Option<bool>, CommandError> {
-    let copied = copy_key(context, from, to, if_exists)?;
-    if copied == Some(true) {
-        context.view.delete(from)?;
-    }
-    Ok(copied)
+    transfer(context, (from, to), if_exists, true)
 }
 
 pub(super) fn rename(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -119,5 +125,5 @@ pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     if from == to {
         return Err(SAME_KEY);
     }
-    Ok((copy_key(context, &from, &to, if_exists)? == Some(true)).into())
+    Ok((transfer(context, (&from, &to), if_exists, false)? == Some(true)).into())
 }

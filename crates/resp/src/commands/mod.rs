@@ -1,16 +1,23 @@
 //! The command table. Each row has a command's name, arity, kind and key positions, the data it
 //! must read for each key, and its handler.
 
+mod bitfield;
 mod client;
+mod collections;
 mod counters;
 mod expiry;
 mod hashes;
 mod info;
 mod keys;
+mod lists;
 mod publish;
 mod scan;
 mod scripts;
 mod server;
+mod sets;
+mod sorted_ranges;
+mod sorted_sets;
+mod streams;
 mod strings;
 mod subcommands;
 mod values;
@@ -19,14 +26,21 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kvstore_service::ReadRequirement;
+use kvstore_types::CollectionKind::{List, Set, SortedSet, Stream};
 
 pub(crate) use self::{
+    collections::parse_timeout,
     counters::increment_of,
     expiry::plain_ttl,
     info::KeyCounts,
     scan::flushed_databases,
+    streams::StreamRead,
     strings::plain_puts,
     subcommands::{check_subcommand, has_wrong_arity},
+};
+use self::{
+    lists::ListEnd::{Left, Right},
+    sorted_ranges::RangeBy,
 };
 use crate::{
     command::{
@@ -68,6 +82,8 @@ const SPECS: &[CommandSpec] = commands! {
     "incrby"        3 Write    First    Value   |context, arguments| counters::increment(context, "incrby", arguments);
     "decrby"        3 Write    First    Value   |context, arguments| counters::increment(context, "decrby", arguments);
     "incrbyfloat"   3 Write    First    Value   counters::incrbyfloat;
+    "bitfield"     -2 Write    First    Value   bitfield::bitfield;
+    "bitfield_ro"  -2 Read     First    Value   bitfield::bitfield_ro;
 
     "del"          -2 Write    All      Header  keys::del;
     "unlink"       -2 Write    All      Header  keys::del;
@@ -110,6 +126,76 @@ const SPECS: &[CommandSpec] = commands! {
     "hincrby"       4 Write    First    Value   hashes::hincrby;
     "hincrbyfloat"  4 Write    First    Value   hashes::hincrbyfloat;
     "hscan"        -3 Read     First    Value   hashes::hscan;
+
+    "lpush"            -3 Write    First        Value |context, arguments| lists::push(context, Left, false, arguments);
+    "rpush"            -3 Write    First        Value |context, arguments| lists::push(context, Right, false, arguments);
+    "lpushx"           -3 Write    First        Value |context, arguments| lists::push(context, Left, true, arguments);
+    "rpushx"           -3 Write    First        Value |context, arguments| lists::push(context, Right, true, arguments);
+    "lpop"             -2 Write    First        Value |context, arguments| lists::pop(context, Left, arguments);
+    "rpop"             -2 Write    First        Value |context, arguments| lists::pop(context, Right, arguments);
+    "llen"              2 Read     First        Value |context, arguments| collections::length(context, List, arguments);
+    "lindex"            3 Read     First        Value lists::lindex;
+    "lrange"            4 Read     First        Value lists::lrange;
+    "lpos"             -3 Read     First        Value lists::lpos;
+    "lset"              4 Write    First        Value lists::lset;
+    "linsert"           5 Write    First        Value lists::linsert;
+    "lrem"              4 Write    First        Value lists::lrem;
+    "ltrim"             4 Write    First        Value lists::ltrim;
+    "lmove"             5 Write    FirstTwo     Value lists::lmove;
+    "rpoplpush"         3 Write    FirstTwo     Value lists::rpoplpush;
+    "lmpop"            -4 Write    CountedFirst Value |context, arguments| lists::multi_pop(context, false, arguments);
+    "blpop"            -3 Blocking AllButLast   Value |context, arguments| lists::blocking_pop(context, Left, arguments);
+    "brpop"            -3 Blocking AllButLast   Value |context, arguments| lists::blocking_pop(context, Right, arguments);
+    "blmove"            6 Blocking FirstTwo     Value lists::lmove;
+    "brpoplpush"        4 Blocking FirstTwo     Value lists::rpoplpush;
+    "blmpop"           -5 Blocking Counted      Value |context, arguments| lists::multi_pop(context, true, arguments);
+
+    "sadd"             -3 Write    First        Value sets::sadd;
+    "srem"             -3 Write    First        Value |context, arguments| collections::remove_members(context, Set, arguments);
+    "scard"             2 Read     First        Value |context, arguments| collections::length(context, Set, arguments);
+    "sismember"         3 Read     First        Value sets::sismember;
+    "smismember"       -3 Read     First        Value sets::smismember;
+    "spop"             -2 Write    First        Value sets::spop;
+    "srandmember"      -2 Read     First        Value sets::srandmember;
+    "smove"             4 Write    FirstTwo     Value sets::smove;
+    "sunion"           -2 Read     All          Value sets::sunion;
+    "sinter"           -2 Read     All          Value sets::sinter;
+    "sdiff"            -2 Read     All          Value sets::sdiff;
+    "smembers"          2 Read     First        Value sets::sunion;
+    "sscan"            -3 Read     First        Value |context, arguments| collections::scan_by_counter(context, Set, arguments);
+
+    "zadd"             -4 Write    First        Value |context, arguments| sorted_sets::zadd(context, false, arguments);
+    "zincrby"           4 Write    First        Value |context, arguments| sorted_sets::zadd(context, true, arguments);
+    "zrem"             -3 Write    First        Value |context, arguments| collections::remove_members(context, SortedSet, arguments);
+    "zcard"             2 Read     First        Value |context, arguments| collections::length(context, SortedSet, arguments);
+    "zscore"            3 Read     First        Value sorted_sets::zscore;
+    "zmscore"          -3 Read     First        Value sorted_sets::zmscore;
+    "zrank"            -3 Read     First        Value |context, arguments| sorted_sets::zrank(context, false, arguments);
+    "zrevrank"         -3 Read     First        Value |context, arguments| sorted_sets::zrank(context, true, arguments);
+    "zscan"            -3 Read     First        Value sorted_sets::zscan;
+    "zpopmin"          -2 Write    First        Value |context, arguments| sorted_sets::zpop(context, false, arguments);
+    "zpopmax"          -2 Write    First        Value |context, arguments| sorted_sets::zpop(context, true, arguments);
+    "bzpopmin"         -3 Blocking AllButLast   Value |context, arguments| sorted_sets::bzpop(context, false, arguments);
+    "bzpopmax"         -3 Blocking AllButLast   Value |context, arguments| sorted_sets::bzpop(context, true, arguments);
+    "zcount"            4 Read     First        Value |context, arguments| sorted_ranges::zcount(context, RangeBy::Score, arguments);
+    "zlexcount"         4 Read     First        Value |context, arguments| sorted_ranges::zcount(context, RangeBy::Member, arguments);
+    "zrange"           -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, None, arguments);
+    "zrevrange"        -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Rank, true)), arguments);
+    "zrangebyscore"    -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Score, false)), arguments);
+    "zrevrangebyscore" -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Score, true)), arguments);
+    "zrangebylex"      -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, false)), arguments);
+    "zrevrangebylex"   -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, true)), arguments);
+    "zremrangebyrank"   4 Write    First        Value |context, arguments| sorted_ranges::zremrange(context, RangeBy::Rank, arguments);
+    "zremrangebyscore"  4 Write    First        Value |context, arguments| sorted_ranges::zremrange(context, RangeBy::Score, arguments);
+    "zremrangebylex"    4 Write    First        Value |context, arguments| sorted_ranges::zremrange(context, RangeBy::Member, arguments);
+
+    "xadd"             -5 Write    First        Value streams::xadd;
+    "xtrim"            -4 Write    First        Value streams::xtrim;
+    "xdel"             -3 Write    First        Value streams::xdel;
+    "xlen"              2 Read     First        Value |context, arguments| collections::length(context, Stream, arguments);
+    "xrange"           -4 Read     First        Value |context, arguments| streams::xrange(context, false, arguments);
+    "xrevrange"        -4 Read     First        Value |context, arguments| streams::xrange(context, true, arguments);
+    "xread"            -4 Blocking Streams      Value streams::xread;
 
     "multi"         1 Mode     None     Nothing not_in_transaction;
     "exec"          1 Mode     None     Nothing not_in_transaction;

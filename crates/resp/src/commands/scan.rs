@@ -19,12 +19,16 @@ use crate::{
 };
 
 /// Cursors stay below this value so that JavaScript and Lua do not lose precision.
-const CURSOR_LIMIT: u64 = 100_000_000_000_000;
+pub(super) const CURSOR_LIMIT: u64 = 100_000_000_000_000;
+pub(super) const UNKNOWN_CURSOR: CommandError = CommandError::text(
+    "ERR invalid cursor; it has expired or belongs to another node, so restart the scan with \
+     cursor 0",
+);
 
-/// The options of `SCAN` and `HSCAN`.
+/// The options of `SCAN` and of the scans of collections.
 pub(super) struct ScanOptions<'a> {
     pub(super) pattern: Glob<'a>,
-    count: usize,
+    pub(super) count: usize,
     pub(super) type_name: Option<String>,
 }
 
@@ -80,12 +84,8 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let ([cursor], options) = split(arguments)?;
     let (cursor, options, database) =
         (parse_cursor(cursor)?, ScanOptions::parse(options)?, context.client.database);
-    let unknown = CommandError::text(
-        "ERR invalid cursor; it has expired or belongs to another node, so restart the scan with \
-         cursor 0",
-    );
     let after = (cursor != 0)
-        .then(|| context.node.cursors.lock().get(&cursor).ok_or(unknown))
+        .then(|| context.node.cursors.lock().get(&cursor).ok_or(UNKNOWN_CURSOR))
         .transpose()?;
     let mut listing = KeyListing::new(
         context.view.caller(),

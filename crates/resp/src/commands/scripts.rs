@@ -49,7 +49,11 @@ fn load(
     }
     context.view.require_thread()?;
     let script = lua::compile(source)?;
-    context.node.scripts.lock().insert(sha.clone(), script.clone(), script.bytecode.len());
+    context.node.scripts.lock().insert(
+        sha.clone(),
+        script.clone(),
+        script.bytecode.len() + source.len(),
+    );
     Ok((sha, script))
 }
 

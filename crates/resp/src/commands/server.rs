@@ -124,16 +124,28 @@ fn command_info(spec: &CommandSpec) -> Reply {
         (
             "readonly",
             matches!(spec.kind, CommandKind::Get | CommandKind::Read | CommandKind::Listing)
-                && spec.name != "info",
+                && spec.name != "info"
+                || spec.name == "xread",
         ),
         (
             "noscript",
             matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode),
         ),
-        ("movablekeys", spec.keys == KeyPositions::Counted),
+        ("blocking", spec.kind == CommandKind::Blocking),
+        (
+            "movablekeys",
+            matches!(
+                spec.keys,
+                KeyPositions::Counted | KeyPositions::CountedFirst | KeyPositions::Streams
+            ),
+        ),
     ];
     let key_positions = match spec.keys {
-        KeyPositions::None | KeyPositions::Counted => [0, 0, 0],
+        KeyPositions::None
+        | KeyPositions::Counted
+        | KeyPositions::CountedFirst
+        | KeyPositions::Streams => [0, 0, 0],
+        KeyPositions::AllButLast => [1, -2, 1],
         KeyPositions::First => [1, 1, 1],
         KeyPositions::Second => [2, 2, 1],
         KeyPositions::FirstTwo => [1, 2, 1],

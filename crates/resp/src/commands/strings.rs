@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use kvstore_service::{Permission, TransactionValue};
-use kvstore_types::{Item, Key, Mutation, Projection};
+use kvstore_types::{Item, Key, Mutation};
 
 use super::{
     expiry::{EX, EXAT, Expiration, PX, PXAT, TimeUnit},
-    values::read_string,
+    values::{read_string, read_text},
 };
 use crate::{
     command::{CommandContext, CommandResult, keyword, parse_integer, split},
@@ -125,7 +125,7 @@ pub(super) fn pairs<'a>(
 }
 
 fn value(context: &mut CommandContext<'_>, key: &Key) -> Result<Option<Bytes>, CommandError> {
-    Ok(context.view.get(key, Projection::Full)?.map(|content| content.bytes))
+    Ok(read_text(context, key)?.map(|content| content.bytes))
 }
 
 /// Stores a value according to the options, and returns the reply of `SET`.
@@ -231,7 +231,7 @@ pub(super) fn getdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 pub(super) fn getex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], options) = split(arguments)?;
     let (options, key) = (SetOptions::parse("getex", options)?, context.key(name)?);
-    let Some(content) = context.view.get(&key, Projection::Full)? else { return Ok(Reply::Null) };
+    let Some(content) = read_text(context, &key)? else { return Ok(Reply::Null) };
     match options.expiry {
         ExpiryOption::At(unit, time) => {
             Expiration::parse_positive("getex", unit, time, context.now_ms())?
@@ -247,7 +247,11 @@ pub(super) fn mget(context: &mut CommandContext<'_>, names: &[Bytes]) -> Command
     context.charge(names.len() * size_of::<Reply>())?;
     names
         .iter()
-        .map(|name| Ok(value(context, &context.key(name)?)?.into()))
+        .map(|name| match value(context, &context.key(name)?) {
+            // The only such error is a wrong type, for which `MGET` returns null.
+            Err(CommandError::Text(_)) => Ok(Reply::Null),
+            bytes => bytes.map(Reply::from),
+        })
         .collect::<Result<_, _>>()
         .map(Reply::Array)
 }

@@ -2,7 +2,7 @@
 //! scripts.
 
 use bytes::Bytes;
-use kvstore_service::Budget;
+use kvstore_service::{Budget, format_double};
 use mlua::{Lua, Table, Value};
 
 use super::quota::{ELEMENT_BYTES, ScriptQuota};
@@ -11,7 +11,7 @@ use crate::{
     error::{CommandError, REPLY_TOO_LARGE, TIMED_OUT},
     limits::{ARGUMENTS_MAX, REPLIES_BYTES_MAX, TABLE_DEPTH_MAX},
     memory_meter::MemoryMeter,
-    reply::Reply,
+    reply::{Reply, nest_pairs},
 };
 
 /// Converts a command's reply to a Lua value.
@@ -23,7 +23,8 @@ pub(super) fn to_lua(lua: &Lua, quota: ScriptQuota, reply: Reply) -> mlua::Resul
         Reply::Status(text) => tagged("ok", &text),
         Reply::Error(text) => tagged("err", &text),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
-        Reply::Double(number) => Ok(Value::Number(number)),
+        Reply::Double(number) => to_lua(lua, quota, Reply::bulk(format_double(number))),
+        Reply::PairMap(elements) => to_lua(lua, quota, Reply::Array(nest_pairs(elements))),
         Reply::Bulk(bytes) | Reply::BigNumber(bytes) | Reply::Verbatim(_, bytes) => {
             quota.create_string(lua, &bytes).map(Value::String)
         }
@@ -31,6 +32,7 @@ pub(super) fn to_lua(lua: &Lua, quota: ScriptQuota, reply: Reply) -> mlua::Resul
         Reply::Array(elements)
         | Reply::Set(elements)
         | Reply::Map(elements)
+        | Reply::Pairs(elements)
         | Reply::Push(elements) => {
             quota.check(lua, elements.len() * ELEMENT_BYTES)?;
             let table = lua.create_table_with_capacity(elements.len(), 0)?;

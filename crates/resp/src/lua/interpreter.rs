@@ -11,9 +11,12 @@ use mlua::{
 };
 
 use super::{
+    codec_error::LuaCodecError,
     convert::{LuaValueExporter, to_lua},
     json_decode::decode,
-    json_encode::{LuaJsonError, encode},
+    json_encode::encode,
+    msgpack_decode::unpack,
+    msgpack_encode::pack,
     quota::ScriptQuota,
 };
 use crate::{
@@ -63,7 +66,7 @@ pub(super) struct Interpreter {
 impl Interpreter {
     pub(super) fn new() -> mlua::Result<Self> {
         let lua = Lua::new_with(
-            StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::DEBUG,
+            StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::BIT | StdLib::DEBUG,
             LuaOptions::new(),
         )?;
         lua.set_memory_limit(usize::MAX)?;
@@ -72,8 +75,8 @@ impl Interpreter {
             heap_bytes: 0,
             is_on_thread: true,
         }));
-        let [for_encode, for_decode, for_interrupt, for_match] =
-            [(); 4].map(|()| Rc::clone(&quota));
+        let [for_encode, for_decode, for_pack, for_unpack, for_interrupt, for_match] =
+            [(); 6].map(|()| Rc::clone(&quota));
         let natives = (
             lua.create_function(|lua, text: LuaString| ScriptQuota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes()))))?,
             lua.create_function(|_, text: LuaString| {
@@ -81,10 +84,20 @@ impl Interpreter {
                 Ok(())
             })?,
             lua.create_function(move |lua, (value, depth_max, allows_invalid_numbers): (Value, usize, bool)| {
-                ScriptQuota::suspend(lua, || LuaJsonError::into_lua(lua, encode(lua, for_encode.get(), &value, depth_max, allows_invalid_numbers)))
+                ScriptQuota::suspend(lua, || LuaCodecError::into_lua(lua, encode(lua, for_encode.get(), &value, depth_max, allows_invalid_numbers)))
             })?,
             lua.create_function(move |lua, (json, depth_max): (LuaString, usize)| {
-                ScriptQuota::suspend(lua, || LuaJsonError::into_lua(lua, decode(lua, for_decode.get(), &json.as_bytes(), depth_max)))
+                ScriptQuota::suspend(lua, || LuaCodecError::into_lua(lua, decode(lua, for_decode.get(), &json.as_bytes(), depth_max)))
+            })?,
+            lua.create_function(move |lua, (values, count): (Table, u32)| {
+                ScriptQuota::suspend(lua, || pack(lua, for_pack.get(), &values, count))
+            })?,
+            lua.create_function(move |lua, (input, limit, offset): (LuaString, f64, f64)| {
+                ScriptQuota::suspend(lua, || {
+                    let (input, quota) = (input.as_bytes(), for_unpack.get());
+                    let results = unpack(lua, quota, &input, limit as i64, offset as i64);
+                    LuaCodecError::into_lua(lua, results)
+                })
             })?,
             Value::NULL,
             TABLE_DEPTH_MAX,
@@ -223,6 +236,12 @@ mod tests {
             "return {pcall(cjson.decode, cjson.encode(KEYS) .. '!')}",
             "local t = KEYS for i = 1, 300 do t = {t, {map = {[i] = redis.sha1hex(i)}}, \
              redis.error_reply('E ' .. i)} end return t",
+            "local t = {} for i, key in ipairs(KEYS) do t[i] = {[key] = i / 7} end return \
+             #cmsgpack.unpack(cmsgpack.pack(t))",
+            "return select('#', cmsgpack.unpack_limit(cmsgpack.pack(unpack(KEYS)):rep(2), 900))",
+            "return {pcall(cmsgpack.unpack, ('\\145'):rep(900) .. cmsgpack.pack(KEYS):sub(1, -2))}",
+            "local t = {} for i = 1, 2000 do t[i] = bit.tohex(i * 2^60 + 2^70, -8) .. i end return \
+             {bit.bxor(string.byte(table.concat(t), 1, 4000)), pcall(bit.bor, 1, t)}",
             "local t = redis.call(unpack(KEYS)) error(table.concat(t))",
         ] {
             let expected = format!("{:?}", run(source, &keys, 64 << 20));
@@ -249,6 +268,29 @@ mod tests {
         }
     }
 
+    #[test]
+    fn forged_messagepack_length_allocates_nothing() {
+        // These are the headers of a string, an array and a map, each with a length of 2^32 - 1.
+        for marker in [0xDB, 0xDD, 0xDF] {
+            let input = [marker, 0xFF, 0xFF, 0xFF, 0xFF].repeat(100);
+            let source = "return select(2, pcall(cmsgpack.unpack, KEYS[1]))";
+            let reply = run(source, &[input.into()], 256 << 10).unwrap();
+            assert_eq!(reply, Reply::Bulk("Missing bytes in input.".into()));
+        }
+    }
+
+    #[test]
+    fn messagepack_conversions_stop_at_the_memory_limit() {
+        for source in [
+            "local t = {} for i = 1, 10 do t[i] = t end return pcall(cmsgpack.pack, t)",
+            "return pcall(cmsgpack.pack, table.create(1e3, ('x'):rep(1e5)))",
+            "return pcall(cmsgpack.unpack, ('\\144'):rep(1e5))",
+        ] {
+            let result = run(source, &[], 256 << 10);
+            assert!(matches!(result, Err(ScriptInterruption::OutOfMemory)), "{source}: {result:?}");
+        }
+    }
+
     /// Scripts run on threads with 2 MiB of stack. This test keeps 128 KiB of that in reserve. An
     /// optimized build needs far less stack than a test build.
     #[test]
@@ -256,9 +298,12 @@ mod tests {
         let source = "local list, map = {1}, {a = 1} for i = 2, 1000 do list, map = {list}, {a = map} end
             local function dive()
                 local is_deeper = pcall(string.gsub, 'a', 'a', dive)
-                if not is_deeper then cjson.decode(cjson.encode(list)) cjson.encode(map) string.match('', ('(a?)'):rep(32)) end
+                if is_deeper then return end
+                cjson.decode(cjson.encode(list)) cjson.encode(map) string.match('', ('(a?)'):rep(32))
+                cmsgpack.pack(list, map) list = cmsgpack.unpack(('\\145'):rep(1000) .. '\\1')
+                map.is_reached = true
             end
-            dive() return list";
+            dive() return map.is_reached and list";
         let thread = std::thread::Builder::new()
             .stack_size((2 << 20) - (128 << 10))
             .spawn(move || run(source, &[], 64 << 20).map(|reply| reply.memory_bytes()));

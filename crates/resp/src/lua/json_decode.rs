@@ -5,14 +5,14 @@
 
 use mlua::{Lua, Table, Value};
 
-use super::{json_encode::LuaJsonError, quota::ScriptQuota};
+use super::{codec_error::LuaCodecError, quota::ScriptQuota};
 
 pub(super) fn decode(
     lua: &Lua,
     quota: ScriptQuota,
     json: &[u8],
     depth_max: usize,
-) -> Result<Value, LuaJsonError> {
+) -> Result<Value, LuaCodecError> {
     let mut lexer = JsonLexer { lua, quota, json, start: 0, end: 0 };
     // The stack of open tables. For an object, the entry also has the name of the field that is
     // being read.
@@ -28,7 +28,7 @@ pub(super) fn decode(
                         open.len() + 1,
                         lexer.end
                     );
-                    return Err(LuaJsonError::Invalid(message));
+                    return Err(LuaCodecError::Invalid(message));
                 }
                 let table = lua.create_table()?;
                 match (bracket, lexer.next()?) {
@@ -95,7 +95,7 @@ impl JsonLexer<'_> {
         &mut self,
         first: JsonToken,
         is_in_object: bool,
-    ) -> Result<(Option<Value>, JsonToken), LuaJsonError> {
+    ) -> Result<(Option<Value>, JsonToken), LuaCodecError> {
         match first {
             first if !is_in_object => Ok((None, first)),
             JsonToken::Scalar(name @ Value::String(_)) => match self.next()? {
@@ -106,7 +106,7 @@ impl JsonLexer<'_> {
         }
     }
 
-    fn unexpected(&self, expected: &str, token: &JsonToken) -> LuaJsonError {
+    fn unexpected(&self, expected: &str, token: &JsonToken) -> LuaCodecError {
         let found = match token {
             JsonToken::Scalar(Value::String(_)) => "T_STRING",
             JsonToken::Scalar(Value::Number(_)) => "T_NUMBER",
@@ -121,7 +121,7 @@ impl JsonLexer<'_> {
             JsonToken::End => "T_END",
             JsonToken::Invalid(reason) => reason,
         };
-        LuaJsonError::Invalid(format!(
+        LuaCodecError::Invalid(format!(
             "Expected {expected} but found {found} at character {}",
             self.start + 1
         ))

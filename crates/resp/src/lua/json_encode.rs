@@ -1,40 +1,11 @@
 //! Implements `cjson.encode` with the same rules and error messages as Redis.
 
-use mlua::{Lua, LuaString, Table, Value};
+use mlua::{Lua, Table, Value};
 
-use super::{convert::format_number, quota::ScriptQuota};
+use super::{codec_error::LuaCodecError, convert::format_number, quota::ScriptQuota};
 
 /// Strings are escaped in chunks of this size, and the quota is checked before each chunk.
 const CHUNK_BYTES: usize = 16 << 10;
-
-/// The reason why a conversion to or from JSON failed.
-pub(super) enum LuaJsonError {
-    /// An error that the script can catch, with its message.
-    Invalid(String),
-    /// The script ran out of time or memory.
-    Fatal(Box<mlua::Error>),
-}
-
-impl LuaJsonError {
-    /// Converts a result to the two values that `library.luau` expects: the value, or nil and a
-    /// message.
-    pub(super) fn into_lua(
-        lua: &Lua,
-        result: Result<Value, Self>,
-    ) -> mlua::Result<(Value, Option<LuaString>)> {
-        match result {
-            Ok(value) => Ok((value, None)),
-            Err(Self::Invalid(message)) => Ok((Value::Nil, Some(lua.create_string(message)?))),
-            Err(Self::Fatal(error)) => Err(*error),
-        }
-    }
-}
-
-impl From<mlua::Error> for LuaJsonError {
-    fn from(error: mlua::Error) -> Self {
-        Self::Fatal(Box::new(error))
-    }
-}
 
 pub(super) fn encode(
     lua: &Lua,
@@ -42,7 +13,7 @@ pub(super) fn encode(
     value: &Value,
     depth_max: usize,
     allows_invalid_numbers: bool,
-) -> Result<Value, LuaJsonError> {
+) -> Result<Value, LuaCodecError> {
     let mut encoder =
         LuaJsonEncoder { lua, quota, depth_max, allows_invalid_numbers, json: Vec::new() };
     encoder.value(value, 0)?;
@@ -60,7 +31,7 @@ struct LuaJsonEncoder<'a> {
 }
 
 impl LuaJsonEncoder<'_> {
-    fn value(&mut self, value: &Value, depth: usize) -> Result<(), LuaJsonError> {
+    fn value(&mut self, value: &Value, depth: usize) -> Result<(), LuaCodecError> {
         let Value::Table(table) = value else { return self.scalar(value) };
         match self.array_length(table, depth + 1)? {
             0 => self.object(table, depth + 1),
@@ -69,7 +40,7 @@ impl LuaJsonEncoder<'_> {
     }
 
     #[inline(never)]
-    fn array(&mut self, table: &Table, length: i64, depth: usize) -> Result<(), LuaJsonError> {
+    fn array(&mut self, table: &Table, length: i64, depth: usize) -> Result<(), LuaCodecError> {
         for index in 1..=length {
             self.json.push(if index == 1 { b'[' } else { b',' });
             self.value(&element(table, index)?, depth)?;
@@ -79,7 +50,7 @@ impl LuaJsonEncoder<'_> {
     }
 
     #[inline(never)]
-    fn object(&mut self, table: &Table, depth: usize) -> Result<(), LuaJsonError> {
+    fn object(&mut self, table: &Table, depth: usize) -> Result<(), LuaCodecError> {
         self.json.push(b'{');
         let mut pairs = table.pairs();
         while let Some(value) = self.next_field(&mut pairs)? {
@@ -94,7 +65,7 @@ impl LuaJsonEncoder<'_> {
     fn next_field(
         &mut self,
         pairs: &mut impl Iterator<Item = mlua::Result<(Value, Value)>>,
-    ) -> Result<Option<Value>, LuaJsonError> {
+    ) -> Result<Option<Value>, LuaCodecError> {
         let Some((name, value)) = pairs.next().transpose()? else { return Ok(None) };
         self.json.extend((self.json.last() != Some(&b'{')).then_some(b','));
         match name {
@@ -115,9 +86,9 @@ impl LuaJsonEncoder<'_> {
     /// Returns the length of a table whose keys are all positive integers, and 0 for any other
     /// table.
     #[inline(never)]
-    fn array_length(&self, table: &Table, depth: usize) -> Result<i64, LuaJsonError> {
+    fn array_length(&self, table: &Table, depth: usize) -> Result<i64, LuaCodecError> {
         if depth > self.depth_max {
-            return Err(LuaJsonError::Invalid(format!(
+            return Err(LuaCodecError::Invalid(format!(
                 "Cannot serialise, excessive nesting ({depth})"
             )));
         }
@@ -136,7 +107,7 @@ impl LuaJsonEncoder<'_> {
     }
 
     #[inline(never)]
-    fn scalar(&mut self, value: &Value) -> Result<(), LuaJsonError> {
+    fn scalar(&mut self, value: &Value) -> Result<(), LuaCodecError> {
         self.check_quota()?;
         let text = match value {
             Value::Nil | Value::LightUserData(_) => "null".into(),
@@ -154,7 +125,7 @@ impl LuaJsonEncoder<'_> {
     }
 
     /// Writes a JSON string. As in Redis, bytes that are not valid UTF-8 are left unchanged.
-    fn string(&mut self, text: &[u8]) -> Result<(), LuaJsonError> {
+    fn string(&mut self, text: &[u8]) -> Result<(), LuaCodecError> {
         self.json.push(b'"');
         for chunk in text.chunks(CHUNK_BYTES) {
             self.check_quota()?;
@@ -183,10 +154,10 @@ impl LuaJsonEncoder<'_> {
 }
 
 #[inline(never)]
-fn element(table: &Table, index: i64) -> Result<Value, LuaJsonError> {
+fn element(table: &Table, index: i64) -> Result<Value, LuaCodecError> {
     Ok(table.raw_get(index)?)
 }
 
-fn unsupported(type_name: &str, reason: &str) -> LuaJsonError {
-    LuaJsonError::Invalid(format!("Cannot serialise {type_name}: {reason}"))
+fn unsupported(type_name: &str, reason: &str) -> LuaCodecError {
+    LuaCodecError::Invalid(format!("Cannot serialise {type_name}: {reason}"))
 }

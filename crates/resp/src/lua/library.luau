@@ -1,6 +1,6 @@
 -- The environment of scripts: the Redis library on top of a subset of Luau's. Every table is read-only, so a script cannot leave anything
 -- behind for the next one. This chunk returns the environment and the function that runs a script.
-local sha1hex, log, encode, decode, null, JSON_DEPTH_MAX = ...
+local sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
 
 local find, gsub, sub = string.find, string.gsub, string.sub
 
@@ -192,6 +192,108 @@ for name, default in JSON_DEFAULTS do
     end
 end
 
+-- Argument checks for cmsgpack and bit. The library function must call them directly, so that an error gets the script's position.
+
+local function reject_argument(name, position, count, expected, value)
+    local found = if position > count then "no value" else type(value)
+    error(`bad argument #{position} to '{name}' ({expected} expected, got {found})`, 4)
+end
+
+local function number_argument(name, position, count, value)
+    return tonumber(value) or reject_argument(name, position, count, "number", value)
+end
+
+local function string_argument(name, position, count, value)
+    if type(value) == "string" then
+        return value
+    end
+    return if type(value) == "number" then tostring(value) else reject_argument(name, position, count, "string", value)
+end
+
+-- The cmsgpack table
+
+local cmsgpack = {}
+
+function cmsgpack.pack(...)
+    if select("#", ...) == 0 then
+        error("bad argument #0 to 'pack' (MessagePack pack needs input.)", 2)
+    end
+    return pack_values({ ... }, select("#", ...))
+end
+
+function cmsgpack.unpack(...)
+    local results = converted(unpack_values(string_argument("unpack", 1, select("#", ...), (...)), 0, 0))
+    return unpack(results, 1, results[0])
+end
+
+function cmsgpack.unpack_one(...)
+    local count, input, offset = select("#", ...), ...
+    offset = if offset == nil then 0 else number_argument("unpack_one", 2, count, offset)
+    local results = converted(unpack_values(string_argument("unpack_one", 1, count, input), 1, offset))
+    return unpack(results, 1, results[0])
+end
+
+function cmsgpack.unpack_limit(...)
+    local count, input, limit, offset = select("#", ...), ...
+    limit = number_argument("unpack_limit", 2, count, limit)
+    offset = if offset == nil then 0 else number_argument("unpack_limit", 3, count, offset)
+    local results = converted(unpack_values(string_argument("unpack_limit", 1, count, input), limit, offset))
+    return unpack(results, 1, results[0])
+end
+
+-- The bit table, which is LuaBitOp. Luau's bit32 has the same operations, but it truncates fractions and returns unsigned results.
+
+local bit = {}
+
+-- LuaBitOp adds this constant and takes the low 32 bits of the sum's binary representation. That rounds a fraction to the nearest integer.
+local ROUNDING_BIAS = 2 ^ 52 + 2 ^ 51
+
+local function to_bits(number)
+    local sum = number + ROUNDING_BIAS
+    if sum >= 2 ^ 52 and sum < 2 ^ 53 then
+        return sum % 2 ^ 32
+    end
+    return (string.unpack("<I4", string.pack("<d", sum)))
+end
+
+local function signed(bits)
+    return if bits < 2 ^ 31 then bits else bits - 2 ^ 32
+end
+
+for name, operation in { tobit = bit32.bor, bnot = bit32.bnot, bswap = bit32.byteswap } do
+    bit[name] = function(...)
+        return signed(operation(to_bits(number_argument(name, 1, select("#", ...), (...)))))
+    end
+end
+
+for name, operation in { band = bit32.band, bor = bit32.bor, bxor = bit32.bxor } do
+    bit[name] = function(...)
+        local count, operands = select("#", ...), { ... }
+        local bits = to_bits(number_argument(name, 1, count, operands[1]))
+        -- The order decides which of several invalid arguments is reported.
+        for position = count, 2, -1 do
+            bits = operation(bits, to_bits(number_argument(name, position, count, operands[position])))
+        end
+        return signed(bits)
+    end
+end
+
+for name, operation in { lshift = bit32.lshift, rshift = bit32.rshift, arshift = bit32.arshift, rol = bit32.lrotate, ror = bit32.rrotate } do
+    bit[name] = function(...)
+        local count, number, distance = select("#", ...), ...
+        local bits = to_bits(number_argument(name, 1, count, number))
+        return signed(operation(bits, to_bits(number_argument(name, 2, count, distance)) % 32))
+    end
+end
+
+-- A negative number of digits selects uppercase letters.
+function bit.tohex(...)
+    local count, number, digits = select("#", ...), ...
+    local bits = to_bits(number_argument("tohex", 1, count, number))
+    digits = if count < 2 then 8 else signed(to_bits(number_argument("tohex", 2, count, digits)))
+    return sub(string.format(if digits < 0 then "%08X" else "%08x", bits), 9 - math.min(math.abs(digits), 8))
+end
+
 -- Functions of Lua 5.1 that Luau lacks
 
 math.mod, string.gfind = math.fmod, string.gmatch
@@ -212,7 +314,7 @@ end
 -- The environment
 
 local environment = {
-    redis = table.freeze(redis), cjson = table.freeze(cjson),
+    redis = table.freeze(redis), cjson = table.freeze(cjson), cmsgpack = table.freeze(cmsgpack), bit = table.freeze(bit),
     math = table.freeze(math), string = table.freeze(string), table = table.freeze(table),
     assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
     rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,

@@ -2,10 +2,13 @@
 //! enforces the time and memory limits. A script runs inside a transaction, so any failure rolls it
 //! back. It calls commands only through the command table in its context.
 
+mod codec_error;
 mod convert;
 mod interpreter;
 mod json_decode;
 mod json_encode;
+mod msgpack_decode;
+mod msgpack_encode;
 mod quota;
 
 use std::{cell::RefCell, sync::Arc};
@@ -20,7 +23,7 @@ use self::{
 };
 use crate::{
     command::{CommandContext, CommandKind, CommandResult},
-    commands::has_wrong_arity,
+    commands::{StreamRead, has_wrong_arity},
     error::{CommandError, display_bytes},
     limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
     node::CompiledScript,
@@ -59,6 +62,8 @@ pub(crate) fn compile(source: &[u8]) -> Result<CompiledScript, CommandError> {
     });
     match compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))? {
         Ok(bytecode) => Ok(CompiledScript {
+            source: Bytes::copy_from_slice(source),
+            may_publish: source.windows(7).any(|word| word.eq_ignore_ascii_case(b"publish")),
             bytecode: bytecode.into(),
             is_read_only,
             runs_on_thread: Arc::default(),
@@ -203,6 +208,12 @@ fn call_command(
         return Err(CommandError::text(
             "ERR Write commands are not allowed from read-only scripts.",
         ));
+    }
+    if spec.name == "xread" && StreamRead::parse(rest).is_ok_and(|read| read.block.is_some()) {
+        let name = display_bytes(name);
+        return Err(
+            format!("ERR {name} command is not allowed with BLOCK option from scripts").into()
+        );
     }
     context.call(spec, rest)
 }

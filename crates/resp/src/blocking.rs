@@ -1,0 +1,195 @@
+//! Blocking commands, which repeat an ordinary attempt until it finds something. Between attempts,
+//! a connection holds no session, lock or thread. Nothing cancels an attempt that has started, so a
+//! timeout cannot lose an element.
+
+use std::{future::pending, io, sync::Arc, time::Duration};
+
+use kvstore_service::{
+    Caller, Collection, ReadRequirement, RejectionReason, ResourceDemand, Session, ViewError,
+    format_stream_id,
+};
+use kvstore_types::{CollectionKind, Consistency, limits::ITEM_OVERHEAD_BYTES};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::{
+    command::{CommandCall, KeyPositions},
+    commands::{StreamRead, parse_timeout},
+    connection::{RespConnection, RespRequest},
+    error::{CommandError, NO_AUTH},
+    limits::BLOCKED_RETRY_INTERVAL,
+    reply::Reply,
+    transaction::{CommandResults, TransactionMode},
+    wait_queues::QueuedClient,
+};
+
+/// A command with more keys reserves memory for its places in their queues.
+const UNRESERVED_KEYS_MAX: usize = 8;
+
+/// What a blocking command waits for.
+pub(crate) struct BlockingCall {
+    call: CommandCall,
+    kind: CollectionKind,
+    timeout: Option<Duration>,
+}
+
+/// Why a client has stopped waiting.
+enum WaitEnd {
+    TryAgain,
+    TimedOut,
+    Revoked,
+}
+
+impl BlockingCall {
+    /// Returns `None` if the command does not block, or has an error that its handler will report.
+    pub(crate) fn parse(request: &RespRequest<'_>) -> Option<Self> {
+        let call = request.call()?;
+        let (kind, timeout) = match call.spec.name {
+            "xread" => (CollectionKind::Stream, StreamRead::parse(&call.arguments).ok()?.block?),
+            "blmpop" => (CollectionKind::List, parse_timeout(call.arguments.first()?).ok()?),
+            name => {
+                let is_sorted = name.starts_with("bz");
+                let kind = if is_sorted { CollectionKind::SortedSet } else { CollectionKind::List };
+                (kind, parse_timeout(call.arguments.last()?).ok()?)
+            }
+        };
+        Some(Self { call, kind, timeout })
+    }
+}
+
+impl RespConnection<'_> {
+    /// Runs a blocking command and sends its reply.
+    pub(crate) async fn block(
+        &mut self,
+        caller: &Arc<Caller>,
+        request: &RespRequest<'_>,
+        BlockingCall { mut call, kind, timeout }: BlockingCall,
+    ) -> io::Result<()> {
+        // A client that does not read its earlier replies must not hold up a queue.
+        self.socket.flush().await?;
+        let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
+        let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
+        let Some(_reservation) = node.reply_budget.reserve(bytes as u64) else {
+            return self.send_result(request, Err(RejectionReason::MemoryFull.into())).await;
+        };
+        // A move only waits for its source.
+        let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };
+        let keys = call.keys(self.client.database).take(awaited).map(|(key, _)| key);
+        let mut queued = node.waiters.join(keys, kind);
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let mut unadmitted = 1;
+        let result = loop {
+            queued.begin_attempt();
+            let attempt = Box::pin(self.attempt(caller, &mut call, &mut unadmitted)).await;
+            let found_nothing = match attempt {
+                Ok(results) if is_empty(&results) => true,
+                // Workers of several libraries exit when they receive such an error.
+                Err(error) if error.is_retryable() => false,
+                // Redis clients learn of an unknown outcome by losing their connection.
+                Err(error) if error.is_outcome_unknown() => {
+                    let _counted = error.into_text();
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+                result => break result,
+            };
+            queued.block(&node.service, found_nothing);
+            match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
+                WaitEnd::TryAgain => {}
+                WaitEnd::TimedOut => break Ok(CommandResults::new(vec![Ok(Reply::NullArray)])),
+                WaitEnd::Revoked => {
+                    self.is_closing = true;
+                    break Err(NO_AUTH);
+                }
+            }
+        };
+        drop(queued);
+        let CommandResults { mut results, meter: _meter } =
+            result.unwrap_or_else(|error| CommandResults::new(vec![Err(error)]));
+        self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
+    }
+
+    /// Makes one attempt. Only the first one that is admitted counts toward the rate limit.
+    async fn attempt(
+        &mut self,
+        caller: &Arc<Caller>,
+        call: &mut CommandCall,
+        unadmitted: &mut usize,
+    ) -> Result<CommandResults, CommandError> {
+        let demand = ResourceDemand::Entries { bytes: 0 };
+        let (session, _) = self.node.service.enter_group(caller, *unadmitted, demand)?;
+        *unadmitted = 0;
+        if call.spec.keys == KeyPositions::Streams {
+            self.resolve_last_ids(&session, caller, call).await?;
+        }
+        self.transact_one(&session, caller, (call, TransactionMode::Pipeline)).await
+    }
+
+    /// Replaces each `$` of an `XREAD` with its stream's last ID, which must not move while the
+    /// client waits.
+    async fn resolve_last_ids(
+        &self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        call: &mut CommandCall,
+    ) -> Result<(), CommandError> {
+        let names = StreamRead::parse(&call.arguments)?.names.to_vec();
+        let first_id = call.arguments.len() - names.len();
+        let mut unresolved = Vec::new();
+        for (name, id) in names.iter().zip(call.arguments.iter_mut().skip(first_id)) {
+            if **id == *b"$" {
+                unresolved.push((self.client.database.key(name)?, id));
+            }
+        }
+        if unresolved.is_empty() {
+            return Ok(());
+        }
+        let keys = unresolved.iter().map(|(key, _)| (key.clone(), ReadRequirement::Value));
+        let mut view = session.snapshot(caller, keys.collect(), Consistency::Linearizable).await?;
+        for (key, id) in unresolved {
+            match Collection::open(&mut view, key, CollectionKind::Stream) {
+                Ok(stream) => *id = format_stream_id(stream.last_id()).into(),
+                // The attempt reports the errors in the order of the arguments.
+                Err(ViewError::WrongType) => {}
+                Err(error) => return Err(error.into()),
+            }
+            tokio::task::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the next attempt is due. Fails if the client disconnects, so that no element is
+    /// taken for it.
+    async fn wait_for_change(
+        &mut self,
+        caller: &Caller,
+        queued: &QueuedClient<'_>,
+        found_nothing: bool,
+        deadline: Option<Instant>,
+    ) -> io::Result<WaitEnd> {
+        let timeout = async {
+            match deadline {
+                Some(deadline) => sleep_until(deadline).await,
+                None => pending().await,
+            }
+        };
+        let change = async {
+            if found_nothing { queued.woken().await } else { sleep(BLOCKED_RETRY_INTERVAL).await }
+        };
+        let revocation = caller.revocation();
+        let end = tokio::select! {
+            biased;
+            error = self.socket.disconnected() => return Err(error),
+            () = revocation.cancelled() => WaitEnd::Revoked,
+            () = self.node.service.stopping().cancelled() => WaitEnd::TimedOut,
+            () = timeout => WaitEnd::TimedOut,
+            () = change => WaitEnd::TryAgain,
+        };
+        if self.socket.stream.is_closed_by_peer() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(end)
+    }
+}
+
+fn is_empty(results: &CommandResults) -> bool {
+    matches!(*results.results, [Ok(Reply::Null | Reply::NullArray)])
+}

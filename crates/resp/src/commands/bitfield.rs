@@ -1,0 +1,222 @@
+//! `BITFIELD` and `BITFIELD_RO`, which read and write integers at bit offsets in a string. Bit 0 is
+//! the most significant bit of the first byte.
+
+use bytes::Bytes;
+use kvstore_service::{Permission, TransactionValue};
+
+use super::values::read_string;
+use crate::{
+    command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    error::{CommandError, SYNTAX},
+    hash::is_json,
+    limits::{BIT_OFFSET_MAX, INLINE_PADDING_BYTES_MAX},
+    numbers::integer,
+    reply::Reply,
+};
+
+pub(super) fn bitfield(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], options) = split(arguments)?;
+    execute(context, name, &parse_operations(options)?)
+}
+
+pub(super) fn bitfield_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], options) = split(arguments)?;
+    let operations = parse_operations(options)?;
+    if operations.iter().any(BitfieldOperation::writes) {
+        return Err(CommandError::text("ERR BITFIELD_RO only supports the GET subcommand"));
+    }
+    execute(context, name, &operations)
+}
+
+fn execute(
+    context: &mut CommandContext<'_>,
+    name: &[u8],
+    operations: &[BitfieldOperation],
+) -> CommandResult {
+    let key = context.key(name)?;
+    let previous = read_string(context, &key)?.unwrap_or_default();
+    context.charge(operations.len() * size_of::<Reply>())?;
+    let writes = operations.iter().filter(|operation| operation.writes());
+    let Some(end) = writes.map(|operation| operation.field.end_byte()).max() else {
+        let values = operations.iter().map(|operation| operation.field.read(&previous.bytes));
+        return Ok(Reply::Array(values.map(Reply::Integer).collect()));
+    };
+    // The command needs write permission even if it turns out to change nothing.
+    context.view.contains(&key, Permission::Write)?;
+    let length = previous.bytes.len().max(end);
+    if length > context.node.service.limits().value_bytes_max {
+        return Err(CommandError::text(
+            "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+        ));
+    }
+    if length - previous.bytes.len() > INLINE_PADDING_BYTES_MAX {
+        context.view.require_thread()?;
+    }
+    // As in Redis, the string grows even if `OVERFLOW FAIL` then prevents the write.
+    let mut bytes = Vec::with_capacity(length);
+    bytes.extend_from_slice(&previous.bytes);
+    bytes.resize(length, 0);
+    let replies = operations.iter().map(|operation| operation.apply(&mut bytes)).collect();
+    if bytes != previous.bytes {
+        // The edited value may no longer be valid JSON, and it must not be treated as a hash.
+        let media_type = previous.media_type.clone().filter(|_| !is_json(&previous));
+        let value = TransactionValue { bytes: bytes.into(), media_type, ttl: previous.ttl };
+        context.view.put(&key, value)?;
+    }
+    Ok(Reply::Array(replies))
+}
+
+fn parse_operations(mut arguments: &[Bytes]) -> Result<Vec<BitfieldOperation>, CommandError> {
+    let (mut operations, mut overflow) = (Vec::new(), BitfieldOverflow::Wrap);
+    while let Some((subcommand, rest)) = arguments.split_first() {
+        let (field, action, rest) = match (keyword(subcommand).as_str(), rest) {
+            ("get", [encoding, offset, rest @ ..]) => {
+                (Bitfield::parse(encoding, offset)?, BitfieldAction::Get, rest)
+            }
+            (name @ ("set" | "incrby"), [encoding, offset, number, rest @ ..]) => {
+                let action = if name == "set" { BitfieldAction::Set } else { BitfieldAction::Add };
+                (Bitfield::parse(encoding, offset)?, action(parse_integer(number)?), rest)
+            }
+            ("overflow", [mode, rest @ ..]) => {
+                overflow = match keyword(mode).as_str() {
+                    "wrap" => BitfieldOverflow::Wrap,
+                    "sat" => BitfieldOverflow::Saturate,
+                    "fail" => BitfieldOverflow::Fail,
+                    _ => return Err(CommandError::text("ERR Invalid OVERFLOW type specified")),
+                };
+                arguments = rest;
+                continue;
+            }
+            _ => return Err(SYNTAX),
+        };
+        operations.push(BitfieldOperation { field, action, overflow });
+        arguments = rest;
+    }
+    Ok(operations)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum BitfieldAction {
+    Get,
+    Set(i64),
+    Add(i64),
+}
+
+/// What a write does with a number that does not fit in its field.
+#[derive(Debug, Clone, Copy)]
+enum BitfieldOverflow {
+    Wrap,
+    Saturate,
+    Fail,
+}
+
+#[derive(Debug)]
+struct BitfieldOperation {
+    field: Bitfield,
+    action: BitfieldAction,
+    overflow: BitfieldOverflow,
+}
+
+impl BitfieldOperation {
+    fn writes(&self) -> bool {
+        self.action != BitfieldAction::Get
+    }
+
+    /// Runs the operation on a string that is long enough for its write, and returns its reply.
+    fn apply(&self, bytes: &mut [u8]) -> Reply {
+        let (field, previous) = (self.field, self.field.read(bytes));
+        let (min, max) = field.range();
+        let wanted = match self.action {
+            BitfieldAction::Get => return Reply::Integer(previous),
+            // Redis treats a negative number as too large, not too small, if the field is unsigned
+            // or if the number's distance from the maximum overflows 64 bits.
+            BitfieldAction::Set(number)
+                if number < min && (!field.is_signed || max.checked_sub(number).is_none()) =>
+            {
+                i128::from(number.cast_unsigned())
+            }
+            BitfieldAction::Set(number) => i128::from(number),
+            BitfieldAction::Add(increment) => i128::from(previous) + i128::from(increment),
+        };
+        let nearest = wanted.clamp(min.into(), max.into());
+        match self.overflow {
+            BitfieldOverflow::Fail if nearest != wanted => return Reply::Null,
+            BitfieldOverflow::Fail | BitfieldOverflow::Saturate => field.write(bytes, nearest),
+            BitfieldOverflow::Wrap => field.write(bytes, wanted),
+        }
+        let is_set = matches!(self.action, BitfieldAction::Set(_));
+        Reply::Integer(if is_set { previous } else { field.read(bytes) })
+    }
+}
+
+/// The position and encoding of an integer in a string.
+#[derive(Debug, Clone, Copy)]
+struct Bitfield {
+    offset: usize,
+    /// The number of bits, which is at most 64 for a signed field and 63 for an unsigned one.
+    width: usize,
+    is_signed: bool,
+}
+
+impl Bitfield {
+    /// Parses an encoding such as `i16`, and an offset. An offset that starts with `#` counts
+    /// fields instead of bits.
+    fn parse(encoding: &[u8], offset: &[u8]) -> Result<Self, CommandError> {
+        let count = |digits: &[u8]| usize::try_from(integer(digits)?).ok();
+        let (is_signed, width) = match encoding.split_first().map(|(sign, n)| (*sign, count(n))) {
+            Some((b'i', Some(width @ 1..=64))) => (true, width),
+            Some((b'u', Some(width @ 1..=63))) => (false, width),
+            _ => {
+                return Err(CommandError::text(
+                    "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not \
+                     supported but i64 is.",
+                ));
+            }
+        };
+        let offset = match offset {
+            [b'#', index @ ..] => count(index).and_then(|index| index.checked_mul(width)),
+            _ => count(offset),
+        };
+        offset
+            .filter(|offset| *offset <= BIT_OFFSET_MAX)
+            .map(|offset| Self { offset, width, is_signed })
+            .ok_or(CommandError::text("ERR bit offset is not an integer or out of range"))
+    }
+
+    /// Returns the length of the shortest string that contains the field.
+    const fn end_byte(self) -> usize {
+        (self.offset + self.width).div_ceil(8)
+    }
+
+    /// Returns the smallest and the largest number that fit in the field.
+    const fn range(self) -> (i64, i64) {
+        if self.is_signed {
+            (i64::MIN >> (64 - self.width), i64::MAX >> (64 - self.width))
+        } else {
+            (0, i64::MAX >> (63 - self.width))
+        }
+    }
+
+    /// Returns the byte index and the mask of each bit, starting with the most significant one.
+    fn bits(self) -> impl DoubleEndedIterator<Item = (usize, u8)> {
+        (self.offset..self.offset + self.width).map(|bit| (bit / 8, 0x80 >> (bit % 8)))
+    }
+
+    /// Reads the field. Bits after the end of the string count as zeros.
+    fn read(self, bytes: &[u8]) -> i64 {
+        let number = self.bits().fold(0, |number: i64, (index, mask)| {
+            number << 1 | i64::from(bytes.get(index).is_some_and(|byte| byte & mask != 0))
+        });
+        let unused = 64 - self.width;
+        if self.is_signed { number << unused >> unused } else { number }
+    }
+
+    /// Writes as many of the number's low bits as fit in the field.
+    fn write(self, bytes: &mut [u8], number: i128) {
+        for (shift, (index, mask)) in self.bits().rev().enumerate() {
+            if let Some(byte) = bytes.get_mut(index) {
+                *byte = if (number >> shift) & 1 == 1 { *byte | mask } else { *byte & !mask };
+            }
+        }
+    }
+}

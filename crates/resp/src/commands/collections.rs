@@ -1,0 +1,230 @@
+//! What the commands for lists, sets, sorted sets, streams and paged hashes have in common.
+
+use std::{ops::Range, time::Duration};
+
+use bytes::Bytes;
+use kvstore_service::{Collection, Element};
+use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
+
+use super::scan::{ScanOptions, parse_cursor};
+use crate::{
+    command::{CommandContext, CommandResult, parse_integer},
+    error::{CommandError, SYNTAX},
+    limits::{SCAN_ELEMENTS_MIN, SCAN_REPLY_BYTES_MAX},
+    numbers::integer,
+    reply::Reply,
+};
+
+pub(super) fn open(
+    context: &mut CommandContext<'_>,
+    name: &[u8],
+    kind: CollectionKind,
+) -> Result<Collection, CommandError> {
+    Ok(Collection::open(context.view, context.key(name)?, kind)?)
+}
+
+/// Runs `command` on a collection and saves its changes.
+pub(super) fn update<T>(
+    context: &mut CommandContext<'_>,
+    name: &[u8],
+    kind: CollectionKind,
+    command: impl FnOnce(&mut CommandContext<'_>, &mut Collection) -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    let key = context.key(name)?;
+    let mut collection = Collection::open_for_write(context.view, key, kind)?;
+    let result = command(context, &mut collection)?;
+    collection.save(context.view)?;
+    Ok(result)
+}
+
+/// Implements `LLEN`, `SCARD`, `ZCARD` and `XLEN`.
+pub(super) fn length(
+    context: &mut CommandContext<'_>,
+    kind: CollectionKind,
+    arguments: &[Bytes],
+) -> CommandResult {
+    Ok(open(context, arguments.first().ok_or(SYNTAX)?, kind)?.len().into())
+}
+
+/// Implements `SREM` and `ZREM`.
+pub(super) fn remove_members(
+    context: &mut CommandContext<'_>,
+    kind: CollectionKind,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let (name, members) = arguments.split_first().ok_or(SYNTAX)?;
+    update(context, name, kind, |context, collection| {
+        let mut removed = 0_u64;
+        for member in members {
+            context.check_deadline()?;
+            removed += u64::from(collection.remove_member(context.view, member)?);
+        }
+        Ok(removed.into())
+    })
+}
+
+/// Builds the replies for the elements in a range of ranks, and charges their memory. `add` may
+/// append any number of replies for an element, and returns whether to continue.
+pub(super) fn replies_while(
+    context: &mut CommandContext<'_>,
+    collection: &Collection,
+    (range, reverse): (Range<u64>, bool),
+    mut add: impl FnMut(Element, &mut Vec<Reply>) -> Result<bool, CommandError>,
+) -> Result<Vec<Reply>, CommandError> {
+    let CommandContext { view, state, node, deadline, .. } = context;
+    let (mut replies, mut visited) = (Vec::new(), 0_u32);
+    collection.visit(view, range, reverse, |_, element| {
+        visited = visited.wrapping_add(1);
+        if visited.is_multiple_of(64) {
+            deadline.check()?;
+        }
+        let before = replies.len();
+        let continues = add(element, &mut replies)?;
+        let bytes = replies.iter().skip(before).map(Reply::memory_bytes).sum();
+        state.meter.add(&node.reply_budget, bytes).map(|()| continues)
+    })?;
+    Ok(replies)
+}
+
+/// Returns the payloads in a range of ranks as bulk strings.
+pub(super) fn payloads(
+    context: &mut CommandContext<'_>,
+    collection: &Collection,
+    range: (Range<u64>, bool),
+) -> Result<Vec<Reply>, CommandError> {
+    replies_while(context, collection, range, |element, replies| {
+        replies.push(Reply::Bulk(element.payload));
+        Ok(true)
+    })
+}
+
+/// Converts inclusive indexes, which count from the end if they are negative, to a range of ranks.
+pub(super) fn index_range(length: u64, start: i64, stop: i64) -> Range<u64> {
+    let resolve = |index: i64| i128::from(index) + if index < 0 { length.into() } else { 0 };
+    let clamp = |rank: i128| rank.clamp(0, length.into()) as u64;
+    let start = clamp(resolve(start));
+    start..clamp(resolve(stop) + 1).max(start)
+}
+
+/// Returns the first `count` ranks of a range, or the last ones if `from_end` is set.
+pub(super) fn take(range: Range<u64>, count: u64, from_end: bool) -> Range<u64> {
+    let count = count.min(range.end.saturating_sub(range.start));
+    if from_end { range.end - count..range.end } else { range.start..range.start + count }
+}
+
+/// Removes a range of ranks. If the command runs in batches, this removes only the end of the range
+/// that fits into the batch, or its start unless `from_end` is set. Returns the number removed.
+pub(super) fn remove_range(
+    context: &mut CommandContext<'_>,
+    collection: &mut Collection,
+    range: Range<u64>,
+    from_end: bool,
+) -> Result<u64, CommandError> {
+    let range = match &mut context.state.removal {
+        Some(batch) if range != (0..collection.len()) => {
+            let part = take(range.clone(), batch.elements_left, from_end);
+            batch.elements_left -= part.end - part.start;
+            batch.is_incomplete |= part != range;
+            part
+        }
+        _ => range,
+    };
+    collection.remove(context.view, range.clone())?;
+    Ok(range.end.saturating_sub(range.start))
+}
+
+/// Parses a number that must be at least `minimum`, and fails with `message` otherwise.
+pub(super) fn parse_at_least(
+    argument: &[u8],
+    minimum: u64,
+    message: &'static str,
+) -> Result<u64, CommandError> {
+    let number = integer(argument).and_then(|number| u64::try_from(number).ok());
+    number.filter(|number| *number >= minimum).ok_or(CommandError::text(message))
+}
+
+pub(super) fn parse_count(argument: &[u8]) -> Result<u64, CommandError> {
+    parse_at_least(argument, 0, "ERR value is out of range, must be positive")
+}
+
+/// Parses a number whose sign selects a behavior, and whose magnitude must therefore fit as well.
+pub(super) fn parse_signed(argument: &[u8]) -> Result<i64, CommandError> {
+    let out_of_range = CommandError::text(
+        "ERR value is out of range, value must between -9223372036854775807 and \
+         9223372036854775807",
+    );
+    Some(parse_integer(argument)?).filter(|number| *number != i64::MIN).ok_or(out_of_range)
+}
+
+/// Parses a timeout in seconds. Returns `None` for 0, which means no timeout.
+pub(crate) fn parse_timeout(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
+    let seconds = kvstore_service::parse_score(argument)
+        .ok_or(CommandError::text("ERR timeout is not a float or out of range"))?;
+    timeout_from_millis((seconds * 1_000.0).ceil() as i64)
+}
+
+pub(super) fn timeout_from_millis(millis: i64) -> Result<Option<Duration>, CommandError> {
+    // Redis rejects a timeout whose end overflows its clock.
+    const MILLIS_MAX: i64 = i64::MAX - (1 << 41);
+    match millis {
+        ..0 => Err(CommandError::text("ERR timeout is negative")),
+        0 => Ok(None),
+        1..=MILLIS_MAX => Ok(Some(Duration::from_millis(millis.unsigned_abs()))),
+        _ => Err(CommandError::text("ERR timeout is out of range")),
+    }
+}
+
+/// Implements `SSCAN`, and `HSCAN` for a paged hash. The cursor is an insertion counter, so it needs
+/// no state and stays valid while other members come and go.
+pub(super) fn scan_by_counter(
+    context: &mut CommandContext<'_>,
+    kind: CollectionKind,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let [name, cursor, options @ ..] = arguments else { return Err(SYNTAX) };
+    let cursor = parse_cursor(cursor)?;
+    let collection = open(context, name, kind)?;
+    let start = match collection.paged_bytes() {
+        Some(_) => collection.rank_of(context.view, cursor.into())?,
+        None => 0,
+    };
+    let to_replies = |element: &Element| match kind {
+        CollectionKind::Hash => element.fields().collect(),
+        _ => vec![element.payload.clone()],
+    };
+    let (replies, last) = scan_page(context, &collection, start, options, to_replies)?;
+    let next = last.map_or(0, |last| last.sort_key + 1);
+    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
+}
+
+/// Returns one page of a scan, and its last element if more follow. `to_strings` returns the member
+/// and what follows it in the reply. An inline collection is returned whole, as in Redis.
+pub(super) fn scan_page(
+    context: &mut CommandContext<'_>,
+    collection: &Collection,
+    start: u64,
+    options: &[Bytes],
+    to_strings: impl Fn(&Element) -> Vec<Bytes>,
+) -> Result<(Vec<Reply>, Option<Element>), CommandError> {
+    let options = ScanOptions::parse(if collection.exists() { options } else { &[] })?;
+    if options.type_name.is_some() {
+        return Err(SYNTAX);
+    }
+    let count = match collection.paged_bytes() {
+        Some(_) => options.count.clamp(SCAN_ELEMENTS_MIN, ELEMENTS_MAX) as u64,
+        None => u64::MAX,
+    };
+    let (deadline, mut end, mut bytes, mut last) = (context.deadline, start, 0, None);
+    let range = take(start..collection.len(), count, false);
+    let replies = replies_while(context, collection, (range, false), |element, replies| {
+        let strings = to_strings(&element);
+        if let Some(member) = strings.first()
+            && options.pattern.matches_with_deadline(member, deadline)?
+        {
+            replies.extend(strings.into_iter().map(Reply::Bulk));
+        }
+        (end, bytes, last) = (end + 1, bytes + element.payload.len(), Some(element));
+        Ok(bytes < SCAN_REPLY_BYTES_MAX)
+    })?;
+    Ok((replies, last.filter(|_| end < collection.len())))
+}

@@ -1,0 +1,314 @@
+//! The list commands. A blocking command's handler makes one attempt, and `blocking.rs` repeats it.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kvstore_service::{Collection, Element};
+use kvstore_types::CollectionKind::List;
+
+use super::collections::{
+    index_range, open, parse_at_least, parse_count, parse_signed, parse_timeout, payloads,
+    remove_range, take, update,
+};
+use crate::{
+    command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    error::{CommandError, NO_KEY, SYNTAX},
+    reply::Reply,
+};
+
+/// One end of a list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ListEnd {
+    Left,
+    Right,
+}
+
+impl ListEnd {
+    fn parse(argument: &[u8]) -> Result<Self, CommandError> {
+        match keyword(argument).as_str() {
+            "left" => Ok(Self::Left),
+            "right" => Ok(Self::Right),
+            _ => Err(SYNTAX),
+        }
+    }
+}
+
+fn push_to(
+    context: &mut CommandContext<'_>,
+    list: &mut Collection,
+    end: ListEnd,
+    payload: Bytes,
+) -> Result<(), CommandError> {
+    let rank = if end == ListEnd::Left { 0 } else { list.len() };
+    Ok(list.insert(context.view, rank, Element::new(0, payload))?)
+}
+
+fn pop_from(
+    context: &mut CommandContext<'_>,
+    list: &mut Collection,
+    end: ListEnd,
+    count: u64,
+) -> Result<Vec<Reply>, CommandError> {
+    let range = take(0..list.len(), count, end == ListEnd::Right);
+    let popped = payloads(context, list, (range.clone(), end == ListEnd::Right))?;
+    list.remove(context.view, range)?;
+    Ok(popped)
+}
+
+/// Converts an index, which counts from the end if it is negative, to a rank.
+fn rank_of_index(list: &Collection, index: &[u8]) -> Result<Option<u64>, CommandError> {
+    let index = parse_integer(index)?;
+    let base = if index < 0 { list.len() } else { 0 };
+    Ok(base.checked_add_signed(index).filter(|rank| *rank < list.len()))
+}
+
+/// Implements `LPUSH` and `RPUSH`, or `LPUSHX` and `RPUSHX` if `must_exist` is set.
+pub(super) fn push(
+    context: &mut CommandContext<'_>,
+    end: ListEnd,
+    must_exist: bool,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let ([name], payloads) = split(arguments)?;
+    update(context, name, List, |context, list| {
+        if list.exists() || !must_exist {
+            payloads.iter().try_for_each(|payload| push_to(context, list, end, payload.clone()))?;
+        }
+        Ok(list.len().into())
+    })
+}
+
+pub(super) fn pop(
+    context: &mut CommandContext<'_>,
+    end: ListEnd,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let (name, count) = match arguments {
+        [name] => (name, None),
+        [name, count] => (name, Some(parse_count(count)?)),
+        _ => return Err(CommandError::arity(if end == ListEnd::Left { "lpop" } else { "rpop" })),
+    };
+    update(context, name, List, |context, list| match count {
+        None => Ok(pop_from(context, list, end, 1)?.pop().unwrap_or(Reply::Null)),
+        Some(_) if !list.exists() => Ok(Reply::NullArray),
+        Some(count) => pop_from(context, list, end, count).map(Reply::Array),
+    })
+}
+
+/// Pops from the first list that is not empty, and returns its name and the elements.
+fn pop_first(
+    context: &mut CommandContext<'_>,
+    names: &[Bytes],
+    end: ListEnd,
+    count: u64,
+) -> Result<Option<(Reply, Vec<Reply>)>, CommandError> {
+    for name in names {
+        let popped =
+            update(context, name, List, |context, list| pop_from(context, list, end, count))?;
+        if !popped.is_empty() {
+            return Ok(Some((Reply::Bulk(name.clone()), popped)));
+        }
+    }
+    Ok(None)
+}
+
+/// Implements `BLPOP` and `BRPOP`.
+pub(super) fn blocking_pop(
+    context: &mut CommandContext<'_>,
+    end: ListEnd,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let (timeout, names) = arguments.split_last().ok_or(SYNTAX)?;
+    parse_timeout(timeout)?;
+    Ok(pop_first(context, names, end, 1)?.map_or(Reply::NullArray, |(name, popped)| {
+        Reply::Array([name].into_iter().chain(popped).collect())
+    }))
+}
+
+/// Implements `LMPOP`, or `BLMPOP` if the arguments start with a timeout.
+pub(super) fn multi_pop(
+    context: &mut CommandContext<'_>,
+    has_timeout: bool,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let (timeout, arguments) = arguments.split_at_checked(has_timeout.into()).ok_or(SYNTAX)?;
+    let ([keys], rest) = split(arguments)?;
+    let keys = parse_at_least(keys, 1, "ERR numkeys should be greater than 0")?;
+    let (names, options) =
+        rest.split_at_checked(usize::try_from(keys).unwrap_or(usize::MAX)).ok_or(SYNTAX)?;
+    let ([end], options) = split(options)?;
+    let end = ListEnd::parse(end)?;
+    let count = match options {
+        [] => 1,
+        [option, count, rest @ ..] if keyword(option) == "count" => {
+            let count = parse_at_least(count, 1, "ERR count should be greater than 0")?;
+            rest.is_empty().then_some(count).ok_or(SYNTAX)?
+        }
+        _ => return Err(SYNTAX),
+    };
+    timeout.iter().try_for_each(|timeout| parse_timeout(timeout).map(drop))?;
+    Ok(pop_first(context, names, end, count)?
+        .map_or(Reply::NullArray, |(name, popped)| Reply::Array(vec![name, Reply::Array(popped)])))
+}
+
+fn move_element(
+    context: &mut CommandContext<'_>,
+    [from, to]: [&Bytes; 2],
+    [from_end, to_end]: [ListEnd; 2],
+    timeout: Option<&Bytes>,
+) -> CommandResult {
+    timeout.map(|timeout| parse_timeout(timeout)).transpose()?;
+    // Rotating a list must not delete it in between, because it would lose its expiry.
+    let popped = update(context, from, List, |context, list| {
+        let Some(Reply::Bulk(payload)) = pop_from(context, list, from_end, 1)?.pop() else {
+            return Ok(None);
+        };
+        if from == to {
+            push_to(context, list, to_end, payload.clone())?;
+        }
+        Ok(Some(payload))
+    })?;
+    if let Some(payload) = popped.clone().filter(|_| from != to) {
+        update(context, to, List, |context, list| push_to(context, list, to_end, payload))?;
+    }
+    Ok(popped.into())
+}
+
+/// Implements `LMOVE` and `BLMOVE`.
+pub(super) fn lmove(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([from, to, from_end, to_end], timeout) = split(arguments)?;
+    let ends = [ListEnd::parse(from_end)?, ListEnd::parse(to_end)?];
+    move_element(context, [from, to], ends, timeout.first())
+}
+
+/// Implements `RPOPLPUSH` and `BRPOPLPUSH`.
+pub(super) fn rpoplpush(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([from, to], timeout) = split(arguments)?;
+    move_element(context, [from, to], [ListEnd::Right, ListEnd::Left], timeout.first())
+}
+
+pub(super) fn lindex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, index], _) = split(arguments)?;
+    let list = open(context, name, List)?;
+    let rank = if list.exists() { rank_of_index(&list, index)? } else { None };
+    let range = rank.map_or(0..0, |rank| rank..rank + 1);
+    Ok(payloads(context, &list, (range, false))?.pop().unwrap_or(Reply::Null))
+}
+
+pub(super) fn lrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, start, stop], _) = split(arguments)?;
+    let (start, stop) = (parse_integer(start)?, parse_integer(stop)?);
+    let list = open(context, name, List)?;
+    payloads(context, &list, (index_range(list.len(), start, stop), false)).map(Reply::Array)
+}
+
+pub(super) fn lset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, index, payload], _) = split(arguments)?;
+    update(context, name, List, |context, list| {
+        list.exists().then_some(()).ok_or(NO_KEY)?;
+        let rank =
+            rank_of_index(list, index)?.ok_or(CommandError::text("ERR index out of range"))?;
+        list.splice(context.view, rank..rank + 1, Element::new(0, payload.clone()))?;
+        Ok(Reply::OK)
+    })
+}
+
+pub(super) fn linsert(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, side, pivot, payload], _) = split(arguments)?;
+    let offset = match keyword(side).as_str() {
+        "before" => 0,
+        "after" => 1,
+        _ => return Err(SYNTAX),
+    };
+    update(context, name, List, |context, list| {
+        let mut found = None;
+        list.find(context.view, (0..list.len(), false), pivot, |rank| {
+            found = Some(rank);
+            Ok::<_, CommandError>(false)
+        })?;
+        let Some(rank) = found else { return Ok(Reply::Integer(-i64::from(list.exists()))) };
+        list.insert(context.view, rank + offset, Element::new(0, payload.clone()))?;
+        Ok(list.len().into())
+    })
+}
+
+pub(super) fn lrem(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, count, payload], _) = split(arguments)?;
+    let count = parse_integer(count)?;
+    update(context, name, List, |context, list| {
+        let CommandContext { view, state, node, .. } = context;
+        // Adjacent matches are removed together.
+        let (mut runs, mut found) = (Vec::<Range<u64>>::new(), 0);
+        list.find(view, (0..list.len(), count < 0), payload, |rank| {
+            match runs.last_mut() {
+                Some(run) if run.end == rank => run.end += 1,
+                Some(run) if run.start == rank + 1 => run.start -= 1,
+                _ => {
+                    state.meter.add(&node.reply_budget, size_of::<Range<u64>>())?;
+                    runs.push(rank..rank + 1);
+                }
+            }
+            found += 1;
+            Ok::<_, CommandError>(found != count.unsigned_abs())
+        })?;
+        if count >= 0 {
+            runs.reverse();
+        }
+        runs.into_iter().try_for_each(|run| list.remove(view, run))?;
+        Ok(found.into())
+    })
+}
+
+pub(super) fn ltrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, start, stop], _) = split(arguments)?;
+    let (start, stop) = (parse_integer(start)?, parse_integer(stop)?);
+    update(context, name, List, |context, list| {
+        let kept = Some(index_range(list.len(), start, stop)).filter(|kept| !kept.is_empty());
+        let kept = kept.unwrap_or(0..0);
+        remove_range(context, list, kept.end..list.len(), true)?;
+        let is_end_trimmed = list.len() == kept.end;
+        let removed = remove_range(context, list, 0..kept.start, false)?;
+        if let Some(batch) = &mut context.state.removal {
+            // Elements that are pushed to a trimmed end between two batches must stay.
+            let stop = if is_end_trimmed { -1 } else { (kept.end - removed - 1).cast_signed() };
+            batch.indexes = Some([(kept.start - removed).cast_signed(), stop]);
+        }
+        Ok(Reply::OK)
+    })
+}
+
+pub(super) fn lpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, payload], options) = split(arguments)?;
+    let (mut first_match, mut count, mut examined_max) = (1, None, 0);
+    for option in options.chunks(2) {
+        let ([option, value], _) = split(option)?;
+        match keyword(option).as_str() {
+            "rank" => {
+                first_match = Some(parse_signed(value)?).filter(|rank| *rank != 0).ok_or(
+                    CommandError::text(
+                        "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
+                         second ... or use negative to start from the end of the list",
+                    ),
+                )?
+            }
+            "count" => count = Some(parse_at_least(value, 0, "ERR COUNT can't be negative")?),
+            "maxlen" => examined_max = parse_at_least(value, 0, "ERR MAXLEN can't be negative")?,
+            _ => return Err(SYNTAX),
+        }
+    }
+    let (list, reverse) = (open(context, name, List)?, first_match < 0);
+    let range =
+        take(0..list.len(), if examined_max == 0 { u64::MAX } else { examined_max }, reverse);
+    let CommandContext { view, state, node, .. } = context;
+    let (mut ranks, mut matches) = (Vec::new(), 0);
+    list.find(view, (range, reverse), payload, |rank| {
+        matches += 1;
+        if matches < first_match.unsigned_abs() {
+            return Ok(true);
+        }
+        state.meter.add(&node.reply_budget, size_of::<Reply>())?;
+        ranks.push(Reply::from(rank));
+        Ok::<_, CommandError>(ranks.len() as u64 != count.unwrap_or(1))
+    })?;
+    Ok(if count.is_some() { Reply::Array(ranks) } else { ranks.pop().unwrap_or(Reply::Null) })
+}

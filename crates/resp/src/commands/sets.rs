@@ -1,0 +1,186 @@
+//! The set commands. Members are returned in the order in which they were added.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use kvstore_service::Collection;
+use kvstore_types::CollectionKind::Set;
+
+use super::collections::{open, parse_count, parse_signed, payloads, replies_while, update};
+use crate::{
+    command::{CommandContext, CommandResult, split},
+    error::{CommandError, REPLY_TOO_LARGE, SYNTAX},
+    limits::REPLIES_BYTES_MAX,
+    reply::Reply,
+};
+
+fn contains(
+    context: &mut CommandContext<'_>,
+    set: &Collection,
+    member: &[u8],
+) -> Result<bool, CommandError> {
+    context.check_deadline()?;
+    Ok(set.sort_key_of(context.view, member)?.is_some())
+}
+
+fn member_at(context: &mut CommandContext<'_>, set: &Collection, rank: u64) -> CommandResult {
+    context.check_deadline()?;
+    Ok(payloads(context, set, (rank..rank + 1, false))?.pop().unwrap_or(Reply::Null))
+}
+
+fn open_all(
+    context: &mut CommandContext<'_>,
+    names: &[Bytes],
+) -> Result<Vec<Collection>, CommandError> {
+    // A name may be repeated, and each repetition would hold the parsed set again.
+    let mut seen = HashSet::new();
+    names.iter().filter(|name| seen.insert(*name)).map(|name| open(context, name, Set)).collect()
+}
+
+pub(super) fn sadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], members) = split(arguments)?;
+    update(context, name, Set, |context, set| {
+        let mut added = 0_u64;
+        for member in members {
+            context.check_deadline()?;
+            added += u64::from(set.add_member(context.view, member.clone())?);
+        }
+        Ok(added.into())
+    })
+}
+
+pub(super) fn sismember(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, member], _) = split(arguments)?;
+    let set = open(context, name, Set)?;
+    contains(context, &set, member).map(Reply::from)
+}
+
+pub(super) fn smismember(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], members) = split(arguments)?;
+    let set = open(context, name, Set)?;
+    context.charge(members.len() * size_of::<Reply>())?;
+    let replies = members.iter().map(|member| contains(context, &set, member).map(Reply::from));
+    replies.collect::<Result<_, _>>().map(Reply::Array)
+}
+
+pub(super) fn smove(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([from, to, member], _) = split(arguments)?;
+    let is_member = update(context, from, Set, |context, set| {
+        if !set.exists() {
+            return Ok(false);
+        }
+        open(context, to, Set)?;
+        if from == to {
+            contains(context, set, member)
+        } else {
+            Ok(set.remove_member(context.view, member)?)
+        }
+    })?;
+    if is_member {
+        update(context, to, Set, |context, set| Ok(set.add_member(context.view, member.clone())?))?;
+    }
+    Ok(is_member.into())
+}
+
+pub(super) fn spop(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (name, count) = match arguments {
+        [name] => (name, None),
+        [name, count] => (name, Some(parse_count(count)?)),
+        _ => return Err(SYNTAX),
+    };
+    let mut popped = update(context, name, Set, |context, set| {
+        let (mut popped, count) = (Vec::new(), count.unwrap_or(1));
+        if count >= set.len() {
+            popped = payloads(context, set, (0..set.len(), false))?;
+            set.remove(context.view, 0..set.len())?;
+        }
+        while (popped.len() as u64) < count && !set.is_empty() {
+            let rank = rand::random_range(0..set.len());
+            popped.push(member_at(context, set, rank)?);
+            set.remove(context.view, rank..rank + 1)?;
+        }
+        Ok(popped)
+    })?;
+    Ok(if count.is_some() { Reply::Set(popped) } else { popped.pop().unwrap_or(Reply::Null) })
+}
+
+pub(super) fn srandmember(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (name, count) = match arguments {
+        [name] => (name, None),
+        [name, count] => (name, Some(parse_signed(count)?)),
+        _ => return Err(SYNTAX),
+    };
+    let set = open(context, name, Set)?;
+    // A negative count allows repetitions.
+    let (wanted, may_repeat) = count.map_or((1, true), |count| (count.unsigned_abs(), count < 0));
+    let mut members = Vec::new();
+    if set.is_empty() || (wanted >= set.len() && !may_repeat) {
+        members = payloads(context, &set, (0..set.len(), false))?;
+    } else if wanted > (REPLIES_BYTES_MAX / size_of::<Reply>()) as u64 {
+        return Err(REPLY_TOO_LARGE);
+    } else if may_repeat {
+        for _ in 0..wanted {
+            members.push(member_at(context, &set, rand::random_range(0..set.len()))?);
+        }
+    } else {
+        context.charge(wanted as usize * size_of::<u128>())?;
+        for rank in rand::seq::index::sample(&mut rand::rng(), set.len() as usize, wanted as usize)
+        {
+            members.push(member_at(context, &set, rank as u64)?);
+        }
+    }
+    Ok(if count.is_some() { Reply::Array(members) } else { members.pop().unwrap_or(Reply::Null) })
+}
+
+/// Implements `SUNION` and `SMEMBERS`.
+pub(super) fn sunion(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
+    let (mut members, mut seen) = (Vec::new(), HashSet::new());
+    for name in names {
+        let set = open(context, name, Set)?;
+        members.extend(replies_while(context, &set, (0..set.len(), false), |element, replies| {
+            if names.len() == 1 || seen.insert(element.payload.clone()) {
+                replies.push(Reply::Bulk(element.payload));
+            }
+            Ok(true)
+        })?);
+    }
+    Ok(Reply::Set(members))
+}
+
+pub(super) fn sinter(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
+    let mut sets = open_all(context, names)?;
+    sets.sort_by_key(Collection::len);
+    let (smallest, others) = sets.split_first().ok_or(SYNTAX)?;
+    filter(context, smallest, others, true)
+}
+
+pub(super) fn sdiff(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], names) = split(arguments)?;
+    let (first, others) = (open(context, name, Set)?, open_all(context, names)?);
+    filter(context, &first, &others, false)
+}
+
+/// Returns the members of `set` that are in all of the others, or in none of them.
+fn filter(
+    context: &mut CommandContext<'_>,
+    set: &Collection,
+    others: &[Collection],
+    must_be_member: bool,
+) -> CommandResult {
+    let CommandContext { view, state, node, deadline, .. } = context;
+    let mut members = Vec::new();
+    set.visit(view, 0..set.len(), false, |view, element| {
+        for other in others {
+            deadline.check()?;
+            if other.sort_key_of(view, &element.payload)?.is_some() != must_be_member {
+                return Ok(true);
+            }
+        }
+        // A slice would keep the member's whole page in memory.
+        let member = Reply::Bulk(Bytes::copy_from_slice(&element.payload));
+        state.meter.add(&node.reply_budget, member.memory_bytes())?;
+        members.push(member);
+        Ok::<_, CommandError>(true)
+    })?;
+    Ok(Reply::Set(members))
+}

@@ -1,0 +1,221 @@
+//! The sorted set commands that work on single members or pop them, and `ZSCAN`.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kvstore_service::{Collection, Element, format_double, parse_score, score_key};
+use kvstore_types::CollectionKind::SortedSet;
+
+use super::{
+    collections::{open, parse_count, parse_timeout, replies_while, scan_page, take, update},
+    scan::{CURSOR_LIMIT, UNKNOWN_CURSOR, parse_cursor},
+};
+use crate::{
+    command::{CommandContext, CommandResult, keyword, split},
+    error::{CommandError, NOT_FLOAT, SYNTAX},
+    reply::Reply,
+};
+
+/// The options of `ZADD`, named as in Redis.
+#[derive(Default)]
+struct AddOptions {
+    nx: bool,
+    xx: bool,
+    gt: bool,
+    lt: bool,
+    ch: bool,
+    incr: bool,
+}
+
+impl AddOptions {
+    /// Parses the options, and returns them with the pairs of a score and a member that follow.
+    fn parse(mut self, mut arguments: &[Bytes]) -> Result<(Self, &[[Bytes; 2]]), CommandError> {
+        while let Some((option, rest)) = arguments.split_first() {
+            *match keyword(option).as_str() {
+                "nx" => &mut self.nx,
+                "xx" => &mut self.xx,
+                "gt" => &mut self.gt,
+                "lt" => &mut self.lt,
+                "ch" => &mut self.ch,
+                "incr" => &mut self.incr,
+                _ => break,
+            } = true;
+            arguments = rest;
+        }
+        let (pairs @ [_, ..], []) = arguments.as_chunks() else { return Err(SYNTAX) };
+        let problem = if self.nx && self.xx {
+            "ERR XX and NX options at the same time are not compatible"
+        } else if u8::from(self.nx) + u8::from(self.gt) + u8::from(self.lt) > 1 {
+            "ERR GT, LT, and/or NX options at the same time are not compatible"
+        } else if self.incr && pairs.len() > 1 {
+            "ERR INCR option supports a single increment-element pair"
+        } else {
+            return Ok((self, pairs));
+        };
+        Err(CommandError::text(problem))
+    }
+
+    /// Returns a member's new score, or `None` if the options leave it alone.
+    fn new_score(&self, current: Option<f64>, score: f64) -> Result<Option<f64>, CommandError> {
+        let Some(current) = current else { return Ok((!self.xx).then_some(score)) };
+        let score = if self.incr { current + score } else { score };
+        if score.is_nan() && !self.nx {
+            return Err(CommandError::text("ERR resulting score is not a number (NaN)"));
+        }
+        let is_skipped = self.nx || (self.gt && score <= current) || (self.lt && score >= current);
+        Ok((!is_skipped).then_some(score))
+    }
+}
+
+fn score_of(sort_key: u128) -> f64 {
+    Element::new(sort_key, Bytes::new()).score()
+}
+
+/// Returns the members in a range of ranks, each followed by its score.
+pub(super) fn members_with_scores(
+    context: &mut CommandContext<'_>,
+    set: &Collection,
+    range: (Range<u64>, bool),
+) -> Result<Vec<Reply>, CommandError> {
+    replies_while(context, set, range, |element, replies| {
+        let score = Reply::Double(element.score());
+        replies.extend([Reply::Bulk(element.payload), score]);
+        Ok(true)
+    })
+}
+
+/// Implements `ZADD`, or `ZINCRBY` if `incr` is set.
+pub(super) fn zadd(
+    context: &mut CommandContext<'_>,
+    incr: bool,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let ([name], arguments) = split(arguments)?;
+    let (options, pairs) = AddOptions { incr, ..AddOptions::default() }.parse(arguments)?;
+    let scores: Option<Vec<f64>> = pairs.iter().map(|[score, _]| parse_score(score)).collect();
+    let scores = scores.ok_or(NOT_FLOAT)?;
+    update(context, name, SortedSet, |context, set| {
+        let (mut counted, mut result) = (0_u64, None);
+        for (score, [_, member]) in scores.into_iter().zip(pairs) {
+            context.check_deadline()?;
+            let previous = set.sort_key_of(context.view, member)?;
+            result = options.new_score(previous.map(score_of), score)?;
+            if let Some(sort_key) = result.map(score_key).filter(|key| Some(*key) != previous) {
+                set.set_score(context.view, previous, Element::new(sort_key, member.clone()))?;
+                counted += u64::from(previous.is_none() || options.ch);
+            }
+        }
+        Ok(if options.incr { result.map_or(Reply::Null, Reply::Double) } else { counted.into() })
+    })
+}
+
+fn score_reply(context: &mut CommandContext<'_>, set: &Collection, member: &[u8]) -> CommandResult {
+    context.check_deadline()?;
+    let sort_key = set.sort_key_of(context.view, member)?;
+    Ok(sort_key.map_or(Reply::Null, |sort_key| Reply::Double(score_of(sort_key))))
+}
+
+pub(super) fn zscore(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, member], _) = split(arguments)?;
+    let set = open(context, name, SortedSet)?;
+    score_reply(context, &set, member)
+}
+
+pub(super) fn zmscore(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], members) = split(arguments)?;
+    let set = open(context, name, SortedSet)?;
+    context.charge(members.len() * size_of::<Reply>())?;
+    let scores = members.iter().map(|member| score_reply(context, &set, member));
+    scores.collect::<Result<_, _>>().map(Reply::Array)
+}
+
+/// Implements `ZRANK` and `ZREVRANK`.
+pub(super) fn zrank(
+    context: &mut CommandContext<'_>,
+    reverse: bool,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let ([name, member], options) = split(arguments)?;
+    let with_score = match options {
+        [] => false,
+        [option] if keyword(option) == "withscore" => true,
+        [_] => return Err(SYNTAX),
+        _ => return Err(CommandError::arity(if reverse { "zrevrank" } else { "zrank" })),
+    };
+    let set = open(context, name, SortedSet)?;
+    let Some(sort_key) = set.sort_key_of(context.view, member)? else {
+        return Ok(if with_score { Reply::NullArray } else { Reply::Null });
+    };
+    let rank = set.rank_of_member(context.view, sort_key, member)?;
+    let rank = Reply::from(if reverse { set.len().saturating_sub(rank + 1) } else { rank });
+    Ok(if with_score { Reply::Array(vec![rank, Reply::Double(score_of(sort_key))]) } else { rank })
+}
+
+fn pop_members(
+    context: &mut CommandContext<'_>,
+    name: &[u8],
+    highest: bool,
+    count: u64,
+) -> Result<Vec<Reply>, CommandError> {
+    update(context, name, SortedSet, |context, set| {
+        let range = take(0..set.len(), count, highest);
+        let popped = members_with_scores(context, set, (range.clone(), highest))?;
+        set.remove(context.view, range)?;
+        Ok(popped)
+    })
+}
+
+/// Implements `ZPOPMIN` and `ZPOPMAX`.
+pub(super) fn zpop(
+    context: &mut CommandContext<'_>,
+    highest: bool,
+    arguments: &[Bytes],
+) -> CommandResult {
+    match arguments {
+        [name] => pop_members(context, name, highest, 1).map(Reply::Array),
+        [name, count] => pop_members(context, name, highest, parse_count(count)?).map(Reply::Pairs),
+        _ => Err(SYNTAX),
+    }
+}
+
+/// Makes one attempt of `BZPOPMIN` or `BZPOPMAX`.
+pub(super) fn bzpop(
+    context: &mut CommandContext<'_>,
+    highest: bool,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let (timeout, names) = arguments.split_last().ok_or(SYNTAX)?;
+    parse_timeout(timeout)?;
+    for name in names {
+        let popped = pop_members(context, name, highest, 1)?;
+        if !popped.is_empty() {
+            return Ok(Reply::Array(
+                [Reply::Bulk(name.clone())].into_iter().chain(popped).collect(),
+            ));
+        }
+    }
+    Ok(Reply::NullArray)
+}
+
+/// Scans in the order of the scores, so a member whose score changes can be missed.
+pub(super) fn zscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, cursor], options) = split(arguments)?;
+    let (cursor, set) = (parse_cursor(cursor)?, open(context, name, SortedSet)?);
+    let mut start = 0;
+    if cursor != 0 && set.paged_bytes().is_some() {
+        let last = context.node.member_cursors.lock().get(&cursor).ok_or(UNKNOWN_CURSOR)?;
+        let ties = set.rank_of(context.view, last.sort_key)?
+            ..set.rank_after(context.view, last.sort_key)?;
+        start = set.partition_point(context.view, ties, |member| member <= &*last.payload)?;
+    }
+    let to_strings =
+        |element: &Element| vec![element.payload.clone(), format_double(element.score()).into()];
+    let (replies, last) = scan_page(context, &set, start, options, to_strings)?;
+    let next = last.map_or(0, |Element { sort_key, payload, .. }| {
+        let cursor = rand::random_range(1..CURSOR_LIMIT);
+        let last = Element::new(sort_key, Bytes::copy_from_slice(&payload));
+        context.node.member_cursors.lock().insert(cursor, last, payload.len());
+        cursor
+    });
+    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
+}

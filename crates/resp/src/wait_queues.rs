@@ -1,0 +1,193 @@
+//! The clients of this node that are blocked on keys, and the task that wakes them.
+//!
+//! A client joins the queue of each key before its first attempt, so no wake-up is lost. One task
+//! watches the change feed, which reports the writes of all nodes and both protocols. For each
+//! change, it wakes as many of the oldest clients as the collection has elements, so that they
+//! commit as one group. A client that leaves after it was woken passes the wake-up on.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use foldhash::HashMap;
+use kvstore_service::Service;
+use kvstore_types::{ChangeEvent, CollectionKind, Key};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::limits::{BLOCKED_RETRY_INTERVAL, WATCH_LINGER};
+
+/// How long one read of the change feed waits for changes.
+const FEED_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct WaitQueues(Mutex<WaitTable>);
+
+#[derive(Default)]
+struct WaitTable {
+    /// The clients that wait for each key to hold a kind of collection, in order of arrival.
+    queues: HashMap<(Key, CollectionKind), BTreeMap<u64, Arc<WakeSignal>>>,
+    last_id: u64,
+    /// The number of clients that have found nothing and are still waiting.
+    blocked: usize,
+    last_blocked: Option<Instant>,
+    is_watching: bool,
+}
+
+#[derive(Default)]
+struct WakeSignal {
+    is_set: AtomicBool,
+    notify: Notify,
+}
+
+/// A client's place in the queues of its keys.
+pub(crate) struct QueuedClient<'a> {
+    queues: &'a Arc<WaitQueues>,
+    id: u64,
+    keys: Vec<(Key, CollectionKind)>,
+    signal: Arc<WakeSignal>,
+    /// Whether the client has been woken and has not found its keys empty since.
+    holds_wake_up: bool,
+    is_blocked: bool,
+}
+
+impl WaitQueues {
+    pub(crate) fn join(
+        self: &Arc<Self>,
+        keys: impl Iterator<Item = Key>,
+        kind: CollectionKind,
+    ) -> QueuedClient<'_> {
+        let (keys, signal): (Vec<_>, _) = (keys.map(|key| (key, kind)).collect(), Arc::default());
+        let mut table = self.0.lock();
+        table.last_id += 1;
+        let id = table.last_id;
+        for key in &keys {
+            table.queues.entry(key.clone()).or_default().insert(id, Arc::clone(&signal));
+        }
+        QueuedClient { queues: self, id, keys, signal, holds_wake_up: false, is_blocked: false }
+    }
+
+    pub(crate) fn blocked_clients(&self) -> usize {
+        self.0.lock().blocked
+    }
+
+    /// Watches the change feed while clients are blocked. After any gap in it, and constantly if
+    /// the store has no feed, the oldest client of every key tries again.
+    async fn watch(self: Arc<Self>, service: Service) {
+        let mut watcher = None;
+        while self.0.lock().keep_watching(service.stopping().is_cancelled()) {
+            let page = match &mut watcher {
+                None => {
+                    watcher = service.watch_headers().await.ok();
+                    self.0.lock().wake_oldest_of_all();
+                    if watcher.is_some() {
+                        continue;
+                    }
+                    None
+                }
+                Some(watcher) => watcher.next(FEED_WAIT).await.ok().flatten(),
+            };
+            match page {
+                Some(page) => self.wake_for(&service, page.events).await,
+                None => {
+                    watcher = None;
+                    tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    async fn wake_for(&self, service: &Service, events: Vec<ChangeEvent>) {
+        let changed = events.into_iter().filter_map(|event| match event {
+            ChangeEvent::Put(entry) => {
+                Some((CollectionKind::of(entry.media_type.as_ref())?, entry.key))
+            }
+            _ => None,
+        });
+        let changed: foldhash::HashSet<_> = changed.map(|(kind, key)| (key, kind)).collect();
+        for key in changed {
+            if self.0.lock().wake(&key, 1) > 1 && key.1 != CollectionKind::Stream {
+                let length = service.collection_length(&key.0).await.unwrap_or(0);
+                self.0.lock().wake(&key, usize::try_from(length).unwrap_or(usize::MAX));
+            }
+        }
+        tokio::task::consume_budget().await;
+    }
+}
+
+impl WaitTable {
+    /// Wakes the `count` oldest clients of a key, or all readers of a stream. Returns the length of
+    /// the queue.
+    fn wake(&self, key: &(Key, CollectionKind), count: usize) -> usize {
+        let Some(queue) = self.queues.get(key) else { return 0 };
+        for signal in
+            queue.values().take(if key.1 == CollectionKind::Stream { usize::MAX } else { count })
+        {
+            signal.is_set.store(true, Ordering::SeqCst);
+            signal.notify.notify_one();
+        }
+        queue.len()
+    }
+
+    fn wake_oldest_of_all(&self) {
+        for key in self.queues.keys() {
+            self.wake(key, 1);
+        }
+    }
+
+    fn keep_watching(&mut self, is_stopping: bool) -> bool {
+        let was_needed = self.last_blocked.is_some_and(|at| at.elapsed() < WATCH_LINGER);
+        self.is_watching = !is_stopping && (self.blocked > 0 || was_needed);
+        self.is_watching
+    }
+}
+
+impl QueuedClient<'_> {
+    /// Call this before each attempt. A change during the attempt sets the signal again.
+    pub(crate) fn begin_attempt(&mut self) {
+        self.holds_wake_up |= self.signal.is_set.swap(false, Ordering::SeqCst);
+    }
+
+    /// Records that the client keeps waiting. `found_nothing` is false if its attempt failed.
+    pub(crate) fn block(&mut self, service: &Service, found_nothing: bool) {
+        self.holds_wake_up &= !found_nothing;
+        if !std::mem::replace(&mut self.is_blocked, true) {
+            let mut table = self.queues.0.lock();
+            table.blocked += 1;
+            if !std::mem::replace(&mut table.is_watching, true) {
+                tokio::spawn(Arc::clone(self.queues).watch(service.clone()));
+            }
+        }
+    }
+
+    /// Waits until a key may have elements for this client.
+    pub(crate) async fn woken(&self) {
+        while !self.signal.is_set.load(Ordering::SeqCst) {
+            self.signal.notify.notified().await;
+        }
+    }
+}
+
+impl Drop for QueuedClient<'_> {
+    fn drop(&mut self) {
+        let mut table = self.queues.0.lock();
+        let passes_on = self.holds_wake_up || self.signal.is_set.load(Ordering::SeqCst);
+        for key in &self.keys {
+            let Some(queue) = table.queues.get_mut(key) else { continue };
+            queue.remove(&self.id);
+            if queue.is_empty() {
+                table.queues.remove(key);
+            } else if passes_on && key.1 != CollectionKind::Stream {
+                table.wake(key, 1);
+            }
+        }
+        if self.is_blocked {
+            (table.blocked, table.last_blocked) = (table.blocked - 1, Some(Instant::now()));
+        }
+    }
+}
