@@ -313,12 +313,24 @@ end
 
 -- The environment
 
+-- The most values that unpack returns, which is as many as a command can have arguments.
+local UNPACK_MAX = 250000
+
+-- Dramatiq finds this limit with pcall. Luau's own error cannot be caught, because it may also mean that the memory has run out.
+function table.unpack(...)
+    local list, first, last = ...
+    if type(list) == "table" and (tonumber(last) or rawlen(list)) - (tonumber(first) or 1) >= UNPACK_MAX then
+        error("too many results to unpack (the limit is " .. UNPACK_MAX .. ")", 2)
+    end
+    return unpack(...)
+end
+
 local environment = {
     redis = table.freeze(redis), cjson = table.freeze(cjson), cmsgpack = table.freeze(cmsgpack), bit = table.freeze(bit),
     math = table.freeze(math), string = table.freeze(string), table = table.freeze(table),
     assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
     rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
-    tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, _VERSION = "Lua 5.1",
+    tonumber = tonumber, tostring = tostring, type = type, unpack = table.unpack, _VERSION = "Lua 5.1",
     collectgarbage = collect, gcinfo = gcinfo,
     pcall = function(...)
         return caught(pcall(...))
