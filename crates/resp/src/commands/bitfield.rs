@@ -102,7 +102,7 @@ enum BitfieldAction {
     Add(i64),
 }
 
-/// What a write does with a number that does not fit in its field.
+/// The policy for writing a number that does not fit in its field.
 #[derive(Debug, Clone, Copy)]
 enum BitfieldOverflow {
     Wrap,

@@ -66,7 +66,7 @@ impl MessagePackEncoder<'_> {
             Value::Boolean(is_true) => {
                 let Ok(()) = encode::write_bool(output, is_true);
             }
-            // mlua reports every whole number that fits in 64 bits as an integer, except for -0.
+            // mlua uses this variant for every integer that fits in 64 bits, except for -0.
             Value::Integer(number) => {
                 let Ok(_) = encode::write_sint(output, number);
             }
