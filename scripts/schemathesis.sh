@@ -62,6 +62,10 @@ json.dump(document["paths"]["/kv-store/v1/restore/"]["post"]["requestBody"]["con
 curl --silent --show-error --fail --output /dev/null --header "Authorization: Bearer $KVSTORE_TOKEN" \
     --header "Content-Type: application/json" --data "@$work/restore.json" "$url/kv-store/v1/restore/"
 
+# Every operation must succeed once, so create the collection that the document's examples read.
+curl --silent --show-error --fail --output /dev/null --header "Authorization: Bearer $KVSTORE_TOKEN" \
+    --header "Content-Type: application/json" --data '{"type":"list","elements":["a"]}' "$url/kv-store/v1/elements/jobs/"
+
 # A node alone refuses what changes a cluster; tests with several nodes ask for that.
 "$venv/bin/python" -c 'import json, sys
 document = json.load(open(sys.argv[1]))

@@ -27,6 +27,8 @@ pub(crate) const BACKUP_RATE_MB_MAX: u64 = 1_000_000;
 /// The maximum number of errors listed in a problem document. Further errors are only counted.
 pub(crate) const PROBLEM_ERRORS_MAX: usize = 100;
 
+/// The default number of elements in one page of a collection.
+pub(crate) const ELEMENTS_DEFAULT: usize = 100;
 /// The default number of changes in one response.
 pub(crate) const CHANGES_DEFAULT: usize = 1_000;
 /// How long a request may wait for changes. This is below one minute because proxies close

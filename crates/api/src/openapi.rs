@@ -21,7 +21,7 @@ use utoipa::{
 
 use self::{entry_fields::AddEntryFields, shared_responses::SharedResponses};
 use crate::{
-    operation::{KV, ROUTES, Route, with_operations},
+    operation::{ELEMENTS, KV, ROUTES, Route, with_operations},
     views,
 };
 
@@ -86,11 +86,17 @@ impl Modify for AddTokenScheme {
 }
 
 /// Documents `PUT` and `PATCH` on `/kv/?key=` by copying them from `/kv/<key>/`. For methods that
-/// already have an operation on `/kv/`, that operation's description explains `key`.
+/// already have an operation on `/kv/`, that operation's description explains `key`. The operations
+/// on `/elements/?key=` are copied in the same way.
 struct AddKeyInQuery;
 
 impl Modify for AddKeyInQuery {
     fn modify(&self, model: &mut Model) {
+        if let Some(mut item) = model.paths.paths.get("/kv-store/v1/elements/{key}/").cloned() {
+            item.get = item.get.map(with_key_in_query);
+            item.post = item.post.map(with_key_in_query);
+            model.paths.paths.insert(ELEMENTS.to_owned(), item);
+        }
         let Some(key_path) = model.paths.paths.get("/kv-store/v1/kv/{key}/").cloned() else {
             return;
         };
@@ -173,7 +179,7 @@ impl Route {
     /// Returns whether requests on this route can specify a key, either in the path or with
     /// `?key=`.
     fn has_key(&self) -> bool {
-        self.path == KV || self.path.ends_with("/{key}/")
+        self.path == KV || self.path == ELEMENTS || self.path.ends_with("/{key}/")
     }
 }
 

@@ -11,6 +11,8 @@ use http::Method;
 pub(crate) const BASE: &str = "/kv-store/v1";
 /// The path prefix of a key.
 pub(crate) const KV: &str = "/kv-store/v1/kv/";
+/// The path prefix of a key whose elements are requested.
+pub(crate) const ELEMENTS: &str = "/kv-store/v1/elements/";
 /// The path prefix of a cluster member's ID.
 pub(crate) const MEMBERS: &str = "/kv-store/v1/cluster/members/";
 /// The path prefix of a token name.
@@ -58,6 +60,8 @@ macro_rules! with_operations {
             Batch        batch         Write     [POST "/kv-store/v1/kv/batch/"]                             [PatchConflict]
             Restore      restore       Write     [POST "/kv-store/v1/restore/"]                              []
             ReadMany     read_many     Read      [POST "/kv-store/v1/read/"]                                 []
+            ReadElements read_elements Read      [GET "/kv-store/v1/elements/{key}/", HEAD "/kv-store/v1/elements/{key}/", GET "/kv-store/v1/elements/", HEAD "/kv-store/v1/elements/"] [KeyNotFound, WrongType]
+            AppendElements append_elements Write [POST "/kv-store/v1/elements/{key}/", POST "/kv-store/v1/elements/"] [WrongType]
             Backup       backup        NeverShed    [GET "/kv-store/v1/backup/", HEAD "/kv-store/v1/backup/"]   [BadQuery, TooManyBackups, Unavailable, NotSupported, NoSpace]
             SnapshotArchive snapshot_archive NeverShed [POST "/kv-store/v1/archive/snapshot/"]                  [BadQuery, NotSupported]
             Changes      changes       NeverShed    [GET "/kv-store/v1/changes/", HEAD "/kv-store/v1/changes/"] [BadQuery, ChangesPurged, NotSupported, Unavailable]

@@ -56,6 +56,7 @@ kinds! {
     TooManyBackups      CONFLICT "backup-under-way" "Too many backups are in progress"
     TokenConflict         CONFLICT "tokens-do-not-fit" "The tokens can't be changed so"
     PatchConflict               CONFLICT "patch-does-not-fit" "The patch does not fit the value"
+    WrongType           CONFLICT "wrong-type" "The key holds another type of value"
     MembershipConflict        CONFLICT "members-do-not-fit" "The membership change is not allowed"
     ChangesPurged       GONE "changes-purged" "The changes are not kept any more"
     PreconditionFailed  PRECONDITION_FAILED "precondition-failed" "A condition did not hold"
@@ -298,15 +299,10 @@ impl From<ServiceError> for ApiProblem {
     fn from(error: ServiceError) -> Self {
         match error {
             ServiceError::ValueTooLarge { item, .. } => {
-                let mut errors = ValidationErrors::default();
-                errors.push(
-                    item.map_or_else(
-                        || "/value".to_owned(),
-                        |index| format!("/items/{index}/value"),
-                    ),
-                    error.to_string(),
-                );
-                Self::with_errors(ProblemKind::TooLarge, errors)
+                invalid_value(ProblemKind::TooLarge, item, &error)
+            }
+            ServiceError::InvalidCollection { item, .. } => {
+                invalid_value(ProblemKind::BadBody, item, &error)
             }
             ServiceError::TooManyKeys { .. } => Self::new(ProblemKind::BadBody, error.to_string()),
             ServiceError::IdempotencyMismatch => Self::new(
@@ -338,6 +334,14 @@ impl From<RejectionReason> for ApiProblem {
     fn from(reason: RejectionReason) -> Self {
         ServiceError::from(reason).into()
     }
+}
+
+/// Returns the problem for the value of a put, or for the value of the batch item at index `item`.
+fn invalid_value(kind: ProblemKind, item: Option<usize>, error: &ServiceError) -> ApiProblem {
+    let pointer = item.map_or_else(|| "/value".to_owned(), |index| format!("/items/{index}/value"));
+    let mut errors = ValidationErrors::default();
+    errors.push(pointer, error.to_string());
+    ApiProblem::with_errors(kind, errors)
 }
 
 fn from_rejection(rejection: Rejection) -> ApiProblem {

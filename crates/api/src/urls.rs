@@ -3,13 +3,14 @@
 use http::{Method, Uri};
 
 use crate::{
-    operation::{KV, MEMBERS, Operation, ROUTES, TOKENS},
+    operation::{ELEMENTS, KV, MEMBERS, Operation, ROUTES, TOKENS},
     request::query,
     static_files::{self, ASSETS_PATH},
 };
 
 const VALUE: &str = "/kv-store/v1/kv/{key}/";
 const BATCH: &str = "/kv-store/v1/kv/batch/";
+const COLLECTION: &str = "/kv-store/v1/elements/{key}/";
 const MEMBER: &str = "/kv-store/v1/cluster/members/{id}/";
 const TOKEN: &str = "/kv-store/v1/tokens/{name}/";
 const ASSET: &str = "/kv-store/assets/{file}";
@@ -52,6 +53,9 @@ fn route_template(method: &Method, path: &str) -> Option<&'static str> {
             "batch" | "batch/" if method == Method::POST => BATCH,
             _ => VALUE,
         });
+    }
+    if path.strip_prefix(ELEMENTS).is_some_and(|key| !key.is_empty()) {
+        return Some(COLLECTION);
     }
     let path = path.strip_suffix('/').unwrap_or(path);
     for (prefix, template) in [(MEMBERS, MEMBER), (TOKENS, TOKEN)] {

@@ -8,6 +8,7 @@ mod batch;
 mod changes;
 mod delete_range;
 mod delete_value;
+mod elements;
 mod health;
 mod index;
 mod links;
@@ -28,8 +29,9 @@ use axum_core::extract::Request;
 
 pub(crate) use self::{
     access::*, archive::*, backup::*, batch::*, changes::*, delete_range::*, delete_value::*,
-    health::*, index::*, links::*, members::*, metrics::*, pages::*, patch_value::*, probes::*,
-    put_value::*, read_many::*, read_range::*, read_value::*, restore::*, schema::*, tokens::*,
+    elements::*, health::*, index::*, links::*, members::*, metrics::*, pages::*, patch_value::*,
+    probes::*, put_value::*, read_many::*, read_range::*, read_value::*, restore::*, schema::*,
+    tokens::*,
 };
 use crate::{
     operation::{Operation, with_operations},

@@ -87,16 +87,24 @@ impl ServerAddress {
         &self.0
     }
 
-    /// Returns the URL of a key. If clients or proxies might normalize the key as a path, it is
-    /// sent in the query instead.
     pub(crate) fn key(&self, key: &Key, query: &[(&str, String)]) -> String {
+        self.key_url("kv", key, query)
+    }
+
+    pub(crate) fn elements(&self, key: &Key, query: &[(&str, String)]) -> String {
+        self.key_url("elements", key, query)
+    }
+
+    /// Returns the URL of a key under `resource`. If clients or proxies might normalize the key as
+    /// a path, it is sent in the query instead.
+    fn key_url(&self, resource: &str, key: &Key, query: &[(&str, String)]) -> String {
         let encoded = utf8_percent_encode(key.as_str(), ENCODED);
         if is_unsafe_in_path(key.as_str()) {
-            let mut url = format!("{}/kv-store/v1/kv/?key={encoded}", self.0);
+            let mut url = format!("{}/kv-store/v1/{resource}/?key={encoded}", self.0);
             push_query(&mut url, '&', query);
             return url;
         }
-        let mut url = format!("{}/kv-store/v1/kv/{encoded}/", self.0);
+        let mut url = format!("{}/kv-store/v1/{resource}/{encoded}/", self.0);
         push_query(&mut url, '?', query);
         url
     }

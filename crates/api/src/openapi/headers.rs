@@ -6,7 +6,7 @@ use utoipa::openapi::{
     path::Operation as OpenApiOperation,
 };
 
-use crate::operation::Route;
+use crate::operation::{ELEMENTS, Route};
 
 /// The name, description and example of each response header.
 #[rustfmt::skip]
@@ -77,6 +77,9 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
     // A DELETE returns 200 only for a range delete, which does not support idempotency keys.
     let is_range_delete = route.method == Method::DELETE && status == 200;
     let is_single_key = route.has_key() && !is_range_delete;
+    // The operations on elements have no ETags, byte ranges or stale reads.
+    let is_entry = !route.path.starts_with(ELEMENTS);
+    let is_entry_read = is_kv && !is_write && is_entry;
     let groups: [(bool, &[&'static str]); 15] = [
         (true, &["Cache-Control", "X-Request-Id"]),
         (is_problem || is_kv, &["Vary"]),
@@ -94,11 +97,11 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
                 && (!is_problem || (route.method == Method::DELETE && status == 404)),
             &["Idempotency-Replayed"],
         ),
-        (is_write && is_single_key && matches!(status, 200 | 201 | 412), &["ETag"]),
+        (is_write && is_single_key && is_entry && matches!(status, 200 | 201 | 412), &["ETag"]),
         (status == 201, &["Location"]),
-        (is_kv && !is_write && matches!(status, 200 | 206 | 304 | 404), &["KV-Applied-Revision"]),
-        (is_kv && !is_write && is_single_key && matches!(status, 200 | 206 | 304 | 412), &["ETag"]),
-        (is_kv && !is_write && is_single_key && matches!(status, 200 | 206), &["Accept-Ranges"]),
+        (is_entry_read && matches!(status, 200 | 206 | 304 | 404), &["KV-Applied-Revision"]),
+        (is_entry_read && is_single_key && matches!(status, 200 | 206 | 304 | 412), &["ETag"]),
+        (is_entry_read && is_single_key && matches!(status, 200 | 206), &["Accept-Ranges"]),
         (matches!(status, 206 | 416), &["Content-Range"]),
     ];
     groups

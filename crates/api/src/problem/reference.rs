@@ -100,6 +100,10 @@ const fn type_meaning(kind: ProblemKind) -> &'static str {
              in use or the token limit has been reached."
         }
         ProblemKind::PatchConflict => "The patch cannot be applied to the key's current value.",
+        ProblemKind::WrongType => {
+            "The key does not hold a collection, or it holds a different type of collection than \
+             the request names."
+        }
         ProblemKind::MembershipConflict => {
             "The cluster cannot make the requested change to its members in its current state."
         }

@@ -29,7 +29,19 @@ pub(crate) fn key_and_query<'a>(
     uri: &'a Uri,
     known: &[&str],
 ) -> Result<(Key, Query<'a>), ApiProblem> {
-    let rest = uri.path().strip_prefix(KV).unwrap_or_default();
+    key_and_query_under(KV, uri, known)
+}
+
+/// Like [`key_and_query`], for a path in which the key follows `prefix`.
+///
+/// # Errors
+/// Fails if the key or the query is invalid.
+pub(crate) fn key_and_query_under<'a>(
+    prefix: &str,
+    uri: &'a Uri,
+    known: &[&str],
+) -> Result<(Key, Query<'a>), ApiProblem> {
+    let rest = uri.path().strip_prefix(prefix).unwrap_or_default();
     if rest.is_empty() {
         let known: Vec<&str> = known.iter().copied().chain(["key"]).collect();
         let query = Query::parse(uri.query(), &known)?;

@@ -1,6 +1,7 @@
 //! Converts entries, patches, batch items and restore items to and from JSON. This module also
 //! defines the schemas, parameters and examples of the OpenAPI document.
 
+pub(crate) mod append_body;
 pub(crate) mod batch_items;
 pub(crate) mod entry;
 pub(crate) mod examples;

@@ -20,6 +20,42 @@ pub(crate) struct KeyInPath {
     key: String,
 }
 
+/// The key of a collection in the path.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(crate) struct CollectionKeyInPath {
+    /// The key of the collection. A slash may be sent literally or as `%2F`.
+    #[param(min_length = 1, max_length = 255, pattern = r"^[^\x00]+$", example = "jobs")]
+    key: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ElementsOptions {
+    /// The maximum number of elements on the page. Values above 10,000 are reduced to that limit.
+    #[param(minimum = 1, default = 100, required = false, nullable = false)]
+    limit: Option<usize>,
+    /// The `next_cursor` from the previous page.
+    #[param(required = false, nullable = false)]
+    cursor: Option<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(crate) struct IdempotencyHeader {
+    /// Makes the request safe to retry. A retry with the same idempotency key returns the original
+    /// response.
+    #[param(
+        rename = "Idempotency-Key",
+        min_length = 1,
+        max_length = 255,
+        pattern = "^[!-~]+$",
+        required = false,
+        nullable = false
+    )]
+    idempotency_key: Option<String>,
+}
+
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ReadOptions {

@@ -9,11 +9,13 @@
     reason = "these types are only read by the macros that generate the OpenAPI document"
 )]
 
+mod collections;
 mod requests;
 
 use serde::Serialize;
 use utoipa::ToSchema;
 
+pub(crate) use collections::*;
 pub(crate) use requests::*;
 
 /// A key with its value and metadata.

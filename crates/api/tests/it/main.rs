@@ -15,6 +15,7 @@ mod bad_input;
 mod batches;
 mod conditions;
 mod documents;
+mod elements;
 mod failures;
 mod fast_path;
 mod folders;

@@ -2,6 +2,7 @@
 
 mod certificates;
 pub(crate) mod changes;
+pub(crate) mod collections;
 mod file_permissions;
 mod file_systems;
 mod initial_changes;

@@ -1,0 +1,72 @@
+//! Parses and validates the body of a request that appends to a collection. The service validates
+//! the individual elements, because their form depends on the collection's type.
+
+use kvstore_types::{CollectionKind, Expiry, limits::ELEMENTS_MAX};
+use serde_json::value::RawValue;
+
+use super::{json, ttl_input::TtlInput};
+use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
+
+const FIELDS: [&str; 6] = ["type", "elements", "front", "replace", "last_id", "ttl"];
+
+/// The elements and options of an append.
+pub(crate) struct ParsedAppendBody {
+    pub(crate) kind: CollectionKind,
+    /// A JSON array with `count` elements.
+    pub(crate) elements: Box<RawValue>,
+    pub(crate) count: usize,
+    pub(crate) at_front: bool,
+    pub(crate) replace: bool,
+    pub(crate) last_id: Option<String>,
+    pub(crate) expiry: Expiry,
+}
+
+/// Parses the JSON body of an append.
+///
+/// # Errors
+/// Returns 400 with a list of the validation errors.
+pub(crate) fn parse_append(body: &[u8]) -> Result<ParsedAppendBody, ApiProblem> {
+    let text = json::text(body)?;
+    json::check_syntax(text)?;
+    let mut errors = ValidationErrors::default();
+    let parsed = read_fields(text, &mut errors);
+    parsed
+        .filter(|_| errors.count() == 0)
+        .ok_or_else(|| ApiProblem::with_errors(ProblemKind::BadBody, errors))
+}
+
+fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppendBody> {
+    let [kind, elements, front, replace, last_id, ttl] = json::fields(text, "", &FIELDS, errors)?;
+    let at = |name: &'static str| move || json::pointer("", name);
+    if kind.is_none() {
+        errors.push("/type", "the field is missing");
+    }
+    let names = "list, set, zset, stream or hash";
+    let name = kind.and_then(|raw| json::field::<String>(raw, at("type"), names, errors));
+    let kind = name.as_deref().and_then(CollectionKind::from_name);
+    if name.is_some() && kind.is_none() {
+        errors.push("/type", format!("must be {names}"));
+    }
+    let too_long = |count| format!("contains {count} elements, but the limit is {ELEMENTS_MAX}");
+    let count =
+        json::elements(elements, "elements", ELEMENTS_MAX, too_long, errors).map(|all| all.len());
+    let [at_front, replace] = [(front, "front"), (replace, "replace")].map(|(raw, name)| {
+        raw.and_then(|raw| json::field(raw, at(name), "true or false", errors)).unwrap_or(false)
+    });
+    let last_id: Option<String> =
+        last_id.and_then(|raw| json::field(raw, at("last_id"), "a string such as \"1-0\"", errors));
+    let expiry = match ttl.and_then(|raw| TtlInput::read(raw, "", errors)) {
+        Some(TtlInput::Keep) => Expiry::Keep,
+        ttl => TtlInput::expiry_for_patch(ttl, String::new, errors),
+    };
+    let kind = kind?;
+    if at_front && kind != CollectionKind::List {
+        errors.push("/front", "only a list supports front");
+    }
+    if last_id.is_some() && kind != CollectionKind::Stream {
+        errors.push("/last_id", "only a stream has a last ID");
+    }
+    let count = count?;
+    let elements = elements?.to_owned();
+    Some(ParsedAppendBody { kind, elements, count, at_front, replace, last_id, expiry })
+}

@@ -1,0 +1,77 @@
+//! The OpenAPI schemas of the operations on the elements of a collection.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::TtlOrKeep;
+
+/// The type of a collection, as the Redis command `TYPE` reports it.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum CollectionType {
+    List,
+    Set,
+    Zset,
+    Stream,
+    Hash,
+}
+
+/// An element is a string in a list or set, `[member, score]` in a sorted set, `[field, value]` in
+/// a hash, and `[ID, field, value, ...]` in a stream. Scores are strings. NUL and each byte that is
+/// not valid UTF-8 are represented by the character U+10FE00 plus the value of the byte.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+pub(crate) enum CollectionElement {
+    Text(String),
+    Strings(Vec<String>),
+}
+
+/// One page of a collection.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct CollectionPage {
+    key: String,
+    r#type: CollectionType,
+    /// The number of elements in the whole collection.
+    length: u64,
+    /// The revision of the last write to the collection.
+    revision: u64,
+    /// The highest ID that a stream has ever had. Other types do not have this field.
+    #[schema(required = false, nullable = false)]
+    last_id: Option<String>,
+    elements: Vec<CollectionElement>,
+    /// The cursor of the next page, or null on the last page.
+    #[schema(required = true)]
+    next_cursor: Option<String>,
+}
+
+/// The elements to add to a collection.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AppendBody {
+    r#type: CollectionType,
+    /// The elements to add. In a stream, the ID `*` lets the server assign the next ID.
+    #[schema(max_items = 10_000)]
+    elements: Vec<CollectionElement>,
+    /// Set to true to insert each element at the front of a list, as `LPUSH` does.
+    #[schema(required = false, nullable = false)]
+    front: Option<bool>,
+    /// Set to true to delete the key's current value and expiry in the same write.
+    #[schema(required = false, nullable = false)]
+    replace: Option<bool>,
+    /// Raises the last ID of a stream to this ID after the elements have been added.
+    #[schema(required = false, nullable = false)]
+    last_id: Option<String>,
+    /// The new TTL in seconds, or null to remove the expiry. If this is omitted or `keep`, the
+    /// expiry is unchanged.
+    #[schema(required = false)]
+    ttl: Option<TtlOrKeep>,
+}
+
+/// The result of an append.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct AppendedLength {
+    key: String,
+    r#type: CollectionType,
+    /// The number of elements in the collection after the append.
+    length: u64,
+}

@@ -1,0 +1,194 @@
+//! `GET /elements/<key>/` pages through a collection, and `POST` appends to it.
+
+use axum_core::{body::Body, extract::Request};
+use http::StatusCode;
+use kvstore_service::{AppendElements, AppendOutcome, ElementsOutcome, ElementsPage};
+use kvstore_types::{Key, RequestHash};
+
+use super::{put_value::with_key_header, read_range::parse_limit, read_value::not_found};
+#[cfg(test)]
+use crate::serializers::{parameters, schemas};
+use crate::{
+    limits::ELEMENTS_DEFAULT,
+    operation::ELEMENTS,
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
+    request::{
+        body::{self, BodyLimit},
+        conditions,
+        headers::{expect_json, idempotency_key},
+        key,
+        query::bad_query,
+    },
+    response::{Response, headers},
+    serializers::{
+        append_body::{ParsedAppendBody, parse_append},
+        entry::write_escaped,
+    },
+    state::RequestContext,
+};
+
+/// Read the elements of a collection
+///
+/// Returns one page of a list, set, sorted set, stream or large hash. A page also ends after about
+/// 1 MiB, so continue with `next_cursor` until it is null.
+///
+/// If `revision` differs between two pages of a list or sorted set, elements may have been skipped
+/// or repeated. For the other types, the pages contain every element that exists throughout.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/kv-store/v1/elements/{key}/",
+    tag = "values",
+    params(parameters::CollectionKeyInPath, parameters::ElementsOptions),
+    responses(
+        (status = 200, description = "One page of elements", body = schemas::CollectionPage, examples(
+            ("a_list" = (summary = "The first page of a list", value = json!({
+                "key": "jobs", "type": "list", "length": 3, "revision": 42, "elements": ["resize 17", "resize 18"], "next_cursor": "0-2",
+            }))),
+            ("scores" = (summary = "A sorted set", value = json!({
+                "key": "scores", "type": "zset", "length": 1, "revision": 43, "elements": [["Ada", "1.5"]], "next_cursor": null,
+            }))),
+            ("stream" = (summary = "A stream", value = json!({
+                "key": "events", "type": "stream", "length": 1, "revision": 44, "last_id": "1795381200000-0",
+                "elements": [["1795381200000-0", "state", "paid"]], "next_cursor": null,
+            }))),
+        )),
+    ),
+))]
+pub(crate) async fn read_elements(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, ApiProblem> {
+    let (key, query) = key::key_and_query_under(ELEMENTS, request.uri(), &["limit", "cursor"])?;
+    let limit = query.get("limit").map_or(Ok(ELEMENTS_DEFAULT), parse_limit)?;
+    let page = match api.session.read_elements(&key, query.non_empty("cursor"), limit).await? {
+        ElementsOutcome::Page(page) => page,
+        ElementsOutcome::NotFound => return Err(not_found()),
+        ElementsOutcome::WrongType => {
+            return Err(ApiProblem::new(
+                ProblemKind::WrongType,
+                "The key holds a string or a JSON document instead of a collection. Read it from \
+                 /kv-store/v1/kv/<key>/.",
+            ));
+        }
+        ElementsOutcome::BadCursor => {
+            return Err(bad_query(
+                "The cursor does not belong to this collection. Use next_cursor from the previous \
+                 page, or omit the cursor to start from the first element."
+                    .to_owned(),
+            ));
+        }
+    };
+    let reservation = api.session.reserve(page.elements.get().len() as u64)?;
+    let body = reservation.attach(page_document(&key, &page).into());
+    let mut response = headers::kv_json(StatusCode::OK, Body::from(body));
+    // The collection may expire, and caches do not know its TTL.
+    headers::no_store(response.headers_mut());
+    Ok(response)
+}
+
+/// Append elements to a collection
+///
+/// Adds the elements atomically, and creates the collection if the key does not exist. A member
+/// that is already in a sorted set gets the new score, and a field that is already in a hash gets
+/// the new value. The token needs both the read and the write permission.
+///
+/// Send an `Idempotency-Key` so that a retry cannot append the elements twice.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/kv-store/v1/elements/{key}/",
+    tag = "values",
+    params(parameters::CollectionKeyInPath, parameters::IdempotencyHeader),
+    request_body(content = schemas::AppendBody, description = "Up to 10,000 elements", examples(
+        ("a_job" = (summary = "Add two elements to the end of a list", value = json!({ "type": "list", "elements": ["resize 17", "resize 18"] }))),
+        ("scores" = (summary = "Replace the key with a sorted set that expires in one hour", value = json!({
+            "type": "zset", "elements": [["Ada", "1.5"]], "replace": true, "ttl": 3600,
+        }))),
+    )),
+    responses(
+        (status = 200, description = "The elements were added", body = schemas::AppendedLength, examples(
+            ("appended" = (summary = "The list now has three elements", value = json!({ "key": "jobs", "type": "list", "length": 3 }))),
+        )),
+    ),
+))]
+pub(crate) async fn append_elements(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, ApiProblem> {
+    let (key, _) = key::key_and_query_under(ELEMENTS, request.uri(), &[])?;
+    with_key_header(append(api, &key, request).await, &key)
+}
+
+async fn append(
+    api: &RequestContext<'_>,
+    key: &Key,
+    request: Request,
+) -> Result<Response, ApiProblem> {
+    let (parts, body) = request.into_parts();
+    conditions::reject_on_batch(&parts.headers)?;
+    expect_json(&parts.headers)?;
+    let idempotency_key = idempotency_key(&parts.headers)?;
+    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
+    let received = body::receive(api, &parts.headers, body, limit).await?;
+    let ParsedAppendBody { kind, elements, count, at_front, replace, last_id, expiry } =
+        parse_append(&received.bytes)?;
+    let idempotency = idempotency_key.map(|request_key| {
+        (request_key, RequestHash::of_parts(&[b"append", key.as_bytes(), &received.bytes]))
+    });
+    let _reservation = received.into_batch_reservation(api, count, elements.get().len()).await?;
+    let append = AppendElements {
+        key: key.clone(),
+        kind,
+        elements,
+        at_front,
+        replace,
+        last_id,
+        expiry,
+        idempotency,
+    };
+    match api.session.append_elements(append).await? {
+        AppendOutcome::Appended { length, replayed } => {
+            let mut document = document_start(key, kind.name(), length);
+            document.push(b'}');
+            let mut response = headers::kv_json(StatusCode::OK, Body::from(document));
+            headers::set_idempotency_replayed(response.headers_mut(), replayed);
+            Ok(response)
+        }
+        AppendOutcome::WrongType => Err(ApiProblem::new(
+            ProblemKind::WrongType,
+            format!(
+                "The key holds a value that is not a {}. Use another key, or send \"replace\": \
+                 true to overwrite the value.",
+                kind.name()
+            ),
+        )),
+        AppendOutcome::Invalid(reason) => {
+            let mut errors = ValidationErrors::default();
+            errors.push("/elements", reason);
+            Err(ApiProblem::with_errors(ProblemKind::BadBody, errors))
+        }
+    }
+}
+
+/// Returns the fields that both responses start with, without the closing brace.
+fn document_start(key: &Key, type_name: &str, length: u64) -> Vec<u8> {
+    let mut out = b"{\"key\":\"".to_vec();
+    write_escaped(&mut out, key.as_str());
+    out.extend_from_slice(format!("\",\"type\":\"{type_name}\",\"length\":{length}").as_bytes());
+    out
+}
+
+fn page_document(key: &Key, page: &ElementsPage) -> Vec<u8> {
+    let json = |text: Option<&str>| serde_json::Value::from(text).to_string();
+    let mut out = document_start(key, page.kind.name(), page.length);
+    out.extend_from_slice(format!(",\"revision\":{}", page.revision).as_bytes());
+    if page.last_id.is_some() {
+        out.extend_from_slice(format!(",\"last_id\":{}", json(page.last_id.as_deref())).as_bytes());
+    }
+    let end = format!(",\"next_cursor\":{}}}", json(page.next.as_deref()));
+    let rest = [",\"elements\":", page.elements.get(), &end];
+    out.reserve_exact(rest.iter().map(|part| part.len()).sum());
+    for part in rest {
+        out.extend_from_slice(part.as_bytes());
+    }
+    out
+}

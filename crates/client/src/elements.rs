@@ -1,0 +1,212 @@
+//! Reads and appends the elements of lists, sets, sorted sets, streams and large hashes.
+//!
+//! An element is JSON. It is a string in a list or set, `[member, score]` in a sorted set,
+//! `[field, value]` in a hash, and `[ID, field, value, ...]` in a stream. Binary data in the
+//! strings is escaped with [`kvstore_types::escape`].
+
+use bytes::Bytes;
+use kvstore_types::{CollectionKind, Expiry, IdempotencyKey, Key, MediaType, Revision};
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::value::RawValue;
+
+use crate::{
+    Client, ClientError,
+    put::with_conditions,
+    send::{AcceptedStatus, RetrySafety},
+};
+
+/// One page of a collection.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ElementsResponse {
+    /// The type of the collection.
+    pub kind: CollectionKind,
+    /// The number of elements in the whole collection.
+    pub length: u64,
+    /// The revision of the last write.
+    pub revision: Revision,
+    /// The highest ID that a stream has ever had.
+    pub last_id: Option<String>,
+    /// The elements of this page.
+    pub elements: Vec<Box<RawValue>>,
+    /// The cursor of the next page, or `None` on the last page.
+    pub next_cursor: Option<String>,
+}
+
+impl ElementsResponse {
+    /// Returns whether this page is certain to continue the previous one, which had the given type
+    /// and revision. The cursors of lists and sorted sets depend on positions, so a write between
+    /// two pages can cause elements to be skipped or repeated.
+    #[must_use]
+    pub fn continues(&self, kind: CollectionKind, revision: Revision) -> bool {
+        let has_positions = matches!(kind, CollectionKind::List | CollectionKind::SortedSet);
+        self.kind == kind && (!has_positions || self.revision == revision)
+    }
+}
+
+/// Options for [`Client::append_elements`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct AppendOptions {
+    /// Inserts each element at the front of a list, as `LPUSH` does.
+    pub at_front: bool,
+    /// Deletes the key's current value and expiry in the same write.
+    pub replace: bool,
+    /// Raises the last ID of a stream after the elements have been added.
+    pub last_id: Option<String>,
+    /// The new expiry. By default, the expiry is unchanged.
+    pub expiry: Expiry,
+    /// An idempotency key, which makes retries safe. The client then retries automatically.
+    pub idempotency: Option<IdempotencyKey>,
+}
+
+impl Default for AppendOptions {
+    fn default() -> Self {
+        Self {
+            at_front: false,
+            replace: false,
+            last_id: None,
+            expiry: Expiry::Keep,
+            idempotency: None,
+        }
+    }
+}
+
+/// The result of a successful append.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppendResponse {
+    /// The number of elements in the collection after the append.
+    pub length: u64,
+    /// Whether this is the replayed response to an earlier request with the same idempotency key.
+    pub replayed: bool,
+}
+
+/// The description of a collection that its entry contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CollectionSummary {
+    /// The type of the collection.
+    pub kind: CollectionKind,
+    /// The number of elements.
+    pub length: u64,
+    /// Whether the elements are stored outside the entry. If they are, the entry's value is not a
+    /// copy of the collection, and only [`Client::read_elements`] returns the elements.
+    pub is_paged: bool,
+}
+
+impl CollectionSummary {
+    /// Returns the summary, or `None` if an entry with this media type and value is not a
+    /// collection.
+    #[must_use]
+    pub fn of(content_type: Option<&str>, value: &[u8]) -> Option<Self> {
+        let kind = CollectionKind::of(Some(&MediaType::new(content_type?).ok()?))?;
+        let WireCollectionHead { length, elements } = serde_json::from_slice(value).ok()?;
+        Some(Self { kind, length, is_paged: elements.is_none() })
+    }
+}
+
+#[derive(Deserialize)]
+struct WireCollectionHead {
+    length: u64,
+    elements: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct WireElementsResponse {
+    key: String,
+    r#type: CollectionKind,
+    length: u64,
+    revision: u64,
+    last_id: Option<String>,
+    elements: Vec<Box<RawValue>>,
+    next_cursor: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct WireAppendResponse {
+    length: u64,
+}
+
+impl Client {
+    /// Reads up to `limit` elements of a collection. `cursor` is `None` for the first page, and
+    /// then the previous page's `next_cursor`. Returns `None` if the key does not exist.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Status 409 means that the key holds a string or a JSON document.
+    pub async fn read_elements(
+        &self,
+        key: &Key,
+        cursor: Option<&str>,
+        limit: usize,
+    ) -> Result<Option<ElementsResponse>, ClientError> {
+        let mut query = vec![("limit", limit.to_string())];
+        query.extend(cursor.map(|cursor| ("cursor", cursor.to_owned())));
+        let url = self.address.elements(key, &query);
+        let response = self
+            .send(RetrySafety::Read, AcceptedStatus::KeyNotFound, || self.http.get(&url))
+            .await?;
+        if response.status == 404 {
+            return Ok(None);
+        }
+        let page: WireElementsResponse = response.json()?;
+        if page.key != key.as_str() {
+            return Err(ClientError::BadAnswer(format!(
+                "the request was for {key:?}, but the response is for {:?}",
+                page.key
+            )));
+        }
+        Ok(Some(ElementsResponse {
+            kind: page.r#type,
+            length: page.length,
+            revision: Revision(page.revision),
+            last_id: page.last_id,
+            elements: page.elements,
+            next_cursor: page.next_cursor,
+        }))
+    }
+
+    /// Atomically adds a JSON array of up to 10,000 elements to a collection, and creates the
+    /// collection if the key does not exist.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Status 409 means that the key holds a value of another type.
+    pub async fn append_elements(
+        &self,
+        key: &Key,
+        kind: CollectionKind,
+        elements: &RawValue,
+        options: &AppendOptions,
+    ) -> Result<AppendResponse, ClientError> {
+        let url = self.address.elements(key, &[]);
+        let body = Bytes::from(append_body(kind, elements, options));
+        let idempotency = options.idempotency.as_ref();
+        let build = || {
+            let request =
+                self.http.post(&url).header("content-type", "application/json").body(body.clone());
+            with_conditions(request, None, idempotency)
+        };
+        let response =
+            self.send(RetrySafety::of(idempotency), AcceptedStatus::Success, build).await?;
+        response.check_key(key)?;
+        let WireAppendResponse { length } = response.json()?;
+        Ok(AppendResponse { length, replayed: response.replayed() })
+    }
+}
+
+fn append_body(kind: CollectionKind, elements: &RawValue, options: &AppendOptions) -> String {
+    let mut fields = String::new();
+    for (is_set, field) in
+        [(options.at_front, ",\"front\":true"), (options.replace, ",\"replace\":true")]
+    {
+        fields.extend(is_set.then_some(field));
+    }
+    if let Some(last_id) = options.last_id.as_deref() {
+        fields.push_str(&format!(",\"last_id\":{}", serde_json::Value::from(last_id)));
+    }
+    if let Expiry::Set(ttl) = options.expiry {
+        let seconds = serde_json::Value::from(ttl.map(|ttl| ttl.as_seconds()));
+        fields.push_str(&format!(",\"ttl\":{seconds}"));
+    }
+    format!("{{\"type\":\"{}\"{fields},\"elements\":{}}}", kind.name(), elements.get())
+}
