@@ -6,6 +6,7 @@
 //! shares with the rest of the command line.
 
 mod amount;
+mod append_line;
 mod compression;
 mod escape;
 mod export;

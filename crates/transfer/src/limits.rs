@@ -39,3 +39,5 @@ pub(crate) const EXPORT_COLUMN_NAME_BYTES_MAX: usize = 255;
 pub(crate) const SPREADSHEET_CELL_UNITS_MAX: usize = 32_767;
 /// The target size of each page that an export requests.
 pub(crate) const EXPORT_PAGE_BYTES: usize = 4 << 20;
+/// How often an export tries to read a collection that keeps changing.
+pub(crate) const EXPORT_COLLECTION_ATTEMPTS_MAX: u32 = 3;

@@ -57,6 +57,26 @@ impl OutageTracker {
         }
     }
 
+    /// Sends a read until it succeeds or should not be retried.
+    pub(crate) async fn retry<T, F>(&self, read: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let mut backoff = Backoff::default();
+        loop {
+            match read().await {
+                Ok(response) => {
+                    self.record_success();
+                    return Ok(response);
+                }
+                Err(error) => match self.retry_delay(&error, &mut backoff) {
+                    Some(wait) => tokio::time::sleep(wait).await,
+                    None => return Err(error),
+                },
+            }
+        }
+    }
+
     /// Records a failed request and returns the delay before the next attempt, or `None` if it
     /// should not be retried.
     pub(crate) fn retry_delay(

@@ -27,6 +27,9 @@ use crate::{
 /// `expires_at` for entries that expire. The export reads the keys in pages. Each page is
 /// consistent, but the export as a whole is not a snapshot. It includes every key that exists for
 /// the whole duration of the export.
+///
+/// Large collections come last, as lines with an `append` field. CSV cannot hold them, so a CSV
+/// export fails if its range contains one.
 #[derive(Debug, Args)]
 pub(super) struct ExportCommand {
     /// Output file, or `-` for stdout [default: stdout]

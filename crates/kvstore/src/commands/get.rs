@@ -1,11 +1,13 @@
-//! `kvstore get`: prints the raw value of a key, or its entry as JSON.
+//! `kvstore get`: prints the raw value of a key, or its entry as JSON. For a collection, it prints
+//! the elements.
 
-use std::path::PathBuf;
+use std::{fs::File, io::Write, path::PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
-use kvstore_transfer::{escape_lines, write_error_message};
-use kvstore_types::Key;
+use kvstore_client::{Client, CollectionSummary};
+use kvstore_transfer::{escape_json, escape_lines, write_error_message};
+use kvstore_types::{CollectionKind, Key, limits::ELEMENTS_MAX};
 
 use crate::{
     client_args::server::{ServerArgs, explain, parse_key},
@@ -15,6 +17,9 @@ use crate::{
 };
 
 /// Read the value of a key
+///
+/// For a list, set, sorted set or stream, the command prints each element as a line of JSON. With
+/// `--output`, it prints the stored entry instead, which for a large collection has no elements.
 #[derive(Debug, Args)]
 pub(super) struct GetCommand {
     /// Key to read
@@ -63,7 +68,9 @@ impl GetCommand {
             .await
             .map_err(explain)?
             .ok_or_else(|| key_not_found(&self.key))?;
-        if let Some(file) = &self.file {
+        if self.output.is_none() && self.is_collection(&client, &entry.value).await? {
+            self.write_elements(&client).await?;
+        } else if let Some(file) = &self.file {
             std::fs::write(file, &entry.value).with_context(|| write_error_message(file))?;
         } else if output::stdout_is_terminal() && self.output.is_none() {
             let mut text = escape_lines(&entry.value);
@@ -75,6 +82,55 @@ impl GetCommand {
             output::print(&entry.value)?;
         }
         Ok(Exit::Ok)
+    }
+
+    /// Returns whether the key holds a collection. A raw value has no media type, so the entry is
+    /// read again if the value could belong to a collection.
+    async fn is_collection(&self, client: &Client, value: &[u8]) -> anyhow::Result<bool> {
+        let any_collection = CollectionKind::List.media_type();
+        if CollectionSummary::of(Some(any_collection.as_str()), value).is_none() {
+            return Ok(false);
+        }
+        let entry = client.get(&self.key).await.map_err(explain)?;
+        let entry = entry.ok_or_else(|| key_not_found(&self.key))?;
+        Ok(CollectionSummary::of(entry.content_type.as_deref(), value).is_some())
+    }
+
+    /// Writes one line for each element of the collection.
+    async fn write_elements(&self, client: &Client) -> anyhow::Result<()> {
+        let mut file = match &self.file {
+            Some(path) => {
+                Some((File::create(path).with_context(|| write_error_message(path))?, path))
+            }
+            None => None,
+        };
+        let (mut cursor, mut first_page) = (None, None);
+        loop {
+            let page = client.read_elements(&self.key, cursor.as_deref(), ELEMENTS_MAX).await;
+            let page = page.map_err(explain)?.ok_or_else(|| key_not_found(&self.key))?;
+            let (kind, revision) = *first_page.get_or_insert((page.kind, page.revision));
+            ensure!(
+                page.continues(kind, revision),
+                "the collection {:?} changed while it was being read, so the output is \
+                 incomplete; run the command again",
+                self.key
+            );
+            let lines: String =
+                page.elements.iter().flat_map(|element| [element.get(), "\n"]).collect();
+            match &mut file {
+                Some((file, path)) => {
+                    file.write_all(lines.as_bytes()).with_context(|| write_error_message(path))?;
+                }
+                None if output::stdout_is_terminal() => {
+                    output::print(escape_json(&lines).as_bytes())?
+                }
+                None => output::print(lines.as_bytes())?,
+            }
+            cursor = page.next_cursor;
+            if cursor.is_none() {
+                return Ok(());
+            }
+        }
     }
 }
 

@@ -32,6 +32,9 @@ use crate::{
 /// `ttl` in seconds or `expires_at`. If a key appears twice, the later line wins. A CSV file needs
 /// the columns `key` and `value` unless you use `--key`. Input compressed with gzip or zstd is
 /// detected by name or content. Invalid entries are reported and cause exit code 2.
+///
+/// A line with `append` instead of `value` adds elements to a collection. `kvstore export` writes
+/// such lines for large collections.
 #[derive(Debug, Args)]
 pub(super) struct ImportCommand {
     /// Input file, or `-` for stdin

@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Write};
 use anyhow::ensure;
 use clap::Args;
 use comfy_table::{CellAlignment, ColumnConstraint, Row, Width};
-use kvstore_client::{Entry, PageQuery, Pages};
+use kvstore_client::{CollectionSummary, Entry, PageQuery, Pages};
 use kvstore_transfer::{escape, escape_json};
 use kvstore_types::{Key, limits};
 
@@ -146,7 +146,7 @@ fn plain_line(out: &mut BufWriter<io::StdoutLock<'static>>, entry: &Entry) -> io
     out.write_all(escape(entry.key.as_bytes()).as_bytes())?;
     if let Some(value) = &entry.value {
         out.write_all(b"\t")?;
-        out.write_all(escape(value).as_bytes())?;
+        out.write_all(describe_collection(entry).unwrap_or_else(|| escape(value)).as_bytes())?;
     }
     out.write_all(b"\n")
 }
@@ -197,6 +197,9 @@ async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow
 /// Formats an entry as a table row that is exactly one line high.
 fn row(entry: &Entry) -> Row {
     let value = entry.value.as_deref().map(|value| {
+        if let Some(description) = describe_collection(entry) {
+            return description;
+        }
         // Escape only the start of a large value, because the rest is truncated anyway.
         let head = value.get(..TABLE_VALUE_CHARS * 4).unwrap_or(value);
         output::shorten(&escape(head), TABLE_VALUE_CHARS)
@@ -211,6 +214,13 @@ fn row(entry: &Entry) -> Row {
     let mut row = Row::from(cells.into_iter().flatten());
     row.max_height(1);
     row
+}
+
+/// Returns the type and length of a collection, or `None` if the entry is not a collection.
+fn describe_collection(entry: &Entry) -> Option<String> {
+    let summary = CollectionSummary::of(entry.content_type.as_deref(), entry.value.as_deref()?)?;
+    let elements = output::counted(summary.length, "element", "elements");
+    Some(format!("({} with {elements})", summary.kind.name()))
 }
 
 /// Removes the fractional seconds from a timestamp.

@@ -1,8 +1,12 @@
 //! Parses an exported NDJSON line so that it can be converted to another output format.
 
+use std::sync::LazyLock;
+
 use anyhow::Context;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use kvstore_client::CollectionSummary;
 use kvstore_types::MediaType;
+use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -75,6 +79,20 @@ pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()
         out.extend_from_slice(line);
     }
     Ok(())
+}
+
+/// Returns whether an NDJSON line is the entry of a collection whose elements are stored elsewhere.
+pub(super) fn is_paged_collection(line: &[u8]) -> anyhow::Result<bool> {
+    // Searching is much faster than parsing, and it rules out all other entries.
+    static MEDIA_TYPE_FIELD: LazyLock<Finder<'static>> =
+        LazyLock::new(|| Finder::new(b"\"content_type\":\"application/vnd.kvstore."));
+    if MEDIA_TYPE_FIELD.find(line).is_none() {
+        return Ok(false);
+    }
+    let ExportLine { content, content_type, .. } = ExportLine::parse(line)?;
+    let LineContent::Text(head) = content else { return Ok(false) };
+    let summary = CollectionSummary::of(content_type.as_deref(), head.as_bytes());
+    Ok(summary.is_some_and(|summary| summary.is_paged))
 }
 
 const INVALID_ENTRY: &str = "the server returned a page with an invalid entry";

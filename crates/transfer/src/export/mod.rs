@@ -2,10 +2,13 @@
 //!
 //! The next page is fetched while a separate thread writes the current one (`sink.rs`). An export
 //! to a file first goes to a partial file (`partial_file.rs`), and its progress is saved in a state
-//! file (`state.rs`), so that an interrupted export can be resumed.
+//! file (`state.rs`), so that an interrupted export can be resumed. Large collections are written
+//! after all other entries (`collections.rs`), because a restore with metadata must come first.
 
+mod collections;
 mod columns;
 mod csv_layout;
+mod deferred_keys;
 mod line;
 mod paging;
 mod partial_file;
@@ -30,9 +33,10 @@ pub use self::paging::PassOutcome;
 use self::{
     columns::ExportColumns,
     csv_layout::CsvLayout,
+    deferred_keys::DeferredKeys,
     paging::PageFetcher,
     partial_file::{PartialFile, StartMode},
-    sink::{ExportEntryFormat, ExportSink, ExportTarget},
+    sink::{ExportEntryFormat, ExportImpossible, ExportSink, ExportTarget},
     state::{ExportCheckpoint, ExportPlan},
 };
 use crate::{
@@ -130,8 +134,11 @@ impl ExportOptions {
             Arc::clone(&checkpoint),
             partial_file.clone(),
         );
-        let result = self.write(&mut fetcher, target, checkpoint).await;
-        Ok((result, ExportOutput { checkpoint: fetcher.end().await, partial_file }))
+        let deferred_keys =
+            DeferredKeys::new(partial_file.as_deref().map(PartialFile::deferred_keys_path));
+        let result = self.write(&mut fetcher, target, checkpoint, deferred_keys).await;
+        let is_impossible = result.as_ref().is_err_and(anyhow::Error::is::<ExportImpossible>);
+        Ok((result, ExportOutput { checkpoint: fetcher.end().await, partial_file, is_impossible }))
     }
 
     async fn write(
@@ -139,6 +146,7 @@ impl ExportOptions {
         fetcher: &mut PageFetcher<'_>,
         target: ExportTarget,
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
+        deferred_keys: DeferredKeys,
     ) -> anyhow::Result<PassOutcome> {
         if self.columns && checkpoint.lock().columns.is_none() {
             let (columns, PassOutcome::Complete) =
@@ -149,12 +157,17 @@ impl ExportOptions {
             checkpoint.lock().columns = Some(columns.names().to_vec());
         }
         let output_format = self.output_format(checkpoint.lock().columns.clone());
-        let (sink, end) = fetcher
-            .for_each_page(
-                ExportSink::new(target, self.compression(), output_format, checkpoint),
-                ExportSink::write,
-            )
-            .await?;
+        let has_collections = checkpoint.lock().deferred_next > 0;
+        let mut sink =
+            ExportSink::new(target, self.compression(), output_format, checkpoint, deferred_keys);
+        let mut end = PassOutcome::Complete;
+        // If the file already has collections, a key that was created since must not follow them.
+        if !has_collections {
+            (sink, end) = fetcher.for_each_page(sink, ExportSink::write).await?;
+        }
+        if end == PassOutcome::Complete {
+            (sink, end) = fetcher.write_collections(sink).await?;
+        }
         spawn_blocking(move || sink.finish()).await.context("the writer thread failed")??;
         Ok(end)
     }
@@ -278,6 +291,8 @@ impl ExportDestination {
 pub struct ExportOutput {
     checkpoint: ExportCheckpoint,
     partial_file: Option<Arc<PartialFile>>,
+    /// Whether the export failed in a way that resuming cannot fix.
+    is_impossible: bool,
 }
 
 impl ExportOutput {
@@ -297,6 +312,10 @@ impl ExportOutput {
     /// Saves the state of an incomplete export, and returns a message that explains how to
     /// continue.
     pub fn suspend(&self) -> String {
+        if self.is_impossible {
+            self.partial_file.iter().for_each(|partial_file| partial_file.remove());
+            return "the export was abandoned".into();
+        }
         handle_interruption(&self.checkpoint, self.partial_file.as_deref())
     }
 }

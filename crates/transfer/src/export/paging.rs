@@ -1,5 +1,5 @@
 //! Fetches the pages of a key range and passes them to a writer, while reporting progress and
-//! saving checkpoints. This module is independent of the output format.
+//! saving checkpoints. It then does the same for the pages of the large collections.
 
 use std::{
     sync::Arc,
@@ -10,11 +10,17 @@ use anyhow::Context;
 use kvstore_client::{Backoff, Client, PageQuery, Pages, RawPage};
 use kvstore_types::limits::PAGE_ENTRIES_MAX;
 use parking_lot::Mutex;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::{
+    task::{JoinHandle, spawn_blocking},
+    time::Interval,
+};
 
-use super::{partial_file::PartialFile, state::ExportCheckpoint};
+use super::{
+    collections::CollectionReader, partial_file::PartialFile, sink::ExportSink,
+    state::ExportCheckpoint,
+};
 use crate::{
-    frontend::{Frontend, ProgressReporter},
+    frontend::{Frontend, ProgressReporter, StopSignals},
     limits::EXPORT_PAGE_BYTES,
     retry::OutageTracker,
 };
@@ -25,6 +31,7 @@ const FIRST_PAGE_ENTRIES: usize = 500;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum interval between two checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+const WRITER_FAILED: &str = "the writer thread failed";
 
 pub(super) struct PageFetcher<'a> {
     client: Client,
@@ -32,6 +39,7 @@ pub(super) struct PageFetcher<'a> {
     frontend: &'a dyn Frontend,
     outage: OutageTracker,
     tracker: ProgressTracker,
+    signals: Option<Box<dyn StopSignals>>,
 }
 
 /// The outcome of one pass over the range.
@@ -64,7 +72,9 @@ impl<'a> PageFetcher<'a> {
                 partial_file,
                 save_task: None,
                 saved_at: Instant::now(),
+                ticks: tokio::time::interval(PROGRESS_INTERVAL),
             },
+            signals: None,
         }
     }
 
@@ -81,34 +91,53 @@ impl<'a> PageFetcher<'a> {
         write: fn(S, &RawPage) -> anyhow::Result<S>,
     ) -> anyhow::Result<(S, PassOutcome)> {
         let mut pages = self.client.pages(&self.query);
-        let mut signals =
-            self.frontend.register_signals().context("failed to register signal handlers")?;
-        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+        let signals = Self::signals(&mut self.signals, self.frontend)?;
         let mut writing = spawn_blocking(move || Ok(sink));
         let mut limit = FIRST_PAGE_ENTRIES;
-        let mut end = PassOutcome::Complete;
         loop {
-            let page = {
-                let next = next_page(&mut pages, &self.outage);
-                tokio::pin!(next);
-                loop {
-                    tokio::select! {
-                        page = &mut next => break page,
-                        _ = signals.next() => {
-                            end = PassOutcome::Interrupted;
-                            break Ok(None);
-                        }
-                        _ = ticks.tick() => if let Err(error) = self.tracker.tick().await { break Err(error) },
-                    }
-                }
+            let page = self.tracker.run(signals, next_page(&mut pages, &self.outage)).await;
+            let sink: S = writing.await.context(WRITER_FAILED)??;
+            let page = match page? {
+                Some(Some(page)) => page,
+                Some(None) => return Ok((sink, PassOutcome::Complete)),
+                None => return Ok((sink, PassOutcome::Interrupted)),
             };
-            let sink: S = writing.await.context("the writer thread failed")??;
-            let Some(page) = page? else { return Ok((sink, end)) };
             limit = (limit.saturating_mul(EXPORT_PAGE_BYTES) / page.bytes().max(1))
                 .clamp(1, PAGE_ENTRIES_MAX);
             pages.limit(limit);
             writing = spawn_blocking(move || write(sink, &page));
         }
+    }
+
+    /// Writes the large collections that the sink has deferred.
+    pub(super) async fn write_collections(
+        &mut self,
+        mut sink: ExportSink,
+    ) -> anyhow::Result<(ExportSink, PassOutcome)> {
+        let signals = Self::signals(&mut self.signals, self.frontend)?;
+        while let Some(key) = sink.next_collection()? {
+            let mut reader = CollectionReader::new(&self.client, &self.outage, key, sink.format());
+            let mut is_complete = false;
+            while !is_complete {
+                let Some(lines) = self.tracker.run(signals, reader.next()).await? else {
+                    return Ok((sink, PassOutcome::Interrupted));
+                };
+                is_complete = lines.end.is_some();
+                let writing = spawn_blocking(move || sink.write_collection(lines));
+                sink = writing.await.context(WRITER_FAILED)??;
+            }
+        }
+        Ok((sink, PassOutcome::Complete))
+    }
+
+    /// Registers the signals on first use. All passes share them, so that a signal between two
+    /// passes is not lost.
+    fn signals<'s>(
+        slot: &'s mut Option<Box<dyn StopSignals>>,
+        frontend: &dyn Frontend,
+    ) -> anyhow::Result<&'s mut dyn StopSignals> {
+        let signals = slot.take().map_or_else(|| frontend.register_signals(), Ok);
+        Ok(&mut **slot.insert(signals.context("failed to register signal handlers")?))
     }
 }
 
@@ -120,9 +149,26 @@ struct ProgressTracker {
     /// The background task that is saving a checkpoint, if any.
     save_task: Option<JoinHandle<anyhow::Result<()>>>,
     saved_at: Instant,
+    ticks: Interval,
 }
 
 impl ProgressTracker {
+    /// Tracks the progress while `request` runs. Returns `None` if a signal arrives first.
+    async fn run<T>(
+        &mut self,
+        signals: &mut dyn StopSignals,
+        request: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<Option<T>> {
+        tokio::pin!(request);
+        loop {
+            tokio::select! {
+                response = &mut request => return response.map(Some),
+                () = signals.next() => return Ok(None),
+                _ = self.ticks.tick() => self.tick().await?,
+            }
+        }
+    }
+
     async fn tick(&mut self) -> anyhow::Result<()> {
         let checkpoint = self.checkpoint.lock().clone();
         self.progress.update(checkpoint.amount());

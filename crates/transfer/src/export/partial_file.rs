@@ -156,12 +156,21 @@ impl PartialFile {
         &self.path
     }
 
+    /// Returns the path of the file with the keys of the large collections.
+    pub(super) fn deferred_keys_path(&self) -> PathBuf {
+        with_suffix(self.state_file.path(), ".keys")
+    }
+
+    fn remove_state(&self) {
+        self.state_file.remove();
+        let _ = fs::remove_file(self.deferred_keys_path());
+    }
+
     /// Syncs the partial file and then saves the checkpoint.
     pub(super) fn save_checkpoint(&self, checkpoint: &ExportCheckpoint) -> anyhow::Result<()> {
         self.handle.sync_data().with_context(|| format!("cannot write {}", self.path.display()))?;
         let mut state = self.state.lock();
-        let mut new = state.clone();
-        new.reached = checkpoint.clone();
+        let new = state.advanced_to(checkpoint.clone());
         self.state_file.replace(&new).with_context(|| {
             format!(
                 "cannot write {}; free up disk space, or export to another location",
@@ -185,7 +194,7 @@ impl PartialFile {
     /// Deletes the partial file and its state file.
     pub(super) fn remove(&self) {
         let _ = fs::remove_file(&self.path);
-        self.state_file.remove();
+        self.remove_state();
     }
 
     /// Renames the partial file to the target path. Its content must already be synced.
@@ -214,7 +223,7 @@ impl PartialFile {
                 self.path.display()
             )
         })?;
-        self.state_file.remove();
+        self.remove_state();
         File::open(parent).and_then(|parent| parent.sync_all()).with_context(|| {
             format!("cannot sync the directory that contains {}", self.target_path.display())
         })

@@ -15,7 +15,12 @@ use kvstore_client::{ClientError, PageEntry, PageValue, RawPage};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
-use super::{csv_layout::CsvLayout, line::write_compact, state::ExportCheckpoint};
+use super::{
+    csv_layout::CsvLayout,
+    deferred_keys::DeferredKeys,
+    line::{is_paged_collection, write_compact},
+    state::ExportCheckpoint,
+};
 use crate::{compression::Compression, escape::escape_json};
 
 /// The output format of an entry.
@@ -28,6 +33,48 @@ pub(super) enum ExportEntryFormat {
     WithMetadata,
     /// CSV with the same fields as `Values`.
     Csv(CsvLayout),
+}
+
+impl ExportEntryFormat {
+    /// Converts the NDJSON line that begins at `start` and ends `lines` to this format.
+    fn finish_line(
+        &self,
+        lines: &mut Vec<u8>,
+        start: usize,
+        scratch: &mut Vec<u8>,
+    ) -> anyhow::Result<()> {
+        if matches!(self, Self::CompactValues | Self::Csv(_)) {
+            scratch.clear();
+            scratch.extend_from_slice(lines.get(start..).unwrap_or_default());
+            lines.truncate(start);
+        }
+        match self {
+            Self::Csv(table) => return table.write_row(scratch, lines),
+            Self::CompactValues => write_compact(scratch, lines)?,
+            Self::Values | Self::WithMetadata => {}
+        }
+        lines.push(b'\n');
+        Ok(())
+    }
+}
+
+/// The export cannot be completed with its options, so resuming it would not help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct ExportImpossible(pub(super) String);
+
+/// Some of the lines of a large collection.
+pub(super) struct CollectionLines {
+    pub(super) lines: Vec<u8>,
+    /// Set for the last lines. It is false if the key was deleted before it could be exported.
+    pub(super) end: Option<bool>,
+}
+
+/// The changes to make to the checkpoint when the current collection is complete.
+#[derive(Default)]
+struct CollectionProgress {
+    file_bytes: u64,
+    deferred_next: u64,
 }
 
 /// The destination of the output.
@@ -64,6 +111,10 @@ pub(super) struct ExportSink {
     /// The buffered lines. `count` is the number of entries in the buffer.
     lines: Vec<u8>,
     count: u64,
+    deferred_keys: DeferredKeys,
+    /// The keys that were deferred since the last chunk.
+    unsaved_keys: Vec<Key>,
+    collection: CollectionProgress,
 }
 
 impl ExportSink {
@@ -73,6 +124,7 @@ impl ExportSink {
         compression: Compression,
         format: ExportEntryFormat,
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
+        deferred_keys: DeferredKeys,
     ) -> Self {
         let is_terminal = matches!(&target, ExportTarget::Stdout(stdout) if stdout.is_terminal());
         let mut lines = Vec::new();
@@ -89,60 +141,30 @@ impl ExportSink {
             checkpoint,
             lines,
             count: 0,
+            deferred_keys,
+            unsaved_keys: Vec::new(),
+            collection: CollectionProgress::default(),
         }
     }
 
+    pub(super) fn format(&self) -> Arc<ExportEntryFormat> {
+        Arc::clone(&self.format)
+    }
+
     pub(super) fn write(mut self, page: &RawPage) -> anyhow::Result<Self> {
-        match &*Arc::clone(&self.format) {
-            ExportEntryFormat::WithMetadata => {
-                let entries = page.entries()?;
-                self.write_items(
-                    entries.iter(),
-                    |entry, lines| {
-                        entry.write(lines);
-                        Ok(())
-                    },
-                    PageEntry::key,
-                )?;
-            }
-            ExportEntryFormat::Values => {
-                let values = page.values()?;
-                self.write_items(
-                    values.iter(),
-                    |value, lines| {
-                        value.write(lines);
-                        Ok(())
-                    },
-                    PageValue::key,
-                )?;
-            }
-            ExportEntryFormat::CompactValues => self.write_converted(page, write_compact)?,
-            ExportEntryFormat::Csv(table) => {
-                self.write_converted(page, |line, out| table.write_row(line, out))?
-            }
+        if matches!(*self.format, ExportEntryFormat::WithMetadata) {
+            self.write_items(page.entries()?.iter(), PageEntry::write, PageEntry::key)?;
+        } else {
+            self.write_items(page.values()?.iter(), PageValue::write, PageValue::key)?;
         }
         Ok(self)
     }
 
-    /// Converts the NDJSON line of each entry with `convert` and writes the result.
-    fn write_converted(
-        &mut self,
-        page: &RawPage,
-        convert: impl Fn(&[u8], &mut Vec<u8>) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let (values, mut line) = (page.values()?, Vec::new());
-        let write = |value: &PageValue<'_>, lines: &mut Vec<u8>| {
-            line.clear();
-            value.write(&mut line);
-            convert(&line, lines)
-        };
-        self.write_items(values.iter(), write, PageValue::key)
-    }
-
+    /// Writes the items of a page. `write` appends the NDJSON line of an item.
     fn write_items<T>(
         &mut self,
         items: impl Iterator<Item = T>,
-        mut write: impl FnMut(&T, &mut Vec<u8>) -> anyhow::Result<()>,
+        write: impl Fn(&T, &mut Vec<u8>),
         key: impl Fn(&T) -> Result<Key, ClientError>,
     ) -> anyhow::Result<()> {
         let chunk_bytes = if self.compression == Compression::None {
@@ -150,13 +172,17 @@ impl ExportSink {
         } else {
             COMPRESSED_CHUNK_BYTES
         };
-        let mut last = None;
+        let (mut last, mut scratch) = (None, Vec::new());
         for item in items {
-            write(&item, &mut self.lines)?;
-            if !matches!(*self.format, ExportEntryFormat::Csv(_)) {
-                self.lines.push(b'\n');
+            let start = self.lines.len();
+            write(&item, &mut self.lines);
+            if is_paged_collection(self.lines.get(start..).unwrap_or_default())? {
+                self.lines.truncate(start);
+                self.defer(key(&item)?)?;
+            } else {
+                self.format.finish_line(&mut self.lines, start, &mut scratch)?;
+                self.count += 1;
             }
-            self.count += 1;
             last = if self.lines.len() < chunk_bytes {
                 Some(item)
             } else {
@@ -167,10 +193,70 @@ impl ExportSink {
         last.map_or(Ok(()), |item| self.write_chunk(Some(&key(&item)?)))
     }
 
-    /// Writes the buffered lines as one chunk. `last_key` is the key of the last line, or `None` if
+    /// Postpones a large collection until all other entries have been written.
+    fn defer(&mut self, key: Key) -> Result<(), ExportImpossible> {
+        if matches!(*self.format, ExportEntryFormat::Csv(_)) {
+            return Err(ExportImpossible(format!(
+                "the key {key:?} holds a collection that is too large for CSV; use --format \
+                 ndjson, or exclude the key with --prefix, --start or --end"
+            )));
+        }
+        self.unsaved_keys.push(key);
+        Ok(())
+    }
+
+    /// Writes the buffered lines as one chunk. `last_key` is the key of the last item, or `None` if
     /// the buffer only contains a header.
     fn write_chunk(&mut self, last_key: Option<&Key>) -> anyhow::Result<()> {
+        let mut deferred_end = self.checkpoint.lock().deferred_end;
+        if !self.unsaved_keys.is_empty() {
+            deferred_end = self.deferred_keys.write(deferred_end, &self.unsaved_keys)?;
+            self.unsaved_keys.clear();
+        }
+        let file_bytes = self.write_lines()?;
+        let mut checkpoint = self.checkpoint.lock();
+        checkpoint.entries += self.count;
+        checkpoint.bytes += self.lines.len() as u64;
+        checkpoint.file_bytes += file_bytes;
+        checkpoint.last_key = last_key.map(|key| key.as_str().to_owned());
+        checkpoint.deferred_end = deferred_end;
+        self.lines.clear();
+        self.count = 0;
+        Ok(())
+    }
+
+    /// Returns the key of the next large collection, or `None` if all have been written.
+    pub(super) fn next_collection(&mut self) -> anyhow::Result<Option<Key>> {
+        let ExportCheckpoint { deferred_next, deferred_end, .. } = *self.checkpoint.lock();
+        if deferred_next >= deferred_end {
+            return Ok(None);
+        }
+        let (key, next) = self.deferred_keys.read(deferred_next)?;
+        self.collection = CollectionProgress { file_bytes: 0, deferred_next: next };
+        Ok(Some(key))
+    }
+
+    /// Writes lines of the current collection as one chunk. The checkpoint covers the collection
+    /// only when it is complete, so a resumed export reads it from the start.
+    pub(super) fn write_collection(mut self, lines: CollectionLines) -> anyhow::Result<Self> {
+        self.lines = lines.lines;
+        self.collection.file_bytes += self.write_lines()?;
+        let mut checkpoint = self.checkpoint.lock();
+        checkpoint.bytes += self.lines.len() as u64;
+        if let Some(is_exported) = lines.end {
+            checkpoint.entries += u64::from(is_exported);
+            checkpoint.file_bytes += self.collection.file_bytes;
+            checkpoint.deferred_next = self.collection.deferred_next;
+        }
+        drop(checkpoint);
+        self.lines.clear();
+        Ok(self)
+    }
+
+    /// Writes the buffered lines to the target and returns the number of bytes written.
+    fn write_lines(&mut self) -> anyhow::Result<u64> {
         let written = match self.compression {
+            _ if self.lines.is_empty() => Ok(0),
             Compression::None if self.is_terminal => {
                 let escaped = escape_json(&String::from_utf8_lossy(&self.lines));
                 self.target.write_all(escaped.as_bytes()).map(|()| self.lines.len())
@@ -180,15 +266,7 @@ impl ExportSink {
                 self.target.write_all(&compressed).map(|()| compressed.len())
             }),
         };
-        let file_bytes = written.context(WRITE_FAILED)? as u64;
-        let mut checkpoint = self.checkpoint.lock();
-        checkpoint.entries += self.count;
-        checkpoint.bytes += self.lines.len() as u64;
-        checkpoint.file_bytes += file_bytes;
-        checkpoint.last_key = last_key.map(|key| key.as_str().to_owned());
-        self.lines.clear();
-        self.count = 0;
-        Ok(())
+        Ok(written.context(WRITE_FAILED)? as u64)
     }
 
     /// Writes any buffered lines and syncs the output.

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::{amount::ProgressAmount, resume_file::ResumeFile};
 
 const FORMAT: u32 = 1;
+/// The format of a state with deferred keys. A version without collections must reject such a
+/// state, because it would resume the export and leave those keys out.
+const FORMAT_WITH_DEFERRED_KEYS: u32 = 2;
 
 /// Everything that is needed to resume an export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +53,12 @@ pub(super) struct ExportCheckpoint {
     /// The document fields in the CSV header, if `--columns` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) columns: Option<Vec<String>>,
+    /// The length of the file of deferred keys (see `deferred_keys.rs`).
+    #[serde(default)]
+    pub(super) deferred_end: u64,
+    /// The offset of the first deferred key whose collection has not been written.
+    #[serde(default)]
+    pub(super) deferred_next: u64,
 }
 
 impl ExportCheckpoint {
@@ -73,6 +82,12 @@ impl ExportState {
         Self { format: FORMAT, plan, replaces, reached: ExportCheckpoint::default() }
     }
 
+    /// Returns this state with a later checkpoint.
+    pub(super) fn advanced_to(&self, reached: ExportCheckpoint) -> Self {
+        let format = if reached.deferred_end > 0 { FORMAT_WITH_DEFERRED_KEYS } else { FORMAT };
+        Self { format, plan: self.plan.clone(), replaces: self.replaces, reached }
+    }
+
     /// Loads the state of an interrupted export, if there is one.
     pub(super) fn load(file: &ResumeFile) -> anyhow::Result<Option<Self>> {
         let Some(text) = file.read()? else { return Ok(None) };
@@ -84,7 +99,7 @@ impl ExportState {
             )
         })?;
         ensure!(
-            state.format == FORMAT,
+            matches!(state.format, FORMAT | FORMAT_WITH_DEFERRED_KEYS),
             "{path} was written by another version of kvstore; resume with that version, or start \
              over with --force"
         );

@@ -10,6 +10,7 @@ use kvstore_types::Key;
 use tokio::sync::mpsc::Sender;
 
 use super::{
+    append::AppendRequest,
     documents::convert_to_document,
     losses::DataLosses,
     state::{ImportTotals, InputRange},
@@ -20,6 +21,9 @@ use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, IMPORT_KEYS_
 #[derive(Debug)]
 pub(super) struct ImportBatch {
     pub(super) items: EncodedItems,
+    /// The request for a line that appends to a collection. Such a line is a separate batch,
+    /// which has no items.
+    pub(super) append: Option<Box<AppendRequest>>,
     /// The unit of the input for messages: "line", "item" or "row".
     pub(super) unit: &'static str,
     /// The line number of each item.
@@ -76,6 +80,8 @@ pub(super) struct Batcher {
     /// Whether string values that contain valid JSON are stored as JSON documents.
     detects_documents: bool,
     pending: PendingBatch,
+    /// The key of the last line that appended to a collection.
+    collection: Option<Key>,
     /// The input offset at which the pending batch starts. `offset` is the end of the last line.
     batch_start: u64,
     offset: u64,
@@ -87,6 +93,7 @@ pub(super) struct Batcher {
 
 struct PendingBatch {
     items: EncodedItems,
+    append: Option<Box<AppendRequest>>,
     lines: Vec<u64>,
     /// The index of each key's item, or `None` if the key's last line has expired. Expired lines
     /// count toward the batch size like live ones, so that a later resumed import has the same
@@ -103,6 +110,7 @@ impl PendingBatch {
         let keys = HashMap::with_capacity(IMPORT_BATCH_ITEMS_MAX);
         Self {
             items: EncodedItems::default(),
+            append: None,
             lines: Vec::new(),
             keys,
             superseded: Vec::new(),
@@ -155,6 +163,7 @@ pub(super) enum ParsedLine<'a> {
     Expired {
         key: Key,
     },
+    Append(Box<AppendRequest>),
     Blank,
     /// The line is invalid but can be fixed. The import stops here unless `--skip-invalid` is set.
     Invalid(String),
@@ -179,6 +188,7 @@ impl Batcher {
             last_duplicate_wins,
             detects_documents: false,
             pending: PendingBatch::new(),
+            collection: None,
             batch_start: 0,
             offset: 0,
             totals: ImportTotals::default(),
@@ -295,6 +305,7 @@ impl Batcher {
                 self.pending.record_key(key, None);
             }
             ParsedLine::Blank => {}
+            ParsedLine::Append(request) => return self.push_append(request, record.raw),
             ParsedLine::Item { key, json } => {
                 if let Some(kind) = record.data_loss {
                     self.losses.add(kind, &key);
@@ -322,12 +333,34 @@ impl Batcher {
         Ok(())
     }
 
+    /// Sends a line that appends to a collection as a separate batch. Batches with the same key
+    /// are sent one at a time, so the lines of a collection are applied in order.
+    fn push_append(&mut self, request: Box<AppendRequest>, raw: &[u8]) -> anyhow::Result<()> {
+        // A collection counts as one entry, even if the import is resumed in the middle of it.
+        let is_first_line = match self.collection.replace(request.key.clone()) {
+            Some(previous) => previous != request.key,
+            None => request.options.replace || self.batch_start == 0,
+        };
+        self.flush()?;
+        if request.has_expired {
+            self.totals.expired += u64::from(is_first_line);
+        } else {
+            self.totals.entries += u64::from(is_first_line);
+            self.pending.record_key(request.key.clone(), None);
+            self.pending.lines.push(self.next_line());
+            self.pending.append = Some(request);
+        }
+        self.totals.lines += 1;
+        self.advance(raw);
+        self.flush()
+    }
+
     /// Sends the pending batch, if there is one.
     pub(super) fn flush(&mut self) -> anyhow::Result<()> {
         if self.offset == self.batch_start {
             return Ok(());
         }
-        let PendingBatch { mut items, mut lines, keys, mut superseded, hasher, .. } =
+        let PendingBatch { mut items, append, mut lines, keys, mut superseded, hasher, .. } =
             std::mem::replace(&mut self.pending, PendingBatch::new());
         if !superseded.is_empty() {
             superseded.sort_unstable();
@@ -348,6 +381,7 @@ impl Batcher {
         self.batch_start = self.offset;
         self.send(ReaderMessage::ImportBatch(Box::new(ImportBatch {
             items,
+            append,
             unit: self.unit,
             lines,
             keys: hashes,

@@ -2,8 +2,10 @@
 
 use anyhow::Context;
 use kvstore_client::{ImportLine, Lines};
+use kvstore_storage::{Clock, SystemClock};
 
 use super::{
+    append::{is_append_line, parse_append_line},
     batcher::{Batcher, ParsedLine, SourceRecord},
     input::ImportInput,
     losses::{TTL_CLAMPED, UNKNOWN_FIELDS},
@@ -82,6 +84,14 @@ pub(super) fn parse_line<'a>(
                 .then_some(TTL_CLAMPED)
                 .or_else(|| item.has_later_members.then_some(UNKNOWN_FIELDS));
             (ParsedLine::Item { key: item.key, json }, data_loss)
+        }
+        Err(_) if is_append_line(text) => {
+            let now = match parse_mode {
+                Lines::Puts(now) => now,
+                Lines::Entries => SystemClock::default().now(),
+            };
+            let request = parse_append_line(text, now).map(Box::new);
+            (request.map_or_else(ParsedLine::Invalid, ParsedLine::Append), None)
         }
         Err(error) => match str::from_utf8(text)
             .map_err(|_| TranslateError::UnknownFormat)

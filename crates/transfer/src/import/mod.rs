@@ -5,6 +5,7 @@
 //! sent (`batch_sender.rs`). A small state file (`state.rs`) records which part of the input is
 //! known to be stored, so that an interrupted import can be resumed.
 
+mod append;
 mod array;
 mod batch_sender;
 mod batcher;

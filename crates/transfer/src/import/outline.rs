@@ -53,6 +53,8 @@ pub(super) struct ObjectOutline {
     non_etcd_fields: u64,
     has_key: bool,
     has_value: bool,
+    /// Whether the object has the `append` field of a line with elements of a collection.
+    has_append: bool,
     first_field_is_key_or_value: bool,
     has_items: bool,
     has_etcd_header_or_kvs: bool,
@@ -82,6 +84,8 @@ impl ObjectOutline {
                 continue;
             }
             let value = json.value()?;
+            self.has_append |= name == "append"
+                && RawFields::parse(value).is_some_and(|append| append.get("elements").is_some());
             let is_etcd = |header: RawFields<'_>| {
                 header.get("revision").or(header.get("cluster_id")).is_some()
             };
@@ -92,9 +96,10 @@ impl ObjectOutline {
         Ok(())
     }
 
-    /// Returns whether the object has both `key` and `value`. It may still be an invalid item.
+    /// Returns whether the object has `key` and either `value` or `append`. It may still be an
+    /// invalid item.
     pub(super) const fn is_item(&self) -> bool {
-        self.has_key && self.has_value
+        self.has_key && (self.has_value || self.has_append)
     }
 
     /// Returns whether the object could be an item that lacks `key` or `value`. It could also be a

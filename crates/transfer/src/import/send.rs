@@ -8,7 +8,10 @@ use kvstore_client::{Backoff, Client, ClientError, EncodedItems, Problem, WriteO
 use kvstore_types::{IdempotencyKey, Revision};
 use tokio_util::sync::CancellationToken;
 
-use super::batcher::{ImportBatch, OnInvalid};
+use super::{
+    append::AppendRequest,
+    batcher::{ImportBatch, OnInvalid},
+};
 use crate::{frontend::Frontend, retry::OutageTracker};
 
 /// The number of hex digits of a batch's hash that are included in its idempotency key.
@@ -88,6 +91,9 @@ impl RetryingSender {
         skipped_lines: &[u64],
     ) -> Result<SendResult, SendError> {
         let mut sent = SendResult::default();
+        if let Some(request) = &batch.append {
+            return self.send_append(batch, request).await.map(|()| sent);
+        }
         let mut rest = (!skipped_lines.is_empty()).then(|| {
             without_lines(&batch.items, &batch.lines, |line| skipped_lines.contains(&line))
         });
@@ -97,9 +103,8 @@ impl RetryingSender {
             if items.is_empty() {
                 break;
             }
-            let Some(response) = self
-                .send_with_retries(items, &self.idempotency_key(batch, sent.rejected.len()))
-                .await
+            let key = self.idempotency_key(batch, sent.rejected.len());
+            let Some(response) = self.send_with_retries(|| self.send_once(items, &key)).await
             else {
                 return Err(SendError::Stopped);
             };
@@ -134,6 +139,24 @@ impl RetryingSender {
         Ok(sent)
     }
 
+    /// Appends to a collection. A rejected line is never skipped, because the following lines
+    /// would then build a collection with a gap, or extend the value that it should have replaced.
+    async fn send_append(
+        &self,
+        batch: &ImportBatch,
+        request: &AppendRequest,
+    ) -> Result<(), SendError> {
+        let failed = |error| SendError::Server(error, batch.lines.clone());
+        let mut options = request.options.clone();
+        options.idempotency = Some(parse_key(&self.idempotency_key(batch, 0)).map_err(failed)?);
+        let AppendRequest { key, kind, elements, .. } = request;
+        let append = || self.client.append_elements(key, *kind, elements, &options);
+        match self.send_with_retries(append).await.ok_or(SendError::Stopped)? {
+            Err(error) if !is_stored_already(&error) => Err(failed(error)),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the idempotency key, which depends only on the import, the batch's offset and
     /// content, and the number of rejected items.
     fn idempotency_key(&self, batch: &ImportBatch, rejected: usize) -> String {
@@ -141,17 +164,16 @@ impl RetryingSender {
         format!("{}-{}-{hash}-{rejected}", self.idempotency_prefix, batch.range.from)
     }
 
-    /// Sends the items with retries and returns the final result, or `None` if the import was
+    /// Sends a request with retries and returns the final result, or `None` if the import was
     /// stopped first.
-    async fn send_with_retries(
-        &self,
-        items: &EncodedItems,
-        key: &str,
-    ) -> Option<Result<(), ClientError>> {
+    async fn send_with_retries<T, F>(&self, send: impl Fn() -> F) -> Option<Result<(), ClientError>>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
         let (mut backoff, mut uncertain) = (Backoff::default(), None);
         loop {
-            let error = match self.send_once(items, key).await {
-                Ok(()) => {
+            let error = match send().await {
+                Ok(_) => {
                     self.outage.record_success();
                     return Some(Ok(()));
                 }
@@ -179,10 +201,12 @@ impl RetryingSender {
             applied_revision.store(response.applied_revision.0, Ordering::Release);
             return Ok(());
         }
-        let key =
-            IdempotencyKey::new(key).map_err(|error| ClientError::BadAnswer(error.to_string()))?;
-        self.client.batch_encoded(items, Some(&key)).await.map(drop)
+        self.client.batch_encoded(items, Some(&parse_key(key)?)).await.map(drop)
     }
+}
+
+fn parse_key(key: &str) -> Result<IdempotencyKey, ClientError> {
+    IdempotencyKey::new(key).map_err(|error| ClientError::BadAnswer(error.to_string()))
 }
 
 /// Returns the items and their line numbers, except for the lines that match `is_excluded`.
@@ -242,10 +266,11 @@ impl SendError {
             WriteOutcome::Unknown => "and may or may not have been stored",
         };
         let explained = frontend.describe(&error);
-        let text = format!(
-            "the batch of {count} items starting at {} {first} failed {outcome}: {explained:#}",
-            batch.unit
-        );
+        let request = match &batch.append {
+            Some(append) => format!("the append to the collection {:?}", append.key),
+            None => format!("the batch of {count} items starting"),
+        };
+        let text = format!("{request} at {} {first} failed {outcome}: {explained:#}", batch.unit);
         ImportBatchError { error, text }.into()
     }
 }

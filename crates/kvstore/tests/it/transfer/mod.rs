@@ -1,5 +1,6 @@
 //! `kvstore import` and `kvstore export`.
 
+mod collections;
 mod csv_files;
 mod django;
 mod export;

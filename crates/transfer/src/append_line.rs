@@ -1,0 +1,43 @@
+//! The NDJSON lines that carry a large collection in several pieces:
+//!
+//! `{"key":"jobs","append":{"type":"list","replace":true,"elements":["a"]},"expires_at":"..."}`
+//!
+//! The first line of a collection has `replace`, so importing a file twice has the same result as
+//! importing it once. The last line of a stream has `last_id`. Every line has the expiry time, so
+//! an interrupted import leaves nothing that outlives the original. The lines have no `value` and
+//! no `revision`, which makes versions without collections reject them.
+
+use kvstore_types::{CollectionKind, Key};
+use serde::{Deserialize, Serialize};
+
+/// One line. `E` is the representation of the array of elements.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AppendLine<E> {
+    pub(crate) key: String,
+    pub(crate) append: AppendField<E>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) expires_at: Option<String>,
+}
+
+/// The `append` field of a line.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AppendField<E> {
+    #[serde(rename = "type")]
+    pub(crate) kind: CollectionKind,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replace: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_id: Option<String>,
+    pub(crate) elements: E,
+}
+
+impl AppendLine<[(); 0]> {
+    /// Returns a line that deletes the key, by replacing it with a list that has no elements.
+    pub(crate) fn deletion(key: &Key) -> Self {
+        let append =
+            AppendField { kind: CollectionKind::List, replace: true, last_id: None, elements: [] };
+        Self { key: key.as_str().to_owned(), append, expires_at: None }
+    }
+}

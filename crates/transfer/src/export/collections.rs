@@ -1,0 +1,184 @@
+//! Reads a large collection page by page and converts it to lines with an `append` field.
+//!
+//! If a list or sorted set changes between two pages, or if any collection is replaced by another
+//! type, the export starts that collection again. The lines of the abandoned attempt stay in the
+//! output, because a pipe cannot take them back, and the first line of the next attempt replaces
+//! them.
+
+use std::sync::Arc;
+
+use anyhow::bail;
+use kvstore_client::{Client, ClientError, CollectionSummary, ElementsResponse, Entry};
+use kvstore_types::{CollectionKind, Key, Revision, limits::ELEMENTS_MAX};
+use serde_json::value::RawValue;
+
+use super::{
+    line::write_compact,
+    sink::{CollectionLines, ExportEntryFormat, ExportImpossible},
+};
+use crate::{
+    append_line::{AppendField, AppendLine},
+    limits::{EXPORT_COLLECTION_ATTEMPTS_MAX, IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
+    retry::OutageTracker,
+};
+
+/// Produces the lines of one collection.
+pub(super) struct CollectionReader<'a> {
+    client: &'a Client,
+    outage: &'a OutageTracker,
+    key: Key,
+    format: Arc<ExportEntryFormat>,
+    /// The number of attempts that have been abandoned.
+    failed_attempts: u32,
+    /// Whether any attempt has produced lines.
+    has_lines: bool,
+    /// The attempt in progress, if it has read its first page.
+    attempt: Option<ReadAttempt>,
+}
+
+/// The state of an attempt between two pages.
+struct ReadAttempt {
+    kind: CollectionKind,
+    revision: Revision,
+    expires_at: Option<String>,
+    cursor: String,
+}
+
+impl<'a> CollectionReader<'a> {
+    pub(super) const fn new(
+        client: &'a Client,
+        outage: &'a OutageTracker,
+        key: Key,
+        format: Arc<ExportEntryFormat>,
+    ) -> Self {
+        Self { client, outage, key, format, failed_attempts: 0, has_lines: false, attempt: None }
+    }
+
+    /// Returns the lines for the next page.
+    pub(super) async fn next(&mut self) -> anyhow::Result<CollectionLines> {
+        loop {
+            let lines = match self.attempt.take() {
+                Some(attempt) => self.later_page(attempt).await?,
+                None => self.first_page().await?,
+            };
+            if let Some(lines) = lines {
+                self.has_lines = true;
+                return Ok(lines);
+            }
+            self.failed_attempts += 1;
+            if self.failed_attempts >= EXPORT_COLLECTION_ATTEMPTS_MAX {
+                bail!(
+                    "the collection {:?} changed during each of {EXPORT_COLLECTION_ATTEMPTS_MAX} \
+                     attempts to read it; pause the programs that write to it, or use `kvstore \
+                     backup`",
+                    self.key
+                );
+            }
+        }
+    }
+
+    /// Starts an attempt. Returns `None` if the key changed between the requests.
+    async fn first_page(&mut self) -> anyhow::Result<Option<CollectionLines>> {
+        let Some(entry) = self.outage.retry(|| self.client.get(&self.key)).await? else {
+            let mut lines = Vec::new();
+            if self.has_lines {
+                serde_json::to_writer(&mut lines, &AppendLine::deletion(&self.key))?;
+                lines.push(b'\n');
+            }
+            return Ok(Some(CollectionLines { lines, end: Some(false) }));
+        };
+        match self.read_page(None).await {
+            Ok(Some(page)) => self.page_lines(page, entry.expires_at, true).map(Some),
+            Ok(None) => Ok(None),
+            Err(error) if error.status() == Some(409) => self.ordinary_line(entry),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Continues an attempt. Returns `None` if the attempt must be abandoned.
+    async fn later_page(
+        &mut self,
+        attempt: ReadAttempt,
+    ) -> anyhow::Result<Option<CollectionLines>> {
+        match self.read_page(Some(&attempt.cursor)).await {
+            Ok(Some(page)) if page.continues(attempt.kind, attempt.revision) => {
+                self.page_lines(page, attempt.expires_at, false).map(Some)
+            }
+            Ok(_) => Ok(None),
+            // The key now holds another type, for which the cursor is not valid.
+            Err(error) if matches!(error.status(), Some(400 | 409)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn read_page(
+        &self,
+        cursor: Option<&str>,
+    ) -> Result<Option<ElementsResponse>, ClientError> {
+        self.outage.retry(|| self.client.read_elements(&self.key, cursor, ELEMENTS_MAX)).await
+    }
+
+    /// Returns the line for a key that no longer holds a collection, or `None` if `entry` was read
+    /// before the collection was replaced.
+    fn ordinary_line(&self, entry: Entry) -> anyhow::Result<Option<CollectionLines>> {
+        if matches!(*self.format, ExportEntryFormat::WithMetadata) {
+            // The server restores metadata only until it receives the first append.
+            bail!(ExportImpossible(format!(
+                "the collection {:?} was replaced by another value during the export; pause the \
+                 programs that write to it, or export without --with-metadata",
+                self.key
+            )));
+        }
+        let value = entry.value.as_deref().unwrap_or_default();
+        if CollectionSummary::of(entry.content_type.as_deref(), value).is_some() {
+            return Ok(None);
+        }
+        let mut lines = serde_json::to_vec(&entry)?;
+        if matches!(*self.format, ExportEntryFormat::CompactValues) {
+            write_compact(&std::mem::take(&mut lines), &mut lines)?;
+        }
+        lines.push(b'\n');
+        Ok(Some(CollectionLines { lines, end: Some(true) }))
+    }
+
+    /// Converts a page to lines that are no larger than the batches of an import.
+    fn page_lines(
+        &mut self,
+        page: ElementsResponse,
+        expires_at: Option<String>,
+        mut replace: bool,
+    ) -> anyhow::Result<CollectionLines> {
+        let (mut lines, mut rest) = (Vec::new(), page.elements.as_slice());
+        let is_last_page = page.next_cursor.is_none();
+        loop {
+            let (elements, after) = rest.split_at(line_length(rest));
+            rest = after;
+            // An earlier `last_id` would make the server reject the IDs of the following lines.
+            let last_id = page.last_id.clone().filter(|_| is_last_page && rest.is_empty());
+            let replace = std::mem::take(&mut replace);
+            let line = AppendLine {
+                key: self.key.as_str().to_owned(),
+                append: AppendField { kind: page.kind, replace, last_id, elements },
+                expires_at: expires_at.clone(),
+            };
+            serde_json::to_writer(&mut lines, &line)?;
+            lines.push(b'\n');
+            if rest.is_empty() {
+                break;
+            }
+        }
+        let ElementsResponse { kind, revision, next_cursor, .. } = page;
+        self.attempt = next_cursor.map(|cursor| ReadAttempt { kind, revision, expires_at, cursor });
+        Ok(CollectionLines { lines, end: is_last_page.then_some(true) })
+    }
+}
+
+/// Returns how many of the elements go into the next line. A large element gets a separate line.
+fn line_length(elements: &[Box<RawValue>]) -> usize {
+    let mut bytes = 0;
+    let fitting = elements.iter().take(IMPORT_BATCH_ITEMS_MAX).take_while(|element| {
+        bytes += element.get().len() + 1;
+        bytes <= IMPORT_BATCH_BYTES_MAX
+    });
+    fitting.count().max(1).min(elements.len())
+}

@@ -1,0 +1,78 @@
+//! The keys of the large collections that an export writes after all other entries.
+//!
+//! The keys are kept in a file, so that memory use does not depend on their number and a resumed
+//! export still knows them. Listing the range again would not work, because it would miss a
+//! collection that became small after the first pass had skipped it. Each key in the file ends with
+//! NUL, which a key cannot contain.
+
+use std::{
+    fs::{File, OpenOptions},
+    io,
+    os::unix::fs::{FileExt, OpenOptionsExt},
+    path::PathBuf,
+};
+
+use anyhow::Context;
+use kvstore_types::{Key, limits::KEY_CHARS_MAX};
+use rustix::fs::OFlags;
+
+/// The maximum size of a key in UTF-8 together with its terminator.
+const RECORD_BYTES_MAX: usize = KEY_CHARS_MAX * 4 + 1;
+
+/// A file of keys. It is created when the first key is added, so most exports never have one.
+pub(super) struct DeferredKeys {
+    /// The path of the file. An export that cannot be resumed uses an unnamed temporary file.
+    path: Option<PathBuf>,
+    file: Option<File>,
+}
+
+impl DeferredKeys {
+    pub(super) const fn new(path: Option<PathBuf>) -> Self {
+        Self { path, file: None }
+    }
+
+    /// Writes `keys` at `offset` and returns the offset after them. The keys are synced, so a
+    /// checkpoint may refer to them.
+    pub(super) fn write(&mut self, offset: u64, keys: &[Key]) -> anyhow::Result<u64> {
+        let records: Vec<u8> =
+            keys.iter().flat_map(|key| key.as_bytes().iter().copied().chain([0])).collect();
+        let written = self.file().and_then(|file| {
+            file.write_all_at(&records, offset)?;
+            file.sync_data()
+        });
+        written.context(
+            "cannot save the keys of the large collections; free up disk space, or export to \
+             another location",
+        )?;
+        Ok(offset + records.len() as u64)
+    }
+
+    /// Returns the key at `offset` and the offset after it.
+    pub(super) fn read(&mut self, offset: u64) -> anyhow::Result<(Key, u64)> {
+        const UNREADABLE: &str =
+            "cannot read the saved keys of the large collections; start over with --force";
+        let mut buffer = [0; RECORD_BYTES_MAX];
+        let length =
+            self.file().and_then(|file| file.read_at(&mut buffer, offset)).context(UNREADABLE)?;
+        let end = memchr::memchr(0, &buffer).filter(|end| *end < length).context(UNREADABLE)?;
+        let key = Key::from_bytes(buffer.get(..end).unwrap_or_default()).context(UNREADABLE)?;
+        Ok((key, offset + end as u64 + 1))
+    }
+
+    fn file(&mut self) -> io::Result<&File> {
+        let file = match (self.file.take(), &self.path) {
+            (Some(file), _) => file,
+            (None, None) => tempfile::tempfile()?,
+            // Do not follow a symbolic link, because it could point to an unrelated file.
+            (None, Some(path)) => OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .mode(0o600)
+                .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
+                .open(path)?,
+        };
+        Ok(self.file.insert(file))
+    }
+}

@@ -1,0 +1,61 @@
+//! Converts a line with an `append` field into a request that adds elements to a collection.
+
+use kvstore_client::AppendOptions;
+use kvstore_types::{
+    CollectionKind, Expiry, Key, Timestamp, Ttl, json_fault,
+    limits::{ELEMENTS_MAX, TTL_SECONDS_MAX},
+};
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+
+use crate::{append_line::AppendLine, json::RawFields};
+
+/// The request for one line.
+#[derive(Debug)]
+pub(super) struct AppendRequest {
+    pub(super) key: Key,
+    pub(super) kind: CollectionKind,
+    pub(super) elements: Box<RawValue>,
+    pub(super) options: AppendOptions,
+    /// Whether the collection has expired, in which case the request is not sent.
+    pub(super) has_expired: bool,
+}
+
+/// Returns whether a line is meant to append to a collection.
+pub(super) fn is_append_line(line: &[u8]) -> bool {
+    str::from_utf8(line)
+        .ok()
+        .and_then(RawFields::parse)
+        .is_some_and(|fields| fields.get("append").is_some() && fields.get("value").is_none())
+}
+
+/// Parses a line, and converts its expiry time to a TTL relative to `now`.
+pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendRequest, String> {
+    let AppendLine::<Box<RawValue>> { key, append, expires_at } = serde_json::from_slice(line)
+        .map_err(|error| format!("it is not a valid append line: {}", json_fault(&error)))?;
+    let key = Key::new(&key).map_err(|error| error.to_string())?;
+    let count = serde_json::from_str::<Vec<IgnoredAny>>(append.elements.get())
+        .map_err(|_| "elements must be an array")?
+        .len();
+    if count > ELEMENTS_MAX {
+        return Err(format!("it has {count} elements, but the limit for a line is {ELEMENTS_MAX}"));
+    }
+    let mut options = AppendOptions::default();
+    options.replace = append.replace;
+    options.last_id = append.last_id;
+    let seconds = expires_at.map(|text| seconds_until(&text, now)).transpose()?;
+    if let Some(seconds) = seconds {
+        options.expiry = Expiry::Set(Ttl::from_seconds(seconds.min(TTL_SECONDS_MAX)).ok());
+    }
+    let has_expired = seconds == Some(0);
+    Ok(AppendRequest { key, kind: append.kind, elements: append.elements, options, has_expired })
+}
+
+/// Returns the number of seconds until a time, rounded up, or 0 if the time has passed.
+fn seconds_until(time: &str, now: Timestamp) -> Result<u64, &'static str> {
+    let time: jiff::Timestamp = time
+        .parse()
+        .map_err(|_| "expires_at must be a timestamp such as 2026-11-22T21:00:00.000000Z")?;
+    let micros = time.as_microsecond().saturating_sub(now.as_micros());
+    Ok(u64::try_from(micros).unwrap_or(0).div_ceil(1_000_000))
+}
