@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs what building, testing and measuring need from Debian's archive, and only what is missing.
-# Usage: scripts/install-deps.sh [build|package|test|spreadsheet]
+# Usage: scripts/install-deps.sh [build|package|test|queues|spreadsheet]
 #   build   compilers and libclang: enough for `make run`
 #   package the same, and what makes a Debian package
 #   test    all of these, and what the tests, the benchmark and the torture run use
+#   queues  Laravel's queue, for `make test-queues`
 #   spreadsheet  LibreOffice, for `make test-spreadsheet`
 set -euo pipefail
 
@@ -16,9 +17,12 @@ fi
 if [ "$what" = test ]; then
     packages+=(postgresql pgbouncer patroni python3-etcd haproxy nginx redis-server redis-tools etcd-server etcd-client strace e2fsprogs util-linux procps
         apt jq wrk prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container debootstrap)
-    packages+=(php-cli php-redis php-predis php-symfony-cache php-illuminate-cache php-illuminate-redis ruby ruby-redis ruby-activesupport)
+    packages+=(php-cli php-redis php-predis php-symfony-cache php-illuminate-cache php-illuminate-redis ruby ruby-redis ruby-activesupport ruby-sidekiq)
 fi
 
+if [ "$what" = queues ]; then
+    packages=(php-illuminate-queue php-illuminate-events)
+fi
 if [ "$what" = spreadsheet ]; then
     packages=(libreoffice-calc-nogui)
 fi

@@ -8,6 +8,7 @@ mod clients;
 mod cluster;
 mod compat;
 mod docs;
+mod job_queues;
 mod object_storage;
 mod packaging;
 mod postgres;

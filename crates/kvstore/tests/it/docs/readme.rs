@@ -375,6 +375,11 @@ fn import_and_export_examples_work() {
 }
 
 #[test]
+fn job_queue_guide_examples_work() {
+    assert_examples_work("docs/guides/job-queues.md", true, 1, 6);
+}
+
+#[test]
 fn client_readme_examples_work() {
     assert_examples_work("clients/js/README.md", true, 1, 1);
     assert_examples_work("clients/python/README.md", true, 2, 1);
