@@ -1,29 +1,55 @@
-//! Tests a rolling upgrade from an earlier binary while the cluster accepts writes.
-//! `make test-upgrade` builds that binary and runs this test.
+//! Tests upgrades from an earlier binary that does not support collections. `make test-upgrade`
+//! builds that binary and runs these tests.
 
-use std::{collections::BTreeSet, process::Command};
+use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use crate::{
+    archive::{ArchiveFixture, wait_until_archived},
     cluster::status::wait_until_healthy,
+    redis_protocol::RespClient,
     support::{
         cluster_nodes::ClusterLayout,
-        running::{ServerProcess, eventually, expect_exit},
+        running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
     },
 };
 
 const ALL: [usize; 3] = [0, 1, 2];
+const REDIS: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
+
+fn earlier(arguments: &[&str]) -> Command {
+    let binary = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
+        .expect("KVSTORE_TEST_EARLIER_BINARY is set to the path of the earlier binary");
+    let mut command = Command::new(binary);
+    command.env_clear().args(arguments);
+    command
+}
+
+fn start(nodes: &ClusterLayout, binary: Command, node: usize) -> ServerProcess {
+    let mut command = nodes.command_with_binary(binary, node, &ALL);
+    command.args(REDIS);
+    ServerProcess::start_command(command)
+}
+
+/// Repeats a Redis command until its reply contains `expected`.
+fn wait_for_reply(server: &ServerProcess, command: &str, expected: &str) {
+    eventually(&format!("the reply to {command} contains {expected}"), || {
+        RespClient::connect(server).query(command).contains(expected)
+    });
+}
+
+#[track_caller]
+fn assert_rejected_as_newer(command: Command) {
+    let output = run(command, b"");
+    let stderr = text(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("use a newer"), "{stderr}");
+}
 
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn rolling_upgrade_works_with_either_version_as_leader() {
-    let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
-        .expect("KVSTORE_TEST_EARLIER_BINARY is set to the path of the earlier binary");
     let nodes = ClusterLayout::new(3);
-    let start_earlier = |node| {
-        let mut command = Command::new(&earlier);
-        command.env_clear();
-        ServerProcess::start_command(nodes.command_with_binary(command, node, &ALL))
-    };
+    let start_earlier = |node| start(&nodes, earlier(&[]), node);
+    let start_current = |node| start(&nodes, kvstore(&[]), node);
     let mut written = BTreeSet::new();
     // Write through each node, and then check that each node has all acknowledged writes.
     let mut exercise = |running: &[ServerProcess]| {
@@ -31,6 +57,8 @@ fn rolling_upgrade_works_with_either_version_as_leader() {
             let key = format!("k{:03}", written.len());
             eventually("a write", || server.client(&["put", &key, "v"], b"").status.success());
             written.insert(key);
+            // A follower forwards this transaction only if the leader is new enough.
+            wait_for_reply(server, "MULTI; SET n 1; INCR n; EXEC", "[+OK :2]");
         }
         for server in running {
             let listed = expect_exit(&server.client(&["export"], b""), 0);
@@ -42,7 +70,7 @@ fn rolling_upgrade_works_with_either_version_as_leader() {
     for upgraded in ALL {
         running.remove(upgraded).stop();
         exercise(&running);
-        running.insert(upgraded, nodes.start(upgraded, &ALL));
+        running.insert(upgraded, start_current(upgraded));
         wait_until_healthy(&running[upgraded]);
         // A leader transfers leadership when it shuts down, so each mix of versions runs under
         // several different leaders.
@@ -51,9 +79,78 @@ fn rolling_upgrade_works_with_either_version_as_leader() {
             exercise(&running);
             running.insert(
                 node,
-                if node <= upgraded { nodes.start(node, &ALL) } else { start_earlier(node) },
+                if node <= upgraded { start_current(node) } else { start_earlier(node) },
             );
             exercise(&running);
         }
     }
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
+fn collections_are_enabled_only_after_every_member_has_been_upgraded() {
+    let nodes = ClusterLayout::new(3);
+    let mut running = Vec::from(ALL.map(|node| start(&nodes, earlier(&[]), node)));
+    wait_until_healthy(&running[0]);
+    // The first node is upgraded, downgraded and upgraded again.
+    for (node, binary) in
+        [(0, kvstore(&[])), (0, earlier(&[])), (0, kvstore(&[])), (1, kvstore(&[]))]
+    {
+        running.remove(node).stop();
+        running.insert(node, start(&nodes, binary, node));
+        wait_for_reply(&running[node], "SET k v", "+OK");
+    }
+    let assert_rejected = |upgraded: &[ServerProcess]| {
+        for server in upgraded {
+            wait_for_reply(server, "SET k v", "+OK");
+            wait_for_reply(server, "LPUSH queue job", "every cluster member has been upgraded");
+            wait_for_reply(server, "EXISTS queue", ":0");
+        }
+    };
+    assert_rejected(&running[..2]);
+    running.remove(2).stop();
+    assert_rejected(&running);
+
+    let last = start(&nodes, kvstore(&[]), 2);
+    wait_for_reply(&last, "DEL queue; LPUSH queue job", "; :1");
+    last.stop();
+    for server in &running {
+        wait_for_reply(server, "DEL queue; LPUSH queue job; LRANGE queue 0 -1", "; :1; [job]");
+    }
+
+    assert_rejected_as_newer(nodes.command_with_binary(earlier(&[]), 2, &ALL));
+    let identity = fs::read_to_string(nodes.data(2).join("IDENTITY")).expect("a file");
+    let id = identity.split_once("id ").and_then(|(_, id)| id.get(..16)).expect("an ID");
+    fs::remove_dir_all(nodes.data(2)).expect("removable");
+    let empty = start(&nodes, earlier(&[]), 2);
+    let output = running[0].client(&["cluster", "replace", id, &empty.url], b"");
+    let stderr = text(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("upgrade that node"), "{stderr}");
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
+fn earlier_binary_rejects_upgraded_data_directory_backup_and_archive() {
+    let fixture = ArchiveFixture::new();
+    let [data, backup, restored] = ["data", "backup", "restored"].map(|name| fixture.path(name));
+    let location = fixture.location();
+    let serve = || earlier(&["serve", "--listen", "127.0.0.1:0", "--data-dir", &data]);
+    let archive = ["--archive", &location, "--archive-every", "1"];
+    let mut first = serve();
+    first.args(archive);
+    let server = ServerProcess::start_command(first);
+    expect_exit(&server.client(&["put", "k", "v"], b""), 0);
+    wait_until_archived(&server);
+    server.stop();
+
+    let server = ServerProcess::start(Path::new(&data), &[&archive[..], &REDIS].concat());
+    wait_for_reply(&server, "GET k; LPUSH queue job", "v; :1");
+    expect_exit(&server.client(&["backup", &backup], b""), 0);
+    server.stop();
+    assert_rejected_as_newer(serve());
+    for source in [&backup, &location] {
+        assert_rejected_as_newer(earlier(&["restore", source, "--data-dir", &restored]));
+    }
+    expect_exit(&run(kvstore(&["restore", &location, "--data-dir", &restored]), b""), 0);
+    wait_for_reply(&ServerProcess::start(Path::new(&restored), &REDIS), "LLEN queue", ":1");
 }

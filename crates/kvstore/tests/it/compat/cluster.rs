@@ -16,8 +16,8 @@ use std::{
 };
 
 use kvstore_cluster::{BoxStream, MembershipSettings, PeerAcceptor, PeerConnector, open_cluster};
-use kvstore_embedded::EmbeddedConfig;
-use kvstore_storage::{Clock, Store};
+use kvstore_embedded::{EmbeddedConfig, identify};
+use kvstore_storage::{Clock, Store, SystemClock};
 use kvstore_testkit::pause;
 use kvstore_types::Consistency;
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ use super::{
     stored::{data_sets, open_embedded_store, serve_and_assert_intact},
     tarball,
 };
-use crate::support::running::{DEADLINE, expect_exit, kvstore, run};
+use crate::support::running::{DEADLINE, eventually, expect_exit, kvstore, run};
 
 const PIPE_BYTES: usize = 1 << 16;
 
@@ -142,6 +142,31 @@ fn old_cluster_is_recoverable_from_one_node_or_a_backup() {
                 open_embedded_store(&restored, clock).expect("a store")
             })
             .stop();
+        }
+    }
+}
+
+/// A member that is down may still run an older version, and the others must be able to return to
+/// that version too.
+#[test]
+fn old_cluster_enables_collections_only_when_all_members_have_been_seen() {
+    let (set, dir) =
+        (fixture_path("stored/cluster-3-stopped"), TempDir::new().expect("a directory"));
+    let directories = ["node-0", "node-1", "node-2"].map(|name| unpack(&set, name, &dir));
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    for (count, is_enabled, format) in [(2, false, 3), (3, true, 5), (2, true, 5)] {
+        let running = &directories[..count];
+        let stores = runtime.block_on(open(&set, running, Arc::new(SystemClock::default())));
+        eventually("all nodes agree on whether collections are enabled", || {
+            stores.iter().all(|store| store.supports_collections() == is_enabled)
+        });
+        for store in stores {
+            runtime.block_on(store.shutdown()).expect("the store is closed");
+        }
+        for directory in running {
+            eventually("the directory is unlocked", || identify(directory).is_ok());
+            let identity = fs::read_to_string(directory.join("IDENTITY")).expect("a file");
+            assert!(identity.starts_with(&format!("kvstore format {format}\n")), "{identity}");
         }
     }
 }

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use super::{
     ROOT_TOKEN,
+    collections::{REDIS, serve_postgres, write_collections},
     entries::{exported, to_lines},
     exchange::send,
     fixture_path,
@@ -274,10 +275,7 @@ fn generate_token_and_signed_url_fixture() {
 fn generate_postgres_fixture() {
     let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let url = postgres.create_database().expect("a database");
-    let mut command =
-        kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"]);
-    command.arg(&url);
-    let server = ServerProcess::start_command(command);
+    let server = serve_postgres(&url);
     let schema = postgres
         .sql(
             url.rsplit('/').next().expect("a name"),
@@ -290,12 +288,52 @@ fn generate_postgres_fixture() {
     fs::write(set.join("cursor.txt"), cursor + "\n").expect("a file");
     save_entries(&server, &set.join("entries.ndjson"));
     server.stop();
+    dump_database(&postgres, &url, &set);
+}
+
+fn dump_database(postgres: &PostgresServer, url: &str, set: &Path) {
     let dumped = postgres
         .tool("pg_dump")
         .expect("PostgreSQL is installed")
-        .arg(&url)
+        .arg(url)
         .output()
         .expect("a dump");
     assert!(dumped.status.success(), "{}", String::from_utf8_lossy(&dumped.stderr));
     tarball::write(&set.join("dump.sql.zst"), &dumped.stdout);
+}
+
+#[test]
+#[ignore = "writes fixtures to the source tree"]
+fn generate_collection_fixtures() {
+    const ALL: [usize; 3] = [0, 1, 2];
+    let set = fixture_path("stored").join(format!("collections-{DATA_FORMAT}"));
+    fs::create_dir(&set)
+        .expect("the data set does not exist yet (existing sets must never change)");
+    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
+    let [data, backup, archive] =
+        ["killed", "backup", "archive"].map(|name| nodes.dir().join(name));
+    let flags = ["--archive", &fixture.location(), "--archive-every", "1", REDIS[0], REDIS[1]];
+    let server = ServerProcess::start(&data, &flags);
+    wait_until_archived(&server);
+    write_collections(&server);
+    wait_until_archived(&server);
+    expect_exit(&server.client(&["backup", backup.to_str().expect("UTF-8")], b""), 0);
+    drop(server);
+    fs::rename(fixture.location(), &archive).expect("the archive is moved");
+    pack_data(&data, &set.join("killed.tar.zst"));
+    tarball::pack(&backup, &set.join("backup.tar.zst"));
+    tarball::pack(&archive, &set.join("archive.tar.zst"));
+
+    let running = ALL.map(|node| nodes.start_with(node, &ALL, &REDIS));
+    eventually("the cluster is ready", || running[0].http_get("/readyz").contains(" 200 "));
+    write_collections(&running[0]);
+    drop(running);
+    pack_data(&nodes.data(0), &set.join("node-0.tar.zst"));
+
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
+    let url = postgres.create_database().expect("a database");
+    let server = serve_postgres(&url);
+    write_collections(&server);
+    server.stop();
+    dump_database(&postgres, &url, &set);
 }

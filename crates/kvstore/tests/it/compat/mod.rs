@@ -12,6 +12,7 @@
 mod accepted;
 mod access;
 mod cluster;
+mod collections;
 mod commands;
 mod difference;
 mod entries;

@@ -172,21 +172,7 @@ fn databases_of_all_schemas_open_intact_and_have_a_change_feed() {
     postgres.sql("postgres", skip_ids).expect("the transaction IDs are used up");
     for set in data_sets("postgres-") {
         let set_dir = fixture_path("stored").join(&set);
-        let url = postgres.create_database().expect("a database");
-        let dump = String::from_utf8(tarball::read(&set_dir.join("dump.sql.zst"))).expect("SQL");
-        let dump_dir = TempDir::new().expect("a directory");
-        let path = dump_dir.path().join("dump.sql");
-        // Older versions of psql do not support these commands.
-        let lines = dump
-            .lines()
-            .filter(|line| !line.starts_with("\\restrict") && !line.starts_with("\\unrestrict"));
-        fs::write(&path, lines.collect::<Vec<_>>().join("\n")).expect("a file");
-        let mut psql = postgres.tool("psql").expect("PostgreSQL is installed");
-        psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "-o", "/dev/null", "-d"])
-            .arg(&url)
-            .arg("-f")
-            .arg(&path);
-        expect_exit(&run(psql, b""), 0);
+        let url = load_dump(&postgres, &set_dir);
         let entries = set_dir.join("entries.ndjson");
         let server = serve_and_assert_intact(&set, &entries, |clock| async move {
             let store =
@@ -203,6 +189,26 @@ fn databases_of_all_schemas_open_intact_and_have_a_change_feed() {
         assert_feed_reports_writes(&set, &server.url);
         server.stop();
     }
+}
+
+/// Loads the dump of a data set into a new database, and returns the URL of that database.
+pub(super) fn load_dump(postgres: &PostgresServer, set_dir: &Path) -> String {
+    let url = postgres.create_database().expect("a database");
+    let dump = String::from_utf8(tarball::read(&set_dir.join("dump.sql.zst"))).expect("SQL");
+    let dump_dir = TempDir::new().expect("a directory");
+    let path = dump_dir.path().join("dump.sql");
+    // Older versions of psql do not support these commands.
+    let lines = dump
+        .lines()
+        .filter(|line| !line.starts_with("\\restrict") && !line.starts_with("\\unrestrict"));
+    fs::write(&path, lines.collect::<Vec<_>>().join("\n")).expect("a file");
+    let mut psql = postgres.tool("psql").expect("PostgreSQL is installed");
+    psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "-o", "/dev/null", "-d"])
+        .arg(&url)
+        .arg("-f")
+        .arg(&path);
+    expect_exit(&run(psql, b""), 0);
+    url
 }
 
 /// Asserts that the change feed reports new writes, but no earlier writes of the data set.
@@ -239,7 +245,9 @@ fn every_format_has_a_data_set() {
     )
     .expect("migrations");
     let newest = u32::try_from(migrations.count()).expect("a small number of migrations");
-    let formats = (1..=DATA_FORMAT).map(|format| format!("format-{format}"));
+    // Formats 3 and 5 belong to cluster nodes.
+    let formats = [1, 2, 4, DATA_FORMAT].map(|format| format!("format-{format}")).into_iter();
+    let formats = formats.chain(["cluster-5-stopped".into(), format!("collections-{DATA_FORMAT}")]);
     let required =
         formats.chain((FIRST_SCHEMA..=newest).map(|schema| format!("postgres-{schema}")));
     let required = required.chain([format!("archive-{}", env!("CARGO_PKG_VERSION"))]);
@@ -254,7 +262,7 @@ fn every_format_has_a_data_set() {
     // `kvstore backup` then reports that it needs a newer version instead of reporting corruption.
     const {
         assert!(
-            DATA_FORMAT == 2 || backup::FORMAT == DATA_FORMAT,
+            backup::FORMAT == DATA_FORMAT,
             "the backup manifest must have the same format version as the data"
         )
     }

@@ -1,0 +1,172 @@
+//! Tests collections that earlier versions stored, by reading and changing them through the Redis
+//! port. Each set `stored/collections-N/` was written with data format N and contains the same
+//! small and paged collections in every kind of storage:
+//!
+//! ```text
+//! killed.tar.zst   the data directory of a killed standalone node
+//! backup.tar.zst   a backup of that node
+//! archive.tar.zst  its archive
+//! node-0.tar.zst   the data directory of a killed cluster node
+//! dump.sql.zst     a PostgreSQL database
+//! ```
+
+use std::path::{Path, PathBuf};
+
+use kvstore_testkit::PostgresServer;
+use tempfile::TempDir;
+
+use super::{
+    fixture_path,
+    stored::{data_sets, load_dump},
+    tarball,
+};
+use crate::{
+    redis_protocol::RespClient,
+    support::{
+        cluster_nodes::ClusterLayout,
+        running::{ServerProcess, eventually, expect_exit, kvstore, run},
+    },
+};
+
+pub(super) const REDIS: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
+/// The key prefixes and the number of elements of the stored collections.
+const SIZES: [(&str, usize); 2] = [("small", 3), ("paged", 600)];
+/// The element that is long enough to be stored outside its page.
+const LONG_ELEMENT: usize = 300;
+/// Compares a stored element with bytes that are not valid UTF-8.
+const BINARY_CHECK: &str = r"EVAL return(redis.call('LINDEX','binary',0)=='\255\0') 0";
+
+/// Returns a stored element. This must never change, because the data sets contain its results.
+fn element(number: usize) -> String {
+    format!("é{number:04}{}", "x".repeat(if number == LONG_ELEMENT { 3_000 } else { 30 }))
+}
+
+/// Joins the words that `words` returns for each element. Several elements share each score.
+fn each(count: usize, words: impl Fn(usize, &str, usize) -> String) -> String {
+    let all = (0..count).map(|number| words(number, &element(number), number / 4));
+    all.collect::<Vec<_>>().join(" ")
+}
+
+pub(super) fn write_collections(server: &ServerProcess) {
+    let mut client = RespClient::connect(server);
+    let mut write = |command: &str| {
+        let reply = client.query(command);
+        assert!(!reply.starts_with('-'), "{reply}");
+    };
+    write(r"EVAL return(redis.call('RPUSH','binary','\255\0')) 0");
+    for (size, count) in SIZES {
+        for number in 0..count {
+            let (element, score) = (element(number), number / 4);
+            write(&format!("RPUSH {size}:list {element}"));
+            write(&format!("SADD {size}:set {element}"));
+            write(&format!("ZADD {size}:zset {score}.5 {element}"));
+            write(&format!("XADD {size}:stream 1-{number} f {element}"));
+            write(&format!("HSET {size}:hash f{number:04} {element}"));
+        }
+    }
+    // A paged hash appears as its JSON object, so only the other four heads show their trees.
+    let heads = server.http_get("/kv-store/v1/kv/?prefix=paged");
+    assert_eq!(heads.matches("tree").count(), 4, "{heads}");
+    assert_collections_intact(server);
+}
+
+/// Asserts that the server has the stored collections, with working member indexes.
+#[track_caller]
+fn assert_collections_intact(server: &ServerProcess) {
+    let mut client = RespClient::connect(server);
+    let mut expect = |command: &str, expected: &str| {
+        let mut reply = String::new();
+        // A stalled machine can make a cluster node reject reads for a while.
+        eventually("the server replies", || {
+            reply = client.query(command);
+            !reply.starts_with("-TRYAGAIN") && !reply.starts_with("-CLUSTERDOWN")
+        });
+        assert_eq!(reply, expected, "{command}");
+    };
+    expect(BINARY_CHECK, ":1");
+    for (size, count) in SIZES {
+        let elements = each(count, |_, element, _| element.to_owned());
+        expect(&format!("LRANGE {size}:list 0 -1"), &format!("[{elements}]"));
+        expect(&format!("SMEMBERS {size}:set"), &format!("[{elements}]"));
+        let scored = each(count, |_, element, score| format!("{element} {score}.5"));
+        expect(&format!("ZRANGE {size}:zset 0 -1 WITHSCORES"), &format!("[{scored}]"));
+        let entries = each(count, |number, element, _| format!("[1-{number} [f {element}]]"));
+        expect(&format!("XRANGE {size}:stream - +"), &format!("[{entries}]"));
+        let fields = each(count, |number, element, _| format!("f{number:04} {element}"));
+        expect(&format!("HGETALL {size}:hash"), &format!("[{fields}]"));
+        let (number, member) = (count / 2, element(count / 2));
+        expect(&format!("LPOS {size}:list {member}"), &format!(":{number}"));
+        expect(&format!("SISMEMBER {size}:set {member}"), ":1");
+        expect(&format!("ZRANK {size}:zset {member}"), &format!(":{number}"));
+        expect(&format!("HGET {size}:hash f{number:04}"), &member);
+    }
+}
+
+/// Reads the collections and then changes each of them, which uses their stored counters.
+#[track_caller]
+fn assert_collections_usable(server: ServerProcess) {
+    assert_collections_intact(&server);
+    let mut client = RespClient::connect(&server);
+    for (size, count) in SIZES {
+        let replies = client.query(&format!(
+            "RPUSH {size}:list new; SADD {size}:set new; ZADD {size}:zset 1 new; \
+             XADD {size}:stream 1-* f new; HSET {size}:hash new new; RENAME {size}:list moved"
+        ));
+        assert_eq!(replies, format!(":{}; :1; :1; 1-{count}; :1; +OK", count + 1));
+    }
+    server.stop();
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("UTF-8")
+}
+
+fn sets() -> impl Iterator<Item = PathBuf> {
+    data_sets("collections-").into_iter().map(|set| fixture_path("stored").join(set))
+}
+
+pub(super) fn serve_postgres(url: &str) -> ServerProcess {
+    let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
+    command.args(["--database-url", url]).args(REDIS);
+    ServerProcess::start_command(command)
+}
+
+#[test]
+fn collections_in_data_directories_backups_and_archives_are_intact() {
+    for set in sets() {
+        let dir = TempDir::new().expect("a directory");
+        for name in ["killed", "backup", "archive"] {
+            tarball::unpack(&set.join(format!("{name}.tar.zst")), dir.path());
+            let mut data = dir.path().join(name);
+            expect_exit(&run(kvstore(&["check", text(&data)]), b""), 0);
+            if name != "killed" {
+                let restored = data.with_extension("restored");
+                let restore = kvstore(&["restore", text(&data), "--data-dir", text(&restored)]);
+                expect_exit(&run(restore, b""), 0);
+                data = restored;
+            }
+            assert_collections_usable(ServerProcess::start(&data, &REDIS));
+        }
+    }
+}
+
+#[test]
+fn collections_of_a_cluster_node_are_intact() {
+    for set in sets() {
+        let nodes = ClusterLayout::new(3);
+        tarball::unpack(&set.join("node-0.tar.zst"), nodes.dir());
+        nodes.run_offline("recover", 0, 0);
+        let server = nodes.start_with(0, &[0, 1, 2], &REDIS);
+        eventually("the node is ready", || server.http_get("/readyz").contains(" 200 "));
+        assert_collections_intact(&server);
+        server.stop();
+    }
+}
+
+#[test]
+fn collections_in_postgres_are_intact() {
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
+    for set in sets() {
+        assert_collections_usable(serve_postgres(&load_dump(&postgres, &set)));
+    }
+}
