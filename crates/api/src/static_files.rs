@@ -45,7 +45,7 @@ macro_rules! web_asset {
     };
 }
 
-pub(crate) static ASSETS: [Asset; 63] = [
+pub(crate) static ASSETS: [Asset; 69] = [
     web_asset!("admin/access.js", JAVASCRIPT),
     web_asset!("admin/account.js", JAVASCRIPT),
     web_asset!("admin/admin.css", CSS),
@@ -53,6 +53,12 @@ pub(crate) static ASSETS: [Asset; 63] = [
     web_asset!("admin/batches.js", JAVASCRIPT),
     web_asset!("admin/bytes.js", JAVASCRIPT),
     web_asset!("admin/clipboard.js", JAVASCRIPT),
+    web_asset!("admin/collections/append-lines.js", JAVASCRIPT),
+    web_asset!("admin/collections/cells.js", JAVASCRIPT),
+    web_asset!("admin/collections/contents.js", JAVASCRIPT),
+    web_asset!("admin/collections/heads.js", JAVASCRIPT),
+    web_asset!("admin/collections/snippets.js", JAVASCRIPT),
+    web_asset!("admin/collections/table.js", JAVASCRIPT),
     web_asset!("admin/conflict.js", JAVASCRIPT),
     web_asset!("admin/counts.js", JAVASCRIPT),
     web_asset!("admin/deletion.js", JAVASCRIPT),
@@ -186,7 +192,7 @@ mod tests {
 
     #[test]
     fn every_web_file_is_served() {
-        for directory in ["", "admin/", "admin/transfer/"] {
+        for directory in ["", "admin/", "admin/collections/", "admin/transfer/"] {
             let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web").join(directory);
             let entries = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
             for entry in entries.filter(|entry| entry.file_type().unwrap().is_file()) {

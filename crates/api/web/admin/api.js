@@ -132,13 +132,17 @@ export async function read(key, { most = Infinity, signal } = {}) {
   const length = Number(answer.headers.get("Content-Length"));
   // Not from the ETag, which a proxy that compresses changes or removes.
   const revision = Number(answer.headers.get("KV-Revision"));
+  const type = answer.headers.get("Content-Type");
   if (length > most) {
     stop.abort();
-    return { length, revision, bytes: null };
+    return { length, revision, type, bytes: null };
   }
   const bytes = new Uint8Array(await answer.arrayBuffer());
-  return { length: bytes.length, revision, bytes };
+  return { length: bytes.length, revision, type, bytes };
 }
+
+/** A page of a collection's elements. `range` has a `limit`, and a `cursor` after the first page. */
+export const elementsPage = async (key, range, signal) => (await call(`${V1}elements/?${query({ key, ...range })}`, { signal })).json();
 
 /** The size of a value, and its first bytes. */
 export async function beginning(key, signal) {
@@ -171,6 +175,10 @@ export const remove = (key, revision) => call(`${KV}?${query({ key })}`, { metho
 
 /** Stores and deletes, all or nothing; each item is a JSON text. */
 export const batch = (items) => call(`${KV}batch/`, { method: "POST", headers: JSON_TYPE, body: `{"items":[${items.join()}]}` });
+
+/** Adds elements to a collection. `body` is a JSON text. */
+export const appendElements = (key, body, idempotencyKey) =>
+  call(`${V1}elements/?${query({ key })}`, { method: "POST", headers: { ...JSON_TYPE, "Idempotency-Key": idempotencyKey }, body });
 
 /** The whole entries below a prefix, each as JSON text: its numbers have all their digits. */
 export async function* entriesBelow(prefix) {

@@ -2,6 +2,7 @@
 
 import * as api from "./api.js";
 import { text } from "./bytes.js";
+import { KINDS, lengthInWords, parseHead } from "./collections/heads.js";
 import { open } from "./dialogs.js";
 import { editable } from "./text.js";
 import { html, useState } from "./preact.js";
@@ -25,7 +26,10 @@ function Conflict({ title, theirs, mine, close }) {
 async function theirs(key) {
   const about = await api.head(key);
   if (!about) return { revision: 0, shown: "(the key was deleted)" };
-  const found = text((await api.read(key)).bytes);
+  const { bytes, type } = await api.read(key);
+  const head = parseHead(type, bytes);
+  if (head) return { revision: about.revision, shown: `(a ${KINDS[head.kind].name} with ${lengthInWords(head)}, which overwriting deletes)` };
+  const found = text(bytes);
   const shown = found === null ? "(binary data)" : (editable(found, about.content_type)?.shown ?? found);
   return { revision: about.revision, shown };
 }

@@ -2,9 +2,11 @@
 //
 // The server has no trash: the page reads the entries first, deletes the revisions that it read, and keeps them for as long as undo is
 // offered. Undo writes them again where the key is still absent, with their types and expiry; versions begin at 1.
+// The entry of a paged collection does not contain its elements, so its deletion can't be undone and needs a confirmation that says so.
 
 import * as api from "./api.js";
 import { batches, itemOf } from "./batches.js";
+import { KINDS, lengthInWords } from "./collections/heads.js";
 import { ask, mayDelete, offerUndo, tell } from "./dialogs.js";
 import { announce, reloadAll } from "./feed.js";
 import { object } from "./json.js";
@@ -19,10 +21,11 @@ const ATTEMPTS = 3;
 const NO_UNDO = "This can't be undone.";
 const outlook = (count) => (count > KEPT_KEYS_MAX ? NO_UNDO : "You can undo it for ten seconds.");
 
-/** An entry of an answer as `{key, revision, expiresAt, json}`; `json` has the members that store it again. */
+/** An entry of an answer as `{key, revision, expiresAt, head, json}`; `json` has the members that store it again. */
 function kept(text) {
   const entry = parseEntry(text);
-  return { key: entry.key, revision: entry.revision, expiresAt: entry.expiresAt && Date.parse(entry.expiresAt), json: object(itemMembers(entry)) };
+  const { key, revision, head } = entry;
+  return { key, revision, expiresAt: entry.expiresAt && Date.parse(entry.expiresAt), head, json: object(itemMembers(entry)) };
 }
 
 /** The entries of those keys that exist. */
@@ -47,17 +50,22 @@ async function collect(entries) {
 
 const deletion = ({ key, revision }) => `{"key":${JSON.stringify(key)},"delete":true${revision ? `,"if_match":${revision}` : ""}}`;
 const keysOf = (entries) => entries.map(({ key }) => key);
+const isPaged = ({ head }) => Boolean(head?.isPaged);
 
 /** Deletes entries, and gives them as they were then. One that changed is read again; one that keeps changing goes without a condition. */
 async function deletePart(part) {
+  const confirmed = new Set(keysOf(part.filter(isPaged)));
+  // A collection whose undo was promised always has a condition, because undo would otherwise lose its newest elements.
+  const needsUndo = ({ key, head }) => Boolean(head) && !confirmed.has(key);
   for (let [entries, attempt] = [part, 1]; entries.length; attempt += 1) {
     try {
-      await api.batch(entries.map(({ key, revision }) => deletion({ key, revision: attempt < ATTEMPTS && revision })));
+      await api.batch(entries.map((entry) => deletion({ key: entry.key, revision: (attempt < ATTEMPTS || needsUndo(entry)) && entry.revision })));
       return entries;
     } catch (error) {
       if (error.status !== 412) throw error;
       entries = await collect(entriesOf(keysOf(entries)));
-      if (!entries) throw new Error("Another client is changing these keys. Try again.");
+      const hasGrown = entries?.some((entry) => needsUndo(entry) && isPaged(entry));
+      if (!entries || hasGrown || attempt === ATTEMPTS) throw new Error("Another client is changing these keys. Try again.");
     }
   }
   return [];
@@ -111,8 +119,19 @@ async function deleteWithUndo(entries) {
   } finally {
     // Also of the parts before one that failed.
     announce(keysOf(deleted).map((key) => ({ type: "delete", key, revision: Infinity })));
-    if (deleted.length) offerUndo(`${counted(deleted.length, "key")} deleted.`, undoOf(deleted));
+    const restorable = deleted.filter((entry) => !isPaged(entry));
+    const done = `${counted(deleted.length, "key")} deleted.`;
+    const exception = restorable.length < deleted.length ? ` Undo restores only ${restorable.length.toLocaleString("en")} of them.` : "";
+    if (restorable.length) offerUndo(done + exception, undoOf(restorable));
+    else if (deleted.length) tell(done);
   }
+}
+
+/** Asks whether to go on if the entries include paged collections. */
+async function mayLosePaged(entries) {
+  const paged = keysOf(entries.filter(isPaged));
+  const text = `Undo can't restore collections that are stored in pages: ${some(paged)}.`;
+  return !paged.length || ask({ title: `Delete ${counted(paged.length, "collection")} without undo?`, text, ok: "Delete", danger: true });
 }
 
 /** Deletes after a question, with undo where the entries can be kept, and else by `forGood`. Gives whether they are deleted. */
@@ -121,6 +140,7 @@ async function deleteMany({ total, which, entries, forGood }) {
   if (!(await mayDelete(total, { title: `Delete ${count}?`, text: `${which} ${outlook(total)}`, ok: `Delete ${count}` }))) return false;
   const all = total <= KEPT_KEYS_MAX && await collect(entries);
   if (all) {
+    if (!(await mayLosePaged(all))) return false;
     await deleteWithUndo(all);
     return true;
   }
@@ -154,12 +174,15 @@ export function deleteKeys(keys) {
   return deleteMany({ total: keys.length, which: `${some(keys)}.`, entries: entriesOf(keys), forGood });
 }
 
-/** Deletes a key, if it still has the revision that is shown. */
-export async function deleteKey(key, revision) {
-  if (!(await mayDelete(1, { title: "Delete this key?", text: `${key}. ${outlook(1)}` }))) return false;
+/** Deletes a key, if it still has the revision that is shown. `head` is that of a collection. */
+export async function deleteKey(key, revision, head) {
+  const text = head?.isPaged ? `${key}, a ${KINDS[head.kind].name} with ${lengthInWords(head)}. ${NO_UNDO}` : `${key}. ${outlook(1)}`;
+  if (!(await mayDelete(1, { title: "Delete this key?", text }))) return false;
   const { value: entry } = await entriesOf([key]).next();
+  if (entry && !head?.isPaged && !(await mayLosePaged([entry]))) return false;
   await api.remove(key, revision);
   announce([{ type: "delete", key, revision: Infinity }]);
-  offerUndo("Deleted.", undoOf([entry]));
+  if (entry && !isPaged(entry)) offerUndo("Deleted.", undoOf([entry]));
+  else tell("Deleted.");
   return true;
 }

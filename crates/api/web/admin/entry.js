@@ -2,6 +2,7 @@
 
 import * as api from "./api.js";
 import { pictureType, text } from "./bytes.js";
+import { kindOf, parseHead } from "./collections/heads.js";
 import { news } from "./feed.js";
 import { editable } from "./text.js";
 import { useEffect, useRef, useState } from "./preact.js";
@@ -14,6 +15,9 @@ async function load(key, most, signal) {
   let about = await api.head(key, signal);
   for (let tries = 0; about && tries < 5; tries += 1) {
     const found = await api.read(key, { most, signal });
+    // A collection is not edited here, so it does not need the same revision twice. A busy queue would rarely have it.
+    const collection = kindOf(about.content_type) && found.bytes && parseHead(found.type, found.bytes);
+    if (collection) return { about, ...found, collection, forms: [] };
     if (found.revision === about.revision || tries === 4) return withForms({ about, ...found });
     about = await api.head(key, signal);
   }

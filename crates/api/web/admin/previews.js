@@ -5,6 +5,7 @@
 
 import * as api from "./api.js";
 import { fromBase64, pictureType } from "./bytes.js";
+import { kindOf, previewOfHead } from "./collections/heads.js";
 import { useEffect, useMemo, useState } from "./preact.js";
 
 /** Browsers have six connections for a server, for all tabs. */
@@ -56,8 +57,9 @@ function useLoaded(id, load) {
   return loaded;
 }
 
-/** `kind` is "json", "number", "text", "picture" or "bytes". There is a `text`, or else a `label`. */
+/** `kind` is "json", "number", "text", "picture", "bytes" or that of a collection. There is a `text`, or else a `label`. */
 function described(length, bytes, type) {
+  if (kindOf(type)) return previewOfHead(kindOf(type), length, bytes);
   const picture = pictureType(type, bytes);
   if (picture) return { length, kind: "picture", label: picture.replace("image/", "").toUpperCase(), picture };
   // The last character may be cut.
@@ -71,7 +73,7 @@ function described(length, bytes, type) {
 
 /** What the page says of a value; null where that is too little. A large value with a type is not read for its beginning. */
 function fromPage({ size, preview, encoding, content_type: type }) {
-  if (size === undefined || (preview === undefined && !type)) return null;
+  if (size === undefined || (preview === undefined && (!type || kindOf(type)))) return null;
   return described(size, encoding ? fromBase64(preview) : new TextEncoder().encode(preview), type);
 }
 

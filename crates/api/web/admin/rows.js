@@ -48,7 +48,7 @@ export const MoreFolders = ({ at, model, tabIndex }) => html`<${Row} at=${at} ki
 export function Key({ at, entry, model, tabIndex, isCurrent, isSelected, select }) {
   const preview = usePreview(entry);
   const thumbnail = useThumbnail(entry, preview);
-  const { length, text, kind, label } = preview;
+  const { length, text, kind, label, summary } = preview;
   const { key, expires_at: expires, updated_at: updated } = entry;
   return html`<${Row} at=${at} kind="key" isCurrent=${isCurrent}>
     <span role="cell" class="check"><label>
@@ -58,7 +58,7 @@ export function Key({ at, entry, model, tabIndex, isCurrent, isSelected, select 
       ${thumbnail ? html`<img src=${thumbnail} alt="" />` : kind && html`<${Icon} name=${kind} />`}
     </span>
     <span role="cell" class="name"><a href=${link({ key })} title=${key} tabIndex=${tabIndex}><${Name} name=${key} ...${model} /></a></span>
-    <span role="cell" class="preview">${text ?? (label && html`<em>${label}</em>`)}</span>
+    <span role="cell" class="preview">${text ?? (label && html`<em>${label}</em>`)}${summary && html` <span class="summary">${summary}</span>`}</span>
     <span role="cell" class="size">${length !== undefined && size(length)}</span>
     <span role="cell" class="expires" title=${expires && exact(expires)}>${expires && shortDuration(timeLeft(expires))}</span>
     <span role="cell" class="updated" title=${exact(updated)}>${shortAgo(updated)}</span>

@@ -1,16 +1,17 @@
 // Entries of the server's answers, taken apart and put together as items that store the same bytes.
 
 import { base64OfText } from "./bytes.js";
+import { parseHead } from "./collections/heads.js";
 import { verbatimMembers } from "./json.js";
 
-/** An entry of an answer: `form` is "document", "text" or "base64", and `value` is the text of that form. */
+/** An entry of an answer: `form` is "document", "text" or "base64", and `value` is the text of that form. A collection has a `head`. */
 export function parseEntry(json) {
   const entry = verbatimMembers(json);
   const parsed = (name) => JSON.parse(entry.get(name) ?? "null");
   const type = parsed("content_type");
   const form = entry.has("encoding") ? "base64" : type === "application/json" ? "document" : "text";
   const value = form === "document" ? entry.get("value") : parsed("value");
-  return { key: parsed("key"), form, value, type, expiresAt: parsed("expires_at"), revision: entry.get("revision") };
+  return { key: parsed("key"), form, value, type, expiresAt: parsed("expires_at"), revision: entry.get("revision"), head: form === "text" ? parseHead(type, value) : null };
 }
 
 export const asBytes = (entry) => ({ ...entry, form: "base64", value: base64OfText(entry.value) });

@@ -4,6 +4,9 @@ import { access, has, may } from "./access.js";
 import * as api from "./api.js";
 import { base64, saveFile, text } from "./bytes.js";
 import { copy } from "./clipboard.js";
+import { readAsJson } from "./collections/contents.js";
+import { KINDS, kindOf, parseHead } from "./collections/heads.js";
+import { COLLECTION_SNIPPETS } from "./collections/snippets.js";
 import { deleteKey } from "./deletion.js";
 import { ask, attempt, tell } from "./dialogs.js";
 import { choose } from "./drop.js";
@@ -16,16 +19,41 @@ import { size, timeLeft } from "./words.js";
 import { html } from "./preact.js";
 
 const TYPES = ["application/json", "text/plain", "text/html", "text/markdown", "application/octet-stream"];
+/** The limits for all elements of a collection together. */
+const COPIED_CHARS_MAX = 16 << 20;
+const DOWNLOADED_CHARS_MAX = 512 << 20;
+
+const WHY_NO_FILE = "can't be replaced with a file, because that would discard its elements. Delete the key first.";
+const WHY_NO_TYPE = "has a fixed media type, which identifies it as a collection.";
+
+/** Throws if the media type is that of a collection. `reason` completes the sentence "A list ...". */
+function rejectCollection(type, reason) {
+  if (kindOf(type)) throw new Error(`A ${KINDS[kindOf(type)].name} ${reason}`);
+}
+
+/** Throws if a head is paged, because the browser can't copy the elements and check both keys in one atomic step. */
+function rejectPaged(head, keepsOld) {
+  const [verb, command] = keepsOld ? ["duplicate", "COPY"] : ["rename", "RENAME"];
+  if (head?.isPaged) throw new Error(`The browser can't ${verb} a ${KINDS[head.kind].name} that is stored in pages. Use the Redis command ${command}.`);
+}
 
 async function copyValue(key) {
-  const found = text((await api.read(key)).bytes);
+  const { bytes, type } = await api.read(key);
+  const found = parseHead(type, bytes) ? (await readAsJson(key, COPIED_CHARS_MAX)).join("") : text(bytes);
   if (found === null) tell("This value is binary. Download it instead.", true);
   else await copy(found, "Value");
 }
 
-const copySnippet = (language, key) => copy(SNIPPETS[language]({ server: api.SERVER, key, needsToken: access.value.token_required }), "Code");
+const copySnippet = (language, key, snippets) => copy(snippets[language]({ server: api.SERVER, key, needsToken: access.value.token_required }), "Code");
 
-const download = async (key) => saveFile(new Blob([(await api.read(key)).bytes]), key.split("/").findLast(Boolean) ?? "value");
+async function download(key) {
+  const { bytes, type } = await api.read(key);
+  const name = key.split("/").findLast(Boolean) ?? "value";
+  if (!parseHead(type, bytes)) return saveFile(new Blob([bytes]), name);
+  tell("Reading the elements…");
+  saveFile(new Blob(await readAsJson(key, DOWNLOADED_CHARS_MAX)), `${name}.json`);
+  return tell(null);
+}
 
 const stale = (error) => {
   if (error.status !== 412) throw error;
@@ -34,6 +62,7 @@ const stale = (error) => {
 
 /** Puts a file in the place of the value; its time to live stays. */
 export async function replace(key, about, file) {
+  rejectCollection(about?.content_type, WHY_NO_FILE);
   if (!file || !(await ask({ title: `Replace this value with ${file.name}?`, text: `${key} will be set to the contents of the file (${size(file.size)}).`, ok: "Replace" }))) return;
   const options = { type: file.type || about?.content_type, revision: about?.revision ?? 0, ttl: about && "keep" };
   announce([{ type: "put", ...await api.write(key, file, options).catch(stale) }]);
@@ -41,20 +70,26 @@ export async function replace(key, about, file) {
 }
 
 async function changeType(key, about) {
+  rejectCollection(about.content_type, WHY_NO_TYPE);
   const field = { label: "Media type", value: about.content_type ?? "", known: TYPES };
   const type = await ask({ title: "Change the media type", text: "The value itself does not change.", field, ok: "Set" });
   if (type === null) return;
-  const { bytes, revision } = await api.read(key);
+  const { bytes, revision, type: current } = await api.read(key);
+  rejectCollection(current, WHY_NO_TYPE);
   const options = { type: type.trim(), revision, ttl: "keep" };
   announce([{ type: "put", ...await api.write(key, bytes, options).catch(stale) }]);
 }
 
 /** Stores the value under another name, and removes the old one in the same step unless it is to stay. */
-async function rename(key, about, { keepsOld }) {
+async function rename(key, { about, collection }, { keepsOld }) {
+  rejectPaged(collection, keepsOld);
   const field = { label: "New name", value: key };
   const name = await ask({ title: keepsOld ? "Duplicate this key" : "Rename this key", field, ok: keepsOld ? "Duplicate" : "Rename" });
   if (name === null || name === key) return;
-  const { bytes, revision } = await api.read(key);
+  const { bytes, revision, type } = await api.read(key);
+  // The key may have changed while the dialog was open.
+  rejectPaged(parseHead(type, bytes), keepsOld);
+  if (kindOf(type) !== kindOf(about.content_type)) stale({ status: 412 });
   const ttl = about.expires_at && Math.max(1, Math.ceil(timeLeft(about.expires_at)));
   const made = { key: name, value: base64(bytes), encoding: "base64", content_type: about.content_type, ttl, if_none_match: "*" };
   const items = [made, !keepsOld && { key, delete: true, if_match: revision }].filter(Boolean);
@@ -66,16 +101,20 @@ async function rename(key, about, { keepsOld }) {
   go({ key: name });
 }
 
-async function remove(key, about) {
-  if (await deleteKey(key, about.revision).catch(stale)) go({ key: null });
+async function remove(key, { about, collection }) {
+  if (await deleteKey(key, about.revision, collection).catch(stale)) go({ key: null });
 }
 
 export function KeyActions({ name, entry }) {
   const canWrite = may("write", name);
   const about = entry?.about;
   const doing = (action) => () => attempt(action);
-  const replaceByFile = async () => replace(name, about, (await choose())[0]);
+  const replaceByFile = async () => {
+    rejectCollection(about.content_type, WHY_NO_FILE);
+    await replace(name, about, (await choose())[0]);
+  };
   if (!about) return null;
+  const snippets = entry.collection ? COLLECTION_SNIPPETS : SNIPPETS;
   return html`
     <button type="button" class="icon" id="copy-value" aria-label="Copy the value" title="Copy the value" onClick=${doing(() => copyValue(name))}>
       <${Icon} name="copy" />
@@ -84,14 +123,14 @@ export function KeyActions({ name, entry }) {
     <${Menu} id="key-menu" label="More" items=${[
       { name: "Copy the key", id: "copy-key", action: doing(() => copy(name, "Key")) },
       { name: "Copy a link", id: "copy-link", action: doing(() => copy(urlOf(name, (folder) => may("read", folder)), "Link")) },
-      ...Object.keys(SNIPPETS).map((language) => (
-        { name: `Copy as ${language}`, id: `copy-${language.toLowerCase()}`, action: doing(() => copySnippet(language, name)) })),
-      has("write") && { name: "Duplicate…", id: "duplicate", beginsGroup: true, action: doing(() => rename(name, about, { keepsOld: true })) },
+      ...Object.keys(snippets).map((language) => (
+        { name: `Copy as ${language}`, id: `copy-${language.toLowerCase()}`, action: doing(() => copySnippet(language, name, snippets)) })),
+      has("write") && { name: "Duplicate…", id: "duplicate", beginsGroup: true, action: doing(() => rename(name, entry, { keepsOld: true })) },
       ...canWrite ? [
         { name: "Replace with a file…", id: "replace", action: doing(replaceByFile) },
         { name: "Change the type…", id: "change-type", action: doing(() => changeType(name, about)) },
-        { name: "Rename…", id: "rename", action: doing(() => rename(name, about, { keepsOld: false })) },
-        { name: "Delete…", id: "delete", danger: true, beginsGroup: true, action: doing(() => remove(name, about)) },
+        { name: "Rename…", id: "rename", action: doing(() => rename(name, entry, { keepsOld: false })) },
+        { name: "Delete…", id: "delete", danger: true, beginsGroup: true, action: doing(() => remove(name, entry)) },
       ] : [],
     ]} />`;
 }

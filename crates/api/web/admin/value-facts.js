@@ -2,6 +2,7 @@
 
 import { may } from "./access.js";
 import * as api from "./api.js";
+import { KINDS, lengthInWords } from "./collections/heads.js";
 import { ask, attempt, tell } from "./dialogs.js";
 import { announce } from "./feed.js";
 import { ago, counted, duration, exact, size, timeLeft } from "./words.js";
@@ -41,13 +42,16 @@ export function useClock() {
 
 /** While something is unsaved the time to live stays: a change would be one of somebody else to what is typed. */
 export function Facts({ entry, isUnsaved }) {
-  const { about, length } = entry;
+  const { about, collection } = entry;
+  const length = collection?.bytes ?? entry.length;
   const canWrite = may("write", about.key);
   useClock();
   const expiry = about.expires_at ? `expires in ${duration(timeLeft(about.expires_at))}` : "never expires";
   return html`<p class="facts">
+    ${collection && html`<span title=${about.content_type}>${KINDS[collection.kind].name}</span><span>${lengthInWords(collection)}</span>`}
     <span title=${counted(length, "byte")}>${size(length)}</span>
-    <span>${about.content_type ?? (entry.picture ? `${entry.picture} (detected)` : typeof entry.text === "string" ? "text" : "bytes")}</span>
+    ${collection?.lastId && html`<span>last ID ${collection.lastId}</span>`}
+    ${!collection && html`<span>${about.content_type ?? (entry.picture ? `${entry.picture} (detected)` : typeof entry.text === "string" ? "text" : "bytes")}</span>`}
     <span title=${`Revision ${about.revision}`}>version ${about.version}</span>
     <span title=${`Updated ${exact(about.updated_at)}\n\nCreated ${exact(about.created_at)}`}>updated ${ago(about.updated_at)}</span>
     <span title=${about.expires_at ? exact(about.expires_at) : null}>${canWrite && !isUnsaved

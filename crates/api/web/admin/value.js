@@ -3,6 +3,7 @@
 import { may } from "./access.js";
 import * as api from "./api.js";
 import * as bytes from "./bytes.js";
+import { Elements } from "./collections/table.js";
 import { resolveConflict } from "./conflict.js";
 import { attempt, tell } from "./dialogs.js";
 import { useDrop } from "./drop.js";
@@ -86,7 +87,8 @@ export function Value({ name }) {
     ${entry?.isGone && html`<p class="empty">This key no longer exists.</p>`}
     ${entry?.about && html`
       <${Facts} entry=${entry} isUnsaved=${isUnsaved} />
-      <div class="modes">
+      ${entry.collection && html`<${Elements} key=${entry.collection.kind} name=${name} revision=${entry.revision} />`}
+      <div class="modes" hidden=${Boolean(entry.collection)}>
         <${Forms} forms=${entry.forms} chosen=${form} choose=${choose} />
         ${!canWrite && html`<span class="quiet" id="read-only"><${Icon} name="lock" />Read only</span>`}
         ${canWrite && entry.form && ["JSON", "Text"].includes(form) && !isUnsaved && html`

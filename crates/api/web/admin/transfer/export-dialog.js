@@ -2,6 +2,7 @@
 
 import * as api from "../api.js";
 import { saveFile } from "../bytes.js";
+import { exportLines } from "../collections/append-lines.js";
 import { open, tell } from "../dialogs.js";
 import { parseEntry } from "../stored.js";
 import { counted } from "../words.js";
@@ -46,21 +47,32 @@ function Choice({ title, close }) {
 async function exportEntries(title, found) {
   const choice = await open(Choice, { title });
   if (!choice) return;
-  const entries = [];
+  const [entries, paged] = [[], []];
   let chars = 0;
   for await (const json of found) {
     chars += json.length;
     if (chars > CHARS_MAX) throw new Error("These entries are too large to export from the browser. Use kvstore export.");
-    if (entries.push(parseEntry(json)) % 1000 === 0) tell(`${entries.length.toLocaleString("en")} read…`);
+    const entry = parseEntry(json);
+    if (entry.head?.isPaged) {
+      if (choice.form !== "lines") throw new Error(`CSV can't hold the collection ${JSON.stringify(entry.key)}, because it is stored in pages. Export as NDJSON.`);
+      paged.push(entry);
+    } else if (entries.push(entry) % 1000 === 0) tell(`${entries.length.toLocaleString("en")} read…`);
+  }
+  const collections = [];
+  for (const entry of paged) {
+    tell(`Reading the collection ${JSON.stringify(entry.key)}…`);
+    const lines = await exportLines(entry, CHARS_MAX - chars);
+    chars += lines.reduce((sum, line) => sum + line.length, 0);
+    if (lines.length) collections.push(lines);
   }
   const { form, delimiter } = choice;
-  if (form === "lines") saveFile(new Blob(asLines(entries, choice), { type: "application/x-ndjson" }), "kvstore.ndjson");
+  if (form === "lines") saveFile(new Blob([...asLines(entries, choice), ...collections.flat()], { type: "application/x-ndjson" }), "kvstore.ndjson");
   else {
     // Without a byte order mark Excel takes a table for one in the encoding of Windows.
     const rows = asTable(entries, { columns: form === "columns", delimiter, bom: form === "columns" || undefined });
     saveFile(new Blob(rows, { type: "text/csv" }), delimiter === "\t" ? "kvstore.tsv" : "kvstore.csv");
   }
-  tell(`${counted(entries.length, "entry", "entries")} exported.`);
+  tell(`${counted(entries.length + collections.length, "entry", "entries")} exported.`);
 }
 
 export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that start with “${prefix}”` : "Export all keys", api.entriesBelow(prefix));

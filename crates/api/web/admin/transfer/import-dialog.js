@@ -4,6 +4,7 @@
 import { may } from "../access.js";
 import * as api from "../api.js";
 import { batches, itemOf } from "../batches.js";
+import { importLines } from "../collections/append-lines.js";
 import { open, tell } from "../dialogs.js";
 import { reloadAll } from "../feed.js";
 import { members } from "../json.js";
@@ -81,8 +82,8 @@ function Options({ examined, options, change, changeDelimiter }) {
 }
 
 const Sample = ({ all, warnings }) => html`
-  <dl class="sample" id="import-sample">${all.slice(0, SHOWN_ENTRIES).map(({ key, json }) => html`
-    <dt>${visible(key)}</dt><dd>${members(json).get("value").slice(0, SHOWN_CHARS)}</dd>`)}</dl>
+  <dl class="sample" id="import-sample">${all.slice(0, SHOWN_ENTRIES).map(({ key, json, appends }) => html`
+    <dt>${visible(key)}</dt><dd>${(json ? members(json).get("value") : members(appends[0].json).get("elements")).slice(0, SHOWN_CHARS)}</dd>`)}</dl>
   ${warnings.slice(0, SHOWN_WARNINGS).map((warning) => html`<p class="warning">${warning}</p>`)}
   ${warnings.length > SHOWN_WARNINGS && html`<p class="warning">And ${warnings.length - SHOWN_WARNINGS} more warnings.</p>`}
   <p class="quiet">${all.length > SHOWN_ENTRIES && `And ${(all.length - SHOWN_ENTRIES).toLocaleString("en")} more. `}Existing keys are overwritten.</p>`;
@@ -117,10 +118,10 @@ function Import({ name, text, first, folder, close }) {
   </form>`;
 }
 
-/** Sends items in batches, all or nothing each. */
+/** Sends items in batches, all or nothing each. Collections in lines follow them. */
 async function store(all) {
   let done = 0;
-  for (const part of batches(all)) {
+  for (const part of batches(all.filter(({ json }) => json))) {
     try {
       await api.batch(part.map(itemOf));
     } catch (error) {
@@ -132,6 +133,14 @@ async function store(all) {
     }
     done += part.length;
     tell(`${done.toLocaleString("en")} of ${entries(all.length)} stored…`);
+  }
+  const collections = all.filter(({ appends }) => appends);
+  for (const [index, { key, appends }] of collections.entries()) {
+    tell(`Storing the collection ${JSON.stringify(key)}…`);
+    await importLines(key, appends).catch((error) => {
+      const stored = all.length - collections.length + index;
+      throw new Error(`${error.message} ${stored ? `${counted(stored, "other entry is", "other entries are")} stored` : "Nothing else is stored"}.`, { cause: error });
+    });
   }
 }
 

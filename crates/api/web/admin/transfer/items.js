@@ -1,5 +1,6 @@
 // The entries of an import, whatever form the file has: each is checked here, before anything is sent, and what is lost is counted.
 
+import { isAppendLine, parseAppendLine } from "../collections/append-lines.js";
 import { mistake, object } from "../json.js";
 
 const KEY_CHARS_MAX = 255;
@@ -55,10 +56,12 @@ function seconds(json) {
 }
 
 export class Items {
-  /** By key: `{key, place, json, expiresAt}`. Of two with one key the later counts. */
+  /** By key: `{key, place, json, expiresAt}`. Of two with one key the later counts. A collection in lines has `appends`, and may have no `json`. */
   #items = new Map();
   /** How many entries each warning is of. */
   #warnings = new Map();
+  /** The keys of expired collections, so that each is counted once. */
+  #expired = new Set();
 
   get all() {
     return [...this.#items.values()];
@@ -81,6 +84,10 @@ export class Items {
 
   /** Adds an item, given as a Map of names and JSON texts. */
   add(entry, place) {
+    if (isAppendLine(entry)) {
+      this.#append(entry, place);
+      return;
+    }
     const missing = ["key", "value"].find((name) => !entry.has(name));
     if (missing) throw new Error(`it has no ${quoted(missing)}`);
     this.#checkMembers(entry);
@@ -96,6 +103,26 @@ export class Items {
     if (ttl) kept.push(["ttl", String(ttl)]);
     if (this.#items.has(key)) this.warn("repeated the key of an earlier row, whose value is overwritten");
     this.#items.set(key, { key, place, json: object(kept), expiresAt });
+  }
+
+  /** Adds a line with elements of a collection. */
+  #append(entry, place) {
+    const { json, replaces } = parseAppendLine(entry);
+    const key = checkedKey(entry);
+    const { ttl, expiresAt = ttl && Date.now() + 1000 * ttl } = this.#expiry(entry);
+    if (replaces) this.#items.delete(key);
+    if (expiresAt <= Date.now()) {
+      if (!this.#expired.has(key)) this.warn("had expired, and will not be stored");
+      this.#expired.add(key);
+      // The collection may have expired between two of its lines.
+      this.#items.delete(key);
+      return;
+    }
+    if (!this.#items.has(key)) {
+      if (!replaces) this.warn('had no "replace" field, and will keep any elements that are already stored');
+      this.#items.set(key, { key, place });
+    }
+    (this.#items.get(key).appends ??= []).push({ place, json, expiresAt });
   }
 
   /** An export of a later version, known by its revision, may have more members. In any other item an unknown one is a mistake. */

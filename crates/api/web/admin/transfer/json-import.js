@@ -2,6 +2,7 @@
 //
 // The whole file is read before its form is judged, and no form is guessed from one member: where two are possible, the user chooses.
 
+import { isAppendLine } from "../collections/append-lines.js";
 import { documents, elements, members, withoutLineBreaks } from "../json.js";
 import { at, ITEM_MEMBERS, quoted } from "./items.js";
 import { isNumber } from "./numbers.js";
@@ -14,7 +15,7 @@ const KEY_CHOICES_MAX = 100;
 const KEY_DEPTH_MAX = 3;
 
 const isObject = (json) => json.startsWith("{");
-const isItem = (entry) => entry.has("key") && entry.has("value");
+const isItem = (entry) => (entry.has("key") && entry.has("value")) || isAppendLine(entry);
 const foreignMembers = (entry) => [...entry.keys()].filter((name) => !ITEM_MEMBERS.includes(name) && !OTHER_MEMBERS.includes(name));
 const numbered = (list) => list.map((json, index) => ({ json, place: `Item ${index + 1}` }));
 

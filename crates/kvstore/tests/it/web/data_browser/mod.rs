@@ -2,6 +2,7 @@
 //! selection, many tabs, and server outages.
 
 mod access;
+mod collections;
 mod list;
 pub(crate) mod transfer;
 mod undo;

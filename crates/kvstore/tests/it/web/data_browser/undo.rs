@@ -13,7 +13,7 @@ use crate::support::{
 
 /// A script that suspends ten-second timers until the test fires them, because a busy machine may
 /// take longer than that to click the undo button.
-const HOLD_TIMERS: &str = "window.held = []; const { setTimeout: later } = window;
+pub(super) const HOLD_TIMERS: &str = "window.held = []; const { setTimeout: later } = window;
     window.setTimeout = (call, ms) => (ms === 10_000 ? window.held.push(call) : later(call, ms))";
 
 fn delete_folder(browser: &Browser) {

@@ -1,0 +1,83 @@
+// @ts-check
+// Exports and imports paged collections as NDJSON lines with an `append` field, in the format of `crates/transfer/src/append_line.rs`.
+
+import * as api from "../api.js";
+import { itemOf } from "../batches.js";
+import { readContents } from "./contents.js";
+import { KINDS } from "./heads.js";
+
+/** @typedef {{place: string, json: string, expiresAt: number | undefined}} Append */
+
+const LINE_FIELDS = ["key", "append", "expires_at"];
+const APPEND_FIELDS = ["type", "replace", "last_id", "elements"];
+/** The server's limit for one request. */
+const ELEMENTS_MAX = 10_000;
+/** The default limit for a request body, less room for the other fields. An import of a longer line would fail halfway. */
+const LINE_ELEMENTS_BYTES_MAX = (64 << 20) - 4096;
+
+/**
+ * Returns the lines for a collection, or no lines if it has been deleted since it was listed.
+ * @param {{key: string, expiresAt: string | null}} entry
+ * @param {number} charsMax
+ * @returns {Promise<string[]>}
+ */
+export async function exportLines({ key, expiresAt }, charsMax) {
+  const contents = await readContents(key, charsMax).catch((error) => {
+    if (error.status === 404) return null;
+    throw error;
+  });
+  if (!contents) return [];
+  if (contents.pages.some((json) => new TextEncoder().encode(json).length > LINE_ELEMENTS_BYTES_MAX)) {
+    throw new Error(`The collection ${JSON.stringify(key)} has an element that is too large to import again. Use kvstore backup.`);
+  }
+  // An empty stream needs a line for its last ID.
+  const pages = contents.pages.length ? contents.pages : ["[]"];
+  const expiry = expiresAt ? `,"expires_at":${JSON.stringify(expiresAt)}` : "";
+  return pages.map((elements, at) => {
+    const options = { type: contents.kind, replace: at === 0 || undefined, last_id: at === pages.length - 1 ? contents.lastId : undefined };
+    return `{"key":${JSON.stringify(key)},"append":${JSON.stringify(options).slice(0, -1)},"elements":${elements}}${expiry}}\n`;
+  });
+}
+
+/**
+ * Returns whether an object, given as the JSON text of each field, is a line that appends to a collection.
+ * @param {Map<string, string>} line
+ * @returns {boolean}
+ */
+export function isAppendLine(line) {
+  const append = line.get("append");
+  return line.has("key") && !line.has("value") && append !== undefined && JSON.parse(append)?.elements !== undefined;
+}
+
+/**
+ * Validates a line and returns the body of its request. The server validates the individual elements.
+ * @param {Map<string, string>} line
+ * @returns {{json: string, replaces: boolean}}
+ */
+export function parseAppendLine(line) {
+  const json = line.get("append") ?? "{}";
+  const append = JSON.parse(json);
+  const unknown = [...line.keys()].find((name) => !LINE_FIELDS.includes(name)) ?? Object.keys(append).find((name) => !APPEND_FIELDS.includes(name));
+  if (unknown !== undefined) throw new Error(`the field ${JSON.stringify(unknown)} is unknown`);
+  if (!Object.keys(KINDS).includes(append.type)) throw new Error('"type" must be list, set, zset, stream or hash');
+  if (!Array.isArray(append.elements) || append.elements.length > ELEMENTS_MAX) {
+    throw new Error(`"elements" must be an array of at most ${ELEMENTS_MAX.toLocaleString("en")} elements`);
+  }
+  return { json, replaces: append.replace === true };
+}
+
+/**
+ * Sends the lines of one collection in order.
+ * @param {string} key
+ * @param {Append[]} appends
+ * @returns {Promise<void>}
+ */
+export async function importLines(key, appends) {
+  for (const append of appends) {
+    // The browser may resend a request by itself if a connection closes.
+    const idempotencyKey = crypto.getRandomValues(new Uint32Array(4)).join("-");
+    await api.appendElements(key, itemOf(append), idempotencyKey).catch((error) => {
+      throw new Error(`${append.place}: ${error.message} The collection ${JSON.stringify(key)} may be incomplete.`, { cause: error });
+    });
+  }
+}

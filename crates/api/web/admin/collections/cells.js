@@ -1,0 +1,67 @@
+// @ts-check
+// Shows the strings of a collection's element. Binary bytes become readable, and long strings are truncated.
+
+import { counted, visible } from "../words.js";
+import { html, useState } from "../preact.js";
+
+const TRUNCATED_CHARS = 120;
+/** An element can have many megabytes, and laying out that much text would freeze the page. */
+const EXPANDED_CHARS = 20_000;
+const TRUNCATED_FIELDS = 10;
+const EXPANDED_FIELDS = 1000;
+
+/** The server represents NUL and each byte that is not valid UTF-8 as this code point plus the byte's value. */
+const ESCAPE_BASE = 0x10_FE00;
+// oxlint-disable-next-line no-control-regex -- Control characters are shown as bytes too.
+const BYTES = /([\u{10FE00}\u{10FE80}-\u{10FEFF}\u0001-\u0008\u000b\u000c\u000e-\u001f\u007f]+)/u;
+
+/**
+ * @param {string} character
+ * @returns {string}
+ */
+const hexEscape = (character) => `\\x${((character.codePointAt(0) ?? 0) % ESCAPE_BASE).toString(16).padStart(2, "0")}`;
+
+/**
+ * Bytes get their own style, so that they differ from a text that contains `\x00` literally.
+ * @param {string} text
+ * @returns {unknown[]}
+ */
+const readable = (text) =>
+  text.split(BYTES).map((part, at) => (at % 2 ? html`<span class="byte">${Array.from(part, hexEscape).join("")}</span>` : visible(part)));
+
+/**
+ * @param {{isExpanded: boolean, isComplete: boolean, expand: (isExpanded: boolean) => void, label?: string}} properties
+ * @returns {unknown}
+ */
+const Expander = ({ isExpanded, isComplete, expand, label = "Show more" }) => html`
+  ${isExpanded && !isComplete && html`<span class="note">Download the collection to see the rest.</span>`}
+  <button type="button" class="plain" aria-expanded=${isExpanded} onClick=${() => expand(!isExpanded)}>${isExpanded ? "Show less" : label}</button>`;
+
+/**
+ * @param {{text: string}} properties
+ * @returns {unknown}
+ */
+export function Bytes({ text }) {
+  const [isExpanded, expand] = useState(false);
+  if (!text) return html`<span class="note">(empty)</span>`;
+  // The cut must not split a surrogate pair.
+  const shown = text.slice(0, isExpanded ? EXPANDED_CHARS : TRUNCATED_CHARS).replace(/\p{Surrogate}$/u, "");
+  const isComplete = shown.length === text.length;
+  return html`<bdi>${readable(shown)}</bdi>${!isComplete && "…"}
+    ${text.length > TRUNCATED_CHARS && html` <${Expander} isExpanded=${isExpanded} isComplete=${isComplete} expand=${expand} />`}`;
+}
+
+/**
+ * Shows the fields of a stream entry. `strings` alternates between names and values.
+ * @param {{strings: string[]}} properties
+ * @returns {unknown}
+ */
+export function Fields({ strings }) {
+  const [isExpanded, expand] = useState(false);
+  const total = strings.length / 2;
+  const shown = Math.min(total, isExpanded ? EXPANDED_FIELDS : TRUNCATED_FIELDS);
+  const pairs = Array.from({ length: shown }, (_, at) => html`
+    <div><dt><${Bytes} text=${strings[2 * at]} /></dt><dd><${Bytes} text=${strings[2 * at + 1]} /></dd></div>`);
+  return html`<dl>${pairs}</dl>${total > TRUNCATED_FIELDS && html`
+    <${Expander} isExpanded=${isExpanded} isComplete=${shown === total} expand=${expand} label=${counted(total - shown, "more field")} />`}`;
+}
