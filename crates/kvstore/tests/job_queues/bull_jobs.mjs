@@ -4,21 +4,22 @@ import assert from "node:assert/strict";
 
 import Queue from "bull";
 
-import { connection, DELAY_MS, isDoomedWorker, killWorkerDuringJob, LONG_LOCK_MS, perform, range } from "./harness.mjs";
+import { connection, DELAY_MS, isDoomedWorker, killWorkerDuringJob, LONG_LOCK_MS, perform, range, waitUntil } from "./harness.mjs";
 
+const FAST_RECOVERY = { lockDuration: 1000, stalledInterval: 500, maxStalledCount: 100 };
 const errors = [];
-const open = (settings) =>
-  new Queue("jobs", { redis: connection, settings: { lockDuration: LONG_LOCK_MS, stalledInterval: 500, ...settings } })
+const open = (name, settings) =>
+  new Queue(name, { redis: connection, settings: { lockDuration: LONG_LOCK_MS, stalledInterval: LONG_LOCK_MS, ...settings } })
     .on("error", (error) => errors.push(error));
 
-function startWorker(concurrency, settings) {
-  const worker = open(settings);
+function startWorker(name, concurrency, settings) {
+  const worker = open(name, settings);
   worker.process(concurrency, (job) => perform(job.data));
   return worker;
 }
 
 async function main() {
-  const queue = open();
+  const queue = open("jobs");
   const result = (job) => job.finished();
 
   // The list of waiting jobs is too large for one entry.
@@ -30,7 +31,7 @@ async function main() {
   assert.equal(await queue.getPausedCount(), 150);
   await queue.resume();
   const prioritized = await Promise.all([9, 1].map((priority) => queue.add({ kind: "add", a: priority, b: 0 }, { priority })));
-  let worker = startWorker(4);
+  let worker = startWorker("jobs", 4);
   for (const job of backlog) assert.equal(await result(job), job.data.a + 1);
   assert.deepEqual(await Promise.all(prioritized.map(result)), [9, 1]);
 
@@ -42,13 +43,20 @@ async function main() {
   assert.equal(await result(retried), 3);
   await worker.close();
 
-  const abandoned = await queue.add({ kind: "hanging" });
+  // Bull locks a job only after it has fetched the job, so frequent checks for stalled jobs would repeat
+  // healthy jobs on a slow machine. This part therefore has its own queue, and runs the check itself.
+  const fragile = open("fragile", FAST_RECOVERY);
+  const abandoned = await fragile.add({ kind: "hanging" });
   await killWorkerDuringJob();
-  worker = startWorker(1);
+  await waitUntil("the stalled job is waiting again", async () => {
+    await fragile.moveUnlockedJobsToWait();
+    return (await fragile.getWaitingCount()) === 1;
+  });
+  worker = startWorker("fragile", 1);
   assert.equal(await result(abandoned), "recovered");
-  await worker.close();
+  await Promise.all([worker.close(), fragile.close()]);
 
-  assert.deepEqual(await queue.getJobCounts(), { waiting: 0, active: 0, completed: 155, failed: 1, delayed: 0, paused: 0 });
+  assert.deepEqual(await queue.getJobCounts(), { waiting: 0, active: 0, completed: 154, failed: 1, delayed: 0, paused: 0 });
   // Small portions keep each script far below the time limit.
   assert.equal((await queue.clean(0, "completed", 10)).length, 10);
   await queue.obliterate({ count: 10 });
@@ -57,5 +65,5 @@ async function main() {
   await queue.close();
 }
 
-if (isDoomedWorker) startWorker(1, { lockDuration: 1000, stalledInterval: 0 });
+if (isDoomedWorker) startWorker("fragile", 1, FAST_RECOVERY);
 else await main();
