@@ -9,7 +9,10 @@ use kvstore_service::{
     format_stream_id,
 };
 use kvstore_types::{CollectionKind, Consistency, limits::ITEM_OVERHEAD_BYTES};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::{
+    sync::SemaphorePermit,
+    time::{Instant, sleep, sleep_until},
+};
 
 use crate::{
     command::{CommandCall, KeyPositions},
@@ -33,8 +36,8 @@ pub(crate) struct BlockingCall {
 }
 
 /// Why a client has stopped waiting.
-enum WaitEnd {
-    TryAgain,
+enum WaitEnd<'a> {
+    TryAgain(Option<SemaphorePermit<'a>>),
     TimedOut,
     Revoked,
 }
@@ -76,10 +79,11 @@ impl RespConnection<'_> {
         let keys = call.keys(self.client.database).take(awaited).map(|(key, _)| key);
         let mut queued = node.waiters.join(keys, kind);
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let mut unadmitted = 1;
+        let (mut unadmitted, mut permit) = (1, None);
         let result = loop {
             queued.begin_attempt();
             let attempt = Box::pin(self.attempt(caller, &mut call, &mut unadmitted)).await;
+            drop(permit);
             let found_nothing = match attempt {
                 Ok(results) if is_empty(&results) => true,
                 // Workers of several libraries exit when they receive such an error.
@@ -93,7 +97,7 @@ impl RespConnection<'_> {
             };
             queued.block(&node.service, found_nothing);
             match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
-                WaitEnd::TryAgain => {}
+                WaitEnd::TryAgain(granted) => permit = granted,
                 WaitEnd::TimedOut => break Ok(CommandResults::new(vec![Ok(Reply::NullArray)])),
                 WaitEnd::Revoked => {
                     self.is_closing = true;
@@ -158,13 +162,13 @@ impl RespConnection<'_> {
 
     /// Waits until the next attempt is due. Fails if the client disconnects, so that no element is
     /// taken for it.
-    async fn wait_for_change(
+    async fn wait_for_change<'a>(
         &mut self,
         caller: &Caller,
-        queued: &QueuedClient<'_>,
+        queued: &QueuedClient<'a>,
         found_nothing: bool,
         deadline: Option<Instant>,
-    ) -> io::Result<WaitEnd> {
+    ) -> io::Result<WaitEnd<'a>> {
         let timeout = async {
             match deadline {
                 Some(deadline) => sleep_until(deadline).await,
@@ -172,7 +176,12 @@ impl RespConnection<'_> {
             }
         };
         let change = async {
-            if found_nothing { queued.woken().await } else { sleep(BLOCKED_RETRY_INTERVAL).await }
+            if found_nothing {
+                queued.woken().await
+            } else {
+                sleep(BLOCKED_RETRY_INTERVAL).await
+            }
+            queued.permit_attempt().await
         };
         let revocation = caller.revocation();
         let end = tokio::select! {
@@ -181,7 +190,7 @@ impl RespConnection<'_> {
             () = revocation.cancelled() => WaitEnd::Revoked,
             () = self.node.service.stopping().cancelled() => WaitEnd::TimedOut,
             () = timeout => WaitEnd::TimedOut,
-            () = change => WaitEnd::TryAgain,
+            permit = change => WaitEnd::TryAgain(permit),
         };
         if self.socket.stream.is_closed_by_peer() {
             return Err(io::ErrorKind::UnexpectedEof.into());

@@ -155,6 +155,7 @@ impl RespNode {
             (_, "publish") => Placement::LocalFirst,
             (_, "script" | "zscan") => Placement::Local,
             (CommandKind::Script, name) => match self.script_of(call) {
+                Some(script) if script.may_scan => Placement::Local,
                 Some(script) if !script.may_publish => Placement::Leader,
                 None if name.starts_with("evalsha") => Placement::Local,
                 // `EVAL` must also add the script to this node's cache.

@@ -87,6 +87,9 @@ pub(crate) const REMOVAL_BATCH_ELEMENTS: u64 = 10_000;
 /// How long a blocked client waits after a failed attempt. Without a change feed, this is also how
 /// often the oldest client of each key tries again.
 pub(crate) const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of woken clients that make an attempt at the same time. If thousands did, they would
+/// use up the limit of requests in flight, and other clients would be rejected.
+pub(crate) const WOKEN_ATTEMPTS_MAX: usize = 256;
 /// How long a node keeps watching the change feed after the last client has stopped waiting.
 pub(crate) const WATCH_LINGER: Duration = Duration::from_secs(2);
 

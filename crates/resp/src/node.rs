@@ -28,7 +28,10 @@ use crate::{
 pub(crate) struct CompiledScript {
     /// The source code, which a follower sends to a leader that does not know the script.
     pub(crate) source: Bytes,
+    /// Whether the source mentions `PUBLISH`, and whether it mentions `SCAN` or `ZSCAN`. These
+    /// commands depend on the node that runs them.
     pub(crate) may_publish: bool,
+    pub(crate) may_scan: bool,
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.
     pub(crate) is_read_only: bool,

@@ -18,15 +18,17 @@ use foldhash::HashMap;
 use kvstore_service::Service;
 use kvstore_types::{ChangeEvent, CollectionKind, Key};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
-use crate::limits::{BLOCKED_RETRY_INTERVAL, WATCH_LINGER};
+use crate::limits::{BLOCKED_RETRY_INTERVAL, WATCH_LINGER, WOKEN_ATTEMPTS_MAX};
 
 /// How long one read of the change feed waits for changes.
 const FEED_WAIT: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
-pub(crate) struct WaitQueues(Mutex<WaitTable>);
+pub(crate) struct WaitQueues {
+    table: Mutex<WaitTable>,
+    attempts: Semaphore,
+}
 
 #[derive(Default)]
 struct WaitTable {
@@ -56,6 +58,12 @@ pub(crate) struct QueuedClient<'a> {
     is_blocked: bool,
 }
 
+impl Default for WaitQueues {
+    fn default() -> Self {
+        Self { table: Mutex::default(), attempts: Semaphore::new(WOKEN_ATTEMPTS_MAX) }
+    }
+}
+
 impl WaitQueues {
     pub(crate) fn join(
         self: &Arc<Self>,
@@ -63,7 +71,7 @@ impl WaitQueues {
         kind: CollectionKind,
     ) -> QueuedClient<'_> {
         let (keys, signal): (Vec<_>, _) = (keys.map(|key| (key, kind)).collect(), Arc::default());
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         table.last_id += 1;
         let id = table.last_id;
         for key in &keys {
@@ -73,18 +81,18 @@ impl WaitQueues {
     }
 
     pub(crate) fn blocked_clients(&self) -> usize {
-        self.0.lock().blocked
+        self.table.lock().blocked
     }
 
     /// Watches the change feed while clients are blocked. After any gap in it, and constantly if
     /// the store has no feed, the oldest client of every key tries again.
     async fn watch(self: Arc<Self>, service: Service) {
         let mut watcher = None;
-        while self.0.lock().keep_watching(service.stopping().is_cancelled()) {
+        while self.table.lock().keep_watching(service.stopping().is_cancelled()) {
             let page = match &mut watcher {
                 None => {
                     watcher = service.watch_headers().await.ok();
-                    self.0.lock().wake_oldest_of_all();
+                    self.table.lock().wake_oldest_of_all();
                     if watcher.is_some() {
                         continue;
                     }
@@ -111,9 +119,9 @@ impl WaitQueues {
         });
         let changed: foldhash::HashSet<_> = changed.map(|(kind, key)| (key, kind)).collect();
         for key in changed {
-            if self.0.lock().wake(&key, 1) > 1 && key.1 != CollectionKind::Stream {
+            if self.table.lock().wake(&key, 1) > 1 && key.1 != CollectionKind::Stream {
                 let length = service.collection_length(&key.0).await.unwrap_or(0);
-                self.0.lock().wake(&key, usize::try_from(length).unwrap_or(usize::MAX));
+                self.table.lock().wake(&key, usize::try_from(length).unwrap_or(usize::MAX));
             }
         }
         tokio::task::consume_budget().await;
@@ -147,7 +155,7 @@ impl WaitTable {
     }
 }
 
-impl QueuedClient<'_> {
+impl<'a> QueuedClient<'a> {
     /// Call this before each attempt. A change during the attempt sets the signal again.
     pub(crate) fn begin_attempt(&mut self) {
         self.holds_wake_up |= self.signal.is_set.swap(false, Ordering::SeqCst);
@@ -157,12 +165,17 @@ impl QueuedClient<'_> {
     pub(crate) fn block(&mut self, service: &Service, found_nothing: bool) {
         self.holds_wake_up &= !found_nothing;
         if !std::mem::replace(&mut self.is_blocked, true) {
-            let mut table = self.queues.0.lock();
+            let mut table = self.queues.table.lock();
             table.blocked += 1;
             if !std::mem::replace(&mut table.is_watching, true) {
                 tokio::spawn(Arc::clone(self.queues).watch(service.clone()));
             }
         }
+    }
+
+    /// Waits until this client may repeat its attempt. It holds the permit during the attempt.
+    pub(crate) async fn permit_attempt(&self) -> Option<SemaphorePermit<'a>> {
+        self.queues.attempts.acquire().await.ok()
     }
 
     /// Waits until a key may have elements for this client.
@@ -175,7 +188,7 @@ impl QueuedClient<'_> {
 
 impl Drop for QueuedClient<'_> {
     fn drop(&mut self) {
-        let mut table = self.queues.0.lock();
+        let mut table = self.queues.table.lock();
         let passes_on = self.holds_wake_up || self.signal.is_set.load(Ordering::SeqCst);
         for key in &self.keys {
             let Some(queue) = table.queues.get_mut(key) else { continue };

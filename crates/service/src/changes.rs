@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Caller, Permission, ResourceDemand, Service, ServiceError, Session,
-    collections::{is_hash_head, is_part},
+    collections::{cannot_be_assembled, is_hash_head, is_part},
     messages,
     read_page::read_page,
 };
@@ -386,10 +386,27 @@ impl Watcher {
                     if bytes >= PAGE_BYTES_MAX && can_shrink {
                         return Ok(None);
                     }
+                    // A batch is never split, so it shows the heads that do not fit.
                     let (projection, consistency) =
                         (self.query.projection, Consistency::Linearizable);
-                    let entry =
-                        Box::pin(self.service.document_at(head, projection, consistency)).await?;
+                    let document = self.service.document_at(head.clone(), projection, consistency);
+                    let entry = match (bytes < PAGE_BYTES_MAX).then(|| Box::pin(document)) {
+                        None => Some(head),
+                        Some(document) => match document.await {
+                            Err(error)
+                                if bytes > 0 && error.may_succeed_in_parts() && can_shrink =>
+                            {
+                                return Ok(None);
+                            }
+                            Err(error)
+                                if (bytes > 0 && error.may_succeed_in_parts())
+                                    || cannot_be_assembled(&error) =>
+                            {
+                                Some(head)
+                            }
+                            entry => entry?,
+                        },
+                    };
                     bytes +=
                         entry.iter().flat_map(|entry| &entry.value).map(|v| v.len()).sum::<usize>();
                     assembled.extend(entry.map(ChangeEvent::Put));

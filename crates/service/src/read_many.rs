@@ -1,7 +1,10 @@
 //! Reads multiple keys from one consistent snapshot.
 
-use kvstore_storage::{Reservation, ReservedRead};
-use kvstore_types::{Consistency, Entry, Key, Projection, Revision, limits::READ_KEYS_MAX};
+use kvstore_storage::{Reservation, ReservedRead, StoreError};
+use kvstore_types::{
+    Consistency, Entry, Key, Projection, Revision,
+    limits::{PAGE_BYTES_MAX, READ_KEYS_MAX},
+};
 
 use crate::{
     Permission, ServiceError, Session, collections::is_hash_head, limits::DOCUMENT_ATTEMPTS_MAX,
@@ -39,6 +42,15 @@ impl Session<'_> {
             attempts_left -= 1;
             let ReservedRead { value: mut entries, reservation } =
                 self.store.read_many(keys, consistency).await?;
+            if entries.iter().flatten().any(is_hash_head) {
+                // The store has only counted the heads. A single value may exceed the limit.
+                let size =
+                    |entry: &Entry| self.document_size(entry).unwrap_or(entry.header.value_len);
+                let limit = PAGE_BYTES_MAX as u64;
+                if keys.len() > 1 && entries.iter().flatten().map(size).sum::<u64>() > limit {
+                    return Err(StoreError::TooLarge { limit }.into());
+                }
+            }
             for entry in &mut entries {
                 let Some(head) = entry.take_if(|entry| is_hash_head(entry)) else { continue };
                 // A paged hash that keeps changing is finally returned in a later state.

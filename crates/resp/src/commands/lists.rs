@@ -265,13 +265,11 @@ pub(super) fn ltrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
     update(context, name, List, |context, list| {
         let kept = Some(index_range(list.len(), start, stop)).filter(|kept| !kept.is_empty());
         let kept = kept.unwrap_or(0..0);
-        remove_range(context, list, kept.end..list.len(), true)?;
-        let is_end_trimmed = list.len() == kept.end;
-        let removed = remove_range(context, list, 0..kept.start, false)?;
+        let after = remove_range(context, list, kept.end..list.len(), true)?.cast_signed();
+        let before = remove_range(context, list, 0..kept.start, false)?.cast_signed();
         if let Some(batch) = &mut context.state.removal {
-            // Elements that are pushed to a trimmed end between two batches must stay.
-            let stop = if is_end_trimmed { -1 } else { (kept.end - removed - 1).cast_signed() };
-            batch.indexes = Some([(kept.start - removed).cast_signed(), stop]);
+            let shift = |index: i64| if index < 0 { index + after } else { index - before };
+            batch.indexes = Some([start, stop].map(shift));
         }
         Ok(Reply::OK)
     })

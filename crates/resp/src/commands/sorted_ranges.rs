@@ -184,9 +184,13 @@ pub(super) fn zremrange(
     update(context, name, SortedSet, |context, set| {
         let range = bounds.ranks(context, set, false)?;
         let removed = remove_range(context, set, range.clone(), true)?;
-        if let Some(batch) = context.state.removal.as_mut().filter(|_| by == RangeBy::Rank) {
-            batch.indexes =
-                Some([range.start.cast_signed(), (range.end - removed).cast_signed() - 1]);
+        if let (Some(batch), &SortedRange::Indexes(start, stop)) =
+            (&mut context.state.removal, &bounds)
+        {
+            batch.indexes = Some([
+                if start < 0 { start + removed.cast_signed() } else { start },
+                if stop < 0 { stop } else { (range.end - removed).cast_signed() - 1 },
+            ]);
         }
         Ok(removed.into())
     })

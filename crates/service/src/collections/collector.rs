@@ -102,7 +102,7 @@ impl Service {
     /// Returns whether the key in an owner record no longer names the record's tree.
     async fn is_dead(&self, owner: &Entry) -> Result<bool, ServiceError> {
         let (tree, name) = (tree_of(owner)?, owner.value.clone().ok_or_else(|| corrupt(owner))?);
-        if name.is_empty() && !self.store.capabilities().common_snapshot {
+        if name.is_empty() {
             return Ok(true);
         }
         let key = Key::from_bytes(&name).map_err(|_| corrupt(owner))?;
@@ -120,11 +120,11 @@ impl Service {
         if is_named || !self.store.may_collect_garbage() {
             return Ok(false);
         }
-        if self.store.capabilities().common_snapshot {
+        if self.store.capabilities().store_wide_order {
             return Ok(true);
         }
-        // Without common snapshots, an owner record can become visible before its head. Only a
-        // write waits for that commit, so mark the record as dead for the next round.
+        // A database can be sharded at any time, and an owner record can then become visible before
+        // its head. Only a write waits for that commit, so mark the record for the next round.
         let caller = Arc::clone(Caller::unrestricted());
         self.transact_on_key((caller, key.clone()), (1, false), move |view| {
             let head = view.get(&key, Projection::Full)?;
@@ -165,7 +165,9 @@ impl Service {
                 None => return self.delete_parts(vec![guard(Mutation::Delete)], 1).await.map(drop),
                 next if next > query.after => query.after = next,
                 _ => {
-                    return Err(RejectionReason::StoreFailed.caused_by("a listing is stuck").into());
+                    return Err(RejectionReason::StoreFailed
+                        .caused_by("a listing is stuck")
+                        .into());
                 }
             }
         }

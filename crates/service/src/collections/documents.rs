@@ -30,6 +30,16 @@ pub(crate) fn is_hash_head(entry: &Entry) -> bool {
     CollectionKind::of(entry.media_type.as_ref()) == Some(CollectionKind::Hash)
 }
 
+/// Returns whether retrying to assemble a paged hash is futile, because it is too large, too slow
+/// to read or too busy. Such a hash shows its head, so that it blocks neither listings nor the feed.
+pub(crate) fn cannot_be_assembled(error: &ServiceError) -> bool {
+    error.is_too_large_to_read()
+        || matches!(
+            error.reason(),
+            Some(RejectionReason::Contention | RejectionReason::ReadTimeout)
+        )
+}
+
 impl Service {
     /// Replaces the head of a paged hash with its JSON object. Returns `None` if the hash has
     /// changed since the head was read.
@@ -108,10 +118,7 @@ impl Service {
                 Some(head) => match Box::pin(self.document_of(head, projection, consistency)).await
                 {
                     Ok(document) => document,
-                    // Another node keeps changing the hash, which must not block the listing.
-                    Err(error) if error.reason() == Some(RejectionReason::Contention) => {
-                        Some(entry)
-                    }
+                    Err(error) if cannot_be_assembled(&error) => Some(entry),
                     Err(error) if error.is_retryable() && last.is_some() => return Ok(last),
                     Err(error) => return Err(error),
                 },
@@ -224,7 +231,7 @@ impl Service {
     }
 
     /// Returns the size of the JSON object if `entry` is a paged hash that can be assembled.
-    fn document_size(&self, entry: &Entry) -> Option<u64> {
+    pub(crate) fn document_size(&self, entry: &Entry) -> Option<u64> {
         let bytes = entry.value.as_ref().filter(|_| is_hash_head(entry))?;
         let size = CollectionHead::decode(CollectionKind::Hash, bytes).ok()?.paged()?.bytes + 1;
         (size <= self.limits().value_bytes_max as u64).then_some(size)

@@ -2,6 +2,7 @@
 //! operations that HTTP offers for collections.
 
 use bytes::Bytes;
+use kvstore_storage::Reservation;
 use kvstore_types::{
     CollectionKind, Expiry, IdempotencyKey, Key, Projection, RequestHash, Ttl,
     limits::{ELEMENTS_MAX, IDEMPOTENCY_KEPT_SECONDS},
@@ -40,6 +41,9 @@ pub struct ElementsPage {
     pub elements: Box<RawValue>,
     /// The cursor for the next page, if there are more elements.
     pub next: Option<String>,
+    /// The memory for the large elements.
+    #[serde(skip)]
+    _reservations: Vec<Reservation>,
 }
 
 /// A request to add elements to a collection, which is created if it does not exist.
@@ -123,7 +127,11 @@ pub(super) fn read_page(
     };
     let collection = Collection::open(view, key.clone(), kind)?;
     let length = collection.len();
+    // The head of a set does not store its counters, so a cursor could not stay in place.
+    let is_whole = kind == CollectionKind::Set && collection.paged_bytes().is_none();
+    let limit = if is_whole { ELEMENTS_MAX } else { limit };
     let start = match kind {
+        _ if is_whole => 0,
         CollectionKind::List => skipped.min(length),
         _ => (collection.rank_of(view, sort_key)?.saturating_add(skipped))
             .min(collection.rank_after(view, sort_key)?),
@@ -153,6 +161,7 @@ pub(super) fn read_page(
         last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
         elements: elements.ok_or_else(|| view.inconsistent_parts(key))?,
         next: next.map(|skipped| format!("{last_key:x}-{skipped:x}")),
+        _reservations: reservations,
     }))
 }
 

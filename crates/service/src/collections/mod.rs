@@ -26,6 +26,8 @@ mod paged;
 mod part_keys;
 mod requests;
 mod settings;
+#[cfg(test)]
+mod tests;
 mod tree;
 
 pub use self::{
@@ -35,7 +37,7 @@ pub use self::{
     settings::CollectionSettings,
 };
 pub(crate) use self::{
-    documents::is_hash_head,
+    documents::{cannot_be_assembled, is_hash_head},
     head::{check_inline_head, is_paged_head},
     part_keys::{AFTER_PARTS, BEFORE_PARTS, is_part},
 };

@@ -17,13 +17,16 @@ use super::{
     elements::{AppendElements, AppendOutcome, AppendStep, ElementsOutcome, read_page},
     head::CollectionHead,
 };
-use crate::{Caller, Permission, Service, ServiceError, Session, TransactionView, ViewError};
+use crate::{
+    Caller, Permission, Service, ServiceError, Session, TransactionView, ViewError,
+    limits::COMBINED_STEPS_MAX,
+};
 
 /// An operation on one collection. Its response is bytes, so that it can come from another node.
 #[derive(Serialize, Deserialize)]
 pub(super) enum CollectionRequest {
-    /// Responds with a paged hash's header followed by its JSON object. The
-    /// response is empty if the key holds anything else, or if the object would be too large.
+    /// Responds with a paged hash's header followed by its JSON object. The response is empty if
+    /// the key holds anything else, or if the object would be too large.
     Document,
     /// Responds with an `ElementsOutcome`.
     Elements { cursor: Option<String>, limit: usize },
@@ -33,14 +36,18 @@ pub(super) enum CollectionRequest {
 
 impl CollectionRequest {
     fn run(&self, view: &mut TransactionView, key: &Key) -> Result<Bytes, ViewError> {
-        let json = match self {
-            Self::Document => return document_with_header(view, key),
+        match self {
+            Self::Document => document_with_header(view, key),
             Self::Elements { cursor, limit } => {
-                serde_json::to_vec(&read_page(view, key, cursor.as_deref(), *limit)?)
+                let outcome = read_page(view, key, cursor.as_deref(), *limit)?;
+                let bytes = match &outcome {
+                    ElementsOutcome::Page(page) => page.elements.get().len(),
+                    _ => 0,
+                };
+                Ok(view.reserve(bytes)?.attach(encode(&outcome)?))
             }
-            Self::Append(append) => serde_json::to_vec(&append.run(view, key)?),
-        };
-        Ok(json.map_err(|_| ServiceError::unexpected_outcome())?.into())
+            Self::Append(append) => Ok(encode(&append.run(view, key)?)?),
+        }
     }
 }
 
@@ -60,11 +67,19 @@ impl Session<'_> {
         let Some(head) = self.store.read(key, Projection::Full, consistency).await? else {
             return Ok(ElementsOutcome::NotFound);
         };
-        let request = || CollectionRequest::Elements { cursor: cursor.map(Into::into), limit };
-        let (read, owned_key) = (request(), key.clone());
-        match self.read_unlocked(head, move |view| read.run(view, &owned_key)).await? {
-            Some(response) => decode(&response),
-            None => decode(&self.run_request(key, request()).await?),
+        let cursor = cursor.map(str::to_owned);
+        let (read_key, read_cursor) = (key.clone(), cursor.clone());
+        let read = move |view: &mut TransactionView| {
+            read_page(view, &read_key, read_cursor.as_deref(), limit)
+        };
+        match self.read_unlocked(head, read).await? {
+            Some(outcome) => Ok(outcome),
+            None => {
+                let request = CollectionRequest::Elements { cursor, limit };
+                let response = self.run_request(key, request).await?;
+                let _reservation = self.reserve(response.len() as u64)?;
+                decode(&response)
+            }
         }
     }
 
@@ -139,10 +154,11 @@ impl Service {
         key: Key,
         request: CollectionRequest,
     ) -> Result<Bytes, ServiceError> {
-        // A read runs alone, so that it sees a committed header.
+        // A read runs alone, so that it sees a committed header. Its steps keep it from being
+        // combined with other arrivals.
         let (steps, is_alone) = match &request {
             CollectionRequest::Append(append) => (1 + append.elements.get().len() / 64, false),
-            _ => (1, true),
+            _ => (COMBINED_STEPS_MAX, true),
         };
         let caller = Arc::clone(Caller::unrestricted());
         self.transact_on_key((caller, key.clone()), (steps, is_alone), move |view| {
@@ -192,6 +208,10 @@ pub(super) fn decode_document(key: &Key, response: &Bytes) -> Option<Entry> {
         media_type: None,
         value: Some(response.slice_ref(rest)),
     })
+}
+
+fn encode(outcome: &impl Serialize) -> Result<Bytes, ServiceError> {
+    serde_json::to_vec(outcome).map(Bytes::from).map_err(|_| ServiceError::unexpected_outcome())
 }
 
 fn decode<T: DeserializeOwned>(response: &[u8]) -> Result<T, ServiceError> {
