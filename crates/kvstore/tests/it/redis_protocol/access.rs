@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::wire::{LISTEN, RespClient, assert_starts_with, port, split_command};
 use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
-fn start_with_root_token(dir: &TempDir) -> ServerProcess {
+pub(super) fn start_with_root_token(dir: &TempDir) -> ServerProcess {
     ServerProcess::start_with(
         &dir.path().join("data"),
         &[&LISTEN[..], &["--log", "info,requests=debug"]].concat(),
@@ -17,7 +17,7 @@ fn start_with_root_token(dir: &TempDir) -> ServerProcess {
     )
 }
 
-fn run_token_command(server: &ServerProcess, arguments: &str) -> String {
+pub(super) fn run_token_command(server: &ServerProcess, arguments: &str) -> String {
     let mut command = kvstore(&["token"]);
     command
         .args(arguments.split(' '))
@@ -26,7 +26,7 @@ fn run_token_command(server: &ServerProcess, arguments: &str) -> String {
     expect_exit(&run(command, b""), 0).trim().to_owned()
 }
 
-fn authenticate(server: &ServerProcess, token: &str) -> RespClient {
+pub(super) fn authenticate(server: &ServerProcess, token: &str) -> RespClient {
     let mut wire = RespClient::connect(server);
     assert_eq!(wire.query(&format!("AUTH {token}")), "+OK");
     wire

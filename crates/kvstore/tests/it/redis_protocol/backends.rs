@@ -11,6 +11,7 @@ use kvstore_testkit::{PostgresOptions, PostgresServer};
 use super::{
     differential::compare,
     durability::transfer,
+    generator::CommandMix,
     wire::{LISTEN, RespClient, WireReply, assert_starts_with, port},
 };
 use crate::support::{
@@ -58,7 +59,7 @@ fn nodes_share_keys(servers: &[ServerProcess]) {
 
 /// Runs `scenario`, and retries it if it fails while a leader election takes place. A busy machine
 /// can cause an election, during which commands are rejected or have an unknown outcome.
-fn retry_on_election(servers: &[ServerProcess], scenario: impl Fn()) {
+pub(super) fn retry_on_election<T>(servers: &[ServerProcess], scenario: impl Fn() -> T) {
     let terms = || -> Vec<String> {
         let term = |metrics: String| {
             metrics
@@ -72,13 +73,14 @@ fn retry_on_election(servers: &[ServerProcess], scenario: impl Fn()) {
     for attempt in 1.. {
         for server in servers {
             eventually("the node accepts writes", || {
-                RespClient::connect(server).query("SET ready 1 PX 100001; FLUSHALL; GET ready")
-                    == "+OK; +OK; nil"
+                RespClient::connect(server)
+                    .query("SET ready 1 PX 100001; RPUSH list 1; FLUSHALL; GET ready")
+                    == "+OK; :1; +OK; nil"
             });
         }
         let before = terms();
         match catch_unwind(AssertUnwindSafe(&scenario)) {
-            Ok(()) => return,
+            Ok(_) => return,
             Err(failure) if attempt == 5 || terms() == before => resume_unwind(failure),
             Err(_) => {}
         }
@@ -177,7 +179,9 @@ fn every_cluster_node_serves_commands_and_reports_leader_loss() {
     retry_on_election(&servers, || nodes_share_keys(&servers));
     retry_on_election(&servers, || messages_reach_all_nodes(&servers));
     for (server, seed) in servers.iter().zip(10..) {
-        retry_on_election(&servers, || compare(port(server), "2", seed, 500));
+        retry_on_election(&servers, || {
+            compare(port(server), "2", CommandMix::Everything, seed, 500)
+        });
     }
 
     servers.truncate(1);
@@ -230,5 +234,5 @@ fn every_postgres_node_serves_commands() {
     pipelined_commands_do_not_conflict(&servers);
     read_only_transactions_see_one_snapshot(&servers);
     messages_reach_all_nodes(&servers);
-    compare(port(&servers[0]), "2", 20, 2_000);
+    compare(port(&servers[0]), "2", CommandMix::Everything, 20, 2_000);
 }

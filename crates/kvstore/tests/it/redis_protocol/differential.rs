@@ -6,20 +6,31 @@ use std::collections::BTreeMap;
 use kvstore_testkit::RedisServer;
 
 use super::{
-    generator::CommandGenerator,
-    wire::{CommandArgs, RespClient, WireReply, port, split_command, start},
+    generator::{CommandGenerator, CommandMix},
+    wire::{CommandArgs, RespClient, SMALL_PAGES, WireReply, port, split_command, start},
 };
 
 /// The maximum allowed difference between the TTLs that the two servers report.
 const SKEW_SECONDS_MAX: i64 = 400;
 /// Generated times at or above this value are absolute timestamps, so they must match exactly.
 const ABSOLUTE_SECONDS_MIN: i64 = 4_000_000_000;
+/// Only Redis's compact (listpack) encodings keep hashes and the results of `ZSCAN` in order, so
+/// their size limits are raised. With one entry per stream node, approximate trimming is exact. The
+/// high timer frequency makes short timeouts of blocking commands end promptly.
+const REDIS_SETTINGS: &str = "--hash-max-listpack-value 1024 --hash-max-listpack-entries 1024 \
+    --zset-max-listpack-value 1024 --zset-max-listpack-entries 1024 --stream-node-max-entries 1 \
+    --hz 500";
+const LENGTH_COMMANDS: [&str; 5] = ["LLEN", "SCARD", "ZCARD", "XLEN", "HLEN"];
 
 fn command_name(command: &CommandArgs) -> String {
     let argument = |index: usize| {
         String::from_utf8_lossy(command.get(index).map_or(&[], Vec::as_slice)).into_owned()
     };
-    if argument(0).starts_with("EVAL") { argument(3) } else { argument(0) }
+    if argument(0).starts_with("EVAL") {
+        argument(3 + argument(2).parse().unwrap_or(0))
+    } else {
+        argument(0)
+    }
 }
 
 fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
@@ -39,14 +50,18 @@ fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
         // A script's result of 2^63 overflows, and Redis's conversion of it depends on the CPU
         // architecture.
         (
-            "INCR" | "DECR" | "INCRBY" | "DECRBY" | "HINCRBY",
+            "INCR" | "DECR" | "INCRBY" | "DECRBY" | "HINCRBY" | "BITFIELD" | "BITFIELD_RO",
             WireReply::Line(':', ours),
             WireReply::Line(':', theirs),
         ) => ours == theirs || (ours.parse(), theirs.parse()) == (Ok(i64::MAX), Ok(i64::MIN)),
+        // A script among the templates checks which members are returned.
+        ("SRANDMEMBER", WireReply::Bulk(_), WireReply::Bulk(_)) => true,
         (_, WireReply::List(our_kind, ours), WireReply::List(their_kind, theirs)) => {
             let (mut ours, mut theirs) = (ours.clone(), theirs.clone());
-            if matches!(name, "KEYS" | "SCAN")
-                && ours.iter().all(|name| matches!(name, WireReply::Bulk(_)))
+            if matches!(
+                name,
+                "KEYS" | "SCAN" | "SSCAN" | "SMEMBERS" | "SPOP" | "SUNION" | "SINTER" | "SDIFF"
+            ) && ours.iter().all(|name| matches!(name, WireReply::Bulk(_)))
             {
                 ours.sort();
                 theirs.sort();
@@ -59,19 +74,64 @@ fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
     }
 }
 
+/// Formats a command or reply for a failure message.
+fn abbreviate(text: &str) -> String {
+    text.chars().take(400).collect()
+}
+
+fn describe(command: &CommandArgs) -> String {
+    let words = command.iter().map(|word| match word.split_last_chunk::<8>() {
+        Some((start, end)) if start.len() > 32 => format!("...{}", end.escape_ascii()),
+        _ => word.escape_ascii().to_string(),
+    });
+    abbreviate(&format!("{:?}", words.collect::<Vec<_>>()))
+}
+
+/// Pairs each command with both replies. The commands of a transaction are paired with the
+/// elements of the replies to `EXEC`.
+fn pair_replies(
+    pipeline: &[CommandArgs],
+    ours: Vec<WireReply>,
+    theirs: Vec<WireReply>,
+) -> Vec<(&CommandArgs, (WireReply, WireReply))> {
+    let (mut pairs, mut queued) = (Vec::new(), Vec::new());
+    for (command, replies) in pipeline.iter().zip(ours.into_iter().zip(theirs)) {
+        match (command.first().map(Vec::as_slice), replies) {
+            (Some(b"EXEC"), (WireReply::List(_, ours), WireReply::List(_, theirs)))
+                if ours.len() == theirs.len() =>
+            {
+                pairs.extend(queued.drain(..).zip(ours.into_iter().zip(theirs)));
+            }
+            (first, (ours, theirs)) => {
+                if first == Some(b"MULTI") {
+                    queued.clear();
+                }
+                if matches!(&theirs, WireReply::Line('+', text) if text == "QUEUED") {
+                    queued.push(command);
+                }
+                pairs.push((command, (ours, theirs)));
+            }
+        }
+    }
+    pairs
+}
+
 /// Sends `commands` random commands in pipelines of varying lengths, and asserts that every reply
-/// matches Redis's reply.
-pub(super) fn compare(our_port: u16, version: &str, seed: u64, commands: usize) {
-    // Redis keeps the fields of a hash in insertion order only in its compact (listpack) encoding,
-    // so raise the value size limit of that encoding.
-    let redis = RedisServer::start(&["--hash-max-listpack-value", "1024"]).expect("Redis");
-    let (mut ours, mut theirs, mut generator) = (
-        RespClient::connect_to_port(our_port),
-        RespClient::connect_to_port(redis.port()),
-        CommandGenerator::new(seed),
-    );
+/// matches Redis's reply. Returns a length that collections of all five types have reached.
+pub(super) fn compare(
+    our_port: u16,
+    version: &str,
+    mix: CommandMix,
+    seed: u64,
+    commands: usize,
+) -> usize {
+    let redis = RedisServer::start(&REDIS_SETTINGS.split(' ').collect::<Vec<_>>()).expect("Redis");
+    let [mut ours, mut theirs] = [our_port, redis.port()].map(RespClient::connect_to_port);
+    let is_redis_7_0 = theirs.query("INFO server").contains("redis_version:7.0.");
+    let mut generator = CommandGenerator::new(seed, mix, is_redis_7_0);
     let reset = format!("HELLO {version}; DISCARD; SELECT 0; FLUSHALL");
-    let (mut sent, mut queued, mut differences) = (0, Vec::new(), BTreeMap::new());
+    let (mut sent, mut differences) = (0, BTreeMap::new());
+    let mut lengths = BTreeMap::from(LENGTH_COMMANDS.map(|name| (name, 0)));
     let mut is_diverged = true;
     for round in 0.. {
         if sent >= commands {
@@ -80,39 +140,36 @@ pub(super) fn compare(our_port: u16, version: &str, seed: u64, commands: usize) 
         if std::mem::take(&mut is_diverged) {
             let _ = (ours.query(&reset), theirs.query(&reset));
         }
-        let pipeline: Vec<CommandArgs> = (0..=round % 60).flat_map(|_| generator.step()).collect();
-        let replies = ours
-            .pipeline(&pipeline)
-            .expect("our replies")
-            .into_iter()
-            .zip(theirs.pipeline(&pipeline).expect("Redis's replies"));
-        sent += pipeline.len();
-        for (command, (ours, theirs)) in pipeline.iter().zip(replies) {
-            let pairs = match (command.first().map(Vec::as_slice), ours, theirs) {
-                (Some(b"EXEC"), WireReply::List(_, ours), WireReply::List(_, theirs))
-                    if ours.len() == theirs.len() =>
-                {
-                    queued.drain(..).zip(ours.into_iter().zip(theirs)).collect()
-                }
-                (first, ours, theirs) => {
-                    if first == Some(b"MULTI") {
-                        queued.clear();
-                    }
-                    queued.extend((theirs.to_string() == "+QUEUED").then(|| command.clone()));
-                    vec![(command.clone(), (ours, theirs))]
-                }
-            };
-            if let Some((command, (ours, theirs))) = pairs
-                .iter()
-                .find(|(command, (ours, theirs))| !is_same(&command_name(command), ours, theirs))
-            {
-                let escaped: Vec<_> =
-                    command.iter().map(|argument| argument.escape_ascii().to_string()).collect();
-                differences
-                    .entry(command_name(command))
-                    .or_insert_with(|| format!("{escaped:?}: {ours:?}, Redis {theirs:?}"));
+        let mut pipeline = Vec::new();
+        for _ in 0..=round % 60 {
+            let step = generator.step();
+            sent += step.len();
+            pipeline.extend(step.into_iter().chain(generator.checks()));
+        }
+        let pairs = pair_replies(
+            &pipeline,
+            ours.pipeline(&pipeline).expect("our replies"),
+            theirs.pipeline(&pipeline).expect("Redis's replies"),
+        );
+        for (index, (command, (ours, theirs))) in pairs.iter().enumerate() {
+            let name = command_name(command);
+            if !is_same(&name, ours, theirs) {
+                let earlier = pairs.iter().take(index).skip(index.saturating_sub(3));
+                let earlier: Vec<_> = earlier.map(|(command, _)| describe(command)).collect();
+                let [ours, theirs] = [ours, theirs].map(|reply| match reply {
+                    WireReply::Line(..) => format!("{reply:?}"),
+                    _ => abbreviate(&format!("{:?}", reply.to_string())),
+                });
+                differences.entry(name).or_insert_with(|| {
+                    let (command, earlier) = (describe(command), earlier.join(", "));
+                    format!("{command}\n  kvstore {ours}\n  Redis {theirs}\n  after {earlier}")
+                });
                 is_diverged = true;
                 break;
+            }
+            if let (Some(longest), WireReply::Line(':', length)) = (lengths.get_mut(&*name), theirs)
+            {
+                *longest = length.parse().unwrap_or(0).max(*longest);
             }
         }
     }
@@ -121,18 +178,57 @@ pub(super) fn compare(our_port: u16, version: &str, seed: u64, commands: usize) 
         "with the seed {seed}:\n{}",
         differences.into_values().collect::<Vec<_>>().join("\n")
     );
+    lengths.into_values().min().unwrap_or(0)
 }
 
 #[test]
 fn random_commands_match_redis_in_resp2() {
     let (server, _dir) = start(&[]);
-    compare(port(&server), "2", 1, 50_000);
+    compare(port(&server), "2", CommandMix::Everything, 1, 50_000);
 }
 
 #[test]
 fn random_commands_match_redis_in_resp3() {
     let (server, _dir) = start(&[]);
-    compare(port(&server), "3", 2, 50_000);
+    compare(port(&server), "3", CommandMix::Everything, 2, 50_000);
+}
+
+/// Compares `commands` commands on collections, half of them in each version of the protocol.
+fn compare_collections(mix: CommandMix, first_seed: u64, commands: usize) {
+    let has_small_pages = mix == CommandMix::CheckedCollections;
+    let pages: &[&str] = if has_small_pages { &SMALL_PAGES } else { &[] };
+    let (server, _dir) = start(&[pages, &["--collect-every-ms", "200"]].concat());
+    for (version, seed) in [("2", first_seed), ("3", first_seed + 1)] {
+        let length = compare(port(&server), version, mix, seed, commands / 2);
+        // A collection with more than 128 elements is paged at any page size.
+        let required = if has_small_pages { 50 } else { 129 };
+        assert!(length >= required, "one type of collection reached only {length} elements");
+    }
+}
+
+#[test]
+fn large_collections_match_redis() {
+    compare_collections(CommandMix::LargeCollections, 3, 10_000);
+}
+
+#[test]
+fn collections_with_small_pages_match_redis_after_every_write() {
+    compare_collections(CommandMix::CheckedCollections, 5, 4_000);
+}
+
+#[test]
+#[ignore = "takes minutes; run it with `make test-redis`"]
+fn long_run_with_default_pages_matches_redis() {
+    let (server, _dir) = start(&[]);
+    compare(port(&server), "2", CommandMix::Everything, 101, 50_000);
+    compare(port(&server), "3", CommandMix::Everything, 102, 50_000);
+    compare_collections(CommandMix::LargeCollections, 103, 150_000);
+}
+
+#[test]
+#[ignore = "takes minutes; run it with `make test-redis`"]
+fn long_run_with_small_pages_matches_redis() {
+    compare_collections(CommandMix::CheckedCollections, 105, 250_000);
 }
 
 /// Each string is a pipeline. A `+` marks a command that produces one additional reply.
@@ -151,6 +247,21 @@ const FIXED_PIPELINES: &[&str] = &[
      PX 900000 NX; ECHO id; SUBSCRIBE config; PING",
     "COMMAND GETKEYS MSET a 1 b 2; COMMAND GETKEYS EVAL x 1 k v; COMMAND GETKEYS PING x; COMMAND \
      LIST FILTERBY PATTERN hsetn*",
+    "COMMAND GETKEYS BLPOP a b 0; COMMAND GETKEYS LMPOP 2 a b LEFT; COMMAND GETKEYS BLMPOP 0 1 a \
+     LEFT; COMMAND GETKEYS XREAD COUNT 1 STREAMS a b 0 0; COMMAND GETKEYS SMOVE a b c; COMMAND \
+     GETKEYS BLMOVE a b LEFT LEFT 0",
+    "MULTI; BLPOP l 0; BRPOPLPUSH l m 0; BLMOVE l m LEFT LEFT 0; BLMPOP 0 1 l LEFT; BZPOPMIN z 0; \
+     XREAD BLOCK 0 STREAMS t $; RPUSH l a; BRPOP l 0; EXEC",
+    "XADD t 99999999999999-18446744073709551614 f v; XADD t * f v; \
+     XADD t * f v; XTRIM t MAXLEN 0; TYPE t; XLEN t; XADD t 5 f v; XADD t \
+     18446744073709551615-18446744073709551615 f v; XADD t * f v; XREAD STREAMS t \
+     18446744073709551615-18446744073709551615",
+    "RPUSH l a; EXPIREAT l 4102444800; RPUSH l b; LMOVE l l LEFT RIGHT; EXPIRETIME l; LPOP l; \
+     RPOPLPUSH l l; EXPIRETIME l; LPOP l; RPUSH l c; EXPIRETIME l",
+    "SADD s a; EXPIREAT s 4102444800; SMOVE s s a; EXPIRETIME s; WATCH s; SADD s a; SREM s b; \
+     MULTI; EXEC; WATCH s; SADD s b; MULTI; EXEC; SET s 1 KEEPTTL; GET s; EXPIRETIME s",
+    "ZADD z inf a; ZINCRBY z -inf a; ZADD z INCR -inf a; ZADD z 1 b nan c; ZCARD z; SPOP z; SADD \
+     s a; SPOP s; EXISTS s",
 ];
 
 const SCRIPTS: &[&str] = &[

@@ -5,6 +5,8 @@ mod access;
 mod backends;
 mod bad_input;
 mod channels;
+mod collection_templates;
+mod collections;
 mod contention;
 mod differential;
 mod durability;
@@ -24,4 +26,4 @@ mod shared_entries;
 mod sizes;
 mod wire;
 
-pub(crate) use wire::{port, start};
+pub(crate) use wire::{RespClient, port, start};

@@ -10,7 +10,7 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
     let mut wire = RespClient::connect(&server);
     for (ending, error) in [
         ("error('stop')", "-ERR user_script:1: stop"),
-        ("redis.call('LPUSH', 'l', 1)", "-ERR Unknown Redis command called from script"),
+        ("redis.call('SORT', 'l')", "-ERR Unknown Redis command called from script"),
         ("redis.call('HGET', 'k', 'f')", "-WRONGTYPE"),
         ("local s = 'x' while true do s = s .. s end", "-ERR the script exceeded its memory limit"),
         ("return pcall(string.rep, 'x', 2^29)", "-ERR the script exceeded its memory limit"),
@@ -33,8 +33,8 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
             "-ERR user_script:1: Found too many nested data structures (1001)",
         ),
         (
-            "for i = 0, 100 do redis.pcall('MSET', unpack(numbers(i * 200))) end",
-            "-ERR a transaction can use at most 10000 keys",
+            "for i = 0, 500 do redis.pcall('DEL', unpack(numbers(i * 200))) end",
+            "-ERR a transaction can use at most 100000 keys",
         ),
     ] {
         let numbers = "local function numbers(from) local all = {} for i = 1, 200 do all[i] = \
@@ -93,7 +93,7 @@ fn script_is_sandboxed_and_cannot_modify_globals() {
         "setfenv",
         "coroutine",
         "print",
-        "cmsgpack",
+        "struct",
     ] {
         assert!(
             wire.eval(&format!("return {name}")).contains("nonexistent global variable"),

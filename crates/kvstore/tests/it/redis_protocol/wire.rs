@@ -13,6 +13,10 @@ use crate::support::running::{DEADLINE, ServerProcess};
 
 pub(super) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 
+/// With these settings, a few dozen elements form a tree with several levels.
+pub(super) const SMALL_PAGES: [&str; 4] =
+    ["--collection-page-bytes", "64", "--hash-document-max-kb", "1"];
+
 pub(super) const TIMEOUT_ERROR: &str = "-ERR the command ran for too long and was rolled back";
 
 pub(super) type CommandArgs = Vec<Vec<u8>>;
@@ -68,10 +72,10 @@ pub(crate) fn port(server: &ServerProcess) -> u16 {
     line.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
 
-pub(super) struct RespClient(BufReader<TcpStream>);
+pub(crate) struct RespClient(BufReader<TcpStream>);
 
 impl RespClient {
-    pub(super) fn connect(server: &ServerProcess) -> Self {
+    pub(crate) fn connect(server: &ServerProcess) -> Self {
         Self::connect_to_port(port(server))
     }
 
@@ -171,7 +175,7 @@ impl RespClient {
 
     /// Sends commands separated by `; ` as one pipeline, and returns their replies separated the
     /// same way.
-    pub(super) fn query(&mut self, commands: &str) -> String {
+    pub(crate) fn query(&mut self, commands: &str) -> String {
         let replies = self
             .pipeline(&commands.split("; ").map(split_command).collect::<Vec<_>>())
             .expect("replies");

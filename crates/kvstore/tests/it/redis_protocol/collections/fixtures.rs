@@ -1,0 +1,188 @@
+//! Helpers that create and verify collections, and that observe blocked clients and stored parts.
+
+use std::{
+    io::{Read, Write},
+    ops::Range,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+};
+
+use crate::{
+    redis_protocol::wire::{
+        LISTEN, RespClient, SMALL_PAGES, TIMEOUT_ERROR, WireReply, encode, split_command,
+    },
+    support::{
+        backend::TestDatabase,
+        running::{ServerProcess, eventually},
+    },
+};
+
+/// The types of collections, as `TYPE` reports them.
+pub(super) const KINDS: [&str; 5] = ["list", "set", "zset", "stream", "hash"];
+/// With small pages, a collection of this length is paged, whatever its type.
+pub(super) const PAGED_LENGTH: usize = 30;
+pub(super) const PART_PREFIX: &str = "\u{10ffff}\u{10ffff}kv-part:";
+pub(super) const DELETED_PARTS: &str = "kvstore_collector_deleted_parts_total";
+
+/// Returns the flags of a server with small pages and a garbage collector that runs often.
+pub(super) fn flags(collect_every_ms: &str) -> Vec<&str> {
+    [&LISTEN[..], &SMALL_PAGES, &["--collect-every-ms", collect_every_ms]].concat()
+}
+
+pub(super) fn element(number: usize) -> String {
+    format!("element-{number:016}")
+}
+
+/// Returns the commands that add the numbered elements to a collection.
+pub(super) fn add(kind: &str, key: &str, numbers: Range<usize>) -> String {
+    let each = |format: &dyn Fn(usize, String) -> String, separator| {
+        let parts = numbers.clone().map(|number| format(number, element(number)));
+        parts.collect::<Vec<_>>().join(separator)
+    };
+    match kind {
+        "list" => format!("RPUSH {key} {}", each(&|_, text| text, " ")),
+        "set" => format!("SADD {key} {}", each(&|_, text| text, " ")),
+        "zset" => format!("ZADD {key} {}", each(&|score, text| format!("{score} {text}"), " ")),
+        "hash" => format!("HSET {key} {}", each(&|_, text| format!("{text} {text}"), " ")),
+        _ => each(&|number, text| format!("XADD {key} 1-{number} field {text}"), "; "),
+    }
+}
+
+/// Sends commands that must all succeed, and returns their replies.
+#[track_caller]
+pub(super) fn succeed(wire: &mut RespClient, commands: &str) -> String {
+    let replies = wire.query(commands);
+    assert!(!replies.starts_with('-') && !replies.contains("; -"), "{replies}");
+    replies
+}
+
+/// Creates one paged collection of each type, whose key is `prefix` followed by the type.
+#[track_caller]
+pub(super) fn create_all(wire: &mut RespClient, prefix: &str) {
+    for kind in KINDS {
+        succeed(wire, &add(kind, &format!("{prefix}{kind}"), 0..PAGED_LENGTH));
+    }
+}
+
+/// Asserts that a collection has exactly the first `length` elements, and that its member index
+/// agrees.
+#[track_caller]
+pub(super) fn assert_intact(wire: &mut RespClient, kind: &str, key: &str, length: usize) {
+    let each = |format: &dyn Fn(usize, String) -> String| {
+        (0..length).map(|number| format(number, element(number))).collect::<Vec<_>>().join(" ")
+    };
+    let (elements, absent) = (each(&|_, text| text), element(length));
+    let (commands, expected) = match kind {
+        "list" => (format!("LLEN {key}; LRANGE {key} 0 -1"), format!("[{elements}]")),
+        "set" => (
+            format!("SCARD {key}; SMEMBERS {key}; SMISMEMBER {key} {elements} {absent}"),
+            format!("[{elements}]; [{} :0]", each(&|_, _| ":1".into())),
+        ),
+        "zset" => (
+            format!("ZCARD {key}; ZRANGE {key} 0 -1; ZMSCORE {key} {elements} {absent}"),
+            format!("[{elements}]; [{} nil]", each(&|score, _| score.to_string())),
+        ),
+        "hash" => (
+            format!("HLEN {key}; HKEYS {key}; HMGET {key} {elements} {absent}"),
+            format!("[{elements}]; [{elements} nil]"),
+        ),
+        _ => (
+            format!("XLEN {key}; XRANGE {key} - +"),
+            format!("[{}]", each(&|number, text| format!("[1-{number} [field {text}]]"))),
+        ),
+    };
+    assert_eq!(wire.query(&commands), format!(":{length}; {expected}"), "{key}");
+}
+
+/// Asserts that the collections of [`create_all`] are unchanged.
+#[track_caller]
+pub(super) fn assert_all_intact(wire: &mut RespClient, prefix: &str) {
+    for kind in KINDS {
+        assert_intact(wire, kind, &format!("{prefix}{kind}"), PAGED_LENGTH);
+    }
+}
+
+/// Sends an idempotent command, and repeats it if it fails because the machine is slow.
+pub(super) fn query_patiently(wire: &mut RespClient, command: &str) -> String {
+    let mut replies = (0..10).map(|_| wire.query(command));
+    replies
+        .find(|reply| !reply.contains(TIMEOUT_ERROR) && !reply.contains("-TRYAGAIN"))
+        .expect("the command should finish in time")
+}
+
+/// Returns the elements of an array reply.
+#[track_caller]
+pub(super) fn items(reply: WireReply) -> Vec<WireReply> {
+    let items = if let WireReply::List(_, items) = reply { Ok(items) } else { Err(reply) };
+    items.expect("an array")
+}
+
+#[track_caller]
+pub(super) fn wait_for_blocked(observer: &mut RespClient, count: usize) {
+    let line = format!("blocked_clients:{count}\r");
+    eventually(&line, || observer.query("INFO clients").contains(&line));
+}
+
+/// Sends commands without reading their replies, and waits until the client is blocked.
+#[track_caller]
+pub(super) fn block(mut wire: RespClient, observer: &mut RespClient, commands: &str) -> RespClient {
+    let info = observer.query("INFO clients");
+    let before = info.lines().find_map(|line| line.strip_prefix("blocked_clients:")?.parse().ok());
+    let before: usize = before.expect("the number of blocked clients");
+    wire.send(&encode(&commands.split("; ").map(split_command).collect::<Vec<_>>())).expect("sent");
+    wait_for_blocked(observer, before + 1);
+    wire
+}
+
+/// Returns the value of a metric, or 0 if the server has not recorded it yet.
+pub(super) fn metric(server: &ServerProcess, name: &str) -> u64 {
+    let metrics = server.http_get("/metrics");
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.map_or(0, |value| value.parse().expect("an integer"))
+}
+
+/// Sends an HTTP request that must succeed.
+#[track_caller]
+pub(super) fn http(server: &ServerProcess, method: &str, path: &str, body: &str) {
+    let (mut stream, mut response) = (server.connect(), String::new());
+    let request = format!(
+        "{method} /kv-store/v1/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes()).expect("sent");
+    stream.read_to_string(&mut response).expect("a response");
+    assert!(response.starts_with("HTTP/1.1 20"), "{response}");
+}
+
+/// Returns the name and revision of every stored part, one per line.
+pub(super) fn stored_parts(database: &TestDatabase) -> String {
+    database.sql(&format!(
+        "SELECT substr(key, 11), revision FROM kv \
+         WHERE value IS NOT NULL AND starts_with(key, '{PART_PREFIX}') ORDER BY key"
+    ))
+}
+
+/// Runs `main` while each worker is called repeatedly, and at least once, on its own thread.
+pub(super) fn with_workers(
+    workers: impl IntoIterator<Item = impl FnMut() + Send>,
+    main: impl FnOnce(),
+) {
+    let is_done = &AtomicBool::new(false);
+    thread::scope(|scope| {
+        for mut worker in workers {
+            scope.spawn(move || {
+                worker();
+                while !is_done.load(Ordering::Relaxed) {
+                    worker();
+                }
+            });
+        }
+        let result = catch_unwind(AssertUnwindSafe(main));
+        is_done.store(true, Ordering::Relaxed);
+        if let Err(failure) = result {
+            resume_unwind(failure);
+        }
+    });
+}

@@ -1,0 +1,136 @@
+//! Tests commands on collections that reach the limits of values, replies and transactions.
+
+use super::fixtures::{
+    PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element, query_patiently,
+    succeed,
+};
+use crate::{
+    redis_protocol::wire::{
+        RespClient, SMALL_PAGES, TIMEOUT_ERROR, WireReply, assert_starts_with, start,
+    },
+    support::running::eventually,
+};
+
+const TOO_MANY_ENTRIES: &str = "-ERR a transaction can use at most 100000";
+
+/// Creates a collection, and removes all but the last `PAGED_LENGTH` of its elements with one
+/// command. That is too much for a transaction, but must succeed outside one.
+fn remove_in_batches(wire: &mut RespClient, kind: &str, length: usize) {
+    for start in (0..length).step_by(2_000) {
+        let commands = add(kind, kind, start..length.min(start + 2_000));
+        assert!(!query_patiently(wire, &commands).contains("-ERR"));
+    }
+    let removed = length - PAGED_LENGTH;
+    let (count, removal, reply, first) = match kind {
+        "list" => ("LLEN list", format!("LTRIM list -{PAGED_LENGTH} -1"), "+OK", "LINDEX list 0"),
+        _ => ("ZCARD zset", format!("ZREMRANGEBYSCORE zset 0 ({removed}"), ":", "ZRANGE zset 0 0"),
+    };
+    let replies = wire.query(&format!("MULTI; {removal}; EXEC"));
+    assert!(replies.contains(TOO_MANY_ENTRIES) || replies.ends_with(TIMEOUT_ERROR), "{replies}");
+    assert_eq!(wire.query(count), format!(":{length}"));
+    let first_reply = wire.query(&removal);
+    assert!(!first_reply.starts_with(TOO_MANY_ENTRIES), "{first_reply}");
+    // If a slow machine interrupts the removal, the repetition removes only the rest.
+    if first_reply.starts_with(':') {
+        assert_eq!(first_reply, format!(":{removed}"));
+    }
+    eventually("the removal is complete", || wire.query(&removal).starts_with(reply));
+    assert_eq!(wire.query(count), format!(":{PAGED_LENGTH}"));
+    assert_eq!(wire.query(first).trim_matches(['[', ']']), element(removed));
+}
+
+/// With small pages, each element needs several entries, so the collections can be smaller.
+#[test]
+fn range_removals_beyond_the_transaction_limit_continue_in_batches() {
+    let (server, _dir) = start(&SMALL_PAGES);
+    let mut wire = RespClient::connect(&server);
+    remove_in_batches(&mut wire, "zset", 44_000);
+    assert_eq!(
+        wire.query(&format!("ZMSCORE zset {} {}", element(7), element(43_999))),
+        "[nil 43999]"
+    );
+    remove_in_batches(&mut wire, "list", 80_000);
+}
+
+#[test]
+#[ignore = "takes a minute; run it with `make test-redis`"]
+fn long_run_removes_half_a_million_members_with_one_command() {
+    let (server, _dir) = start(&[]);
+    remove_in_batches(&mut RespClient::connect(&server), "zset", 500_000 + PAGED_LENGTH);
+}
+
+/// BullMQ's `clean` uses this many keys in one script.
+#[test]
+fn script_uses_sixty_thousand_keys() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    wire.fill((0..60_000).map(|number| format!("job:{number}")));
+    let clean = "local deleted = 0 for start = 0, 59999, 100 do local keys = {} \
+        for i = 1, 100 do keys[i] = 'job:' .. (start + i - 1) end \
+        deleted = deleted + redis.call('DEL', unpack(keys)) end return deleted";
+    // On an overloaded machine, the script cannot finish in time. It must then change nothing.
+    let reply = wire.call(&[b"EVAL", clean.as_bytes(), b"0"]).to_string();
+    let expected =
+        if reply == TIMEOUT_ERROR { (TIMEOUT_ERROR, ":60000") } else { (":60000", ":0") };
+    assert_eq!((&*reply, &*wire.query("DBSIZE")), expected);
+}
+
+#[test]
+fn member_of_16_mib_is_stored_and_a_larger_one_is_rejected() {
+    let (server, _dir) = start(&["--memory-mb", "2048"]);
+    let mut wire = RespClient::connect(&server);
+    let (member, too_large) = (vec![0xff; 16 << 20], vec![b'x'; (16 << 20) + 1]);
+    for (kind, write, read) in [
+        ("list", "RPUSH list", "RPOP list"),
+        ("zset", "ZADD zset 99", "ZRANGE zset -1 -1"),
+        ("set", "SADD set", "SMEMBERS set"),
+    ] {
+        succeed(&mut wire, &add(kind, kind, 0..3));
+        let words: Vec<_> = write.split(' ').map(str::as_bytes).collect();
+        let mut add_member =
+            |member: &[u8]| wire.call(&[&words[..], &[member]].concat()).to_string();
+        assert_starts_with(&add_member(&too_large), "-ERR ");
+        assert_starts_with(&add_member(&member), ":");
+        let last = match wire.call(&read.split(' ').map(str::as_bytes).collect::<Vec<_>>()) {
+            WireReply::List(_, mut members) => members.pop().expect("a member"),
+            reply => reply,
+        };
+        assert!(last == WireReply::Bulk(member.clone()), "{read} returned another member");
+    }
+    assert_eq!(wire.call(&[b"ZREM", b"zset", &member]).to_string(), ":1");
+    assert_eq!(wire.call(&[b"SREM", b"set", &member]).to_string(), ":1");
+    for kind in ["list", "zset", "set"] {
+        assert_intact(&mut wire, kind, kind, 3);
+    }
+}
+
+/// Redis would allocate memory for these replies until it is killed.
+#[test]
+fn huge_counts_are_rejected_or_limited_by_the_length() {
+    let (server, _dir) = start(&SMALL_PAGES);
+    let mut wire = RespClient::connect(&server);
+    create_all(&mut wire, "");
+    for command in [
+        "SRANDMEMBER set -9223372036854775807",
+        "SRANDMEMBER set -4000000000",
+        "BITFIELD bits SET u8 4000000000 1",
+    ] {
+        assert_starts_with(&wire.query(command), "-ERR ");
+    }
+    for command in ["SSCAN set 0", "ZSCAN zset 0", "HSCAN hash 0", "XRANGE stream - +"] {
+        let reply = wire.query(&format!("{command} COUNT 9223372036854775807"));
+        assert!(reply.contains(&element(PAGED_LENGTH - 1)), "{command}: {reply}");
+    }
+    for command in ["SSCAN set", "ZSCAN zset", "HSCAN hash"] {
+        let reply = wire.query(&format!("{command} 18446744073709551615"));
+        assert!(
+            reply == "[0 []]" || reply.starts_with("-ERR invalid cursor"),
+            "{command}: {reply}"
+        );
+    }
+    assert_eq!(
+        wire.query("LREM list -9223372036854775808 absent; LINDEX list -9223372036854775808"),
+        ":0; nil"
+    );
+    assert_all_intact(&mut wire, "");
+}

@@ -1,0 +1,209 @@
+//! Tests collections and busy keys that clients use through several nodes at once.
+
+use std::{sync::Mutex, thread};
+
+use super::fixtures::{
+    PAGED_LENGTH, add, assert_all_intact, create_all, element, flags, items, metric, succeed,
+    with_workers,
+};
+use crate::{
+    redis_protocol::{
+        backends::retry_on_election,
+        differential::compare,
+        generator::CommandMix,
+        wire::{RespClient, WireReply, assert_starts_with, port, split_command},
+    },
+    support::{
+        backend::TestDatabase,
+        cluster_nodes::ClusterLayout,
+        running::{ServerProcess, eventually},
+    },
+};
+
+/// Runs each scenario on an empty cluster of three nodes. The leader is the first node in the
+/// scenario's argument.
+fn on_a_cluster(scenarios: &[fn(&[&ServerProcess])]) {
+    let layout = ClusterLayout::new(3);
+    let servers = [0, 1, 2].map(|node| layout.start_with(node, &[0, 1, 2], &flags("200")));
+    for scenario in scenarios {
+        retry_on_election(&servers, || {
+            let mut nodes = servers.each_ref();
+            nodes.sort_by_cached_key(|node| metric(node, "kvstore_cluster_is_leader") == 0);
+            scenario(&nodes);
+        });
+    }
+}
+
+fn on_postgres(scenarios: &[fn(&[&ServerProcess])]) {
+    let database = TestDatabase::create();
+    let nodes = [(); 2].map(|()| database.start_node(&flags("200")));
+    for scenario in scenarios {
+        succeed(&mut RespClient::connect(nodes.first().expect("a node")), "FLUSHALL");
+        scenario(&nodes.each_ref());
+    }
+}
+
+#[test]
+fn cluster_nodes_return_consistent_collections() {
+    on_a_cluster(&[every_node_matches_redis, ranges_are_never_torn]);
+}
+
+#[test]
+fn postgres_nodes_return_consistent_collections() {
+    on_postgres(&[every_node_matches_redis, ranges_are_never_torn]);
+}
+
+#[test]
+fn cluster_nodes_share_busy_keys() {
+    on_a_cluster(&[
+        jobs_are_delivered_exactly_once,
+        scripts_with_undeclared_keys_never_fail,
+        follower_runs_a_script_that_only_it_has_loaded,
+        follower_keeps_the_state_of_its_connection,
+    ]);
+}
+
+#[test]
+fn postgres_nodes_share_a_queue() {
+    on_postgres(&[jobs_are_delivered_exactly_once]);
+}
+
+fn every_node_matches_redis(nodes: &[&ServerProcess]) {
+    let last = nodes.last().expect("a node");
+    compare(port(last), "3", CommandMix::CheckedCollections, 30, 250);
+    create_all(&mut RespClient::connect(last), "all:");
+    nodes.iter().for_each(|node| assert_all_intact(&mut RespClient::connect(node), "all:"));
+}
+
+/// One node rotates a list and a sorted set. Every state of them is a rotation of the first state,
+/// whereas pages from different states would repeat or omit an element.
+fn ranges_are_never_torn(nodes: &[&ServerProcess]) {
+    let mut writer = RespClient::connect(nodes.first().expect("a node"));
+    let elements: Vec<_> = (0..PAGED_LENGTH).map(element).collect();
+    let twice = [elements.join(" "), elements.join(" ")].join(" ");
+    succeed(&mut writer, &add("list", "list", 0..PAGED_LENGTH));
+    succeed(&mut writer, &add("zset", "zset", 0..PAGED_LENGTH));
+    // After `READONLY`, a cluster node reads its own copy while it applies the leader's writes.
+    let modes = nodes.iter().skip(1).flat_map(|node| [(node, "READWRITE"), (node, "READONLY")]);
+    let readers = modes.map(|(node, mode)| {
+        let (mut reader, twice) = (RespClient::connect(node), &twice);
+        assert_eq!(reader.query(&format!("EXISTS list zset; {mode}")), ":2; +OK");
+        move || {
+            for command in ["LRANGE list 0 -1", "ZRANGE zset 0 -1"] {
+                let reply = reader.query(command);
+                let range = reply.trim_matches(['[', ']']);
+                let is_rotation = twice.contains(range) && range.len() == twice.len() / 2;
+                assert!(is_rotation || reply.starts_with("-TRYAGAIN"), "{command}: {reply}");
+            }
+        }
+    });
+    with_workers(readers, || {
+        for element in elements.iter().cycle().take(3 * PAGED_LENGTH) {
+            let commands =
+                format!("LMOVE list list LEFT RIGHT; ZINCRBY zset {PAGED_LENGTH} {element}");
+            assert_starts_with(&succeed(&mut writer, &commands), element);
+        }
+    });
+}
+
+/// The timeouts are so short that they often end while an attempt to pop is being committed.
+fn jobs_are_delivered_exactly_once(nodes: &[&ServerProcess]) {
+    const JOBS: usize = 200;
+    let received = &Mutex::new(Vec::new());
+    let consumers = nodes.iter().cycle().take(20).map(|node| {
+        let mut wire = RespClient::connect(node);
+        move || {
+            let reply =
+                wire.pipeline(&[split_command("BLPOP jobs 0.001")]).expect("a reply").remove(0);
+            if !matches!(reply, WireReply::Line('*', _)) {
+                let job = items(reply).pop().expect("a job").to_string();
+                received.lock().expect("no consumer failed").push(job);
+            }
+        }
+    });
+    let mut producers: Vec<_> = nodes.iter().map(|node| RespClient::connect(node)).collect();
+    with_workers(consumers, || {
+        for (round, start) in (0..JOBS).step_by(5).enumerate() {
+            let producer = producers.get_mut(round % nodes.len()).expect("a producer");
+            let command = add("list", "jobs", start..start + 5);
+            eventually("the jobs are accepted", || {
+                !producer.query(&command).starts_with("-TRYAGAIN")
+            });
+        }
+        let producer = producers.first_mut().expect("a producer");
+        eventually("the queue is empty", || producer.query("EXISTS jobs") == ":0");
+    });
+    let mut received = received.lock().expect("no consumer failed");
+    received.sort();
+    assert_eq!(*received, (0..JOBS).map(element).collect::<Vec<_>>());
+}
+
+/// Like the scripts of BullMQ, this script declares none of its keys.
+fn scripts_with_undeclared_keys_never_fail(nodes: &[&ServerProcess]) {
+    const CALLS: usize = 20;
+    const SCRIPT: &[u8] = b"local id = redis.call('INCR', 'id') \
+        redis.call('HSET', 'job:' .. id, 'state', 'waiting') \
+        redis.call('ZADD', 'delayed', id, id) return redis.call('RPUSH', 'waiting', id) - id";
+    let clients = 4 * nodes.len();
+    thread::scope(|scope| {
+        for mut wire in nodes.iter().cycle().take(clients).map(|node| RespClient::connect(node)) {
+            scope.spawn(move || {
+                for _ in 0..CALLS {
+                    assert_eq!(wire.call(&[b"EVAL", SCRIPT, b"0"]).to_string(), ":0");
+                }
+            });
+        }
+    });
+    let total = clients * CALLS;
+    for node in nodes {
+        assert_eq!(
+            RespClient::connect(node).query("GET id; LLEN waiting; ZCARD delayed; DBSIZE"),
+            format!("{total}; :{total}; :{total}; :{}", total + 3)
+        );
+    }
+}
+
+fn follower_runs_a_script_that_only_it_has_loaded(nodes: &[&ServerProcess]) {
+    let [mut leader, mut follower] =
+        [nodes.first(), nodes.last()].map(|node| RespClient::connect(node.expect("a node")));
+    let sha = follower.query("SCRIPT LOAD return(redis.call('RPUSH',KEYS[1],1))");
+    for length in [1, 3] {
+        assert_eq!(leader.query(&format!("SCRIPT FLUSH; SCRIPT EXISTS {sha}")), "+OK; [:0]");
+        assert_eq!(follower.query(&format!("EVALSHA {sha} 1 list")), format!(":{length}"));
+        assert_eq!(leader.query("SCRIPT FLUSH"), "+OK");
+        assert_eq!(
+            follower.query(&format!("MULTI; EVALSHA {sha} 1 list; EXEC")),
+            format!("+OK; +QUEUED; [:{}]", length + 1)
+        );
+    }
+    // `EVAL` also loads its script on the node that the client is connected to.
+    let sha = leader.query("SCRIPT LOAD return(redis.call('INCR',KEYS[1]))");
+    assert_eq!(
+        follower.query(&format!("EVAL return(redis.call('INCR',KEYS[1])) 1 n; EVALSHA {sha} 1 n")),
+        ":1; :2"
+    );
+    assert_starts_with(&follower.query(&format!("EVALSHA {} 1 n", "0".repeat(40))), "-NOSCRIPT");
+}
+
+/// The leader runs these transactions, but the database, the protocol version, the watched keys and
+/// the cursors belong to the follower's connection.
+fn follower_keeps_the_state_of_its_connection(nodes: &[&ServerProcess]) {
+    let [mut leader, mut follower] =
+        [nodes.first(), nodes.last()].map(|node| RespClient::connect(node.expect("a node")));
+    succeed(&mut follower, "HELLO 3; MULTI; SELECT 3; RPUSH list a; EXEC");
+    assert_eq!(follower.query("ZINCRBY z 1.5 a; WATCH list"), ",1.5; +OK");
+    assert_eq!(leader.query("SELECT 3; RPUSH list b; ZCARD z"), "+OK; :2; :1");
+    assert_eq!(follower.query("MULTI; LPOP list; EXEC; LLEN list"), "+OK; +QUEUED; nil; :2");
+
+    succeed(&mut follower, &add("zset", "large", 0..300));
+    let (mut cursor, mut found) = ("0".to_owned(), 0);
+    loop {
+        let mut page = items(follower.call(&[b"ZSCAN", b"large", cursor.as_bytes()]));
+        found += items(page.pop().expect("members")).len() / 2;
+        cursor = page.pop().expect("a cursor").to_string();
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!(found, 300);
+}
