@@ -6,7 +6,7 @@ RELEASE := cargo build --release --locked
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test build tools package run test lint fmt docs reference bench bench-redis bench-large bench-postgres bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test build tools package run test lint fmt docs reference bench bench-redis bench-large bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -61,6 +61,9 @@ bench-large: build deps-test ## Compare 7.8 million keys with Kvrocks, over the 
 bench-postgres: build deps-test ## Measure the change feed, expiry and large batches on PostgreSQL
 	python3 -B scripts/bench/postgres_feed.py $(BIN)/kvstore
 
+bench-queues: build deps-test ## Compare job queues with Redis, and large collections with small ones
+	python3 -B scripts/bench/queues.py $(BIN)/kvstore
+
 bench-capped: tools ## Measure 16 million entries under a memory cap of 1 GiB
 	$(BIN)/kvstore-bench large
 
@@ -68,7 +71,8 @@ bench-archive: tools ## Measure a restore of 2 GB and 3.6 million writes, and th
 	$(BIN)/kvstore-bench archive
 
 # The tool exits with 3 where a part could not run; make says "Error 3" then, and itself always exits with 2.
-torture: tools ## Test one node with 200 kill -9 cycles, power loss, disk faults and archive faults
+torture: tools ## Test one node with 200 kill -9 cycles, power loss, disk faults, archive faults and 100,000 jobs
+	$(BIN)/kvstore-torture queues --nodes 1
 	$(BIN)/kvstore-torture full --cycles 200
 
 # KVSTORE_TEST_DATABASE_URL names a database of your own, WHOSE ENTRIES ARE DELETED. It is not broken, only nodes and Redis are, so make
@@ -79,6 +83,7 @@ torture-postgres: tools ## Test 50 PostgreSQL restarts, failures of Redis, nodes
 torture-cluster: tools ## Inject faults into clusters of three and five nodes, and check that deliberate bugs are caught
 	$(BIN)/kvstore-torture cluster
 	$(BIN)/kvstore-torture cluster --nodes 5 --failovers 0 --handovers 0
+	$(BIN)/kvstore-torture queues --nodes 3
 	cargo build --locked -p kvstore --features mutants --target-dir $(BIN)/../mutants
 	$(BIN)/kvstore-torture cluster-mutants --binary $(BIN)/../mutants/debug/kvstore
 
@@ -91,6 +96,13 @@ test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes fr
 
 test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of the change feed
 	$(BIN)/kvstore-torture ha --failovers 10
+
+test-queues: deps-test ## Run every job queue library on a single node, a cluster and PostgreSQL
+	scripts/install-deps.sh queues
+	cargo test --locked -p kvstore --test it -- job_queues:: --include-ignored --test-threads 2
+
+test-redis: deps-test ## Compare 500,000 random commands with the redis-server on the PATH, and remove 500,000 members at once
+	cargo test --locked -p kvstore --test it -- --ignored long_run_with long_run_removes --test-threads 2
 
 test-spreadsheet: deps ## Regenerate the CSV fixtures by opening and saving exports in LibreOffice
 	scripts/install-deps.sh spreadsheet
