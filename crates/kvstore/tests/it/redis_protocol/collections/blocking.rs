@@ -208,6 +208,7 @@ fn another_postgres_node_wakes_a_client_with_and_without_the_feed() {
 }
 
 #[test]
+#[ignore = "is slow on a loaded machine; run it with `make test-redis`"]
 fn ten_thousand_blocked_clients_each_get_one_element() {
     const CLIENTS: usize = 10_000;
     let mut files = getrlimit(Resource::Nofile);
