@@ -10,7 +10,7 @@ use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, print_line};
 use crate::{
     archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
-    postgres, power_loss, stalled_sync, sync_order,
+    postgres, power_loss, queues, stalled_sync, sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -63,6 +63,9 @@ enum TortureSubcommand {
     Ha(ha::HaTortureCommand),
     /// Test a Raft cluster with node and network failures.
     Cluster(cluster::ClusterTortureCommand),
+    /// Run a job queue while servers are killed, leadership changes, and other clients race with
+    /// the garbage collector of collections.
+    Queues(queues::QueuesTortureCommand),
     /// Run a cluster with one deliberate bug at a time, and check that every bug is detected.
     /// Requires a server built with the `mutants` feature.
     ClusterMutants(cluster::mutants::ClusterMutantsCommand),
@@ -137,6 +140,7 @@ pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
         }
         TortureSubcommand::Postgres(options) => postgres::run(&setup, options, &mut summary).await,
         TortureSubcommand::Cluster(options) => cluster::run(&setup, options, &mut summary).await,
+        TortureSubcommand::Queues(options) => queues::run(&setup, options, &mut summary).await,
         TortureSubcommand::ClusterMutants(options) => {
             summary.add("cluster mutants", cluster::mutants::run(&setup, options).await)
         }

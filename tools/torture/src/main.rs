@@ -3,7 +3,7 @@
 //!
 //! Each test has its own module. The tests cover crashes (kill -9), linearizability, fsync before
 //! acknowledgment, power loss, I/O errors, a stalled sync, a full disk, a disk that fills up under
-//! load, the archive, PostgreSQL and Redis failures, and failover.
+//! load, the archive, PostgreSQL and Redis failures, failover, and job queues.
 //!
 //! Client requests are recorded in a journal, which `verify` compares with the contents of the
 //! store. A watcher rebuilds the same contents from the change feed, and `feed` compares the
@@ -33,6 +33,7 @@ mod mount;
 mod observe;
 mod postgres;
 mod power_loss;
+mod queues;
 mod retries;
 mod round;
 mod server;

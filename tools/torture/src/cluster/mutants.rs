@@ -1,6 +1,6 @@
 //! Mutation tests for the cluster. A mutant is a server with one deliberate bug, built with the
-//! `mutants` feature. The fault rounds must detect every mutant, which shows that a passing run is
-//! meaningful.
+//! `mutants` feature. The fault rounds or the job queue test must detect every mutant, which shows
+//! that a passing run is meaningful.
 
 use std::time::Instant;
 
@@ -12,6 +12,7 @@ use super::fault::ClusterFault::{self, *};
 use super::plan;
 use super::rate::RequestRate;
 use super::rounds::ClusterRun;
+use crate::queues;
 use crate::setup::TortureSetup;
 use crate::summary::{TestReport, not_run, print_line};
 
@@ -33,14 +34,21 @@ pub(crate) struct ClusterMutantsCommand {
 }
 
 struct Mutant {
-    /// The mutant's name. To find the bug and its description, search the server code for the call
-    /// to `mutant::is` with this name (see `crates/embedded/src/mutant.rs`).
+    /// The mutant's name. To find the bug and its description, search the server code for this
+    /// name.
     name: &'static str,
-    /// The faults that expose the bug.
-    faults: &'static [ClusterFault],
+    exposed_by: MutantTest,
     /// A substring of the expected violation, so that a run that fails for another reason does not
     /// count. It is empty if the bug has many possible symptoms.
     symptom: &'static str,
+}
+
+#[derive(Clone, Copy)]
+enum MutantTest {
+    /// Rounds with these faults.
+    Rounds(&'static [ClusterFault]),
+    /// The job queue test with its default options.
+    Queues,
 }
 
 const fn mutant(
@@ -48,10 +56,10 @@ const fn mutant(
     faults: &'static [ClusterFault],
     symptom: &'static str,
 ) -> Mutant {
-    Mutant { name, faults, symptom }
+    Mutant { name, exposed_by: MutantTest::Rounds(faults), symptom }
 }
 
-const MUTANTS: [Mutant; 20] = [
+const MUTANTS: [Mutant; 21] = [
     mutant("acknowledges-before-sync", &[PowerCut], ""),
     mutant("appends-within-a-heartbeat", &[LinksSlow], ""),
     mutant("errors-mean-not-applied", &[LeaderKilled, LinksCut], ""),
@@ -76,6 +84,11 @@ const MUTANTS: [Mutant; 20] = [
     mutant("ignores-new-addresses", &[NewAddress], "did not rejoin at its new address"),
     mutant("sends-unverified-copies", &[TableByteFlipped], "received the leader's corrupt data"),
     mutant("gathers-unsynced-entries", &[LeaderSyncStalled], "MiB of memory"),
+    Mutant {
+        name: "collector-ignores-renames",
+        exposed_by: MutantTest::Queues,
+        symptom: "the collection renamed:",
+    },
 ];
 
 pub(crate) async fn run(
@@ -86,23 +99,22 @@ pub(crate) async fn run(
     let is_selected = |mutant: &&Mutant| {
         options.mutants.is_empty() || options.mutants.iter().any(|name| name == mutant.name)
     };
-    for Mutant { name, faults, symptom } in MUTANTS.iter().filter(is_selected) {
+    for Mutant { name, exposed_by, symptom } in MUTANTS.iter().filter(is_selected) {
         let started_at = Instant::now();
         let setup =
             TortureSetup { binary: setup.binary.clone(), scratch: setup.scratch.join(name) };
         std::fs::create_dir(&setup.scratch)?;
-        let deployment = match ClusterDeployment::start(&setup, 3, ("KVSTORE_MUTANT", name)).await?
-        {
-            Ok(deployment) => deployment,
-            Err(reason) => return not_run(reason),
+        let report = match exposed_by {
+            MutantTest::Rounds(faults) => run_rounds(&setup, options, name, faults).await?,
+            MutantTest::Queues => queues::run_mutant(&setup, name).await?,
         };
-        let run =
-            ClusterRun::new(deployment, RequestRate(options.rate), setup.scratch.clone()).await?;
-        let TestReport::Failed(violations) =
-            run.run_rounds(plan::steps(options.seed, faults), options.rounds).await
-        else {
-            missed.push(format!("{name} was not caught in {} rounds", options.rounds));
-            continue;
+        let violations = match report {
+            TestReport::Failed(violations) => violations,
+            TestReport::NotRun(reason) => return not_run(reason),
+            TestReport::Passed(summary) => {
+                missed.push(format!("{name} was not caught: {summary}"));
+                continue;
+            }
         };
         let seconds = started_at.elapsed().as_secs();
         match violations.iter().find(|violation| violation.contains(symptom)) {
@@ -117,4 +129,18 @@ pub(crate) async fn run(
         }
     }
     Ok(TestReport::new(missed, format!("caught: {}", caught.join(", "))))
+}
+
+async fn run_rounds(
+    setup: &TortureSetup,
+    options: &ClusterMutantsCommand,
+    name: &str,
+    faults: &[ClusterFault],
+) -> anyhow::Result<TestReport> {
+    let deployment = match ClusterDeployment::start(setup, 3, ("KVSTORE_MUTANT", name)).await? {
+        Ok(deployment) => deployment,
+        Err(reason) => return not_run(reason),
+    };
+    let run = ClusterRun::new(deployment, RequestRate(options.rate), setup.scratch.clone()).await?;
+    Ok(run.run_rounds(plan::steps(options.seed, faults), options.rounds).await)
 }

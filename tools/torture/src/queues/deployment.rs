@@ -1,0 +1,199 @@
+//! Runs a single node or a cluster with small pages and a fast collector, and injects its faults.
+
+use std::fmt;
+
+use anyhow::Context as _;
+use kvstore_client::Client;
+use kvstore_testkit::{LaunchConfig, Signal};
+
+use super::connection::QueueConnection;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
+use crate::wait::eventually;
+use crate::workload::request;
+
+const COLLECT_EVERY_MS: u32 = 10;
+
+/// Dropping the deployment kills its nodes.
+pub(super) struct QueueDeployment {
+    nodes: Vec<QueueNode>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum QueueFault {
+    LeaderKilled,
+    LeadershipTransferred,
+    FollowerKilled,
+    AllKilled,
+}
+
+struct QueueNode {
+    launch: LaunchConfig,
+    http: Client,
+    redis: redis::Client,
+    /// `None` while the node is down.
+    server: Option<ServerUnderTest>,
+}
+
+impl QueueDeployment {
+    pub(super) async fn start(
+        setup: &TortureSetup,
+        count: usize,
+        page_bytes: u32,
+        mutant: Option<&str>,
+    ) -> anyhow::Result<Self> {
+        let mut nodes = Vec::new();
+        for number in 1..=count {
+            let mut launch = setup.launch(&format!("queues-{number}-of-{count}"))?;
+            let address = format!("127.0.0.1:{}", kvstore_testkit::free_port()?);
+            let redis = redis::Client::open(format!("redis://{address}"))?;
+            launch.environment.extend([
+                ("KVSTORE_REDIS_LISTEN", address.into()),
+                ("KVSTORE_COLLECTION_PAGE_BYTES", page_bytes.to_string().into()),
+                ("KVSTORE_HASH_DOCUMENT_MAX_KB", "1".into()),
+                ("KVSTORE_COLLECT_EVERY_MS", COLLECT_EVERY_MS.to_string().into()),
+            ]);
+            launch.environment.extend(mutant.map(|name| ("KVSTORE_MUTANT", name.into())));
+            let http = Client::new(&launch.url(), None)?;
+            nodes.push(QueueNode { launch, http, redis, server: None });
+        }
+        if count > 1 {
+            let urls = nodes.iter().map(|node| node.launch.url()).collect::<Vec<_>>().join(",");
+            for node in &mut nodes {
+                node.launch.environment.insert("REPLICA_NODES", urls.clone().into());
+            }
+        }
+        let mut deployment = Self { nodes };
+        deployment.start_stopped_nodes().await?;
+        Ok(deployment)
+    }
+
+    pub(super) fn connection(&self) -> QueueConnection {
+        QueueConnection::new(self.nodes.iter().map(|node| node.redis.clone()).collect())
+    }
+
+    pub(super) fn launches(&self) -> impl Iterator<Item = &LaunchConfig> {
+        self.nodes.iter().map(|node| &node.launch)
+    }
+
+    /// Returns an endless sequence of the faults that apply to this deployment.
+    pub(super) fn fault_plan(&self) -> impl Iterator<Item = QueueFault> + use<> {
+        use QueueFault::*;
+        let faults = if self.nodes.len() == 1 {
+            vec![AllKilled]
+        } else {
+            vec![LeaderKilled, LeadershipTransferred, FollowerKilled, AllKilled]
+        };
+        faults.into_iter().cycle()
+    }
+
+    /// Injects a fault, and returns when the deployment can work again. If a majority survives,
+    /// the killed node stays down.
+    pub(super) async fn inject(&mut self, fault: QueueFault) -> anyhow::Result<()> {
+        let count = self.nodes.len();
+        let other_than = |index: usize| (index + rand::random_range(1..count)) % count;
+        match fault {
+            QueueFault::LeaderKilled => {
+                let leader = self.leader().await?;
+                self.kill(&[leader]).await?;
+                self.leader().await.map(drop)
+            }
+            QueueFault::LeadershipTransferred => {
+                self.transfer_leadership(other_than(self.leader().await?)).await
+            }
+            QueueFault::FollowerKilled => {
+                let follower = other_than(self.leader().await?);
+                self.kill(&[follower]).await
+            }
+            QueueFault::AllKilled => {
+                self.kill(&Vec::from_iter(0..count)).await?;
+                self.start_stopped_nodes().await
+            }
+        }
+    }
+
+    /// Starts the nodes that are down, and waits until every node has caught up.
+    pub(super) async fn start_stopped_nodes(&mut self) -> anyhow::Result<()> {
+        for node in &mut self.nodes {
+            match &mut node.server {
+                Some(server) => server.process.check_running()?,
+                None => node.server = Some(ServerUnderTest::start(&node.launch).await?),
+            }
+        }
+        for node in &self.nodes {
+            eventually("the node to serve reads", async || {
+                anyhow::Ok(request::get(&node.http, "probe").await?)
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM to each node and checks that it exits cleanly.
+    pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
+        for server in self.nodes.iter_mut().filter_map(|node| node.server.take()) {
+            let status = server.stop().await?;
+            anyhow::ensure!(status.success(), "a node exited with {status} after SIGTERM");
+        }
+        Ok(())
+    }
+
+    /// Kills nodes simultaneously. It is an error if one of them has already exited.
+    async fn kill(&mut self, indexes: &[usize]) -> anyhow::Result<()> {
+        let mut servers = Vec::new();
+        for &index in indexes {
+            let node = self.nodes.get_mut(index).context("no such node")?;
+            let mut server = node.server.take().context("the node is already down")?;
+            server.process.check_running()?;
+            server.process.signal(Signal::KILL)?;
+            servers.push(server);
+        }
+        for server in servers {
+            server.kill().await?;
+        }
+        Ok(())
+    }
+
+    async fn transfer_leadership(&self, target: usize) -> anyhow::Result<()> {
+        let node = self.nodes.get(target).context("no such node")?;
+        eventually("the leadership transfer", async || {
+            // A node lists itself first.
+            let members = node.http.members().await?;
+            node.http.transfer_leadership(&members.first().context("no members")?.id).await?;
+            anyhow::ensure!(self.leader().await? == target, "another node is the leader");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Waits until a running node reports that it is the leader and no node knows a later term.
+    async fn leader(&self) -> anyhow::Result<usize> {
+        eventually("a leader", async || {
+            let mut views = Vec::new();
+            for (index, node) in self.nodes.iter().enumerate() {
+                if node.server.is_some() {
+                    let health = node.http.health().await?.document;
+                    let term = health.pointer("/cluster/term").and_then(|term| term.as_u64());
+                    let role = health.pointer("/cluster/role");
+                    views.push((term, role.is_some_and(|role| role == "leader"), index));
+                }
+            }
+            match views.iter().max() {
+                Some(&(_, true, index)) => Ok(index),
+                _ => anyhow::bail!("(term, is leader, index) of each node: {views:?}"),
+            }
+        })
+        .await
+    }
+}
+
+impl fmt::Display for QueueFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::LeaderKilled => "leader killed",
+            Self::LeadershipTransferred => "leadership transferred",
+            Self::FollowerKilled => "follower killed",
+            Self::AllKilled => "every node killed",
+        })
+    }
+}
