@@ -59,11 +59,14 @@ steps_beside() {
     step "short torture over PostgreSQL" "$built/kvstore-torture" postgres --restarts 4 --histories 1 --changes 3000
     step "short torture of a cluster" with_private_mounts "$built/kvstore-torture" cluster --failovers 2 --handovers 2 --rate 200 \
         --rounds 3 --seed 1 --faults all-killed,power-cut,leader-isolated,node-paused,node-replaced,lead-moved
+    step "short torture of job queues" "$built/kvstore-torture" queues --jobs 400 --faults 2
     # Everything that is measured, for a moment: whether it works, not how fast it is.
     step "short bench" "$built/kvstore-bench" --quick \
         --only hot-get --only put --only batch --only pages --only mixed --only latency --only transfers --only changes --only postgres --only cluster
     step "short bench of the PostgreSQL change feed" python3 -B scripts/bench/postgres_feed.py "$built/kvstore" \
         --rounds 1 --seconds 0.3 --keys 1000 --expiry-seconds 1 --batches 2
+    step "short bench of job queues" python3 -B scripts/bench/queues.py "$built/kvstore" --rounds 1 --seconds 0.2 \
+        --only lpush zadd scripts large-list drain --members 500 --small 200 --large 400 --drain-mb 1
     for data_set in small large; do
         step "short comparison of the $data_set data set" python3 -B scripts/bench/compare.py "$data_set" "$built/kvstore" \
             --keys 20000 --rounds 1 --seconds 1

@@ -48,8 +48,15 @@ class Server:
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def peak_memory_mib(self) -> int:
+        return self.status_mib("VmHWM")
+
+    def mapped_mib(self) -> int:
+        """Returns the resident memory that belongs to mapped files, such as the executable."""
+        return self.status_mib("RssFile")
+
+    def status_mib(self, field: str) -> int:
         status = Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(status.partition("VmHWM:")[2].split()[0]) >> 10
+        return int(status.partition(f"{field}:")[2].split()[0]) >> 10
 
     def disk_mib(self) -> int:
         return int(subprocess.check_output(["du", "-sm", self.directory]).split()[0])
@@ -61,14 +68,14 @@ def free_port() -> int:
 
 
 @contextmanager
-def started(programs: dict[str, str]) -> Iterator[list[Server]]:
-    """Starts each program with an empty temporary directory."""
+def started(programs: dict[str, str], *extra: str) -> Iterator[list[Server]]:
+    """Starts each program with an empty temporary directory and the `extra` options."""
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvstore-bench-")))
-        yield [start(stack, name, program, root) for name, program in programs.items()]
+        yield [start(stack, name, program, root, *extra) for name, program in programs.items()]
 
 
-def start(stack: ExitStack, name: str, program: str, root: Path) -> Server:
+def start(stack: ExitStack, name: str, program: str, root: Path, *extra: str) -> Server:
     """Starts a peer, or kvstore if `name` is not a peer's name. `stack` stops it."""
     directory, port, http_port = root / name, free_port(), None
     directory.mkdir()
@@ -81,6 +88,7 @@ def start(stack: ExitStack, name: str, program: str, root: Path) -> Server:
         http_port = free_port()
         options = ["serve", "--listen", f"{HOST}:{http_port}", "--redis-listen", f"{HOST}:{port}"]
         options += ["--data-dir", str(directory)]
+    options += extra
     log_path = root / f"{name}.log"
     with log_path.open("wb") as log:
         process = subprocess.Popen(
