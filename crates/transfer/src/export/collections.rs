@@ -2,8 +2,8 @@
 //!
 //! If a list or sorted set changes between two pages, or if any collection is replaced by another
 //! type, the export starts that collection again. The lines of the abandoned attempt stay in the
-//! output, because a pipe cannot take them back, and the first line of the next attempt replaces
-//! them.
+//! output, because a pipe cannot take them back, so a line that deletes the key follows them. The
+//! next attempt cannot be relied on to replace them, because an import skips it if it has expired.
 
 use std::sync::Arc;
 
@@ -18,7 +18,10 @@ use super::{
 };
 use crate::{
     append_line::{AppendField, AppendLine},
-    limits::{EXPORT_COLLECTION_ATTEMPTS_MAX, IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
+    limits::{
+        EXPORT_COLLECTION_ATTEMPTS_MAX, IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX,
+        IMPORT_LINE_BYTES_MAX,
+    },
     retry::OutageTracker,
 };
 
@@ -30,7 +33,7 @@ pub(super) struct CollectionReader<'a> {
     format: Arc<ExportEntryFormat>,
     /// The number of attempts that have been abandoned.
     failed_attempts: u32,
-    /// Whether any attempt has produced lines.
+    /// Whether the current attempt has produced lines.
     has_lines: bool,
     /// The attempt in progress, if it has read its first page.
     attempt: Option<ReadAttempt>,
@@ -74,18 +77,18 @@ impl<'a> CollectionReader<'a> {
                     self.key
                 );
             }
+            if std::mem::take(&mut self.has_lines) {
+                let mut lines = serde_json::to_vec(&AppendLine::deletion(&self.key))?;
+                lines.push(b'\n');
+                return Ok(CollectionLines { lines, end: None });
+            }
         }
     }
 
     /// Starts an attempt. Returns `None` if the key changed between the requests.
     async fn first_page(&mut self) -> anyhow::Result<Option<CollectionLines>> {
         let Some(entry) = self.outage.retry(|| self.client.get(&self.key)).await? else {
-            let mut lines = Vec::new();
-            if self.has_lines {
-                serde_json::to_writer(&mut lines, &AppendLine::deletion(&self.key))?;
-                lines.push(b'\n');
-            }
-            return Ok(Some(CollectionLines { lines, end: Some(false) }));
+            return Ok(Some(CollectionLines { lines: Vec::new(), end: Some(false) }));
         };
         match self.read_page(None).await {
             Ok(Some(page)) => self.page_lines(page, entry.expires_at, true).map(Some),
@@ -161,8 +164,17 @@ impl<'a> CollectionReader<'a> {
                 append: AppendField { kind: page.kind, replace, last_id, elements },
                 expires_at: expires_at.clone(),
             };
+            let start = lines.len();
             serde_json::to_writer(&mut lines, &line)?;
             lines.push(b'\n');
+            if lines.len() - start > IMPORT_LINE_BYTES_MAX {
+                bail!(ExportImpossible(format!(
+                    "the collection {:?} has an element that exceeds the import limit of \
+                     {IMPORT_LINE_BYTES_MAX} bytes as JSON; use `kvstore backup`, or exclude the \
+                     key with --prefix, --start or --end",
+                    self.key
+                )));
+            }
             if rest.is_empty() {
                 break;
             }

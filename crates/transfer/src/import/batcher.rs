@@ -82,6 +82,7 @@ pub(super) struct Batcher {
     pending: PendingBatch,
     /// The key of the last line that appended to a collection.
     collection: Option<Key>,
+    previous_line: PreviousLine,
     /// The input offset at which the pending batch starts. `offset` is the end of the last line.
     batch_start: u64,
     offset: u64,
@@ -89,6 +90,15 @@ pub(super) struct Batcher {
     losses: DataLosses,
     /// Returns the number of bytes read from the input file.
     bytes_read: Box<dyn Fn() -> u64 + Send>,
+}
+
+/// The kind of the last line that was not blank. A line that cannot be parsed may be part of a
+/// collection, and only its neighbors can show that.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PreviousLine {
+    Append,
+    Skipped,
+    Other,
 }
 
 struct PendingBatch {
@@ -164,6 +174,8 @@ pub(super) enum ParsedLine<'a> {
         key: Key,
     },
     Append(Box<AppendRequest>),
+    /// An invalid line that appends to a collection. The import always stops here.
+    InvalidAppend(String),
     Blank,
     /// The line is invalid but can be fixed. The import stops here unless `--skip-invalid` is set.
     Invalid(String),
@@ -189,6 +201,7 @@ impl Batcher {
             detects_documents: false,
             pending: PendingBatch::new(),
             collection: None,
+            previous_line: PreviousLine::Other,
             batch_start: 0,
             offset: 0,
             totals: ImportTotals::default(),
@@ -284,6 +297,7 @@ impl Batcher {
             self.pending.bytes += record.raw.len();
         }
         let line = self.next_line();
+        self.check_collection_has_no_gap(&parsed)?;
         match parsed {
             ParsedLine::Invalid(reason) if self.stops_on_invalid() => {
                 // Store everything before the invalid line, so that the import can resume from it.
@@ -293,7 +307,9 @@ impl Batcher {
                     self.unit
                 );
             }
-            ParsedLine::Invalid(reason) | ParsedLine::Unsupported(reason) => {
+            ParsedLine::Invalid(reason)
+            | ParsedLine::InvalidAppend(reason)
+            | ParsedLine::Unsupported(reason) => {
                 self.totals.skipped += 1;
                 self.send(ReaderMessage::Invalid {
                     location: format!("{} {line}", self.unit),
@@ -331,6 +347,36 @@ impl Batcher {
         self.totals.lines += 1;
         self.advance(record.raw);
         Ok(())
+    }
+
+    /// Stops the import if skipping an invalid line could leave a gap in a collection, or make the
+    /// following lines extend the value that it should have replaced.
+    fn check_collection_has_no_gap(&mut self, parsed: &ParsedLine<'_>) -> anyhow::Result<()> {
+        let reason = match (parsed, self.previous_line) {
+            (ParsedLine::Blank, _) => return Ok(()),
+            (ParsedLine::InvalidAppend(reason), _)
+            | (ParsedLine::Invalid(reason), PreviousLine::Append) => {
+                self.flush()?;
+                reason.as_str()
+            }
+            // Do not flush, so that a resumed import reads the invalid line again.
+            (ParsedLine::Append(request), PreviousLine::Skipped) if !request.options.replace => {
+                "it continues a collection after an invalid line"
+            }
+            _ => {
+                self.previous_line = match parsed {
+                    ParsedLine::Append(_) => PreviousLine::Append,
+                    ParsedLine::Invalid(_) => PreviousLine::Skipped,
+                    _ => PreviousLine::Other,
+                };
+                return Ok(());
+            }
+        };
+        anyhow::bail!(
+            "{} {}: {reason}; fix the input, because the lines of a collection cannot be skipped",
+            self.unit,
+            self.next_line()
+        )
     }
 
     /// Sends a line that appends to a collection as a separate batch. Batches with the same key

@@ -91,7 +91,7 @@ pub(super) fn parse_line<'a>(
                 Lines::Entries => SystemClock::default().now(),
             };
             let request = parse_append_line(text, now).map(Box::new);
-            (request.map_or_else(ParsedLine::Invalid, ParsedLine::Append), None)
+            (request.map_or_else(ParsedLine::InvalidAppend, ParsedLine::Append), None)
         }
         Err(error) => match str::from_utf8(text)
             .map_err(|_| TranslateError::UnknownFormat)

@@ -177,8 +177,31 @@ fn list_that_changes_during_an_export_is_read_again() {
     store_long_list(&source);
     import(export_while(&source, |_| drop(source.client(&["delete", "jobs"], b""))));
     expect_exit(&target.client(&["get", "jobs"], b""), 1);
+
+    // The abandoned lines must not remain if the import skips the second attempt as expired.
+    store_long_list(&source);
+    let expire = || drop(call(&source, "PATCH kv/jobs/", &json!({ "ttl": 86_400 })));
+    let (lines, output) =
+        export_while(&source, |attempt| (attempt == 1).then(expire).unwrap_or_default());
+    import((lines.replace("\"expires_at\":\"2", "\"expires_at\":\"1"), output));
+    expect_exit(&target.client(&["get", "jobs"], b""), 1);
     source.stop();
     target.stop();
+}
+
+#[test]
+fn export_fails_if_an_element_is_too_large_to_import() {
+    let dir = TempDir::new().expect("a directory");
+    let limits = ["--max-body-bytes", "100000000", "--memory-mb", "4096"];
+    let server = ServerProcess::start(&dir.path().join("data"), &limits);
+    // Each control character takes six bytes in JSON.
+    let body = json!({ "type": "list", "elements": ["\u{1}".repeat(11 << 20)] });
+    call(&server, "POST elements/jobs/", &body);
+    let output = server.client(&["export", "--dry-run"], b"");
+    expect_exit(&output, 2);
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("\"jobs\"") && stderr.contains("kvstore backup"), "{stderr}");
+    server.stop();
 }
 
 #[test]
@@ -245,10 +268,12 @@ fn invalid_or_expired_append_lines_are_not_stored() {
     for (invalid, reason) in [
         (line(json!({ "type": "tree", "elements": [] })), "unknown variant"),
         (line(json!({ "type": "list", "elements": [], "front": true })), "unknown field"),
+        (json!({ "key": "k", "value": "v", "ttl": 0 }), "after an invalid line"),
         (line(json!({ "type": "list", "elements": "a" })), "must be an array"),
         (line(json!({ "type": "list", "elements": vec![""; 10_001] })), "the limit for a line"),
     ] {
-        let output = server.client(&["import", "-"], format!("{invalid}\n{valid}\n").as_bytes());
+        let input = format!("{invalid}\n{valid}\n");
+        let output = server.client(&["import", "-", "--skip-invalid"], input.as_bytes());
         expect_exit(&output, 2);
         assert!(text(&output.stderr).contains(reason), "{}", text(&output.stderr));
     }
