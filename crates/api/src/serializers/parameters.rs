@@ -33,6 +33,7 @@ pub(crate) struct CollectionKeyInPath {
 #[into_params(parameter_in = Query)]
 pub(crate) struct ElementsOptions {
     /// The maximum number of elements on the page. Values above 10,000 are reduced to that limit.
+    /// A small set is returned whole.
     #[param(minimum = 1, default = 100, required = false, nullable = false)]
     limit: Option<usize>,
     /// The `next_cursor` from the previous page.

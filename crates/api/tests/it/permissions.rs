@@ -141,6 +141,48 @@ const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
     ),
     ("POST /kv-store/v1/read/", "/read/", "", r#"{"keys":["a/1"]}"#, RequiredPermission::Read),
     ("POST /kv-store/v1/read/", "", "/read/", r#"{"keys":["a/1","b"]}"#, RequiredPermission::Read),
+    (
+        "GET /kv-store/v1/elements/{key}/",
+        "/elements/a/l/",
+        "/elements/l/",
+        "",
+        RequiredPermission::Read,
+    ),
+    (
+        "GET /kv-store/v1/elements/",
+        "/elements/?key=a/l",
+        "/elements/?key=l",
+        "",
+        RequiredPermission::Read,
+    ),
+    (
+        "HEAD /kv-store/v1/elements/{key}/",
+        "/elements/a/l/",
+        "/elements/l/",
+        "",
+        RequiredPermission::Read,
+    ),
+    (
+        "HEAD /kv-store/v1/elements/",
+        "/elements/?key=a/l",
+        "/elements/?key=l",
+        "",
+        RequiredPermission::Read,
+    ),
+    (
+        "POST /kv-store/v1/elements/{key}/",
+        "/elements/a/l/",
+        "/elements/l/",
+        APPEND_BODY,
+        RequiredPermission::ReadAndWrite,
+    ),
+    (
+        "POST /kv-store/v1/elements/",
+        "/elements/?key=a/l",
+        "/elements/?key=l",
+        APPEND_BODY,
+        RequiredPermission::ReadAndWrite,
+    ),
     ("POST /kv-store/v1/restore/", "", "/restore/", RESTORE_BODY, RequiredPermission::Write),
     ("GET /kv-store/v1/changes/", "/changes/?prefix=a/", "/changes/", "", RequiredPermission::Read),
     (
@@ -205,6 +247,7 @@ const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
     ("HEAD /metrics", "/../../metrics", "", "", RequiredPermission::Metrics),
 ];
 
+const APPEND_BODY: &str = r#"{"type":"list","elements":["x"]}"#;
 const RESTORE_BODY: &str = concat!(
     r#"{"if_applied_revision":0,"items":[{"key":"a/1","value":"x","version":1,"revision":1,"#,
     r#""created_at":"2026-11-22T21:00:00.000000Z","updated_at":"2026-11-22T21:00:00.000000Z"}]}"#
