@@ -101,8 +101,8 @@ test-queues: deps-test ## Run every job queue library on a single node, a cluste
 	scripts/install-deps.sh queues
 	cargo test --locked -p kvstore --test it -- job_queues:: --include-ignored --test-threads 2
 
-test-redis: deps-test ## Compare 500,000 random commands with the redis-server on the PATH, and remove 500,000 members at once
-	cargo test --locked -p kvstore --test it -- --ignored long_run_with long_run_removes --test-threads 2
+test-redis: deps-test ## Compare 500,000 random commands with the redis-server on the PATH, and run the other long Redis tests
+	cargo test --locked -p kvstore --test it -- --ignored redis_protocol:: --test-threads 2
 
 test-spreadsheet: deps ## Regenerate the CSV fixtures by opening and saving exports in LibreOffice
 	scripts/install-deps.sh spreadsheet
