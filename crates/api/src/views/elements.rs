@@ -156,8 +156,9 @@ async fn append(
         AppendOutcome::WrongType => Err(ApiProblem::new(
             ProblemKind::WrongType,
             format!(
-                "The key holds a value that is not a {}. Use another key, or send \"replace\": \
-                 true to overwrite the value.",
+                "The key holds a string, a JSON document or a collection whose type is not {}. To \
+                 change a hash that is a JSON object, send a PATCH to /kv-store/v1/kv/<key>/. To \
+                 overwrite the value, send \"replace\": true.",
                 kind.name()
             ),
         )),

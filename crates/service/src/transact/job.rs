@@ -151,7 +151,8 @@ impl GroupAttempt {
             }
             let group_deadline = group_deadline.filter(|_| job.transaction.may_block);
             if index > 0 && group_deadline.is_some_and(|deadline| now >= deadline) {
-                postponed.push(job);
+                // A thread has time for a larger group, which saves commits on a busy key.
+                postponed.push(TransactionJob { needs_thread: true, ..job });
                 continue;
             }
             let is_trial = job.transaction.may_block && !is_on_thread;

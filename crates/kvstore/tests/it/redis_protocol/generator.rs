@@ -134,8 +134,8 @@ impl CommandGenerator {
         let command = self.command();
         // Do not wrap CLIENT or CONFIG in a script. Redis 7.0 and 7.2 reject them there with
         // different messages, and 7.0 validates the subcommand before it rejects the command.
-        // Redis 7.0 also rejects most blocking pops in scripts, and both versions reject `XREAD
-        // BLOCK`, which makes one attempt in kvstore.
+        // Redis 7.0 also rejects most blocking pops in scripts, and Redis rejects `XREAD BLOCK`
+        // there before it validates the other arguments.
         let is_blocking =
             matches!(command.first().map(Vec::as_slice), Some([b'B', b'L' | b'R' | b'Z', ..]));
         if matches!(command.first().map(Vec::as_slice), Some(b"CLIENT" | b"CONFIG" | b"EVAL"))

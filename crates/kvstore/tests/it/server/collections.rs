@@ -228,3 +228,34 @@ fn paged_hash_can_be_patched() {
     assert_eq!([&expiring["value"], &get(&server, "kv/hash/")["value"]], [&object, &object]);
     server.stop();
 }
+
+#[test]
+fn many_large_hashes_neither_block_the_feed_nor_exceed_the_limit_of_a_read() {
+    let dir = TempDir::new().expect("a directory");
+    let server = ServerProcess::start(&dir.path().join("data"), &["--memory-mb", "64"]);
+    let keys: Vec<_> = (0..12).map(|number| format!("hash{number}")).collect();
+    let hash = json!({ "type": "hash", "elements": [["field", "x".repeat(1_500_000)]] });
+    for key in &keys {
+        call(&server, &format!("POST elements/{key}/"), &hash);
+    }
+    let response = request(&server, "POST read/", "", &json!({ "keys": keys }));
+    assert_eq!(status(&response), "413", "{response}");
+
+    // One batch changes more hashes than fit into the memory budget.
+    let start = cursor(&changes(&server, ""));
+    let items: Vec<_> = keys.iter().map(|key| json!({ "key": key, "ttl": 3_600 })).collect();
+    call(&server, "POST batch/", &json!({ "items": items }));
+    let feed = get(&server, &format!("changes/?cursor={start}"));
+    assert_eq!(strings(&feed["changes"], Some("key")), keys);
+    server.stop();
+}
+
+#[test]
+fn small_set_is_one_page_so_that_a_removal_cannot_hide_a_member() {
+    let dir = TempDir::new().expect("a directory");
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+    call(&server, "POST elements/set/", &json!({ "type": "set", "elements": ["a", "b", "c"] }));
+    let page = get(&server, "elements/set/?limit=2");
+    assert_eq!((&page["elements"], &page["next_cursor"]), (&json!(["a", "b", "c"]), &Value::Null));
+    server.stop();
+}

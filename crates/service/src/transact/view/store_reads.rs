@@ -16,8 +16,7 @@ impl TransactionView {
     /// Call this before work that may be slow or may block.
     ///
     /// # Errors
-    /// Fails on an async worker. A transaction that [may block](super::TransactionSpec::may_block)
-    /// is then rolled back and runs again on a thread.
+    /// Fails on an async worker. The transaction is then rolled back and runs again on a thread.
     pub fn require_thread(&mut self) -> Result<(), ServiceError> {
         self.block_on_read(async { Ok(()) })
     }

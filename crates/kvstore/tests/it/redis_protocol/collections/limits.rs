@@ -54,6 +54,27 @@ fn range_removals_beyond_the_transaction_limit_continue_in_batches() {
 
 #[test]
 #[ignore = "takes a minute; run it with `make test-redis`"]
+fn long_run_keeps_the_last_elements_if_two_clients_trim_in_batches() {
+    let (server, _dir) = start(&SMALL_PAGES);
+    let mut wire = RespClient::connect(&server);
+    for (kind, length, trim, count) in [
+        ("zset", 50_000, "ZREMRANGEBYRANK zset 0 -101", "ZCARD zset"),
+        ("list", 90_000, "LTRIM list -100 -1", "LLEN list"),
+    ] {
+        for start in (0..length).step_by(2_000) {
+            succeed(&mut wire, &add(kind, kind, start..start + 2_000));
+        }
+        std::thread::scope(|scope| {
+            for mut client in [(); 2].map(|()| RespClient::connect(&server)) {
+                scope.spawn(move || succeed(&mut client, trim));
+            }
+        });
+        assert_eq!(wire.query(count), ":100", "{trim}");
+    }
+}
+
+#[test]
+#[ignore = "takes a minute; run it with `make test-redis`"]
 fn long_run_removes_half_a_million_members_with_one_command() {
     let (server, _dir) = start(&[]);
     remove_in_batches(&mut RespClient::connect(&server), "zset", 500_000 + PAGED_LENGTH);

@@ -60,6 +60,7 @@ fn cluster_nodes_share_busy_keys() {
         scripts_with_undeclared_keys_never_fail,
         follower_runs_a_script_that_only_it_has_loaded,
         follower_keeps_the_state_of_its_connection,
+        script_on_a_follower_continues_its_scan,
     ]);
 }
 
@@ -206,4 +207,13 @@ fn follower_keeps_the_state_of_its_connection(nodes: &[&ServerProcess]) {
         }
     }
     assert_eq!(found, 300);
+}
+
+fn script_on_a_follower_continues_its_scan(nodes: &[&ServerProcess]) {
+    let mut follower = RespClient::connect(nodes.last().expect("a node"));
+    follower.fill((0..1_500).map(|number| format!("key:{number}")));
+    let scan = "EVAL return(redis.call('SCAN',ARGV[1])[1]) 0";
+    let cursor = succeed(&mut follower, &format!("{scan} 0"));
+    assert_ne!(cursor, "0");
+    assert_eq!(follower.query(&format!("{scan} {cursor}")), "0");
 }
