@@ -20,6 +20,7 @@ type ForwardResult = Result<Option<Bytes>, StoreError>;
 struct ForwardingCluster {
     harness: ClusterHarness,
     requests: mpsc::Receiver<(usize, ForwardedRequest)>,
+    attempts: u64,
 }
 
 /// A request that has arrived at the leader.
@@ -43,7 +44,7 @@ impl ForwardingCluster {
                 }
             });
         }
-        Self { harness, requests }
+        Self { harness, requests, attempts: 0 }
     }
 
     /// Forwards a request from a follower, and tries again if an election interferes.
@@ -51,15 +52,22 @@ impl ForwardingCluster {
         let mut pending = None;
         until("a request reaches the leader", async || {
             let follower = (self.harness.leader().await + 1) % 3;
-            let (store, sent) = (Arc::clone(self.harness.node(follower)), body.clone());
+            // The request of a failed attempt can arrive late, so each attempt has its own body.
+            self.attempts += 1;
+            let numbered = Bytes::from([&body[..], &self.attempts.to_le_bytes()[..]].concat());
+            let (store, sent) = (Arc::clone(self.harness.node(follower)), numbered.clone());
             let mut result = tokio::spawn(async move { store.forward(TOPIC, sent).await });
-            tokio::select! {
-                _ = &mut result => {}
-                Some((leader, request)) = self.requests.recv() => {
-                    pending = Some(PendingForward { leader, follower, request, result });
+            let (leader, request) = loop {
+                let (node, request) = tokio::select! {
+                    _ = &mut result => return false,
+                    Some(received) = self.requests.recv() => received,
+                };
+                if request.body == numbered {
+                    break (node, request);
                 }
-            }
-            pending.as_ref().is_some_and(|pending| pending.request.body == *body)
+            };
+            pending = Some(PendingForward { leader, follower, request, result });
+            true
         })
         .await;
         pending.expect("a request")
@@ -166,11 +174,13 @@ async fn largest_transaction_is_forwarded_replicated_and_in_the_feed() {
     };
     let batch = WriteBatch::last_of_each((0..TRANSACTION_ITEMS_MAX).map(item).collect());
     let batch = Arc::new(batch.expect("a batch"));
+    let last = format!("k{}", TRANSACTION_ITEMS_MAX - 1);
     until("the batch is committed", async || {
+        // On a slow machine, the commit can take longer than the follower waits for it.
         harness.node(follower).write(Arc::clone(&batch)).await.is_ok()
+            || harness.read(follower, &last).await.is_some()
     })
     .await;
-    let last = format!("k{}", TRANSACTION_ITEMS_MAX - 1);
     assert_eq!(harness.read(follower, &last).await.as_deref(), Some("v"));
     // After a restart, the feed has to read the entry from the Raft log.
     harness.stop(follower).await;

@@ -1,6 +1,7 @@
 //! Tests the Redis protocol on every node of a cluster and on PostgreSQL.
 
 use std::{
+    collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::atomic::{AtomicBool, Ordering},
     thread,
@@ -57,18 +58,25 @@ fn nodes_share_keys(servers: &[ServerProcess]) {
     }
 }
 
-/// Runs `scenario`, and retries it if it fails while a leader election takes place. A busy machine
-/// can cause an election, during which commands are rejected or have an unknown outcome.
+/// The rejections that a stalled node causes even if the leader stays the same.
+const STALL_REASONS: [&str; 5] =
+    ["no_leader", "no_majority", "leader_unreachable", "node_behind", "write_stalled"];
+
+fn shows_disruption(metric: &str) -> bool {
+    metric.starts_with("kvstore_cluster_term ")
+        || (metric.starts_with("kvstore_refusals_total{")
+            && STALL_REASONS.iter().any(|reason| metric.contains(*reason)))
+}
+
+/// Runs `scenario`, and retries it if it fails while a leader election takes place or a node is
+/// stalled. A busy machine can cause both, and commands are then rejected or have an unknown
+/// outcome.
 pub(super) fn retry_on_election<T>(servers: &[ServerProcess], scenario: impl Fn() -> T) {
-    let terms = || -> Vec<String> {
-        let term = |metrics: String| {
-            metrics
-                .lines()
-                .find(|line| line.starts_with("kvstore_cluster_term "))
-                .expect("the metric")
-                .to_owned()
+    let disruptions = || -> Vec<BTreeSet<String>> {
+        let select = |metrics: String| -> BTreeSet<String> {
+            metrics.lines().filter(|line| shows_disruption(line)).map(str::to_owned).collect()
         };
-        servers.iter().map(|server| term(server.http_get("/metrics"))).collect()
+        servers.iter().map(|server| select(server.http_get("/metrics"))).collect()
     };
     for attempt in 1.. {
         for server in servers {
@@ -78,10 +86,10 @@ pub(super) fn retry_on_election<T>(servers: &[ServerProcess], scenario: impl Fn(
                     == "+OK; :1; +OK; nil"
             });
         }
-        let before = terms();
+        let before = disruptions();
         match catch_unwind(AssertUnwindSafe(&scenario)) {
             Ok(_) => return,
-            Err(failure) if attempt == 5 || terms() == before => resume_unwind(failure),
+            Err(failure) if attempt == 5 || disruptions() == before => resume_unwind(failure),
             Err(_) => {}
         }
     }

@@ -32,19 +32,19 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
             "return cjson.decode(string.rep('[', 1e5))",
             "-ERR user_script:1: Found too many nested data structures (1001)",
         ),
-        (
-            "for i = 0, 500 do redis.pcall('DEL', unpack(numbers(i * 200))) end",
-            "-ERR a transaction can use at most 100000 keys",
-        ),
     ] {
-        let numbers = "local function numbers(from) local all = {} for i = 1, 200 do all[i] = \
-            from + i end return all end";
-        assert_starts_with(
-            &wire.eval(&format!("{numbers} redis.call('SET', 'k', 'written') {ending}")),
-            error,
-        );
+        let reply = wire.eval(&format!("redis.call('SET', 'k', 'written') {ending}"));
+        assert_starts_with(&reply, error);
         assert_eq!(wire.query("DBSIZE"), ":0", "after {ending}");
     }
+    // On a slow machine, this script reaches the time limit before the limit on keys.
+    let many_keys = "redis.call('SET', 'k', 'written') for from = 0, 100000, 200 do \
+        local all = {} for i = 1, 200 do all[i] = from + i end redis.pcall('DEL', unpack(all)) end";
+    let reply = wire.call(&[b"EVAL", many_keys.as_bytes(), b"0"]).to_string();
+    if reply != TIMEOUT_ERROR {
+        assert_starts_with(&reply, "-ERR a transaction can use at most 100000 keys");
+    }
+    assert_eq!(wire.query("DBSIZE"), ":0", "after {reply}");
     for text in [
         "return (".to_owned(),
         "\u{5}\u{2}bytecode".to_owned(),

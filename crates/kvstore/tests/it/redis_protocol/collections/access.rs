@@ -38,7 +38,8 @@ fn parts_are_hidden_from_all_commands(backend: Backend) {
         format!("+OK; +QUEUED; +QUEUED; [{keys} :7]")
     );
     assert_eq!(wire.query(&format!("KEYS {PART_PREFIX}*; SCAN 0 MATCH *kv-part*")), "[]; [0 []]");
-    assert!(wire.query("INFO keyspace").contains("db0:keys=7,"));
+    // `INFO` waits only briefly for its count.
+    eventually("the keys are counted", || wire.query("INFO keyspace").contains("db0:keys=7,"));
     for kind in KINDS {
         assert_eq!(wire.query(&format!("SCAN 0 TYPE {kind}")), format!("[0 [{kind}]]"));
     }

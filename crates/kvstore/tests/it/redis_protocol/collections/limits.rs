@@ -96,6 +96,18 @@ fn script_uses_sixty_thousand_keys() {
     assert_eq!((&*reply, &*wire.query("DBSIZE")), expected);
 }
 
+/// Repeats a command while it is rolled back because the machine is slow.
+fn call_patiently(wire: &mut RespClient, command: &[&[u8]]) -> WireReply {
+    let was_too_slow = |reply: &WireReply| match reply {
+        WireReply::Line('-', text) => {
+            text.starts_with("TRYAGAIN") || TIMEOUT_ERROR.strip_prefix('-') == Some(text.as_str())
+        }
+        _ => false,
+    };
+    let mut replies = (0..10).map(|_| wire.call(command));
+    replies.find(|reply| !was_too_slow(reply)).expect("the command should finish in time")
+}
+
 #[test]
 fn member_of_16_mib_is_stored_and_a_larger_one_is_rejected() {
     let (server, _dir) = start(&["--memory-mb", "2048"]);
@@ -108,18 +120,20 @@ fn member_of_16_mib_is_stored_and_a_larger_one_is_rejected() {
     ] {
         succeed(&mut wire, &add(kind, kind, 0..3));
         let words: Vec<_> = write.split(' ').map(str::as_bytes).collect();
-        let mut add_member =
-            |member: &[u8]| wire.call(&[&words[..], &[member]].concat()).to_string();
+        let mut add_member = |member: &[u8]| {
+            call_patiently(&mut wire, &[&words[..], &[member]].concat()).to_string()
+        };
         assert_starts_with(&add_member(&too_large), "-ERR ");
         assert_starts_with(&add_member(&member), ":");
-        let last = match wire.call(&read.split(' ').map(str::as_bytes).collect::<Vec<_>>()) {
+        let read_words: Vec<_> = read.split(' ').map(str::as_bytes).collect();
+        let last = match call_patiently(&mut wire, &read_words) {
             WireReply::List(_, mut members) => members.pop().expect("a member"),
             reply => reply,
         };
         assert!(last == WireReply::Bulk(member.clone()), "{read} returned another member");
     }
-    assert_eq!(wire.call(&[b"ZREM", b"zset", &member]).to_string(), ":1");
-    assert_eq!(wire.call(&[b"SREM", b"set", &member]).to_string(), ":1");
+    assert_eq!(call_patiently(&mut wire, &[b"ZREM", b"zset", &member]).to_string(), ":1");
+    assert_eq!(call_patiently(&mut wire, &[b"SREM", b"set", &member]).to_string(), ":1");
     for kind in ["list", "zset", "set"] {
         assert_intact(&mut wire, kind, kind, 3);
     }
