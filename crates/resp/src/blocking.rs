@@ -28,7 +28,7 @@ use crate::{
 /// A command with more keys reserves memory for its places in their queues.
 const UNRESERVED_KEYS_MAX: usize = 8;
 
-/// What a blocking command waits for.
+/// A blocking command with the kind of collection that it waits for.
 pub(crate) struct BlockingCall {
     call: CommandCall,
     kind: CollectionKind,

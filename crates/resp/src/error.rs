@@ -42,7 +42,7 @@ pub(crate) enum CommandError {
     Remote(Box<RemoteError>),
 }
 
-/// An error message together with the answers of the `CommandError` methods of the same names.
+/// An error message together with the results of the `CommandError` methods of the same names.
 #[derive(Debug, Clone)]
 pub(crate) struct RemoteError {
     pub(crate) text: String,

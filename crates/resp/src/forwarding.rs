@@ -28,7 +28,7 @@ use crate::{
 
 type TransactionResult = Result<Option<CommandResults>, CommandError>;
 
-/// Where a follower runs a transaction. The most local placement of any command wins.
+/// The node on which a follower runs a transaction. The most local placement of any command wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Placement {
     Leader,

@@ -158,7 +158,8 @@ impl RespConnection<'_> {
             }
             view => view?,
         };
-        // `MEMORY USAGE` needs only the header of a value, but the whole head of a collection.
+        // `MEMORY USAGE` needs only the header of a value, but it parses the head of a
+        // collection.
         let mut sized = calls
             .iter()
             .filter(|call| call.spec.name == "memory")

@@ -57,7 +57,7 @@ pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
 pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;
 /// The time limit for reading and writing the parts of collections in one attempt of a transaction.
 pub(crate) const PARTS_TIME_MS_MAX: u64 = 5_000;
-/// The maximum number of messages in one commit. Their keys have room for four digits.
+/// The maximum number of messages in one commit. Their keys have space for four digits.
 pub(crate) const MESSAGES_MAX: usize = 10_000;
 /// A transaction reserves memory for its undeclared keys and its parts in steps of this size.
 pub(crate) const UNRESERVED_BYTES_MAX: usize = 1 << 20;

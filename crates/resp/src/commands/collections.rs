@@ -1,4 +1,4 @@
-//! What the commands for lists, sets, sorted sets, streams and paged hashes have in common.
+//! Helpers that the commands for lists, sets, sorted sets, streams and paged hashes share.
 
 use std::{ops::Range, time::Duration};
 

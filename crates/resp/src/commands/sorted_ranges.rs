@@ -16,7 +16,7 @@ use crate::{
     reply::Reply,
 };
 
-/// What the bounds of a range refer to.
+/// The kind of bounds that a range has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RangeBy {
     Rank,

@@ -55,7 +55,7 @@ impl AddOptions {
         Err(CommandError::text(problem))
     }
 
-    /// Returns a member's new score, or `None` if the options leave it alone.
+    /// Returns a member's new score, or `None` if the options leave it unchanged.
     fn new_score(&self, current: Option<f64>, score: f64) -> Result<Option<f64>, CommandError> {
         let Some(current) = current else { return Ok((!self.xx).then_some(score)) };
         let score = if self.incr { current + score } else { score };

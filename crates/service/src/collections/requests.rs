@@ -154,7 +154,7 @@ impl Service {
         key: Key,
         request: CollectionRequest,
     ) -> Result<Bytes, ServiceError> {
-        // A read runs alone, so that it sees a committed header. Its steps keep it from being
+        // A read gets its own group, so that it sees a committed header. Its steps keep it from being
         // combined with other arrivals.
         let (steps, is_alone) = match &request {
             CollectionRequest::Append(append) => (1 + append.elements.get().len() / 64, false),

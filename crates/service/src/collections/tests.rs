@@ -73,7 +73,7 @@ async fn rename_after_the_collector_has_read_the_owner_keeps_the_tree() {
     transact(&service, |view| fill(view, "a")).await.unwrap();
     let owner = stored(&service, owner_keys()).await.remove(0);
     transact(&service, |view| rename(view, "a", "b")).await.unwrap();
-    // The collector now finds no head under the old key, and goes on to delete the tree.
+    // The collector now finds no head under the old key, so it tries to delete the tree.
     service.delete_tree(owner).await.unwrap();
     service.collect_garbage().await.unwrap();
     assert_eq!(count_members(&service, "b").await.unwrap(), 50);

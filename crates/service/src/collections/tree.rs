@@ -41,7 +41,7 @@ pub(super) struct CountedTree {
     pub(super) length: u64,
 }
 
-/// Where a page that has become too large is split.
+/// The position at which a page that has become too large is split.
 #[derive(Clone, Copy)]
 enum SplitPoint {
     AfterFirst,

@@ -12,7 +12,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::changes::{changes, cursor, json_body};
-use crate::support::running::{ServerProcess, expect_exit, text};
+use crate::{
+    redis_protocol::RespClient,
+    support::running::{ServerProcess, expect_exit, text},
+};
 
 /// The keys directly before and after the reserved range, and the percent-encoded start of both.
 const BEFORE_PARTS: &str = "\u{10ffff}\u{10ffff}kv-part9";
@@ -232,7 +235,8 @@ fn paged_hash_can_be_patched() {
 #[test]
 fn many_large_hashes_neither_block_the_feed_nor_exceed_the_limit_of_a_read() {
     let dir = TempDir::new().expect("a directory");
-    let server = ServerProcess::start(&dir.path().join("data"), &["--memory-mb", "64"]);
+    let flags = ["--memory-mb", "64", "--redis-listen", "127.0.0.1:0"];
+    let server = ServerProcess::start(&dir.path().join("data"), &flags);
     let keys: Vec<_> = (0..12).map(|number| format!("hash{number}")).collect();
     let hash = json!({ "type": "hash", "elements": [["field", "x".repeat(1_500_000)]] });
     for key in &keys {
@@ -243,8 +247,10 @@ fn many_large_hashes_neither_block_the_feed_nor_exceed_the_limit_of_a_read() {
 
     // One batch changes more hashes than fit into the memory budget.
     let start = cursor(&changes(&server, ""));
-    let items: Vec<_> = keys.iter().map(|key| json!({ "key": key, "ttl": 3_600 })).collect();
-    call(&server, "POST batch/", &json!({ "items": items }));
+    let writes: Vec<_> = keys.iter().map(|key| format!("HSET {key} a b")).collect();
+    let replies =
+        RespClient::connect(&server).query(&format!("MULTI; {}; EXEC", writes.join("; ")));
+    assert!(replies.ends_with(":1]"), "{replies}");
     let feed = get(&server, &format!("changes/?cursor={start}"));
     assert_eq!(strings(&feed["changes"], Some("key")), keys);
     server.stop();

@@ -116,7 +116,8 @@ fn renamed_persisted_and_recreated_collections_survive(backend: Backend) {
         recreate(wire, kind, "recreated");
         assert_intact(wire, kind, "recreated", PAGED_LENGTH);
     };
-    let steps: [&(dyn Fn(&mut RespClient, &str) + Sync); 2] = [&persist, &replace];
+    type CollectionStep<'a> = &'a (dyn Fn(&mut RespClient, &str) + Sync);
+    let steps: [CollectionStep<'_>; 2] = [&persist, &replace];
     let workers = steps.map(|step| {
         let (mut wire, mut kinds) = (RespClient::connect(&server), KINDS.iter().cycle());
         move || step(&mut wire, kinds.next().expect("a type"))
