@@ -99,6 +99,9 @@ pub(crate) const SCRIPT_BYTES_MAX: usize = 256 << 10;
 pub(crate) const SCRIPTS_MAX: usize = 1_000;
 /// The maximum total size of the cached scripts.
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 16 << 20;
+/// The maximum total size of the bytecode that an interpreter keeps loaded. It counts toward the
+/// heap of every script, so it is small.
+pub(crate) const LOADED_SCRIPTS_BYTES_MAX: usize = 96 << 10;
 /// The heap sizes with which a script is attempted, in order, until it fits. All but the first are
 /// reserved from the memory budget.
 pub(crate) const SCRIPT_HEAPS_BYTES: [usize; 3] = [2 << 20, 16 << 20, 64 << 20];

@@ -29,13 +29,13 @@ use crate::{
 /// keys.
 fn next_group<'a, 'b>(
     requests: &'a [RespRequest<'b>],
-    belongs: impl Fn(CommandKind) -> bool,
+    belongs: impl Fn(&CommandSpec) -> bool,
 ) -> (&'a [RespRequest<'b>], usize) {
     let (mut count, mut keys) = (0, 0);
     for request in requests {
         let command_keys = request
             .valid_spec()
-            .filter(|spec| belongs(spec.kind))
+            .filter(|spec| belongs(spec))
             .map(|spec| spec.keys_max(request.argument_ranges.len()));
         match command_keys {
             Some(command_keys) if count == 0 || keys + command_keys <= GROUP_KEYS_MAX => {
@@ -86,10 +86,14 @@ impl RespConnection<'_> {
         }
         let (group, keys) = match spec.kind {
             _ if is_queued => next_group(requests, |_| false),
-            CommandKind::Get | CommandKind::Write => next_group(requests, |kind| kind == spec.kind),
-            CommandKind::Read => {
-                next_group(requests, |kind| matches!(kind, CommandKind::Get | CommandKind::Read))
+            CommandKind::Get | CommandKind::Write => {
+                next_group(requests, |other| other.kind == spec.kind)
             }
+            CommandKind::Read => next_group(requests, |other| {
+                matches!(other.kind, CommandKind::Get | CommandKind::Read)
+            }),
+            // A worker sends the scripts of all its jobs over one connection.
+            CommandKind::Script => next_group(requests, |other| other.name.starts_with("eval")),
             _ => next_group(requests, |_| false),
         };
         let demand = match spec.kind {

@@ -1,7 +1,13 @@
 //! A Luau interpreter with the Redis library. It runs one script at a time within a quota, and
 //! executes commands through a callback.
 
-use std::{cell::Cell, rc::Rc, sync::LazyLock, time::Instant};
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    rc::Rc,
+    sync::LazyLock,
+    time::Instant,
+};
 
 use bytes::Bytes;
 use kvstore_service::Budget;
@@ -22,7 +28,7 @@ use super::{
 use crate::{
     command::CommandResult,
     error::{CommandError, TIMED_OUT, display_bytes},
-    limits::TABLE_DEPTH_MAX,
+    limits::{LOADED_SCRIPTS_BYTES_MAX, TABLE_DEPTH_MAX},
     reply::Reply,
 };
 
@@ -59,6 +65,8 @@ pub(super) enum ScriptInterruption {
 pub(super) struct Interpreter {
     environment: Table,
     runner: Function,
+    /// Recently run scripts, keyed by their SHA-1 digests, and the size of their bytecode.
+    loaded: RefCell<(HashMap<String, Function>, usize)>,
     quota: Rc<Cell<ScriptQuota>>,
     lua: Lua,
 }
@@ -114,7 +122,7 @@ impl Interpreter {
         interruptible.call::<()>(require_thread)?;
         let (environment, runner) = library.call(natives)?;
         lua.set_interrupt(move |_| for_interrupt.get().check_time().map(|()| VmState::Continue));
-        Ok(Self { environment, runner, quota, lua })
+        Ok(Self { environment, runner, loaded: RefCell::default(), quota, lua })
     }
 
     /// Runs a script. After an error the interpreter must not be used again.
@@ -139,6 +147,31 @@ impl Interpreter {
         }
     }
 
+    /// Returns the script as a function. Loading a large script takes about as long as running it,
+    /// and a function can be reused because its environment is read-only.
+    fn load(&self, invocation: &ScriptInvocation<'_>) -> mlua::Result<Function> {
+        let (functions, bytes) = &mut *self.loaded.borrow_mut();
+        if let Some(function) = functions.get(invocation.sha) {
+            return Ok(function.clone());
+        }
+        let chunk = self.lua.load(invocation.bytecode).set_mode(ChunkMode::Binary);
+        let function = chunk
+            .set_name("@user_script")
+            .set_environment(self.environment.clone())
+            .into_function()?;
+        // Even a tiny function needs some memory.
+        let size = invocation.bytecode.len().max(LOADED_SCRIPTS_BYTES_MAX / 64);
+        if *bytes + size > LOADED_SCRIPTS_BYTES_MAX {
+            functions.clear();
+            *bytes = 0;
+        }
+        if size <= LOADED_SCRIPTS_BYTES_MAX {
+            functions.insert(invocation.sha.to_owned(), function.clone());
+            *bytes += size;
+        }
+        Ok(function)
+    }
+
     /// Calls the script. If a command is rejected or hits a limit, the error is stored in `fatal`
     /// and the script is aborted. This prevents the script from catching the error with `pcall` and
     /// continuing as if the command's key did not exist.
@@ -150,9 +183,7 @@ impl Interpreter {
     ) -> mlua::Result<CommandResult> {
         let (lua, quota, ScriptHost { call, command_bytes_max, budget }) =
             (&self.lua, self.quota.get(), host);
-        let chunk =
-            lua.load(invocation.bytecode).set_mode(ChunkMode::Binary).set_name("@user_script");
-        let script = chunk.set_environment(self.environment.clone()).into_function()?;
+        let script = self.load(invocation)?;
         let list = |items: &[Bytes]| {
             to_lua(lua, quota, Reply::Array(items.iter().cloned().map(Reply::Bulk).collect()))
         };

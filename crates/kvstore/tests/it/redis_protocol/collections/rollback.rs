@@ -122,3 +122,14 @@ fn hash_grows_past_the_threshold_in_pipelines_transactions_and_scripts() {
         assert_is_json_object(&server, key, LENGTH);
     }
 }
+
+#[test]
+fn pipelined_scripts_share_a_commit_but_not_a_failure_or_their_arguments() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    let push = "EVAL return(redis.call('RPUSH',KEYS[1],ARGV[1])+ARGV[1]) 1 list";
+    let replies = wire.query(&format!("{push} 10; {push} x; {push} 20; LRANGE list 0 -1"));
+    assert!(replies.starts_with(":11; -ERR") && replies.ends_with("; :22; [10 20]"), "{replies}");
+    let head = server.http_get("/kv-store/v1/kv/list/");
+    assert!(head.contains("\"version\":1,"), "{head}");
+}
