@@ -25,14 +25,14 @@ export interface Condition {
 }
 
 export interface WriteOptions extends CallOptions, Condition {
-  /** Seconds to live. */
+  /** Seconds to live. A fraction is rounded up. */
   ttl?: number;
 }
 
 /** A key with its value, revision and times. */
 export class Entry<T = any> {
   readonly key: string;
-  /** A string, bytes, or a JSON document. Bytes that are text in UTF-8 come as a string: see `bytes()`. */
+  /** A string, bytes, or a JSON document. Bytes that are text in UTF-8 come as a string: see `bytes()` and `asBytes`. */
   readonly value: T;
   readonly contentType?: string;
   /** 1 at creation, one more at each update. */
@@ -73,6 +73,20 @@ export interface ListOptions extends RangeOptions {
   keysOnly?: boolean;
   /** How many entries at most. */
   limit?: number;
+}
+
+export interface PageOptions extends ListOptions {
+  /** The maximum number of entries on the page. The default is 100. */
+  limit?: number;
+  /** The `nextCursor` of the previous page. Omit it to get the first page. */
+  cursor?: string | null;
+}
+
+/** One page of a listing. */
+export interface Page<T = any> {
+  readonly entries: Entry<T>[];
+  /** Pass this as `cursor` to get the next page. It is null on the last page. */
+  readonly nextCursor: string | null;
 }
 
 export interface WatchOptions extends CallOptions {
@@ -153,6 +167,8 @@ export interface Queue<T = any> {
   item(task: T, options?: { delayMs?: number }): BatchItem;
   /** Runs one job after the other, each at least once. A job that throws is retried; no error ends the worker. */
   work(handle: (task: T, job: Job) => unknown, options?: WorkOptions): Promise<void>;
+  /** Returns the number of jobs that are waiting, delayed or running. Failed jobs do not count. */
+  length(options?: CallOptions): Promise<number>;
   /** The jobs that have used up their attempts. They stay until they are deleted. */
   failed(): AsyncGenerator<Entry<{ task: T; attempts: number; error: string }>, void>;
 }
@@ -198,13 +214,21 @@ export interface StoreOptions extends Omit<CallOptions, "signal"> {
   token?: string;
   /** In place of the global `fetch`, as for an agent with a private authority. */
   fetch?: (url: string, init: any) => Promise<any>;
+  /** Return every value that is not a JSON document as bytes, even if it is valid text. */
+  asBytes?: boolean;
 }
 
 export class KvStore {
   /** `url` may have a path, and in a page it may be relative. */
   constructor(url?: string | URL, options?: StoreOptions);
+  /** Creates a client from KVSTORE_URL, KVSTORE_TOKEN and KVSTORE_RETRIES. Options take precedence, and an empty variable counts as unset. */
+  static fromEnv(options?: StoreOptions): KvStore;
+  /** Returns the value instead of the entry, or the default if the key is missing. */
+  get<T = any>(key: string, options: CallOptions & { default: T }): Promise<T>;
   /** The entry, or null. */
   get<T = any>(key: string, options?: CallOptions): Promise<Entry<T> | null>;
+  /** Returns whether the key exists, without transferring its value. */
+  exists(key: string, options?: CallOptions): Promise<boolean>;
   /** The entries of up to 1,000 keys at one moment, in the order of the keys, null for those that are absent. */
   getMany<T = any>(keys: Iterable<string>, options?: CallOptions): Promise<(Entry<T> | null)[]>;
   /** Stores a value. Without `ttl` an earlier expiry ends; `"keep"` keeps it. */
@@ -212,7 +236,7 @@ export class KvStore {
     key: string,
     value: T,
     options?: CallOptions & Condition & { ttl?: number | "keep"; contentType?: string },
-  ): Promise<Entry<T extends Blob | ArrayBuffer | ArrayBufferView ? Bytes : T>>;
+  ): Promise<Entry<T extends Blob | ArrayBuffer | ArrayBufferView ? Bytes : T extends Date ? string : T>>;
   /** Stores any number of values, in batches that each have the call's time; not atomic. Gives their number. */
   putMany(
     pairs: Iterable<readonly [string | number, Value]> | Record<string, Value>,
@@ -230,6 +254,8 @@ export class KvStore {
   batch(items: Iterable<BatchItem>, options?: CallOptions): Promise<(Entry | null)[]>;
   /** The entries of a range, in the order of their keys. */
   list<T = any>(options?: ListOptions): AsyncGenerator<Entry<T>, void>;
+  /** Returns up to `limit` entries of a range. To continue, repeat the call with the page's `nextCursor` as `cursor`. */
+  page<T = any>(options?: PageOptions): Promise<Page<T>>;
   /** The number of keys in a range. */
   count(options?: RangeOptions): Promise<number>;
   /** Deletes the keys that begin with a prefix, 10,000 at a time. Gives their number, less those of an answer that was lost. */
@@ -244,7 +270,10 @@ export class KvStore {
   watch<T = any>(options?: WatchOptions): Watch<T>;
   /** Runs `work` while this client alone holds the key. Throws `ConditionFailed` where another does, `LeaseLost` where it was lost. */
   lease<T>(key: string, options: LeaseOptions, work: (lease: Lease) => T | Promise<T>): Promise<T>;
-  /** The value of a key. Where it is absent one caller computes and stores it, and the others wait, up to `waitMs` (60,000). */
+  /**
+   * The value of a key. Where it is absent one caller computes and stores it, and the others wait, up to `waitMs` (60,000).
+   * A miss returns the same as a hit, so `T` should be a JSON type. For example, a Date is returned as a string.
+   */
   cached<T extends Value>(key: string, options: { ttl?: number; waitMs?: number; signal?: AbortSignal }, compute: () => T | Promise<T>): Promise<T>;
   /** A job queue with delays and retries. */
   queue<T = any>(name: string, options?: QueueOptions): Queue<T>;

@@ -3,19 +3,22 @@
 import { ConditionFailed, KvError, LeaseLost } from "./errors.js";
 import { cached, lease } from "./lease.js";
 import { Limiter } from "./limiter.js";
-import { CALL, callOptions, check, checkKey, checkRevision, checkWhole } from "./options.js";
+import { CALL, callOptions, check, checkCount, checkKey, checkRevision, checkWhole } from "./options.js";
 import { Queue } from "./queue.js";
-import { BASE, Transport, withQuery } from "./transport.js";
-import { Entry, bytesOf, entryOf, toJson, wireCondition, wireItem, wireValue } from "./values.js";
+import { BASE, Transport, baseOf, withQuery } from "./transport.js";
+import { Entry, bytesOf, entryOf, toJson, wireCondition, wireItem, wireTtl, wireValue } from "./values.js";
 import { live, watch } from "./watch.js";
 
 export { ConditionFailed, Entry, KvError, LeaseLost };
 
 const PAGE_ENTRIES_MAX = 1000;
 const COUNT_KEYS_MAX = 10_000;
+const READ_KEYS_MAX = 1000;
 const BATCH_ITEMS_MAX = 1000;
 const BATCH_CHARS_MAX = 1 << 20;
 const RANGE = ["prefix", "contains", "start", "end"];
+const LIST = [...RANGE, "reverse", "keysOnly", "limit", ...CALL];
+const STORE = ["token", "timeoutMs", "retries", "fetch", "asBytes"];
 const absent = "key-not-found";
 const CONDITION = ["ifRevision", "ifAbsent", "ifPresent"];
 
@@ -23,13 +26,33 @@ export class KvStore {
   #transport;
 
   constructor(url = "http://127.0.0.1:8000", options = {}) {
-    check(options, ["token", "timeoutMs", "retries", "fetch"]);
+    check(options, STORE);
     this.#transport = new Transport(url, options);
   }
 
+  static fromEnv(options = {}) {
+    check(options, STORE);
+    const env = globalThis.process?.env;
+    if (!env) throw new TypeError("this runtime has no process.env; use new KvStore(url, { token }) instead");
+    if (options.retries === undefined && /\D/.test(env.KVSTORE_RETRIES ?? "")) {
+      throw new TypeError(`KVSTORE_RETRIES must be a non-negative integer; got ${JSON.stringify(env.KVSTORE_RETRIES)}`);
+    }
+    const { token = env.KVSTORE_TOKEN || undefined, retries = env.KVSTORE_RETRIES ? Number(env.KVSTORE_RETRIES) : undefined } = options;
+    return new this(env.KVSTORE_URL ? baseOf(env.KVSTORE_URL, "KVSTORE_URL: ") : undefined, { ...options, token, retries });
+  }
+
   async get(key, options = {}) {
+    check(options, ["default", ...CALL]);
+    const entry = entryAt(key, await this.#transport.send("GET", pathOf(key), { absent }, options), this.#transport.asBytes);
+    if (!("default" in options)) return entry;
+    return entry ? entry.value : options.default;
+  }
+
+  async exists(key, options = {}) {
     check(options, CALL);
-    return entryAt(key, await this.#transport.send("GET", pathOf(key), { absent }, options));
+    checkKey(key);
+    // Counting a range of one key does not transfer the value.
+    return (await this.count({ ...options, start: key, end: key })) > 0;
   }
 
   async getMany(keys, options = {}) {
@@ -38,12 +61,13 @@ export class KvStore {
     keys.forEach(checkWhole);
     const body = toJson({ keys });
     const { results } = await this.#transport.send("POST", "read/", { body, isWrite: false }, options);
-    return results.map(entryOf);
+    return this.#entriesOf(results);
   }
 
   async put(key, value, options = {}) {
     check(options, ["ttl", "contentType", ...CONDITION, ...CALL]);
-    let { ttl, contentType } = options;
+    let { contentType } = options;
+    const ttl = wireTtl(options.ttl);
     if (value instanceof Blob) {
       contentType ??= value.type || undefined;
       value = await value.arrayBuffer();
@@ -55,7 +79,9 @@ export class KvStore {
         : { body: toJson({ ...wireValue(value), content_type: contentType, ttl }) };
     // The value is here already.
     const answer = await this.#write("PUT", key, { ...request, headers: { Prefer: "return=minimal" } }, options);
-    return Object.assign(entryAt(key, answer), { value });
+    if (value instanceof Uint8Array) return Object.assign(entryAt(key, answer), { value });
+    // Return the value as a read would, so that a Date, for example, is already a string.
+    return entryAt(key, { ...answer, value: JSON.parse(request.body).value }, this.#transport.asBytes);
   }
 
   async putMany(pairs, options = {}) {
@@ -84,17 +110,17 @@ export class KvStore {
 
   async increment(key, by = 1, options = {}) {
     check(options, ["ttl", "initialTtl", ...CONDITION, ...CALL]);
-    return this.#patch(key, { increment: by, ttl: options.ttl, initial_ttl: options.initialTtl }, options);
+    return this.#patch(key, { increment: by, ttl: wireTtl(options.ttl), initial_ttl: wireTtl(options.initialTtl) }, options);
   }
 
   async merge(key, members, options = {}) {
     check(options, ["ttl", ...CONDITION, ...CALL]);
-    return this.#patch(key, { merge: members, ttl: options.ttl }, options);
+    return this.#patch(key, { merge: members, ttl: wireTtl(options.ttl) }, options);
   }
 
   async touch(key, ttl, options = {}) {
     check(options, [...CONDITION, ...CALL]);
-    return this.#patch(key, { ttl }, options);
+    return this.#patch(key, { ttl: wireTtl(ttl) }, options);
   }
 
   async batch(items, options = {}) {
@@ -107,22 +133,29 @@ export class KvStore {
     const request = { body: toJson({ items: list.map(wireItem) }) };
     const failed = ({ errors }) => list[/^\/items\/(\d+)/.exec(errors?.[0]?.pointer)?.[1]]?.key;
     const answers = await this.#conditional(failed, options, () => this.#transport.send("POST", "kv/batch/", request, options));
-    return answers.map((answer) => ("revision" in answer ? new Entry(answer) : null));
+    // The response to a retry omits merged values, so read them. The batch is already applied, so a failed read must not fail the call.
+    const omitted = answers.filter((answer, at) => list[at].merge && !("value" in answer)).map(({ key }) => key);
+    const current = new Map();
+    while (omitted.length) {
+      const entries = await this.getMany(omitted.splice(0, READ_KEYS_MAX), callOptions(options)).catch(() => null);
+      if (!entries) break;
+      for (const entry of entries) if (entry) current.set(entry.key, entry);
+    }
+    return answers.map((answer) => ("revision" in answer ? (current.get(answer.key) ?? new Entry(answer, this.#transport.asBytes)) : null));
   }
 
   async *list(options = {}) {
-    check(options, [...RANGE, "reverse", "keysOnly", "limit", ...CALL]);
-    const { prefix, contains, start, end, reverse, keysOnly, limit = Infinity } = options;
-    const query = { prefix, contains, start, end, reverse, keys_only: keysOnly };
-    for (let left = limit; left > 0;) {
-      query.limit = Math.min(left, PAGE_ENTRIES_MAX);
-      const page = await this.#transport.send("GET", "kv/", { query }, options);
-      yield* page.results.map(entryOf);
-      // A page may be empty though others follow.
-      if (!page.has_more) return;
-      query.cursor = page.next_cursor;
-      left -= page.results.length;
-    }
+    check(options, LIST);
+    for await (const { entries } of this.#pages(options)) yield* entries;
+  }
+
+  async page(options = {}) {
+    check(options, ["cursor", ...LIST]);
+    const { limit = 100 } = options;
+    checkCount("limit", limit);
+    const pages = [];
+    for await (const page of this.#pages({ ...options, limit })) pages.push(page);
+    return { entries: pages.flatMap(({ entries }) => entries), nextCursor: pages.at(-1).nextCursor };
   }
 
   async count(options = {}) {
@@ -158,7 +191,7 @@ export class KvStore {
   async cached(key, options, compute) {
     check(options, ["ttl", "waitMs", "signal"]);
     if (typeof compute !== "function") throw new TypeError("cached takes a key, options and a function");
-    return cached(this, key, options, compute);
+    return cached(this, key, options, compute, this.#transport.asBytes);
   }
 
   queue(name, options = {}) {
@@ -183,7 +216,7 @@ export class KvStore {
   async createToken(name, options = {}) {
     check(options, ["rights", "prefixes", "grants", "ttl", "requestsPerSecond", ...CALL]);
     const { rights, prefixes, grants, ttl, requestsPerSecond } = options;
-    const body = toJson({ name, rights, prefixes, grants, ttl, requests_per_second: requestsPerSecond });
+    const body = toJson({ name, rights, prefixes, grants, ttl: wireTtl(ttl), requests_per_second: requestsPerSecond });
     return recordOf(await this.#transport.send("POST", "tokens/", { body, isUnsafe: true }, options));
   }
 
@@ -204,8 +237,27 @@ export class KvStore {
   }
 
   async #sign(path, options) {
-    const body = toJson({ path: BASE + path, ttl: options.ttl, filename: options.filename });
+    const body = toJson({ path: BASE + path, ttl: wireTtl(options.ttl), filename: options.filename });
     return this.#transport.base + (await this.#transport.send("POST", "links/", { body, isWrite: false }, options)).url;
+  }
+
+  async *#pages(options) {
+    const { prefix, contains, start, end, reverse, keysOnly, cursor, limit = Infinity } = options;
+    // A web form sends an empty cursor for the first page.
+    const query = { prefix, contains, start, end, reverse, keys_only: keysOnly, cursor: cursor || undefined };
+    for (let left = limit; left > 0;) {
+      query.limit = Math.min(left, PAGE_ENTRIES_MAX);
+      const page = await this.#transport.send("GET", "kv/", { query }, options);
+      yield { entries: this.#entriesOf(page.results), nextCursor: page.next_cursor ?? null };
+      // A page may be empty though others follow.
+      if (!page.has_more) return;
+      query.cursor = page.next_cursor;
+      left -= page.results.length;
+    }
+  }
+
+  #entriesOf(wires) {
+    return wires.map((wire) => entryOf(wire, this.#transport.asBytes));
   }
 
   /** The sum of a member over all pages of a range. Ranges take no idempotency key. */
@@ -222,7 +274,8 @@ export class KvStore {
     const answer = await this.#write("PATCH", key, { body: toJson(patch), absent }, options);
     // The answer to a repeat has no value, unless it counts.
     const isWhole = !answer || "value" in answer;
-    return isWhole ? entryAt(key, answer) : this.#present(key, options, entryAt(key, answer));
+    const entry = entryAt(key, answer, this.#transport.asBytes);
+    return isWhole ? entry : this.#present(key, options, entry);
   }
 
   /** What is there now, or `otherwise` where the token may write and not read. */
@@ -267,12 +320,12 @@ function recordOf(wire) {
 }
 
 /** An entry that must be about this key. */
-function entryAt(key, answer) {
+function entryAt(key, answer, asBytes) {
   if (answer && answer.key !== key) {
     const detail = `the response for ${JSON.stringify(key)} contains the key ${JSON.stringify(answer.key)}; check whether a proxy rewrites paths`;
     throw new KvError(detail, { code: "bad-answer", detail });
   }
-  return entryOf(answer);
+  return entryOf(answer, asBytes);
 }
 
 /** The path of a key. One that something on the way would rewrite travels in the query. */

@@ -2,10 +2,14 @@
 
 import { sleep } from "./backoff.js";
 import { ConditionFailed, LeaseLost } from "./errors.js";
+import { fitKey } from "./helper-keys.js";
+import { valueAsRead, wireTtl } from "./values.js";
 
 const POLL_MS_MAX = 1000;
+const LEASE_SUFFIX = ":lease";
 
 export async function lease(kv, key, { ttl = 30, waitMs = 0, value = "held", signal }, work) {
+  ttl = wireTtl(ttl);
   const held = await acquire(kv, key, { value, ttl, waitMs, signal });
   const token = held.revision;
   const lost = new AbortController();
@@ -25,10 +29,11 @@ export async function lease(kv, key, { ttl = 30, waitMs = 0, value = "held", sig
 }
 
 /** The value of a key; where it is absent, one caller computes it while the others wait. */
-export async function cached(kv, key, { ttl, waitMs = 60_000, signal }, compute) {
+export async function cached(kv, key, { ttl, waitMs = 60_000, signal }, compute, asBytes) {
   const get = () => kv.get(key, { signal });
   const fill = async () => (await get()) ?? kv.put(key, await compute(), { ttl, signal });
-  return ((await get()) ?? (await lease(kv, `${key}:lease`, { waitMs, signal }, fill))).value;
+  const entry = (await get()) ?? (await lease(kv, fitKey(key, LEASE_SUFFIX.length) + LEASE_SUFFIX, { waitMs, signal }, fill));
+  return valueAsRead(entry, asBytes);
 }
 
 async function acquire(kv, key, { value, ttl, waitMs, signal }) {

@@ -6,11 +6,16 @@ export const callOptions = ({ signal, timeoutMs, retries }) => ({ signal, timeou
 
 /** Refuses unknown options: a write with a misspelt condition would always take effect. */
 export function check(options, names) {
+  if (Object(options) !== options) {
+    const likely = names.find((name) => ["default", { string: "prefix", number: "ttl" }[typeof options]].includes(name));
+    const given = typeof options === "string" ? JSON.stringify(options) : String(options);
+    throw new TypeError(`options must be an object; got ${given}${likely ? `; did you mean { ${likely}: ${given} }?` : ""}`);
+  }
   for (const name of Object.keys(options)) {
     if (!names.includes(name)) throw new TypeError(`unknown option ${name}; the valid options are ${names.join(", ")}`);
   }
   checkRevision(options);
-  for (const name of ["prefix", "contains", "start", "end"]) checkWhole(options[name]);
+  for (const name of ["prefix", "contains", "start", "end", "cursor"]) checkWhole(options[name]);
 }
 
 /** So would one with the revision of an absent entry. */
@@ -34,9 +39,9 @@ export function checkCount(name, count) {
   if (!(Number.isInteger(count) && count > 0)) throw new TypeError(`${name} must be a positive integer; got ${count}`);
 }
 
-/** The prefix of the keys of a queue or a limiter. */
+/** The prefix of the keys of a queue or a limiter, without the final colon. */
 export function namespace(prefix, name) {
   checkKey(name, "name");
   if (name.includes(":")) throw new TypeError(`a name must not contain a colon; got ${name}`);
-  return `${prefix}${name}:`;
+  return `${prefix}${name}`;
 }

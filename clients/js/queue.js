@@ -2,14 +2,17 @@
 
 import { backoffMs, sleep } from "./backoff.js";
 import { ConditionFailed } from "./errors.js";
+import { fitKey } from "./helper-keys.js";
 import { CALL, callOptions, check, checkCount, namespace } from "./options.js";
 import { randomId } from "./transport.js";
-import { wireValue } from "./values.js";
+import { wireTtl, wireValue } from "./values.js";
 
 const FIRST_SCAN_KEYS = 32;
 /** An idle worker's backoff ends at this step, below a second. */
 const IDLE_STEPS_MAX = 3;
 const BACKOFF_MS_MAX = 3_600_000;
+/** The length of `:due:TIME:ID`, which is the longest suffix of a queue's keys. */
+const JOB_SUFFIX_CHARS = 62;
 
 /** Keeps the order of jobs that are added in one millisecond. */
 let added = 0;
@@ -21,11 +24,12 @@ export class Queue {
 
   constructor(kv, name, options) {
     check(options, ["prefix", "attempts", "backoffMs", "leaseTtl"]);
-    const { prefix = "queue:", attempts = 5, backoffMs = 1000, leaseTtl = 30 } = options;
+    const { prefix = "queue:", attempts = 5, backoffMs = 1000, leaseTtl: seconds = 30 } = options;
+    const leaseTtl = wireTtl(seconds);
     checkCount("attempts", attempts);
     checkCount("leaseTtl", leaseTtl);
     this.#kv = kv;
-    this.#prefix = namespace(prefix, name);
+    this.#prefix = `${fitKey(namespace(prefix, name), JOB_SUFFIX_CHARS)}:`;
     this.#options = { attempts, backoffMs, leaseTtl };
   }
 
@@ -42,6 +46,11 @@ export class Queue {
     const { key, value } = this.item(task, { delayMs: options.delayMs });
     await this.#kv.put(key, value, callOptions(options));
     return idOf(key);
+  }
+
+  async length(options = {}) {
+    check(options, CALL);
+    return this.#kv.count({ ...options, prefix: `${this.#prefix}due:` });
   }
 
   failed() {

@@ -16,8 +16,8 @@ export class Transport {
   #url;
   #base;
 
-  constructor(url, { token, timeoutMs = 30_000, retries = Infinity, fetch }) {
-    Object.assign(this, { token, timeoutMs, retries, fetch });
+  constructor(url, { token, timeoutMs = 30_000, retries = Infinity, fetch, asBytes }) {
+    Object.assign(this, { token, timeoutMs, retries, fetch, asBytes });
     this.#url = url;
     // A relative URL waits for the first call: a page's modules may be run on a server first.
     if (!/^[./]/.test(url) || globalThis.location) this.#base = baseOf(url);
@@ -149,7 +149,7 @@ function parsed(text) {
   }
 }
 
-function baseOf(text) {
+export function baseOf(text, source = "") {
   let url;
   try {
     url = new URL(text, globalThis.location?.href);
@@ -157,7 +157,7 @@ function baseOf(text) {
     url = {};
   }
   if (!/^https?:$/.test(url.protocol) || url.username || url.search || url.hash) {
-    throw new TypeError(`${JSON.stringify(text)} is not a valid server URL; use the format http://host:port`);
+    throw new TypeError(`${source}${JSON.stringify(text)} is not a valid server URL; use the format http://host:port`);
   }
   return url.href.replace(/\/+$/, "").replace(/\/kv-store\/v1$/, "");
 }

@@ -1,11 +1,14 @@
 /** Entries, values and conditions, between their forms in JavaScript and on the wire. */
 
+const JSON_TYPE = "application/json";
+
 /** A key with its value, revision and times. */
 export class Entry {
-  constructor(wire) {
+  constructor(wire, asBytes) {
     this.key = wire.key;
     if ("value" in wire) this.value = wire.encoding === "base64" ? fromBase64(wire.value) : wire.value;
     if (wire.content_type) this.contentType = wire.content_type;
+    if (asBytes && typeof this.value === "string" && this.contentType !== JSON_TYPE) this.value = this.bytes();
     this.version = wire.version;
     this.revision = wire.revision;
     this.createdAt = new Date(wire.created_at);
@@ -16,12 +19,39 @@ export class Entry {
   /** The value as bytes, whether they are text or not; of a document, its JSON. */
   bytes() {
     if (this.value instanceof Uint8Array) return this.value;
-    const isText = typeof this.value === "string" && this.contentType !== "application/json";
+    const isText = typeof this.value === "string" && this.contentType !== JSON_TYPE;
     return new TextEncoder().encode(isText ? this.value : JSON.stringify(this.value));
   }
 }
 
-export const entryOf = (wire) => wire && new Entry(wire);
+export const entryOf = (wire, asBytes) => wire && new Entry(wire, asBytes);
+
+/**
+ * Returns the value that a read returns for the entry of a put. The two differ only for bytes.
+ * @param {Entry} entry
+ * @param {boolean} [asBytes]
+ * @returns {unknown}
+ */
+export function valueAsRead({ value, contentType }, asBytes) {
+  const isJson = contentType === JSON_TYPE;
+  if (!(value instanceof Uint8Array) || (asBytes && !isJson)) return value;
+  try {
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);
+    return isJson ? JSON.parse(text) : text;
+  } catch {
+    return value;
+  }
+}
+
+/**
+ * Rounds a TTL up to whole seconds. Other values, such as null and "keep", are left for the server to check.
+ * @template T
+ * @param {T} ttl
+ * @returns {T | number}
+ */
+export function wireTtl(ttl) {
+  return typeof ttl === "number" ? Math.ceil(ttl) : ttl;
+}
 
 /** The bytes of a value that is made of bytes; undefined for any other. */
 export function bytesOf(value) {
@@ -60,10 +90,10 @@ export function wireValue(value) {
 }
 
 /** An item of a batch as it travels. The server refuses members that it does not know. */
-export function wireItem({ value, contentType, initialTtl, ifRevision, ifAbsent, ifPresent, ...item }) {
+export function wireItem({ value, contentType, ttl, initialTtl, ifRevision, ifAbsent, ifPresent, ...item }) {
   const isPut = !["delete", "check", "increment", "merge"].some((verb) => verb in item);
   const condition = wireCondition({ ifRevision, ifAbsent, ifPresent });
-  return { ...item, ...(isPut && wireValue(value)), content_type: contentType, initial_ttl: initialTtl, ...condition };
+  return { ...item, ...(isPut && wireValue(value)), content_type: contentType, ttl: wireTtl(ttl), initial_ttl: wireTtl(initialTtl), ...condition };
 }
 
 export function wireCondition({ ifRevision, ifAbsent, ifPresent }) {

@@ -24,7 +24,7 @@ class Feed {
     this.cursor = page.next_cursor;
     this.#isCurrent &&= !page.reset;
     if (page.reset || this.#shown.size > SHOWN_KEYS_MAX) this.#shown.clear();
-    const changes = page.changes.filter((change) => this.#isNew(change)).map(changeOf);
+    const changes = page.changes.filter((change) => this.#isNew(change)).map((change) => changeOf(change, this.transport.asBytes));
     if (page.reset) changes.unshift({ type: "reset" });
     if (page.current && !this.#isCurrent) {
       changes.push({ type: "current" });
@@ -119,6 +119,6 @@ function byKey({ key: one }, { key: other }) {
   return (one.codePointAt(at) ?? -1) - (other.codePointAt(at) ?? -1);
 }
 
-function changeOf({ type, ...wire }) {
-  return { type, key: wire.key, revision: wire.revision, entry: type === "put" ? new Entry(wire) : null };
+function changeOf({ type, ...wire }, asBytes) {
+  return { type, key: wire.key, revision: wire.revision, entry: type === "put" ? new Entry(wire, asBytes) : null };
 }

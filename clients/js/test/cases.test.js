@@ -11,12 +11,14 @@ const cases = JSON.parse(readFileSync(new URL("../../cases.json", import.meta.ur
 let server, kv;
 
 /** What a case means by its `$` members. */
-function given(value, revisions) {
+function given(value, results) {
   if (value === null || typeof value !== "object") return value;
   if (value.$bytes) return new Uint8Array(Buffer.from(value.$bytes, "base64"));
-  if (value.$revision) return revisions[value.$revision];
-  if (Array.isArray(value)) return value.map((item) => given(item, revisions));
-  return Object.fromEntries(Object.entries(value).map(([name, member]) => [name, given(member, revisions)]));
+  if (value.$revision) return results[value.$revision].revision;
+  if (value.$cursor) return results[value.$cursor].nextCursor;
+  if (value.$text) return value.$text.map((part) => (Array.isArray(part) ? part[0].repeat(part[1]) : part)).join("");
+  if (Array.isArray(value)) return value.map((item) => given(item, results));
+  return Object.fromEntries(Object.entries(value).map(([name, member]) => [name, given(member, results)]));
 }
 
 /** Entries and errors have more members than a case names; values must be equal. */
@@ -33,10 +35,13 @@ function matches(found, expected, at) {
   }
 }
 
-async function run({ call, args = [], options = {} }, revisions) {
-  const values = [...args, options].map((value) => given(value, revisions));
+async function run({ call, args = [], options = {} }, results) {
+  const values = [...args, options].map((value) => given(value, results));
   // `by` has a default, and stands before the options.
   if (call === "increment" && args.length === 1) values.splice(1, 0, undefined);
+  if (call === "cached") return kv.cached(values[0], { waitMs: 0 }, () => values[1]);
+  if (call === "hit") return kv.limiter(values[0], { limit: 1, windowMs: 600_000_000 }).hit(values[1]);
+  if (call === "enqueue") return kv.queue(values[0]).add(values[1]).then(() => kv.queue(values[0]).length());
   if (call !== "list") return kv[call](...values);
   const entries = [];
   for await (const entry of kv.list(...values)) entries.push(entry);
@@ -52,21 +57,21 @@ describe("the shared cases", () => {
 
   for (const { name, steps } of cases) {
     test(name, async () => {
-      const revisions = {};
+      const results = {};
       for (const [index, step] of steps.entries()) {
         const at = `step ${index}, ${step.call}`;
         if (step.fails) {
           const { error, ...members } = step.fails;
-          const thrown = await run(step, revisions).then(
+          const thrown = await run(step, results).then(
             () => assert.fail(`${at} did not fail`),
             (thrown) => thrown,
           );
           assert.equal(thrown.name, error, `${at}: ${thrown.stack}`);
           matches(thrown, members, at);
         } else {
-          const found = await run(step, revisions);
+          const found = await run(step, results);
           if ("gives" in step) matches(found, step.gives, at);
-          if (step.as) revisions[step.as] = found.revision;
+          if (step.as) results[step.as] = found;
         }
       }
     });

@@ -53,6 +53,7 @@ describe("the client", () => {
     assert.deepEqual([failed instanceof ConditionFailed, failed.entry], [true, undefined]);
     const merged = await writer.merge("written", { b: 2 });
     assert.deepEqual([merged.version, merged.value], [2, undefined]);
+    assert.equal((await writer.batch([{ key: "written", merge: { c: 3 } }]))[0].version, 3);
   });
 
   test("an outcome that was unknown once stays so", async () => {

@@ -7,7 +7,7 @@ from .errors import ConditionFailed, KvError, LeaseLost
 from .jobs import AsyncQueue, Queue
 from .lease import AsyncLease, Lease
 from .limiter import AsyncLimiter, Hit, Limiter
-from .values import Change, Entry
+from .values import Change, Entry, Page
 from .watch import AsyncWatch, Watch
 
 __version__ = "0.1.0"
@@ -28,6 +28,7 @@ __all__ = [
     "Lease",
     "LeaseLost",
     "Limiter",
+    "Page",
     "Queue",
     "Token",
     "Watch",

@@ -6,7 +6,7 @@ import asyncio
 import builtins
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
-from typing import Any, Callable
+from typing import Any, Callable, overload
 
 import httpx
 
@@ -14,19 +14,30 @@ from . import access, calls
 from .access import Access, Grant, Token
 from .base_client import BaseClient
 from .exchange import Answer, Flow, Request, T
+from .helper_keys import cache_lease_key
 from .jobs import AsyncQueue
 from .lease import AsyncLease
 from .limiter import AsyncLimiter
-from .values import Duration, Entries, Entry, Value, wire_condition, wire_ttl
+from .values import NO_DEFAULT, Duration, Entries, Entry, Page, Plain, Value, wire_condition, wire_ttl
 from .watch import AsyncWatch, Feed, LiveList
 
 
 class AsyncKvStore(BaseClient):
     """A client of one server. Tasks and event loops can share it, and it can be forked and pickled; `async with` closes its connections."""
 
-    async def get(self, key: str) -> Entry[Any] | None:
-        """The entry, or None."""
-        return await self._run(calls.get(self._options, key))
+    @overload
+    async def get(self, key: str) -> Entry[Any] | None: ...
+
+    @overload
+    async def get(self, key: str, default: object) -> Any: ...
+
+    async def get(self, key: str, default: object = NO_DEFAULT) -> Any:
+        """Returns the entry, or None. With a `default`, it returns the value instead of the entry, or the default if the key is missing."""
+        return await self._run(calls.get_or_default(self._options, key, default))
+
+    async def exists(self, key: str) -> bool:
+        """Returns whether the key exists, without transferring its value."""
+        return await self._run(calls.exists(self._options, key))
 
     async def get_many(self, keys: Iterable[str]) -> Entries:
         """The entries of up to 1,000 keys at one moment, in the order of the keys, None for those that are absent."""
@@ -59,9 +70,7 @@ class AsyncKvStore(BaseClient):
         """Adds to a whole number; an absent key counts from 0. `initial_ttl` is for the entry that this call makes."""
         return await self._run(calls.increment(self._options, key, by, ttl, initial_ttl))
 
-    async def merge(
-        self, key: str, members: Mapping[str, Any], *, ttl: Duration | None = None, if_revision: int | None = None
-    ) -> Entry[Any] | None:
+    async def merge(self, key: str, members: Value, *, ttl: Duration | None = None, if_revision: int | None = None) -> Entry[Any] | None:
         """Changes the members that are named, where None removes one. None where the key is absent."""
         body = {"merge": members, **calls.given(ttl=wire_ttl(ttl))}
         return await self._run(calls.patch(self._options, key, body, wire_condition(if_revision, False, False)))
@@ -91,6 +100,22 @@ class AsyncKvStore(BaseClient):
         while not pages.is_done:
             for entry in await self._run(pages.next()):
                 yield entry
+
+    async def page(
+        self,
+        *,
+        prefix: str | None = None,
+        contains: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> Page[Any]:
+        """Returns up to `limit` entries of a range. To continue, repeat the call with the page's `next_cursor` as `cursor`."""
+        query = {"prefix": prefix, "contains": contains, "start": start, "end": end, "reverse": reverse, "keys_only": keys_only}
+        return await self._run(calls.page(self._options, query, limit, cursor))
 
     async def count(
         self, *, prefix: str | None = None, contains: str | None = None, start: str | None = None, end: str | None = None
@@ -123,14 +148,26 @@ class AsyncKvStore(BaseClient):
         """
         return AsyncLease(self._run, self._options, key, ttl, wait, value)
 
-    async def cached(self, key: str, compute: Callable[[], Awaitable[T]], *, ttl: Duration | None = None, wait: Duration = 60) -> T:
-        """The value of a key. Where it is absent one caller computes and stores it, and the others `wait`."""
+    @overload
+    async def cached(
+        self, key: str, compute: Callable[[], Awaitable[Plain]], *, ttl: Duration | None = None, wait: Duration = 60
+    ) -> Plain: ...
+
+    @overload
+    async def cached(self, key: str, compute: Callable[[], Awaitable[Any]], *, ttl: Duration | None = None, wait: Duration = 60) -> Any: ...
+
+    async def cached(self, key: str, compute: Callable[[], Awaitable[Any]], *, ttl: Duration | None = None, wait: Duration = 60) -> Any:
+        """The value of a key. Where it is absent one caller computes and stores it, and the others `wait`.
+
+        A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict.
+        """
         entry = await self.get(key)
         if entry is None:
-            async with self.lease(f"{key}:lease", wait=wait):
-                entry = await self.get(key) or await self.put(key, await compute(), ttl=ttl)
-        value: T = entry.value
-        return value
+            async with self.lease(cache_lease_key(key), wait=wait):
+                entry = await self.get(key)
+                if entry is None:
+                    return await self._run(calls.fill_cache(self._options, key, await compute(), ttl))
+        return entry.value
 
     def queue(self, name: str, *, attempts: int = 5, backoff: Duration = 1, lease_ttl: Duration = 30, prefix: str = "queue:") -> AsyncQueue:
         """A job queue. The pause after a failed attempt doubles from `backoff`; the job of a worker that died is free after `lease_ttl`."""

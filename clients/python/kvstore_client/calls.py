@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import random
 import re
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Union
@@ -14,10 +16,27 @@ from urllib.parse import quote
 from .errors import ConditionFailed, KvError
 from .exchange import Flow, Options, Request, json_request, send
 from .json_forms import pairs_of, to_json
-from .values import BYTES, Duration, Entries, Entry, Value, check_key, check_whole, entry_of, name_of, wire_condition, wire_item, wire_ttl
+from .values import (
+    BYTES,
+    NO_DEFAULT,
+    Duration,
+    Entries,
+    Entry,
+    Page,
+    Value,
+    check_count,
+    check_key,
+    check_whole,
+    entry_of,
+    name_of,
+    wire_condition,
+    wire_item,
+    wire_ttl,
+)
 
 PAGE_ENTRIES_MAX = 1000
 COUNT_KEYS_MAX = 10_000
+READ_KEYS_MAX = 1000
 BATCH_ITEMS_MAX = 1000
 BATCH_CHARS_MAX = 1 << 20
 ABSENT = "key-not-found"
@@ -28,7 +47,20 @@ Condition = Mapping[str, Union[int, str]]
 
 def get(options: Options, key: str) -> Flow[Entry[Any] | None]:
     wire = yield from send(options, Request("GET", path_of(key), absent=ABSENT, is_write=False))
-    return _entry_at(key, wire)
+    return _entry_at(options, key, wire)
+
+
+def get_or_default(options: Options, key: str, default: Any) -> Flow[Any]:
+    entry = yield from get(options, key)
+    if default is NO_DEFAULT:
+        return entry
+    return default if entry is None else entry.value
+
+
+def exists(options: Options, key: str) -> Flow[bool]:
+    check_key(key)
+    # Counting a range of one key does not transfer the value.
+    return (yield from count(options, {"start": key, "end": key})) > 0
 
 
 def get_many(options: Options, keys: Iterable[str]) -> Flow[Entries]:
@@ -36,7 +68,7 @@ def get_many(options: Options, keys: Iterable[str]) -> Flow[Entries]:
     for key in keys:
         check_whole(key)
     answer = yield from send(options, json_request("POST", "read/", {"keys": keys}, is_write=False))
-    return [wire and entry_of(wire) for wire in answer["results"]]
+    return [wire and entry_of(wire, options.as_bytes) for wire in answer["results"]]
 
 
 def put(
@@ -52,9 +84,21 @@ def put(
         body = {"value": value, "content_type": content_type, "ttl": wire_ttl(ttl)}
         request = json_request("PUT", path_of(key), _given(body, "value"), headers=headers)
     wire = yield from _write(options, key, request)
-    entry = _entry_at(key, wire)
+    if isinstance(wire, dict) and not isinstance(value, bytes):
+        # Return the value as a read would, so that a date, for example, is already a string.
+        wire["value"] = json.loads(request.body or b"")["value"]
+    entry = _entry_at(options, key, wire)
     assert entry is not None, "a put leaves an entry"
-    return replace(entry, value=value)
+    return replace(entry, value=value) if isinstance(value, bytes) else entry
+
+
+def fill_cache(options: Options, key: str, value: Value, ttl: Duration | None) -> Flow[Value]:
+    """Stores a computed value, and returns it in the form that later reads return."""
+    stored = (yield from put(options, key, value, ttl, None, {})).value
+    if isinstance(stored, bytes) and not options.as_bytes:
+        with suppress(UnicodeDecodeError):
+            return stored.decode()
+    return stored
 
 
 def put_many(options: Options, values: Any, prefix: str, ttl: Duration | None) -> Flow[int]:
@@ -101,8 +145,8 @@ def patch(options: Options, key: str, body: Mapping[str, Any], condition: Condit
     wire = yield from _write(options, key, request)
     if wire is not None and "value" not in wire:
         # The answer to a repeat has no value, unless it counts.
-        return (yield from _present(options, key, _entry_at(key, wire)))
-    return _entry_at(key, wire)
+        return (yield from _present(options, key, _entry_at(options, key, wire)))
+    return _entry_at(options, key, wire)
 
 
 def batch(options: Options, items: Iterable[Mapping[str, Any]]) -> Flow[Entries]:
@@ -114,7 +158,14 @@ def batch(options: Options, items: Iterable[Mapping[str, Any]]) -> Flow[Entries]
         if place is not None:
             yield from _explain(options, error, wires[int(place[1])]["key"])
         raise
-    return [entry_of(wire) if "revision" in wire else None for wire in answers]
+    # The response to a retry omits merged values, so read them. The batch is already applied, so a failed read must not fail the call.
+    omitted = [wire["key"] for item, wire in zip(wires, answers) if "merge" in item and "value" not in wire]
+    current: dict[str, Entry[Any]] = {}
+    with suppress(KvError):
+        for start in range(0, len(omitted), READ_KEYS_MAX):
+            entries = yield from get_many(options, omitted[start : start + READ_KEYS_MAX])
+            current.update({entry.key: entry for entry in entries if entry})
+    return [current.get(wire["key"], entry_of(wire, options.as_bytes)) if "revision" in wire else None for wire in answers]
 
 
 class Pages:
@@ -133,13 +184,26 @@ class Pages:
         self._query["cursor"] = page.get("next_cursor")
         self._left -= len(page["results"])
         self.is_done = not page["has_more"] or self._left <= 0
-        return [entry_of(wire) for wire in page["results"]]
+        return [entry_of(wire, self._options.as_bytes) for wire in page["results"]]
 
     def all(self) -> Flow[list[Entry[Any]]]:
         entries: list[Entry[Any]] = []
         while not self.is_done:
             entries += yield from self.next()
         return entries
+
+    @property
+    def cursor(self) -> str | None:
+        """The position after the latest page, or None at the end of the range."""
+        return self._query.get("cursor")
+
+
+def page(options: Options, query: Mapping[str, Any], limit: int, cursor: str | None) -> Flow[Page[Any]]:
+    check_count("limit", limit)
+    # A web form sends an empty cursor for the first page.
+    pages = Pages(options, {**query, "cursor": cursor or None}, limit)
+    entries = yield from pages.all()
+    return Page(entries, pages.cursor)
 
 
 @dataclass(frozen=True)
@@ -219,14 +283,14 @@ def _write(options: Options, key: str, request: Request) -> Flow[Any]:
     return answer
 
 
-def _entry_at(key: str, wire: Any) -> Entry[Any] | None:
+def _entry_at(options: Options, key: str, wire: Any) -> Entry[Any] | None:
     """An entry that must be about this key."""
     if wire is None:
         return None
     name = wire.get("key") if isinstance(wire, dict) else None
     if name != key:
         raise KvError(f"the response for {key!r} contains the key {name!r}; check whether a proxy rewrites paths", code="bad-answer")
-    return entry_of(wire)
+    return entry_of(wire, options.as_bytes)
 
 
 def _explain(options: Options, error: ConditionFailed, key: str) -> Flow[None]:

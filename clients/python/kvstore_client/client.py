@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Callable
+from typing import Any, Callable, overload
 
 import httpx
 
@@ -13,19 +13,30 @@ from . import access, calls
 from .access import Access, Grant, Token
 from .base_client import BaseClient
 from .exchange import Answer, Flow, Request, T
+from .helper_keys import cache_lease_key
 from .jobs import Queue
 from .lease import Lease
 from .limiter import Limiter
-from .values import Duration, Entries, Entry, Value, wire_condition, wire_ttl
+from .values import NO_DEFAULT, Duration, Entries, Entry, Page, Plain, Value, wire_condition, wire_ttl
 from .watch import Feed, LiveList, Watch
 
 
 class KvStore(BaseClient):
     """A client of one server. Threads can share it, and it can be forked and pickled; `with` closes its connections."""
 
-    def get(self, key: str) -> Entry[Any] | None:
-        """The entry, or None."""
-        return self._run(calls.get(self._options, key))
+    @overload
+    def get(self, key: str) -> Entry[Any] | None: ...
+
+    @overload
+    def get(self, key: str, default: object) -> Any: ...
+
+    def get(self, key: str, default: object = NO_DEFAULT) -> Any:
+        """Returns the entry, or None. With a `default`, it returns the value instead of the entry, or the default if the key is missing."""
+        return self._run(calls.get_or_default(self._options, key, default))
+
+    def exists(self, key: str) -> bool:
+        """Returns whether the key exists, without transferring its value."""
+        return self._run(calls.exists(self._options, key))
 
     def get_many(self, keys: Iterable[str]) -> Entries:
         """The entries of up to 1,000 keys at one moment, in the order of the keys, None for those that are absent."""
@@ -58,9 +69,7 @@ class KvStore(BaseClient):
         """Adds to a whole number; an absent key counts from 0. `initial_ttl` is for the entry that this call makes."""
         return self._run(calls.increment(self._options, key, by, ttl, initial_ttl))
 
-    def merge(
-        self, key: str, members: Mapping[str, Any], *, ttl: Duration | None = None, if_revision: int | None = None
-    ) -> Entry[Any] | None:
+    def merge(self, key: str, members: Value, *, ttl: Duration | None = None, if_revision: int | None = None) -> Entry[Any] | None:
         """Changes the members that are named, where None removes one. None where the key is absent."""
         body = {"merge": members, **calls.given(ttl=wire_ttl(ttl))}
         return self._run(calls.patch(self._options, key, body, wire_condition(if_revision, False, False)))
@@ -89,6 +98,22 @@ class KvStore(BaseClient):
         pages = calls.Pages(self._options, query, limit)
         while not pages.is_done:
             yield from self._run(pages.next())
+
+    def page(
+        self,
+        *,
+        prefix: str | None = None,
+        contains: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> Page[Any]:
+        """Returns up to `limit` entries of a range. To continue, repeat the call with the page's `next_cursor` as `cursor`."""
+        query = {"prefix": prefix, "contains": contains, "start": start, "end": end, "reverse": reverse, "keys_only": keys_only}
+        return self._run(calls.page(self._options, query, limit, cursor))
 
     def count(self, *, prefix: str | None = None, contains: str | None = None, start: str | None = None, end: str | None = None) -> int:
         """The number of keys in a range."""
@@ -119,14 +144,24 @@ class KvStore(BaseClient):
         """
         return Lease(self._run, self._options, key, ttl, wait, value)
 
-    def cached(self, key: str, compute: Callable[[], T], *, ttl: Duration | None = None, wait: Duration = 60) -> T:
-        """The value of a key. Where it is absent one caller computes and stores it, and the others `wait`."""
+    @overload
+    def cached(self, key: str, compute: Callable[[], Plain], *, ttl: Duration | None = None, wait: Duration = 60) -> Plain: ...
+
+    @overload
+    def cached(self, key: str, compute: Callable[[], Any], *, ttl: Duration | None = None, wait: Duration = 60) -> Any: ...
+
+    def cached(self, key: str, compute: Callable[[], Any], *, ttl: Duration | None = None, wait: Duration = 60) -> Any:
+        """The value of a key. Where it is absent one caller computes and stores it, and the others `wait`.
+
+        A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict.
+        """
         entry = self.get(key)
         if entry is None:
-            with self.lease(f"{key}:lease", wait=wait):
-                entry = self.get(key) or self.put(key, compute(), ttl=ttl)
-        value: T = entry.value
-        return value
+            with self.lease(cache_lease_key(key), wait=wait):
+                entry = self.get(key)
+                if entry is None:
+                    return self._run(calls.fill_cache(self._options, key, compute(), ttl))
+        return entry.value
 
     def queue(self, name: str, *, attempts: int = 5, backoff: Duration = 1, lease_ttl: Duration = 30, prefix: str = "queue:") -> Queue:
         """A job queue. The pause after a failed attempt doubles from `backoff`; the job of a worker that died is free after `lease_ttl`."""

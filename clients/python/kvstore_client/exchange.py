@@ -38,6 +38,8 @@ class Options:
 
     timeout: float = 30
     retries: float = math.inf
+    #: Whether every value that is not a JSON document is returned as bytes.
+    as_bytes: bool = False
 
 
 @dataclass(frozen=True)

@@ -19,6 +19,7 @@ from typing import Any, Callable
 from . import calls
 from .errors import ConditionFailed, KvError, LeaseLost
 from .exchange import Flow, Options, Run, backoff
+from .helper_keys import fit_key
 from .lease import AsyncLease, Lease
 from .values import Duration, Entry, Value, check_count, namespace, seconds_of, wire_ttl
 
@@ -26,6 +27,8 @@ FIRST_SCAN_KEYS = 32
 #: An idle worker's backoff ends at this step, below a second.
 IDLE_STEPS_MAX = 3
 BACKOFF_MAX = 3600
+#: The length of `:due:TIME:ID`, which is the longest suffix of a queue's keys.
+JOB_SUFFIX_CHARS = 62
 
 log = logging.getLogger("kvstore_client")
 #: Keeps the order of jobs that are added in one millisecond.
@@ -46,7 +49,7 @@ class _Queue:
     def __init__(self, run: Run, options: Options, name: str, prefix: str, attempts: int, backoff: Duration, lease_ttl: Duration) -> None:
         self._run = run
         self._options = options
-        self._prefix = namespace(prefix, name)
+        self._prefix = fit_key(namespace(prefix, name), JOB_SUFFIX_CHARS) + ":"
         self._attempts = attempts
         self._first_delay = seconds_of(backoff)
         self._lease_ttl: int = wire_ttl(lease_ttl)
@@ -63,6 +66,9 @@ class _Queue:
         item = self.item(task, delay=delay)
         yield from calls.put(self._options, item["key"], item["value"], None, None, {})
         return _id_of(item["key"])
+
+    def _length(self) -> Flow[int]:
+        return calls.count(self._options, {"prefix": f"{self._prefix}due:"})
 
     def _failed(self) -> Flow[list[Entry[Any]]]:
         return calls.Pages(self._options, {"prefix": f"{self._prefix}failed:"}, None).all()
@@ -126,6 +132,10 @@ class Queue(_Queue):
         """Adds a job, whose task is JSON. Gives its id."""
         return str(self._run(self._add(task, delay)))
 
+    def length(self) -> int:
+        """Returns the number of jobs that are waiting, delayed or running. Failed jobs do not count."""
+        return int(self._run(self._length()))
+
     def failed(self) -> list[Entry[Any]]:
         """The jobs that have used up their attempts, with `task`, `attempts` and `error`. They stay until they are deleted."""
         return list(self._run(self._failed()))
@@ -172,6 +182,10 @@ class AsyncQueue(_Queue):
     async def add(self, task: Value, *, delay: Duration = 0) -> str:
         """Adds a job, whose task is JSON. Gives its id."""
         return str(await self._run(self._add(task, delay)))
+
+    async def length(self) -> int:
+        """Returns the number of jobs that are waiting, delayed or running. Failed jobs do not count."""
+        return int(await self._run(self._length()))
 
     async def failed(self) -> list[Entry[Any]]:
         """The jobs that have used up their attempts, with `task`, `attempts` and `error`. They stay until they are deleted."""

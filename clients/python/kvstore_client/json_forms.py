@@ -1,11 +1,14 @@
-"""JSON forms of what `json` does not know: times, UUIDs, and the values of NumPy and pandas, which are not imported here."""
+"""JSON forms of the types that `json` does not know. Pydantic, NumPy and pandas are recognized without importing them."""
 
 from __future__ import annotations
 
 import json
 import math
 from collections.abc import Iterable, Mapping
+from dataclasses import fields, is_dataclass
 from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
 from functools import lru_cache
 from typing import Any
 from uuid import UUID
@@ -40,10 +43,18 @@ def _form(value: Any) -> Any:
     if isinstance(value, timedelta):
         seconds = f"{abs(value.total_seconds()):f}".rstrip("0").rstrip(".")
         return f"{'-' if value < timedelta() else ''}PT{seconds}S"
-    if isinstance(value, UUID):
+    # A Decimal becomes a string, because a JSON number would be read back as a float and lose digits.
+    if isinstance(value, (UUID, Decimal)):
         return str(value)
+    if isinstance(value, Enum):
+        return value.value
     if isinstance(value, Mapping):
         return dict(value)
+    if _is(value, "pydantic", "BaseModel"):
+        # A model validates its input by alias. Pydantic 1 has no `model_dump`.
+        return value.model_dump(mode="json", by_alias=True) if hasattr(value, "model_dump") else json.loads(value.json(by_alias=True))
+    if is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in fields(value)}
     if _is(value, "pandas", "DataFrame"):
         # By columns, since a row as a Series has one type for all: whole numbers would become floats.
         columns = [[_cell(cell) for cell in column] for _, column in value.items()]

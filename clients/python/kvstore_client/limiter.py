@@ -5,9 +5,11 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import dataclass
+from uuid import UUID
 
 from . import calls
 from .exchange import Flow, Options, Run
+from .helper_keys import fit_key
 from .values import Duration, check_count, name_of, namespace, seconds_of
 
 SLICES = 10
@@ -38,9 +40,10 @@ class _Limiter:
         self._limit = limit
         self._slice_ms = math.ceil(window_ms / SLICES)
 
-    def _hit(self, visitor: str | int) -> Flow[Hit]:
-        prefix = f"{self._prefix}{name_of(visitor)}:"
+    def _hit(self, visitor: str | int | UUID) -> Flow[Hit]:
         own = self._now()
+        # Leave room for the latest slice that this hit may read.
+        prefix = fit_key(f"{self._prefix}:{name_of(visitor)}", len(f":{own + SLICES + 1}")) + ":"
         ttl = math.ceil((SLICES + 2) * self._slice_ms / 1000)
         # Count, then read, later slices too: of two concurrent hits at least one sees the other.
         counted = yield from calls.increment(self._options, f"{prefix}{own}", 1, None, ttl)
@@ -62,7 +65,7 @@ class _Limiter:
 class Limiter(_Limiter):
     """A rate limiter for threads."""
 
-    def hit(self, visitor: str | int) -> Hit:
+    def hit(self, visitor: str | int | UUID) -> Hit:
         """Counts a hit, unless it is refused."""
         hit: Hit = self._run(self._hit(visitor))
         return hit
@@ -71,7 +74,7 @@ class Limiter(_Limiter):
 class AsyncLimiter(_Limiter):
     """A rate limiter for asyncio."""
 
-    async def hit(self, visitor: str | int) -> Hit:
+    async def hit(self, visitor: str | int | UUID) -> Hit:
         """Counts a hit, unless it is refused."""
         hit: Hit = await self._run(self._hit(visitor))
         return hit

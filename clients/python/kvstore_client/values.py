@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Generic, Optional, TypeVar, Union
+from uuid import UUID
 
 from .json_forms import to_json
 
@@ -18,6 +19,11 @@ Value = Any
 #: Seconds, or a timedelta.
 Duration = Union[float, timedelta]
 BYTES = (bytes, bytearray, memoryview)
+#: A type that a read returns as it was written.
+Plain = TypeVar("Plain", bound=Union[str, float, list[Any], dict[str, Any], None])
+#: Marks a call of `get` without a default, because None is a valid default.
+NO_DEFAULT: Any = ...
+JSON = "application/json"
 
 
 @dataclass(frozen=True)
@@ -40,12 +46,21 @@ class Entry(Generic[T]):
         """The value as bytes, whether they are text or not; of a document, its JSON."""
         if isinstance(self.value, BYTES):
             return bytes(self.value)
-        is_text = isinstance(self.value, str) and self.content_type != "application/json"
+        is_text = isinstance(self.value, str) and self.content_type != JSON
         return (str(self.value) if is_text else to_json(self.value)).encode()
 
 
 #: For each key or item the entry, or None.
 Entries = list[Optional[Entry[Any]]]
+
+
+@dataclass(frozen=True)
+class Page(Generic[T]):
+    """One page of a listing."""
+
+    entries: list[Entry[T]]
+    #: Pass this as `cursor` to get the next page. It is None on the last page.
+    next_cursor: str | None
 
 
 @dataclass(frozen=True)
@@ -62,11 +77,15 @@ class Change(Generic[T]):
     entry: Entry[T] | None = None
 
 
-def entry_of(wire: Mapping[str, Any]) -> Entry[Any]:
+def entry_of(wire: Mapping[str, Any], as_bytes: bool) -> Entry[Any]:
     value: Any = wire.get("value")
+    if wire.get("encoding") == "base64":
+        value = b64decode(value)
+    elif as_bytes and isinstance(value, str) and wire.get("content_type") != JSON:
+        value = value.encode()
     return Entry(
         key=wire["key"],
-        value=b64decode(value) if wire.get("encoding") == "base64" else value,
+        value=value,
         version=wire["version"],
         revision=wire["revision"],
         created_at=time_of(wire["created_at"]),
@@ -76,8 +95,8 @@ def entry_of(wire: Mapping[str, Any]) -> Entry[Any]:
     )
 
 
-def change_of(wire: Mapping[str, Any]) -> Change[Any]:
-    entry = entry_of(wire) if wire["type"] == "put" else None
+def change_of(wire: Mapping[str, Any], as_bytes: bool) -> Change[Any]:
+    entry = entry_of(wire, as_bytes) if wire["type"] == "put" else None
     return Change(wire["type"], wire["key"], wire["revision"], entry)
 
 
@@ -109,18 +128,20 @@ def check_count(name: str, count: int) -> None:
 
 
 def name_of(name: Any) -> str:
-    """The end of a key, from a str or a whole number."""
+    """The end of a key, from a str, a whole number or a UUID."""
+    if isinstance(name, UUID):
+        return str(name)
     text: str = str(operator.index(name)) if hasattr(name, "__index__") else name
     check_key(text)
     return text
 
 
 def namespace(prefix: str, name: str) -> str:
-    """The prefix of the keys of a queue or a limiter."""
+    """The prefix of the keys of a queue or a limiter, without the final colon."""
     check_key(name, "name")
     if ":" in name:
         raise ValueError(f"a name must not contain a colon; got {name!r}")
-    return f"{prefix}{name}:"
+    return f"{prefix}{name}"
 
 
 def wire_value(value: Value) -> dict[str, Any]:

@@ -37,7 +37,7 @@ class Feed:
         if is_reset or len(self._shown) > SHOWN_KEYS_MAX:
             self._shown.clear()
         changes: list[Change[Any]] = [Change("reset")] if is_reset else []
-        changes += filter(self._is_new, map(change_of, page["changes"]))
+        changes += filter(self._is_new, (change_of(wire, self._options.as_bytes) for wire in page["changes"]))
         if page.get("current") and not self._is_current:
             self._is_current = True
             self._shown.clear()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import re
 import unittest
@@ -22,17 +23,42 @@ def snake(name: str) -> str:
     return re.sub("[A-Z]", lambda letter: f"_{letter[0].lower()}", name)
 
 
-def given(value: Any, revisions: dict[str, int], is_item: bool = False) -> Any:
+def given(value: Any, results: dict[str, Any], is_item: bool = False) -> Any:
     """What a case means by its `$` members. Members of a batch's items are named as in Python."""
     if isinstance(value, list):
-        return [given(item, revisions, is_item) for item in value]
+        return [given(item, results, is_item) for item in value]
     if not isinstance(value, dict):
         return value
     if "$bytes" in value:
         return b64decode(value["$bytes"])
     if "$revision" in value:
-        return revisions[value["$revision"]]
-    return {snake(name) if is_item else name: given(member, revisions) for name, member in value.items()}
+        return results[value["$revision"]].revision
+    if "$cursor" in value:
+        return results[value["$cursor"]].next_cursor
+    if "$text" in value:
+        return "".join(part if isinstance(part, str) else part[0] * part[1] for part in value["$text"])
+    return {snake(name) if is_item else name: given(member, results) for name, member in value.items()}
+
+
+async def finished(result: Any) -> Any:
+    """Returns the result of a call of either client."""
+    return await result if inspect.isawaitable(result) else result
+
+
+async def perform(kv: Any, call: str, arguments: list[Any], options: dict[str, Any]) -> Any:
+    """Runs one step. The steps that use helpers have no method of the same form."""
+    is_async = isinstance(kv, AsyncKvStore)
+    if call == "cached":
+        return await finished(kv.cached(arguments[0], lambda: finished(arguments[1]) if is_async else arguments[1], wait=0))
+    if call == "hit":
+        return await finished(kv.limiter(arguments[0], limit=1, window=600_000).hit(arguments[1]))
+    if call == "enqueue":
+        await finished(kv.queue(arguments[0]).add(arguments[1]))
+        return await finished(kv.queue(arguments[0]).length())
+    found = await finished(getattr(kv, snake(call))(*arguments, **options))
+    if call == "list":
+        return [entry async for entry in found] if is_async else list(found)
+    return found
 
 
 class Cases(unittest.TestCase):
@@ -55,18 +81,13 @@ class Cases(unittest.TestCase):
                     self.matches(of, member, f"{at}.{name}")
 
     async def run_case(self, kv: Any, steps: list[Any]) -> None:
-        revisions: dict[str, int] = {}
+        results: dict[str, Any] = {}
         for index, step in enumerate(steps):
             at = f"step {index}, {step['call']}"
-            call = getattr(kv, snake(step["call"]))
-            arguments = given(step.get("args", []), revisions, is_item=step["call"] == "batch")
-            options = {snake(name): given(value, revisions) for name, value in step.get("options", {}).items()}
+            arguments = given(step.get("args", []), results, is_item=step["call"] == "batch")
+            options = {snake(name): given(value, results) for name, value in step.get("options", {}).items()}
             try:
-                found = call(*arguments, **options)
-                if step["call"] == "list":
-                    found = [entry async for entry in found] if isinstance(kv, AsyncKvStore) else list(found)
-                elif isinstance(kv, AsyncKvStore):
-                    found = await found
+                found = await perform(kv, step["call"], arguments, options)
             except kvstore_client.KvError as error:
                 self.assertIn("fails", step, f"{at}: {error!r}")
                 expected = dict(step["fails"])
@@ -77,7 +98,7 @@ class Cases(unittest.TestCase):
             if "gives" in step:
                 self.matches(found, step["gives"], at)
             if "as" in step:
-                revisions[step["as"]] = found.revision
+                results[step["as"]] = found
 
     def test_threads(self) -> None:
         server = Server()

@@ -48,6 +48,7 @@ class Repeats(WithServer):
                 writer.put("written", 2, if_absent=True)
             self.assertIsNone(raised.exception.entry)
             merged = writer.merge("written", {"b": 2})
+            self.assertEqual([entry and entry.version for entry in writer.batch([{"key": "written", "merge": {"c": 3}}])], [3])
         self.assertEqual(merged and (merged.version, merged.value), (2, None))
 
     def test_an_outcome_that_was_unknown_once_stays_so(self) -> None:
@@ -222,7 +223,8 @@ class Mistakes(WithServer):
         def calls(client: type) -> dict[str, str]:
             methods = {name: method for name, method in vars(client).items() if not name.startswith("_")}
             return {
-                name: str(inspect.signature(method)).replace("Async", "").replace("Awaitable[T]", "T") for name, method in methods.items()
+                name: str(inspect.signature(method)).replace("Async", "").replace("Awaitable[Any]", "Any")
+                for name, method in methods.items()
             }
 
         self.assertEqual(calls(KvStore), calls(AsyncKvStore))

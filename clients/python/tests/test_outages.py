@@ -136,6 +136,8 @@ class Routes(WithServer):
         with self.assertRaisesRegex(KvError, "verify="):
             asyncio.run(AsyncKvStore(server.url).put("k", 1))
         certificate = server.data / "tls/cert.pem"
+        with patch.dict(os.environ, KVSTORE_URL=server.url, KVSTORE_CA_FILE=str(certificate)), KvStore.from_env(token="") as kv:
+            self.assertFalse(kv.exists("k"))
         with KvStore(server.url, verify=certificate) as kv:
             self.assertEqual(kv.increment("k").value, 1)
         self.assertEqual(asyncio.run(AsyncKvStore(server.url, verify=str(certificate)).increment("k")).value, 2)

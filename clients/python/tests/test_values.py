@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
@@ -44,7 +43,7 @@ class Values(WithServer):
         values = [numpy.int64(1), numpy.bool_(True), numpy.float32(0.5), numpy.eye(1), times, timedelta(minutes=-1.5), UUID(int=0)]
         forms = [1, True, 0.5, [[1.0]], ["2026-01-02T00:00:00.000000000", None], "-PT90S", str(UUID(int=0))]
         self.assertEqual(self.stored(values), forms)
-        for value in (Decimal(1), {1}, numpy.timedelta64(1, "ns")):
+        for value in (1j, {1}, numpy.timedelta64(1, "ns")):
             self.assertRaisesRegex(TypeError, "convert it", self.stored, value)
 
     def test_a_timedelta_is_a_time_to_live(self) -> None:

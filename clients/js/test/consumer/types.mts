@@ -14,6 +14,12 @@ export async function use(kv = new KvStore("/", { fetch })) {
   // @ts-expect-error: not a right
   await kv.createToken("ada", { rights: ["reed"] });
   const count: number = await kv.cached("count", { ttl: 1 }, () => kv.putMany(new Map([["a", 1]])));
+  const { entries, nextCursor } = await KvStore.fromEnv({ asBytes: true }).page<number>({ prefix: "a", cursor: null });
+  const theme: string = await kv.get("theme", { default: "light" });
+  const day: string = (await kv.put("day", new Date())).value;
+  await kv.put("facts", [entries[0].value + (await queue.length()), nextCursor?.length, theme, day, await kv.exists("a"), (await kv.get("a"))?.version]);
+  // @ts-expect-error: the prefix is an option
+  kv.list("user:");
   const titles: string[] = useLive<{ title: string }>(kv, "todo/").entries.map(({ value }) => value.title);
   return [picture, count, titles, (await kv.limiter("login", { limit: 1, windowMs: 1 }).hit(1)).allowed, ConditionFailed];
 }

@@ -168,13 +168,15 @@ fn cross_origin_page_uses_the_client_without_a_build_step() {
 
 /// Batch item fields that the Rust client does not support.
 const UNSUPPORTED_BATCH_FIELDS: &[&str] = &["check", "delete", "increment", "merge", "contentType"];
+/// Calls that only the JavaScript and Python clients have.
+const UNSUPPORTED_CALLS: &[&str] = &["cached", "enqueue", "exists", "hit", "page"];
 
 fn is_supported(step: &Value) -> bool {
     let mut items = step["args"][0].as_array().into_iter().flatten().filter_map(Value::as_object);
     let is_plain = |item: &Map<String, Value>| {
         UNSUPPORTED_BATCH_FIELDS.iter().all(|name| !item.contains_key(*name))
     };
-    items.all(is_plain)
+    !UNSUPPORTED_CALLS.contains(&text(&step["call"])) && items.all(is_plain)
 }
 
 #[tokio::test]
