@@ -1,6 +1,5 @@
 """A DataFrame into the store, a document for each row, and back: `python notebook.py [ROWS]`."""
 
-import os
 import sys
 
 import numpy
@@ -8,7 +7,7 @@ import pandas
 
 from kvstore_client import KvStore
 
-kv = KvStore(os.environ.get("KVSTORE_URL", "http://127.0.0.1:8000"), token=os.environ.get("KVSTORE_TOKEN"))
+kv = KvStore.from_env()
 
 rows = int(sys.argv[1]) if len(sys.argv) > 1 else 50_000
 random = numpy.random.default_rng(1)

@@ -1,7 +1,6 @@
 """A FastAPI service with sessions, a rate limit, a cache that is filled once, and jobs: `uvicorn service:app --port 3000`."""
 
 import asyncio
-import os
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -14,7 +13,7 @@ from kvstore_client import AsyncKvStore
 
 SESSION = timedelta(minutes=30)
 
-kv = AsyncKvStore(os.environ.get("KVSTORE_URL", "http://127.0.0.1:8000"), token=os.environ.get("KVSTORE_TOKEN"))
+kv = AsyncKvStore.from_env()
 logins = kv.limiter("login", limit=5, window=timedelta(minutes=1))
 exports = kv.queue("exports")
 
