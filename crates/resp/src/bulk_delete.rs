@@ -13,6 +13,7 @@ use crate::{
     databases::DatabaseNumber,
     error::CommandError,
     listing::KeyListing,
+    node::RespSettings,
     reply::Reply,
 };
 
@@ -21,11 +22,12 @@ pub(crate) async fn flush(
     session: &Session<'_>,
     caller: &Caller,
     selected: DatabaseNumber,
+    settings: RespSettings,
     call: &CommandCall,
 ) -> CommandResult {
     let mut deleted = 0;
-    for database in flushed_databases(call.spec.name, &call.arguments, selected)? {
-        let mut listing = KeyListing::new(caller, Permission::Write, database, "", None)?;
+    for database in flushed_databases(call.spec.name, &call.arguments, selected, settings)? {
+        let mut listing = KeyListing::for_flush(caller, database)?;
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
             let page = session.read_range(&query, Consistency::Linearizable).await?;
             deleted += delete_batch(

@@ -42,4 +42,5 @@ mod wait_queues;
 mod writes;
 
 pub use kvstore_net::{ListenerOptions, ListenerTls};
+pub use node::RespSettings;
 pub use serve::serve;

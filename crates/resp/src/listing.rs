@@ -14,6 +14,8 @@ pub(crate) struct KeyListing {
     prefixes: Vec<String>,
     /// The last key that was examined.
     after: Option<Key>,
+    /// Whether to include a key such as `db1:`, whose name in its database would be empty.
+    includes_bare_prefix: bool,
 }
 
 impl KeyListing {
@@ -33,6 +35,15 @@ impl KeyListing {
             &[database.prefix(), &escape::to_text(name_prefix.as_bytes())].concat(),
             after,
         )
+    }
+
+    /// Lists the keys that a flush of `database` deletes.
+    pub(crate) fn for_flush(
+        caller: &Caller,
+        database: DatabaseNumber,
+    ) -> Result<Self, CommandError> {
+        let listing = Self::new(caller, Permission::Write, database, "", None)?;
+        Ok(Self { includes_bare_prefix: true, ..listing })
     }
 
     /// Lists all keys that the caller may read.
@@ -66,7 +77,7 @@ impl KeyListing {
             })
         });
         prefixes.reverse();
-        Ok(Self { database, prefixes, after })
+        Ok(Self { database, prefixes, after, includes_bare_prefix: false })
     }
 
     /// Returns the query for the next page, or `None` at the end.
@@ -84,7 +95,7 @@ impl KeyListing {
     pub(crate) fn includes(&self, key: &Key) -> bool {
         self.database.is_none_or(|database| {
             DatabaseNumber::containing(key.as_str()) == database
-                && key.as_str() != database.prefix()
+                && (self.includes_bare_prefix || key.as_str() != database.prefix())
         })
     }
 

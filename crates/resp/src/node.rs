@@ -23,6 +23,13 @@ use crate::{
     wait_queues::WaitQueues,
 };
 
+/// The settings that only concern the Redis protocol.
+#[derive(Debug, Clone, Copy)]
+pub struct RespSettings {
+    /// Whether to reject the commands that would flush database 0.
+    pub protects_db0: bool,
+}
+
 /// A compiled script.
 #[derive(Debug, Clone)]
 pub(crate) struct CompiledScript {
@@ -52,6 +59,7 @@ pub(crate) struct InfoStats {
 
 pub(crate) struct RespNode {
     pub(crate) service: Service,
+    pub(crate) settings: RespSettings,
     pub(crate) transactions: TransactionManager,
     pub(crate) channels: Arc<Channels>,
     /// A separate budget for input from unauthenticated clients, so that they cannot use up the
@@ -77,7 +85,7 @@ pub(crate) struct RespNode {
 }
 
 impl RespNode {
-    pub(crate) fn new(service: Service, port: u16) -> Self {
+    pub(crate) fn new(service: Service, settings: RespSettings, port: u16) -> Self {
         let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
         Self {
             transactions: TransactionManager::new(service.clone()),
@@ -87,6 +95,7 @@ impl RespNode {
             keyspace: Keyspace::default(),
             anonymous_budget: Budget::new(service.budget().limit() / 8),
             service,
+            settings,
             port,
             started_at: Instant::now(),
             clients: Mutex::default(),

@@ -223,10 +223,8 @@ impl RespConnection<'_> {
             )),
             (CommandKind::Mode, _) => self.change_mode(session, caller, call).await,
             (CommandKind::Flush, _) => {
-                let result = self
-                    .socket
-                    .while_connected(flush(session, caller, self.client.database, &call))
-                    .await;
+                let flush = flush(session, caller, self.client.database, self.node.settings, &call);
+                let result = self.socket.while_connected(flush).await;
                 self.is_closing |= result.is_none();
                 single(result.unwrap_or(Err(ABANDONED)))
             }

@@ -31,7 +31,7 @@ use crate::{
         ITERATION_BYTES_MAX, ITERATION_COMMANDS_MAX,
     },
     metrics::CommandMetrics,
-    node::RespNode,
+    node::{RespNode, RespSettings},
     parse::{CommandLimits, ProtocolError, RespParser},
     socket::RespSocket,
 };
@@ -42,12 +42,13 @@ use crate::{
 pub fn serve(
     listener: TcpListener,
     service: Service,
+    settings: RespSettings,
     options: ListenerOptions,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, usize> {
     let port = listener.local_addr().map_or(0, |address| address.port());
     let protocol = RespProtocol {
-        node: Arc::new(RespNode::new(service, port)),
+        node: Arc::new(RespNode::new(service, settings, port)),
         metrics: CommandMetrics::new(&COMMAND_TABLE),
     };
     let followers = Arc::clone(&protocol.node).serve_followers(shutdown.clone());

@@ -201,7 +201,8 @@ async fn serve_store(
         tokio::spawn(service.clone().run_scheduled_backups(schedule, clock, background.clone()))
     });
     let (stop, drain) = (CancellationToken::new(), serve_options.drain);
-    let serving_redis = redis_listener::serve(redis_listener, &service, &serve_options, &stop);
+    let serving_redis =
+        redis_listener::serve(redis_listener, settings, &service, &serve_options, &stop);
     drop(service);
     let mut serving = Box::pin(async {
         tokio::select! {

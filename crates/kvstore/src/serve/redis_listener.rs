@@ -2,15 +2,18 @@
 //! drain timeout with the HTTP listener.
 
 use kvstore_api::ServeOptions;
-use kvstore_resp::{ListenerOptions, ListenerTls};
+use kvstore_resp::{ListenerOptions, ListenerTls, RespSettings};
 use kvstore_service::Service;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+
+use crate::settings::ServerSettings;
 
 /// Serves the listener, if there is one, until `stop` is canceled. Returns the number of
 /// connections that were closed forcibly.
 pub(crate) fn serve(
     listener: Option<TcpListener>,
+    settings: &ServerSettings,
     service: &Service,
     http: &ServeOptions,
     stop: &CancellationToken,
@@ -20,7 +23,9 @@ pub(crate) fn serve(
         .clone()
         .map(|config| ListenerTls { config, handshake_timeout: http.header_timeout });
     let options = ListenerOptions { connections: http.connections.clone(), drain: http.drain, tls };
-    let serving = listener
-        .map(|listener| kvstore_resp::serve(listener, service.clone(), options, stop.clone()));
+    let settings = RespSettings { protects_db0: settings.redis_protect_db0 };
+    let serving = listener.map(|listener| {
+        kvstore_resp::serve(listener, service.clone(), settings, options, stop.clone())
+    });
     async move { if let Some(serving) = serving { serving.await } else { 0 } }
 }

@@ -360,6 +360,13 @@ pub(crate) struct ServerSettings {
     #[arg(long, help_heading = ACCESS)]
     pub(super) insecure_no_auth: bool,
 
+    /// Reject `FLUSHALL`, and `FLUSHDB` in database 0, on the Redis port
+    ///
+    /// Database 0 contains the keys of the REST API, and most frameworks clear their cache with
+    /// `FLUSHDB`. Use the same value on all nodes.
+    #[arg(long, env = "KVSTORE_REDIS_PROTECT_DB0", value_parser = clap::builder::BoolishValueParser::new(), help_heading = ACCESS)]
+    pub(crate) redis_protect_db0: bool,
+
     /// Comma-separated names to accept in the Host header
     ///
     /// Loopback and the listen address are always accepted. A server without a token rejects other

@@ -15,6 +15,7 @@ use crate::{
     keyspace::KeyCount,
     limits::{KEYS_BYTES_MAX, SCAN_KEYS_MIN, SCAN_PAGES_MAX},
     listing::KeyListing,
+    node::RespSettings,
     reply::Reply,
 };
 
@@ -23,6 +24,11 @@ pub(super) const CURSOR_LIMIT: u64 = 100_000_000_000_000;
 pub(super) const UNKNOWN_CURSOR: CommandError = CommandError::text(
     "ERR invalid cursor; it has expired or belongs to another node, so restart the scan with \
      cursor 0",
+);
+/// This is not a `Text` error, so that it rolls back a transaction as a missing permission does.
+const DB0_PROTECTED: CommandError = CommandError::Limit(
+    "FLUSHALL, and FLUSHDB in database 0, are disabled by --redis-protect-db0 because they would \
+     delete the keys of the REST API; select another database and use FLUSHDB there",
 );
 
 /// The options of `SCAN` and of the scans of collections.
@@ -195,16 +201,20 @@ pub(super) fn randomkey(context: &mut CommandContext<'_>, _: &[Bytes]) -> Comman
         .map_or(Reply::Null, |key| Reply::bulk(database.name(key))))
 }
 
-/// Returns the databases that `FLUSHDB` or `FLUSHALL` empties.
+/// Returns the databases that `FLUSHDB` or `FLUSHALL` empties. Fails if one of them is protected.
 pub(crate) fn flushed_databases(
     command: &str,
     arguments: &[Bytes],
     selected: DatabaseNumber,
+    settings: RespSettings,
 ) -> Result<Vec<DatabaseNumber>, CommandError> {
     if arguments.len() > 1
         || arguments.iter().any(|mode| !matches!(keyword(mode).as_str(), "sync" | "async"))
     {
         return Err(SYNTAX);
+    }
+    if settings.protects_db0 && (command == "flushall" || selected.number() == 0) {
+        return Err(DB0_PROTECTED);
     }
     Ok(DatabaseNumber::all()
         .filter(|database| command == "flushall" || *database == selected)
@@ -216,9 +226,9 @@ pub(super) fn flush(
     command: &str,
     arguments: &[Bytes],
 ) -> CommandResult {
-    for database in flushed_databases(command, arguments, context.client.database)? {
-        let mut listing =
-            KeyListing::new(context.view.caller(), Permission::Write, database, "", None)?;
+    let (selected, settings) = (context.client.database, context.node.settings);
+    for database in flushed_databases(command, arguments, selected, settings)? {
+        let mut listing = KeyListing::for_flush(context.view.caller(), database)?;
         let mut keys = Vec::new();
         while collect_page(context, &mut listing, &mut keys)? {
             keys.drain(..).try_for_each(|key| context.view.delete(&key))?;

@@ -11,6 +11,7 @@ mod contention;
 mod differential;
 mod durability;
 mod extremes;
+mod flush;
 mod generator;
 mod hashes;
 mod idle;
