@@ -21,7 +21,7 @@ use crate::{
     deadline::Deadline,
     error::CommandError,
     glob::Glob,
-    mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, PubSubMessage},
+    mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, MessageRoute, PubSubMessage},
 };
 
 /// The maximum time that one read of the change feed waits for changes. When a connection needs the
@@ -48,7 +48,21 @@ pub(crate) fn parse_channel(name: &[u8]) -> Result<Channel, CommandError> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum SubscriptionKind {
     Channel,
+    /// A channel of `SSUBSCRIBE`. There are no shards, so it receives the same messages as the
+    /// channel of `SUBSCRIBE` that has the same name.
+    ShardChannel,
     Pattern,
+}
+
+impl SubscriptionKind {
+    /// Returns the kind of subscription that a command starts or ends.
+    pub(crate) fn of_command(name: &str) -> Self {
+        match name {
+            "ssubscribe" | "sunsubscribe" => Self::ShardChannel,
+            "psubscribe" | "punsubscribe" => Self::Pattern,
+            _ => Self::Channel,
+        }
+    }
 }
 
 /// One connection's subscription to one channel or pattern.
@@ -56,7 +70,7 @@ pub(crate) struct Subscription {
     id: u64,
     mailbox: Arc<Mailbox>,
     caller: Arc<Caller>,
-    pattern: Option<Bytes>,
+    route: MessageRoute,
     /// Tracks the unfinished transactions that have counted this subscription as a receiver. Once
     /// the tracker is closed, `PUBLISH` no longer counts the subscription.
     pub(crate) publishers: TaskTracker,
@@ -93,6 +107,7 @@ type Subscribers = HashMap<Bytes, HashMap<u64, Arc<Subscription>>>;
 #[derive(Default)]
 struct SubscriptionRegistry {
     channels: Subscribers,
+    shard_channels: Subscribers,
     patterns: Subscribers,
     pending: TaskTracker,
     is_delivering: bool,
@@ -102,12 +117,16 @@ impl SubscriptionRegistry {
     const fn subscribers_mut(&mut self, kind: SubscriptionKind) -> &mut Subscribers {
         match kind {
             SubscriptionKind::Channel => &mut self.channels,
+            SubscriptionKind::ShardChannel => &mut self.shard_channels,
             SubscriptionKind::Pattern => &mut self.patterns,
         }
     }
 
     fn all(&self) -> impl Iterator<Item = (&u64, &Arc<Subscription>)> {
-        self.channels.values().chain(self.patterns.values()).flatten()
+        [&self.channels, &self.shard_channels, &self.patterns]
+            .into_iter()
+            .flat_map(HashMap::values)
+            .flatten()
     }
 }
 
@@ -156,7 +175,11 @@ impl Channels {
             id: self.last_id.fetch_add(1, Ordering::Relaxed),
             mailbox: Arc::clone(mailbox),
             caller: Arc::clone(caller),
-            pattern: (kind == SubscriptionKind::Pattern).then(|| name.clone()),
+            route: match kind {
+                SubscriptionKind::Channel => MessageRoute::Channel,
+                SubscriptionKind::ShardChannel => MessageRoute::ShardChannel,
+                SubscriptionKind::Pattern => MessageRoute::Pattern(name.clone()),
+            },
             publishers: TaskTracker::new(),
             is_cancelled: AtomicBool::new(false),
         };
@@ -191,8 +214,8 @@ impl Channels {
         self.registry.lock().subscribers_mut(kind).len()
     }
 
-    pub(crate) fn subscribers(&self, channel: &Bytes) -> usize {
-        self.registry.lock().channels.get(channel).map_or(0, HashMap::len)
+    pub(crate) fn subscribers(&self, kind: SubscriptionKind, channel: &Bytes) -> usize {
+        self.registry.lock().subscribers_mut(kind).get(channel).map_or(0, HashMap::len)
     }
 
     pub(crate) fn subscriber_ids(&self) -> HashSet<u64> {
@@ -247,8 +270,8 @@ impl Channels {
                 })?
             };
         let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
-        let all =
-            registry.channels.get(name).into_iter().chain(by_pattern).flat_map(HashMap::values);
+        let by_name = [registry.channels.get(name), registry.shard_channels.get(name)];
+        let all = by_name.into_iter().flatten().chain(by_pattern).flat_map(HashMap::values);
         Ok(all
             .filter(|subscription| subscription.caller.may_read(channel.permission_key()))
             .cloned()
@@ -323,7 +346,7 @@ impl Channels {
         });
         for subscription in receivers {
             subscription.mailbox.put(
-                (subscription.pattern.clone(), Arc::clone(&message)),
+                (subscription.route.clone(), Arc::clone(&message)),
                 round,
                 &subscription.is_cancelled,
             );

@@ -102,6 +102,8 @@ pub(crate) struct Subscriptions {
     pub(crate) caller: Arc<Caller>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) topics: HashMap<(SubscriptionKind, Bytes), Arc<Subscription>>,
+    /// The number of topics that are shard channels.
+    pub(crate) shard_channels: usize,
 }
 
 pub(crate) struct RespConnection<'a> {

@@ -152,7 +152,7 @@ impl RespNode {
     fn placement(&self, call: &CommandCall) -> Placement {
         match (call.spec.kind, call.spec.name) {
             // `PUBLISH` counts the subscribers of the node that runs it.
-            (_, "publish") => Placement::LocalFirst,
+            (_, "publish" | "spublish") => Placement::LocalFirst,
             (_, "script" | "zscan") => Placement::Local,
             (CommandKind::Script, name) => match self.script_of(call) {
                 Some(script) if script.may_scan => Placement::Local,

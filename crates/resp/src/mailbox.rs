@@ -30,8 +30,16 @@ pub(crate) struct PubSubMessage {
     pub(crate) reservation: Reservation,
 }
 
-/// A message with the pattern that it matched.
-type MailboxEntry = (Option<Bytes>, Arc<PubSubMessage>);
+/// A message with the subscription that it matched.
+type MailboxEntry = (MessageRoute, Arc<PubSubMessage>);
+
+/// The subscription through which a message arrives, which determines the type of its reply.
+#[derive(Clone)]
+pub(crate) enum MessageRoute {
+    Channel,
+    ShardChannel,
+    Pattern(Bytes),
+}
 
 /// Indicates that a subscriber has missed a message. The subscriber is disconnected so that it
 /// notices the loss.
@@ -70,7 +78,7 @@ impl Mailbox {
 
     pub(crate) fn take(&self) -> Result<Option<Reply>, MissedMessage> {
         let mut queue = self.queue.lock();
-        let Some((pattern, message)) = queue.entries.pop_front() else {
+        let Some((route, message)) = queue.entries.pop_front() else {
             return if queue.has_missed_message { Err(MissedMessage) } else { Ok(None) };
         };
         (queue.bytes, queue.stalled_bytes) = (queue.bytes - message.reservation.bytes(), 0);
@@ -79,7 +87,11 @@ impl Mailbox {
         }
         let entries_bytes = queue.entries.len() * ENTRY_BYTES;
         queue.meter.release_to(entries_bytes);
-        let kind = Reply::bulk(if pattern.is_some() { "pmessage" } else { "message" });
+        let (kind, pattern) = match route {
+            MessageRoute::Channel => (Reply::bulk("message"), None),
+            MessageRoute::ShardChannel => (Reply::bulk("smessage"), None),
+            MessageRoute::Pattern(pattern) => (Reply::bulk("pmessage"), Some(pattern)),
+        };
         // The payload keeps the message's reservation until it is sent.
         let parts = pattern
             .into_iter()

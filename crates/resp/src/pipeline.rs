@@ -14,7 +14,6 @@ use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 use crate::{
     blocking::BlockingCall,
     bulk_delete::{delete_all, flush},
-    channels::SubscriptionKind,
     client::{ClientSettings, ReplyMode},
     command::{CommandCall, CommandKind, CommandSpec},
     commands::check_subcommand,
@@ -213,14 +212,9 @@ impl RespConnection<'_> {
         }
         let results = match (call.spec.kind, call.spec.name) {
             _ if is_queued => single(self.enqueue(call).inspect_err(|_| self.abort())),
-            (_, "unsubscribe") => Ok(CommandResults::new(
-                self.unsubscribe(("unsubscribe", SubscriptionKind::Channel), call.arguments)
-                    .await?,
-            )),
-            (_, "punsubscribe") => Ok(CommandResults::new(
-                self.unsubscribe(("punsubscribe", SubscriptionKind::Pattern), call.arguments)
-                    .await?,
-            )),
+            (_, name @ ("unsubscribe" | "punsubscribe" | "sunsubscribe")) => {
+                Ok(CommandResults::new(self.unsubscribe(name, call.arguments).await?))
+            }
             (CommandKind::Mode, _) => self.change_mode(session, caller, call).await,
             (CommandKind::Flush, _) => {
                 let flush = flush(session, caller, self.client.database, self.node.settings, &call);
@@ -279,19 +273,11 @@ impl RespConnection<'_> {
         call: CommandCall,
     ) -> Result<CommandResults, CommandError> {
         let CommandCall { spec: CommandSpec { name, .. }, arguments } = call;
-        let command_and_kind = (
-            *name,
-            if name.starts_with('p') {
-                SubscriptionKind::Pattern
-            } else {
-                SubscriptionKind::Channel
-            },
-        );
         let result = match *name {
             "exec" => return self.exec(session, caller).await,
-            "subscribe" | "psubscribe" => {
+            "subscribe" | "psubscribe" | "ssubscribe" => {
                 return self
-                    .subscribe(session, caller, command_and_kind, &arguments)
+                    .subscribe(session, caller, name, &arguments)
                     .await
                     .map(CommandResults::new);
             }

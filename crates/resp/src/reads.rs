@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     client::ClientSettings,
-    command::{CommandCall, CommandContext, CommandKind, GroupState},
+    command::{CommandCall, CommandContext, CommandKind, GroupState, keyword},
     commands::{COMMAND_TABLE, KeyCounts},
     connection::{RespConnection, RespRequest},
     deadline::Deadline,
@@ -270,10 +270,7 @@ fn pool_for(calls: &[CommandCall], view: &TransactionView) -> Option<ReadPool> {
         "hscan" | "sscan" | "zscan" => {
             call.arguments.iter().skip(2).any(|pattern| pattern.len() > SHORT_PATTERN_BYTES_MAX)
         }
-        "pubsub" => call
-            .arguments
-            .first()
-            .is_some_and(|subcommand| subcommand.eq_ignore_ascii_case(b"channels")),
+        "pubsub" => call.arguments.first().is_some_and(|name| keyword(name).ends_with("channels")),
         _ => call.spec.kind == CommandKind::Listing,
     };
     if calls.iter().any(can_be_slow) {

@@ -25,15 +25,27 @@ impl RespConnection<'_> {
         self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.topics.len())
     }
 
+    /// Returns the number that a confirmation reports. As in Redis, shard channels are counted
+    /// separately from channels and patterns.
+    fn reported_count(&self, kind: SubscriptionKind) -> usize {
+        let shard_channels =
+            self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.shard_channels);
+        match kind {
+            SubscriptionKind::ShardChannel => shard_channels,
+            _ => self.subscription_count() - shard_channels,
+        }
+    }
+
     /// Subscribes to each name and returns the confirmations. A pattern only receives messages from
     /// channels that the caller may read.
     pub(crate) async fn subscribe(
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        (command, subscription_kind): (&'static str, SubscriptionKind),
+        command: &'static str,
         names: &[Bytes],
     ) -> Result<Vec<CommandResult>, CommandError> {
+        let subscription_kind = SubscriptionKind::of_command(command);
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
             return Err(format!(
                 "ERR a connection cannot have more than {SUBSCRIPTIONS_MAX} subscriptions"
@@ -43,7 +55,7 @@ impl RespConnection<'_> {
         session.check(Permission::Read)?;
         for name in names {
             match subscription_kind {
-                SubscriptionKind::Channel => {
+                SubscriptionKind::Channel | SubscriptionKind::ShardChannel => {
                     caller.check_key(Permission::Read, parse_channel(name)?.permission_key())?
                 }
                 SubscriptionKind::Pattern => drop(Glob::new(name)?),
@@ -78,13 +90,23 @@ impl RespConnection<'_> {
                     caller: Arc::clone(caller),
                     mailbox: Arc::clone(&mailbox),
                     topics: HashMap::new(),
+                    shard_channels: 0,
                 })
             };
-            self.subscriptions
-                .get_or_insert_with(empty)
+            let subscriptions = self.subscriptions.get_or_insert_with(empty);
+            if subscriptions
                 .topics
-                .insert((subscription_kind, name.clone()), subscription);
-            confirmations.push(confirmation(command, Some(name), self.subscription_count()));
+                .insert((subscription_kind, name.clone()), subscription)
+                .is_none()
+            {
+                subscriptions.shard_channels +=
+                    usize::from(subscription_kind == SubscriptionKind::ShardChannel);
+            }
+            confirmations.push(confirmation(
+                command,
+                Some(name),
+                self.reported_count(subscription_kind),
+            ));
         }
         Ok(confirmations)
     }
@@ -94,9 +116,10 @@ impl RespConnection<'_> {
     /// subscriptions of this kind.
     pub(crate) async fn unsubscribe(
         &mut self,
-        (command, subscription_kind): (&'static str, SubscriptionKind),
+        command: &'static str,
         mut names: Vec<Bytes>,
     ) -> io::Result<Vec<CommandResult>> {
+        let subscription_kind = SubscriptionKind::of_command(command);
         if names.is_empty() {
             let topics =
                 self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());
@@ -105,7 +128,7 @@ impl RespConnection<'_> {
             );
         }
         if names.is_empty() {
-            return Ok(vec![confirmation(command, None, self.subscription_count())]);
+            return Ok(vec![confirmation(command, None, self.reported_count(subscription_kind))]);
         }
         let subscription = |name: &Bytes| {
             self.subscriptions.as_ref()?.topics.get(&(subscription_kind, name.clone()))
@@ -131,10 +154,13 @@ impl RespConnection<'_> {
         self.deliver_queued().await?;
         let confirm = |name: Bytes| {
             self.subscriptions.take_if(|subscriptions| {
-                subscriptions.topics.remove(&(subscription_kind, name.clone())).is_some()
-                    && subscriptions.topics.is_empty()
+                if subscriptions.topics.remove(&(subscription_kind, name.clone())).is_some() {
+                    subscriptions.shard_channels -=
+                        usize::from(subscription_kind == SubscriptionKind::ShardChannel);
+                }
+                subscriptions.topics.is_empty()
             });
-            confirmation(command, Some(name), self.subscription_count())
+            confirmation(command, Some(name), self.reported_count(subscription_kind))
         };
         Ok(names.into_iter().map(confirm).collect())
     }

@@ -6,6 +6,7 @@ import { test } from "node:test";
 
 import KeyvRedis from "@keyv/redis";
 import { RedisStore as SessionStore } from "connect-redis";
+import { createShardedAdapter } from "@socket.io/redis-adapter";
 import express from "express";
 import { rateLimit } from "express-rate-limit";
 import session from "express-session";
@@ -15,6 +16,7 @@ import { RedisStore as LimitStore } from "rate-limit-redis";
 import { RateLimiterRedis } from "rate-limiter-flexible";
 import { createClient } from "redis";
 import Redlock from "redlock";
+import { Server as SocketServer } from "socket.io";
 import { createStorage } from "unstorage";
 import redisDriver from "unstorage/drivers/redis";
 
@@ -62,6 +64,17 @@ test("sessions and a rate limit of an Express application", async (t) => {
     answers.push(response.ok ? await response.json() : response.status);
   }
   assert.deepEqual(answers, [1, 2, 3, 429]);
+});
+
+test("Socket.IO with the sharded adapter", { timeout: 120_000 }, async (t) => {
+  const clients = await Promise.all([0, 1, 2, 3].map(() => nodeRedis(t, 0)));
+  const [first, second] = [0, 2].map((at) => new SocketServer({ adapter: createShardedAdapter(clients[at], clients[at + 1]) }));
+  // The adapter does not wait for its subscriptions, but a reply to PING follows their confirmations.
+  await Promise.all(clients.map((client) => client.ping()));
+  const event = new Promise((resolve) => second.on("news", (...values) => resolve(values)));
+  first.serverSideEmit("news", "hello", Buffer.from([0, 255]));
+  assert.deepEqual(await event, ["hello", Buffer.from([0, 255])]);
+  assert.equal(await first.of("/").adapter.serverCount(), 2);
 });
 
 test("rate-limiter-flexible on ioredis", async (t) => {

@@ -213,7 +213,10 @@ const SPECS: &[CommandSpec] = commands! {
     "unsubscribe"  -1 Mode     None     Nothing not_in_transaction;
     "psubscribe"   -2 Mode     None     Nothing not_in_transaction;
     "punsubscribe" -1 Mode     None     Nothing not_in_transaction;
+    "ssubscribe"   -2 Mode     None     Nothing not_in_transaction;
+    "sunsubscribe" -1 Mode     None     Nothing not_in_transaction;
     "publish"       3 Write    None     Nothing publish::publish;
+    "spublish"      3 Write    None     Nothing publish::publish;
     "pubsub"       -2 Plain    None     Nothing publish::pubsub;
 
     "hello"        -1 Session  None     Nothing client::hello;

@@ -1,4 +1,4 @@
-//! `PUBLISH`, which writes a short-lived entry, and `PUBSUB`.
+//! `PUBLISH` and `SPUBLISH`, which write a short-lived entry, and `PUBSUB`.
 
 use bytes::Bytes;
 
@@ -31,20 +31,26 @@ pub(super) fn pubsub(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let may_see = |name: &[u8]| {
         parse_channel(name).is_ok_and(|channel| caller.may_read(channel.permission_key()))
     };
-    Ok(match (keyword(subcommand).as_str(), arguments) {
-        ("channels", [] | [_]) => {
+    let lowercase = keyword(subcommand);
+    let kind = if lowercase.starts_with("shard") {
+        SubscriptionKind::ShardChannel
+    } else {
+        SubscriptionKind::Channel
+    };
+    Ok(match (lowercase.as_str(), arguments) {
+        ("channels" | "shardchannels", [] | [_]) => {
             let pattern = arguments.first().map_or(Ok(Glob::ALL), |pattern| Glob::new(pattern))?;
             let mut found = Vec::new();
-            for name in channels.names(SubscriptionKind::Channel) {
+            for name in channels.names(kind) {
                 if may_see(&name) && pattern.matches_with_deadline(&name, context.deadline)? {
                     found.push(Reply::Bulk(name));
                 }
             }
             Reply::Array(found)
         }
-        ("numsub", names) => {
+        ("numsub" | "shardnumsub", names) => {
             let count = |name: &Bytes| {
-                Reply::count(if may_see(name) { channels.subscribers(name) } else { 0 })
+                Reply::count(if may_see(name) { channels.subscribers(kind, name) } else { 0 })
             };
             Reply::Array(
                 names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect(),

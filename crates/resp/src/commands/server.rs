@@ -120,7 +120,7 @@ pub(super) fn command(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 /// subcommands are empty.
 fn command_info(spec: &CommandSpec) -> Reply {
     let flags = [
-        ("write", spec.writes() && spec.name != "publish"),
+        ("write", spec.writes() && !spec.name.ends_with("publish")),
         (
             "readonly",
             matches!(spec.kind, CommandKind::Get | CommandKind::Read | CommandKind::Listing)

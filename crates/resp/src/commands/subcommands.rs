@@ -25,7 +25,13 @@ fn subcommands(command: &str) -> &'static [(&'static str, i8)] {
         "command" => &[("count", 2), ("info", -2), ("list", -2), ("getkeys", -3)],
         "config" => &[("get", -3)],
         "memory" => &[("usage", -3)],
-        "pubsub" => &[("channels", -2), ("numsub", -2), ("numpat", 2)],
+        "pubsub" => &[
+            ("channels", -2),
+            ("numsub", -2),
+            ("numpat", 2),
+            ("shardchannels", -2),
+            ("shardnumsub", -2),
+        ],
         "script" => &[("load", 3), ("exists", -3), ("flush", -2)],
         _ => &[],
     }

@@ -100,6 +100,8 @@ fn token_can_access_only_its_prefixes_until_it_is_revoked() {
         "MOVE web:a 2",
         "PUBLISH news x",
         "SUBSCRIBE news",
+        "SPUBLISH news x",
+        "SSUBSCRIBE news",
         "HGETALL other",
     ] {
         assert_starts_with(&web.query(command), "-NOPERM");

@@ -14,6 +14,7 @@ test_each_backend!(
     published_message_arrives_before_ping_or_unsubscribe_reply,
     a_subscriber_receives_every_message_that_counted_it,
     a_large_batch_of_messages_reaches_a_subscriber_that_reads,
+    shard_channels_have_their_own_reply_types_and_listings,
 );
 
 fn subscribers_receive_later_messages_in_order(backend: Backend) {
@@ -46,6 +47,26 @@ fn subscribers_receive_later_messages_in_order(backend: Backend) {
     }
     assert_eq!(publisher.query("KEYS *; DBSIZE"), "[]; :0", "messages must not appear as keys");
     server.stop();
+}
+
+fn shard_channels_have_their_own_reply_types_and_listings(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
+    let [mut publisher, mut sharded, mut plain] = [(); 3].map(|()| RespClient::connect(&server));
+    assert_eq!(sharded.query("SSUBSCRIBE a"), "[ssubscribe a :1]");
+    assert_eq!(plain.query("SUBSCRIBE b"), "[subscribe b :1]");
+    assert_eq!(
+        publisher.query(
+            "PUBSUB SHARDCHANNELS; PUBSUB SHARDCHANNELS b*; PUBSUB CHANNELS; PUBSUB SHARDNUMSUB a b"
+        ),
+        "[a]; []; [b]; [a :1 b :0]"
+    );
+    assert_eq!(publisher.query("SPUBLISH a 1; PUBLISH a 2; SPUBLISH b 3"), ":1; :1; :1");
+    assert_eq!(
+        [sharded.next(), sharded.next(), plain.next()],
+        ["[smessage a 1]", "[smessage a 2]", "[message b 3]"]
+    );
+    assert_eq!(sharded.query("SUNSUBSCRIBE; GET k"), "[sunsubscribe a :0]; nil");
+    assert_eq!(publisher.query("SPUBLISH a 4; PUBSUB SHARDCHANNELS"), ":0; []");
 }
 
 fn stalled_subscriber_is_disconnected_and_others_miss_nothing(backend: Backend) {

@@ -32,7 +32,8 @@ const TEMPLATES: &str = "GET %s|GET %s|SET %k %v|SET %s %v ?%set ?%set ?%set|SET
     ?%field ?float|HEXISTS %k %field|HLEN %k|HKEYS %k|HVALS %k|HSTRLEN %k %field|HINCRBY %h \
     %field %n|HINCRBYFLOAT %h float %x|HSCAN %k %cursor MATCH %glob|HSCAN %k 0 ?COUNT ?%i|PING \
     ?%v ?%v|ECHO %v|GET|SET %s|NOTHING ?%field ?%field|EXEC|DISCARD|UNWATCH|PUBLISH %field \
-    %v|PUBSUB NUMSUB ?%field|CLIENT SETNAME %name|CLIENT GETNAME|CLIENT SETNAME|CLIENT \
+    %v|SPUBLISH %field %v|PUBSUB SHARDNUMSUB ?%field|PUBSUB \
+    NUMSUB ?%field|CLIENT SETNAME %name|CLIENT GETNAME|CLIENT SETNAME|CLIENT \
     NOTHING|CONFIG GET databases";
 
 const SCRIPTS: [&str; 3] = [
