@@ -20,6 +20,7 @@ use crate::{
     error::{CommandError, display_bytes},
     mailbox::Mailbox,
     metrics::CommandMetrics,
+    monitors::MonitorReceiver,
     node::RespNode,
     reply::Reply,
     socket::RespSocket,
@@ -115,6 +116,7 @@ pub(crate) struct RespConnection<'a> {
     pub(crate) queue: Option<Box<TransactionQueue>>,
     pub(crate) watched: Option<Box<WatchedKeys>>,
     pub(crate) subscriptions: Option<Box<Subscriptions>>,
+    pub(crate) monitor: Option<Box<MonitorReceiver>>,
     /// The time since which the connection has been waiting for the rest of a partially received
     /// command.
     pub(crate) incomplete_since: Option<Instant>,

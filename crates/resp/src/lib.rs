@@ -28,6 +28,8 @@ mod lua;
 mod mailbox;
 mod memory_meter;
 mod metrics;
+mod monitor_lines;
+mod monitors;
 mod node;
 mod numbers;
 mod parse;

@@ -122,3 +122,12 @@ pub(crate) const MAILBOX_BYTES_MAX: u64 = 32 << 20;
 /// How long a subscriber's command waits for earlier messages before the subscriber is
 /// disconnected.
 pub(crate) const DELIVERY_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The maximum number of connections that can use `MONITOR` on one node.
+pub(crate) const MONITORS_MAX: usize = 8;
+/// A monitor is disconnected if its unread lines exceed this size.
+pub(crate) const MONITOR_QUEUE_BYTES_MAX: u64 = 16 << 20;
+/// `MONITOR` shows at most this many bytes of each argument.
+pub(crate) const MONITOR_ARGUMENT_BYTES_MAX: usize = 4 << 10;
+/// `MONITOR` omits the remaining arguments once a line has reached this size.
+pub(crate) const MONITOR_LINE_BYTES_MAX: usize = 64 << 10;

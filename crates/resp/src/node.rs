@@ -20,6 +20,7 @@ use crate::{
     keyspace::Keyspace,
     limits::{CURSORS_MAX, MEMBER_CURSORS_BYTES_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
     lru_cache::LruCache,
+    monitors::Monitors,
     wait_queues::WaitQueues,
 };
 
@@ -62,6 +63,7 @@ pub(crate) struct RespNode {
     pub(crate) settings: RespSettings,
     pub(crate) transactions: TransactionManager,
     pub(crate) channels: Arc<Channels>,
+    pub(crate) monitors: Monitors,
     /// A separate budget for input from unauthenticated clients, so that they cannot use up the
     /// memory of authenticated clients.
     pub(crate) anonymous_budget: Budget,
@@ -90,6 +92,7 @@ impl RespNode {
         Self {
             transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(reply_budget.clone())),
+            monitors: Monitors::default(),
             reply_budget,
             stats: InfoStats::default(),
             keyspace: Keyspace::default(),

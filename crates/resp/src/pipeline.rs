@@ -81,6 +81,7 @@ impl RespConnection<'_> {
             && !is_queued
             && let Some(call) = BlockingCall::parse(first)
         {
+            self.show_to_monitors(std::slice::from_ref(first));
             return Box::pin(self.block(&caller, first, call)).await.map(|()| 1);
         }
         let (group, keys) = match spec.kind {
@@ -113,6 +114,9 @@ impl RespConnection<'_> {
             Ok((session, admitted)) => (session, group.get(..admitted).unwrap_or(group)),
             Err(error) => return self.reject(first, error.into()).await,
         };
+        if !is_queued {
+            self.show_to_monitors(group);
+        }
         match (spec.kind, is_queued) {
             (CommandKind::Get, false) if self.client.reply_mode == ReplyMode::On => {
                 self.get_all(&session, &caller, group).await?
@@ -284,9 +288,17 @@ impl RespConnection<'_> {
             "multi" => self.multi(),
             "discard" => self.discard(),
             "watch" => self.watch(session, &arguments).await,
+            "monitor" => {
+                if self.monitor.is_none() {
+                    let monitor =
+                        self.node.monitors.add(session, caller, &self.node.reply_budget)?;
+                    self.monitor = Some(Box::new(monitor));
+                }
+                Ok(Reply::OK)
+            }
             "reset" => {
                 self.unsubscribe_all();
-                (self.queue, self.watched) = (None, None);
+                (self.queue, self.watched, self.monitor) = (None, None, None);
                 self.client = Arc::new(ClientSettings::new(
                     self.client.id,
                     self.client.peer,

@@ -84,6 +84,7 @@ impl RespProtocol {
             queue: None,
             watched: None,
             subscriptions: None,
+            monitor: None,
             incomplete_since: None,
             is_closing: false,
         });
@@ -152,7 +153,10 @@ impl RespConnection<'_> {
         async move {
             let mut parser = RespParser::default();
             while !self.is_closing && !closer.is_draining() {
-                if self.socket.input.is_empty() && self.subscriptions.is_none() {
+                if self.socket.input.is_empty()
+                    && self.subscriptions.is_none()
+                    && self.monitor.is_none()
+                {
                     if self.queue.is_none() && self.watched.is_none() && !self.client.no_evict {
                         tracker.state.mark_idle();
                     }
@@ -185,7 +189,8 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Waits for the rest of a command or, on a subscriber connection, for a command or a message.
+    /// Waits for the rest of a command. A subscriber or a monitor also waits for its next message
+    /// or line.
     async fn wait(
         &mut self,
         tracker: &RequestTracker,
@@ -201,7 +206,13 @@ impl RespConnection<'_> {
                 .revocation()
                 .run_until_cancelled_owned(mailbox.wakeup.notified())
                 .await
-                .ok_or(io::ErrorKind::PermissionDenied.into())
+                .ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
+        };
+        let mut monitor = self.monitor.take();
+        let line = async {
+            let Some(monitor) = &mut monitor else { return pending().await };
+            let line = monitor.caller.revocation().run_until_cancelled_owned(monitor.lines.recv());
+            line.await.ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
         };
         let timeout = async {
             let Some(since) = incomplete_since else { return pending().await };
@@ -209,16 +220,19 @@ impl RespConnection<'_> {
             tokio::time::sleep_until((since + COMMAND_TIMEOUT).into()).await;
         };
         let result = tokio::select! {
-            received = poll_fn(|cx| self.poll_receive(cx, closer)) => received,
-            message = message => message,
+            received = poll_fn(|cx| self.poll_receive(cx, closer)) => received.map(|()| None),
+            message = message => message.map(|()| None),
+            line = line => line.map(Some),
             () = timeout => Err(io::ErrorKind::TimedOut.into()),
         };
+        self.monitor = monitor;
         tracker.state.clear_stalled();
         match result {
             Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
                 self.close_with_error(RejectionReason::MemoryFull.into()).await
             }
-            result => result,
+            Ok(Some(line)) => self.send_monitor_line(line).await,
+            result => result.map(drop),
         }
     }
 
@@ -280,6 +294,9 @@ impl RespConnection<'_> {
         self.execute_pipeline(&requests).await?;
         if self.subscriptions.is_some() {
             Box::pin(self.deliver()).await?;
+        }
+        if self.monitor.is_some() {
+            Box::pin(self.send_monitor_lines()).await?;
         }
         match protocol_error {
             Some(ProtocolError::Malformed(text)) if !self.is_closing => {

@@ -84,6 +84,17 @@ test("rate-limiter-flexible on ioredis", async (t) => {
   assert.equal((await limiter.get("ada")).consumedPoints, 50);
 });
 
+test("MONITOR in ioredis", { timeout: 120_000 }, async (t) => {
+  const client = ioredis(t, 8);
+  await client.ping();
+  const monitor = await client.monitor();
+  t.after(() => monitor.disconnect());
+  const line = once(monitor, "monitor");
+  await client.set("a", 'say "hi"');
+  const [, words, , database] = await line;
+  assert.deepEqual([words, database], [["set", "a", 'say "hi"'], "8"]);
+});
+
 test("redlock", async (t) => {
   const redlock = new Redlock([ioredis(t, 5)], { retryCount: 0 });
   const lock = await redlock.lock(["a", "b"], 600_000);

@@ -231,6 +231,7 @@ const SPECS: &[CommandSpec] = commands! {
     "echo"          2 Plain    None     Nothing server::echo;
     "time"          1 Plain    None     Nothing server::time;
     "info"         -1 Listing  None     Nothing info::info;
+    "monitor"       1 Mode     None     Nothing not_in_transaction;
     "memory"       -2 Read     Second   Header  info::memory;
     "command"      -1 Plain    None     Nothing server::command;
     "config"       -2 Session  None     Nothing server::config;

@@ -1,0 +1,131 @@
+//! The connections that have sent `MONITOR`, and their queues of lines. A client never waits for a
+//! monitor. If a line does not fit into a monitor's queue, that monitor ends.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use bytes::Bytes;
+use kvstore_service::{Budget, Caller, Permission, Session};
+use parking_lot::Mutex;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use crate::{
+    channels::parse_channel,
+    command::{CommandCall, CommandKind, KeyPositions},
+    databases::DatabaseNumber,
+    error::CommandError,
+    limits::{MONITOR_QUEUE_BYTES_MAX, MONITORS_MAX},
+};
+
+/// The memory that a queued line uses in addition to its text.
+const LINE_OVERHEAD_BYTES: usize = 160;
+
+/// The monitors of a node.
+#[derive(Default)]
+pub(crate) struct Monitors {
+    /// Whether `list` has elements, so that commands take no lock while nobody monitors.
+    is_active: AtomicBool,
+    list: Mutex<Vec<Arc<MonitorSender>>>,
+}
+
+/// The end of a monitor's queue that other connections write to.
+pub(crate) struct MonitorSender {
+    caller: Arc<Caller>,
+    reads_all_keys: bool,
+    /// Limits the size of the queue.
+    budget: Budget,
+    /// `None` after a line did not fit.
+    lines: Mutex<Option<UnboundedSender<Bytes>>>,
+}
+
+/// The end of a monitor's queue that its own connection reads from.
+pub(crate) struct MonitorReceiver {
+    pub(crate) caller: Arc<Caller>,
+    /// The channel is closed if the monitor has missed a line.
+    pub(crate) lines: UnboundedReceiver<Bytes>,
+}
+
+impl Monitors {
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Adds a monitor, which ends when the returned value is dropped.
+    pub(crate) fn add(
+        &self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        budget: &Budget,
+    ) -> Result<MonitorReceiver, CommandError> {
+        session.check(Permission::Admin)?;
+        let reads_all_keys = caller.prefixes(Permission::Read)?.contains(&"");
+        let mut list = self.list.lock();
+        list.retain(|monitor| monitor.is_open());
+        if list.len() >= MONITORS_MAX {
+            return Err(format!(
+                "ERR this node already has {MONITORS_MAX} monitors; close one of them first"
+            )
+            .into());
+        }
+        // Even if all monitors stall, half of the budget remains for replies.
+        let queue_bytes = MONITOR_QUEUE_BYTES_MAX.min(budget.limit() / 2 / MONITORS_MAX as u64);
+        let (sender, lines) = unbounded_channel();
+        list.push(Arc::new(MonitorSender {
+            caller: Arc::clone(caller),
+            reads_all_keys,
+            budget: budget.sub_budget(queue_bytes),
+            lines: Mutex::new(Some(sender)),
+        }));
+        self.is_active.store(true, Ordering::Relaxed);
+        Ok(MonitorReceiver { caller: Arc::clone(caller), lines })
+    }
+
+    /// Forgets the monitors that have ended, and returns the others.
+    pub(crate) fn open(&self) -> Vec<Arc<MonitorSender>> {
+        let mut list = self.list.lock();
+        list.retain(|monitor| monitor.is_open());
+        self.is_active.store(!list.is_empty(), Ordering::Relaxed);
+        list.clone()
+    }
+}
+
+impl MonitorSender {
+    /// Returns whether the monitor may see a command. If its token cannot read all keys, the
+    /// command must name its keys or channels, and the token must be able to read all of them.
+    pub(crate) fn may_see(&self, call: &CommandCall, database: DatabaseNumber) -> bool {
+        let CommandCall { spec, arguments } = call;
+        let may_read_channel = |name: &Bytes| {
+            parse_channel(name).is_ok_and(|channel| self.caller.may_read(channel.permission_key()))
+        };
+        match (spec.kind, spec.name) {
+            _ if self.reads_all_keys => !self.caller.is_revoked(),
+            (_, "publish" | "spublish") => arguments.first().is_some_and(may_read_channel),
+            (_, "subscribe" | "ssubscribe") => arguments.iter().all(may_read_channel),
+            // These commands can use keys that they do not declare, or keys of another database.
+            (CommandKind::Script | CommandKind::Transfer, _) => false,
+            _ if spec.keys == KeyPositions::None => false,
+            _ => {
+                let mut names = spec.key_names(arguments).peekable();
+                names.peek().is_some()
+                    && names
+                        .all(|name| database.key(name).is_ok_and(|key| self.caller.may_read(&key)))
+            }
+        }
+    }
+
+    pub(crate) fn send(&self, line: &Bytes) {
+        let mut lines = self.lines.lock();
+        match (&*lines, self.budget.reserve((line.len() + LINE_OVERHEAD_BYTES) as u64)) {
+            (Some(sender), Some(reservation)) => {
+                drop(sender.send(reservation.attach(line.clone())))
+            }
+            _ => *lines = None,
+        }
+    }
+
+    fn is_open(&self) -> bool {
+        self.lines.lock().as_ref().is_some_and(|sender| !sender.is_closed())
+    }
+}
