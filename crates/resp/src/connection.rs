@@ -157,6 +157,13 @@ impl RespConnection<'_> {
         if error.is_some() {
             self.node.stats.errors.fetch_add(1, Ordering::Relaxed);
         }
+        let values = match (request.spec.map(|spec| spec.name), &reply) {
+            (Some("get"), Reply::Bulk(_) | Reply::Null) => std::slice::from_ref(&reply),
+            (Some("mget"), Reply::Array(values)) => values,
+            _ => &[],
+        };
+        let misses = values.iter().filter(|value| matches!(value, Reply::Null)).count();
+        self.node.stats.count_lookups(values.len(), misses);
         self.log(request, error);
         let should_send = self.client.reply_mode == ReplyMode::On
             || Arc::make_mut(&mut self.client).should_send_reply();

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU8, AtomicU64},
+        atomic::{AtomicU8, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -56,6 +56,19 @@ pub(crate) struct InfoStats {
     pub(crate) rejected_connections: AtomicU64,
     pub(crate) commands: AtomicU64,
     pub(crate) errors: AtomicU64,
+    /// The keys that `GET` and `MGET` have found and not found, outside transactions.
+    pub(crate) hits: AtomicU64,
+    pub(crate) misses: AtomicU64,
+}
+
+impl InfoStats {
+    pub(crate) fn count_lookups(&self, lookups: usize, misses: usize) {
+        for (counter, count) in [(&self.hits, lookups - misses), (&self.misses, misses)] {
+            if count > 0 {
+                counter.fetch_add(count as u64, Ordering::Relaxed);
+            }
+        }
+    }
 }
 
 pub(crate) struct RespNode {

@@ -47,7 +47,7 @@ impl RespConnection<'_> {
             );
             let keys: Vec<&str> = key_strings.iter().map(AsRef::as_ref).collect();
             let (output, mut written, mut large) = (&mut self.socket.output, 0, None);
-            let mut is_collection = false;
+            let (mut is_collection, mut misses) = (false, 0);
             output.reserve((keys.len() * 128).min(SEND_BYTES));
             let mut write_reply = |value: Option<&ValueParts>| {
                 is_collection =
@@ -59,6 +59,7 @@ impl RespConnection<'_> {
                 }
                 write_value(output, value, version);
                 written += 1;
+                misses += usize::from(value.is_none());
                 output.len() < SEND_BYTES
             };
             let read = match keys.first() {
@@ -70,6 +71,7 @@ impl RespConnection<'_> {
             };
             let (completed, remaining) = rest.split_at(written.min(rest.len()));
             self.record_replies(completed);
+            self.node.stats.count_lookups(written, misses);
             rest = remaining;
             if is_collection && let Some(request) = rest.split_off(..1) {
                 Box::pin(self.read_all(session, caller, request)).await?;

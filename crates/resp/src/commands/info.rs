@@ -63,11 +63,14 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         uptime / 86_400,
     );
     let stats = format!(
-        "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\nevicted_keys:0\npubsub_channels:{}\n\
+        "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\nevicted_keys:0\n\
+         keyspace_hits:{}\nkeyspace_misses:{}\npubsub_channels:{}\n\
          pubsub_patterns:{}\npubsubshard_channels:{}\ntotal_error_replies:{}\n",
         node.stats.connections.load(Ordering::Relaxed),
         node.stats.commands.load(Ordering::Relaxed),
         node.stats.rejected_connections.load(Ordering::Relaxed),
+        node.stats.hits.load(Ordering::Relaxed),
+        node.stats.misses.load(Ordering::Relaxed),
         node.channels.name_count(SubscriptionKind::Channel),
         node.channels.name_count(SubscriptionKind::Pattern),
         node.channels.name_count(SubscriptionKind::ShardChannel),

@@ -35,6 +35,16 @@ fn a_plain_info_counts_commands_and_estimates_keys() {
 }
 
 #[test]
+fn info_counts_the_hits_and_misses_of_get_and_mget() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    wire.query("SET a 1; SETRANGE large 99999 x; RPUSH list 1");
+    wire.query("GET a; GET none; GET large; GET list; GET a; MGET a none other");
+    let info = wire.query("INFO stats");
+    assert_eq!(["keyspace_hits", "keyspace_misses"].map(|name| field(&info, name)), [4, 3]);
+}
+
+#[test]
 fn redis_cli_shows_statistics_and_the_largest_keys() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
