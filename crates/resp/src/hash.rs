@@ -7,14 +7,17 @@ use std::{borrow::Cow, fmt};
 use bytes::Bytes;
 use indexmap::IndexMap;
 use kvstore_service::TransactionValue;
-use kvstore_types::{MediaType, escape, limits::JSON_NUMBER_CHARS_MAX};
+use kvstore_types::{MediaType, escape};
 use serde::{
     Deserializer,
     de::{self, MapAccess, Visitor},
 };
 use serde_json::value::RawValue;
 
-use crate::error::{CommandError, WRONG_TYPE};
+use crate::{
+    error::{CommandError, WRONG_TYPE},
+    numbers::json_number,
+};
 
 type FieldMap = IndexMap<Bytes, Bytes, foldhash::fast::RandomState>;
 
@@ -100,8 +103,7 @@ impl RedisHash {
     pub(crate) fn set_number(&mut self, field: &[u8], number: &str) {
         match self.json(field).and_then(|json| json.first()) {
             None | Some(b'"') => self.set(field, number.as_bytes()),
-            _ if number.len() <= JSON_NUMBER_CHARS_MAX => self.set_json(field, number.into()),
-            _ => self.set_json(field, format!("{:e}", number.parse::<f64>().unwrap_or_default())),
+            _ => self.set_json(field, json_number(number)),
         };
     }
 

@@ -10,7 +10,7 @@ use crate::{
     command::{CommandContext, CommandResult, parse_integer, split},
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW},
     hash::is_json,
-    numbers::Float,
+    numbers::{Float, json_number},
     reply::Reply,
 };
 
@@ -63,7 +63,8 @@ pub(super) fn incrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes])
     let current = counter(context, &key)?;
     let (number, delta) =
         Float::parse(digits(&current)).zip(Float::parse(delta)).ok_or(NOT_FLOAT)?;
-    let sum = Bytes::from(number.plus(delta).ok_or(NOT_FINITE)?);
-    context.view.put(&key, TransactionValue { bytes: sum.clone(), ..current })?;
-    Ok(Reply::Bulk(sum))
+    let sum = number.plus(delta).ok_or(NOT_FINITE)?;
+    let stored = if is_json(&current) { json_number(&sum) } else { sum.clone() };
+    context.view.put(&key, TransactionValue { bytes: stored.into(), ..current })?;
+    Ok(Reply::bulk(sum))
 }

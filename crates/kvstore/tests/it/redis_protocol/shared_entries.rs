@@ -62,6 +62,24 @@ fn each_protocol_reads_the_writes_of_the_other() {
 }
 
 #[test]
+fn a_json_number_stays_a_number_unless_it_is_edited_as_a_string() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    expect_exit(&server.client(&["put", "n", "--content-type", "application/json", "10"], b""), 0);
+    for (commands, json) in [
+        ("INCR n; DECRBY n 3", "8"),
+        ("INCRBYFLOAT n 0.5", "8.5"),
+        ("EXPIRE n 9000; GETEX n PERSIST; RENAME n m; COPY m n", "8.5"),
+        ("INCRBYFLOAT n 1e200", "1e200"),
+        ("DEL n; INCR n; APPEND n 0", r#""10""#),
+    ] {
+        wire.query(commands);
+        let entry = server.http_get("/kv-store/v1/kv/n/");
+        assert!(entry.contains(&format!(r#""value":{json},"#)), "{commands}: {entry}");
+    }
+}
+
+#[test]
 fn listings_skip_other_databases_and_continue_across_pages() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
