@@ -6,10 +6,12 @@ use std::io;
 use bytes::Bytes;
 
 use crate::{
-    command::CommandCall,
+    channels::parse_channel,
+    command::{CommandCall, CommandKind},
     connection::{RespConnection, RespRequest},
     databases::DatabaseNumber,
     limits::{ITERATION_COMMANDS_MAX, MONITOR_ARGUMENT_BYTES_MAX, MONITOR_LINE_BYTES_MAX},
+    monitors::MonitorSender,
     reply::Reply,
 };
 
@@ -57,7 +59,7 @@ impl RespConnection<'_> {
                 database = DatabaseNumber::parse(number).unwrap_or(database);
             }
             let mut line = None;
-            for monitor in monitors.iter().filter(|monitor| monitor.may_see(call, database)) {
+            for monitor in monitors.iter().filter(|monitor| may_see(monitor, call, database)) {
                 monitor.send(line.get_or_insert_with(|| {
                     format_line(format!("{time} [{} {peer}]", database.number()), name, call)
                 }));
@@ -72,6 +74,28 @@ impl RespConnection<'_> {
                 }
             }
             show(request.argument(0), &call);
+        }
+    }
+}
+
+/// Returns whether a monitor may see a command. If its token cannot read all keys, the
+/// command must name its keys or channels, and the token must be able to read all of them.
+fn may_see(monitor: &MonitorSender, call: &CommandCall, database: DatabaseNumber) -> bool {
+    let CommandCall { spec, arguments } = call;
+    let may_read_channel = |name: &Bytes| {
+        parse_channel(name).is_ok_and(|channel| monitor.caller.may_read(channel.permission_key()))
+    };
+    match (spec.kind, spec.name) {
+        _ if monitor.reads_all_keys => !monitor.caller.is_revoked(),
+        (_, "publish" | "spublish") => arguments.first().is_some_and(may_read_channel),
+        (_, "subscribe" | "ssubscribe") => arguments.iter().all(may_read_channel),
+        // These commands can use keys that they do not declare, or keys of another database.
+        (CommandKind::Script | CommandKind::Transfer, _) => false,
+        _ => {
+            let mut names = spec.key_names(arguments).peekable();
+            names.peek().is_some()
+                && names
+                    .all(|name| database.key(name).is_ok_and(|key| monitor.caller.may_read(&key)))
         }
     }
 }

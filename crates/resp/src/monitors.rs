@@ -12,9 +12,6 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::{
-    channels::parse_channel,
-    command::{CommandCall, CommandKind, KeyPositions},
-    databases::DatabaseNumber,
     error::CommandError,
     limits::{MONITOR_QUEUE_BYTES_MAX, MONITORS_MAX},
 };
@@ -25,15 +22,15 @@ const LINE_OVERHEAD_BYTES: usize = 160;
 /// The monitors of a node.
 #[derive(Default)]
 pub(crate) struct Monitors {
-    /// Whether `list` has elements, so that commands take no lock while nobody monitors.
+    /// Whether `list` has elements, so that commands take no lock if there is no monitor.
     is_active: AtomicBool,
     list: Mutex<Vec<Arc<MonitorSender>>>,
 }
 
 /// The end of a monitor's queue that other connections write to.
 pub(crate) struct MonitorSender {
-    caller: Arc<Caller>,
-    reads_all_keys: bool,
+    pub(crate) caller: Arc<Caller>,
+    pub(crate) reads_all_keys: bool,
     /// Limits the size of the queue.
     budget: Budget,
     /// `None` after a line did not fit.
@@ -92,29 +89,6 @@ impl Monitors {
 }
 
 impl MonitorSender {
-    /// Returns whether the monitor may see a command. If its token cannot read all keys, the
-    /// command must name its keys or channels, and the token must be able to read all of them.
-    pub(crate) fn may_see(&self, call: &CommandCall, database: DatabaseNumber) -> bool {
-        let CommandCall { spec, arguments } = call;
-        let may_read_channel = |name: &Bytes| {
-            parse_channel(name).is_ok_and(|channel| self.caller.may_read(channel.permission_key()))
-        };
-        match (spec.kind, spec.name) {
-            _ if self.reads_all_keys => !self.caller.is_revoked(),
-            (_, "publish" | "spublish") => arguments.first().is_some_and(may_read_channel),
-            (_, "subscribe" | "ssubscribe") => arguments.iter().all(may_read_channel),
-            // These commands can use keys that they do not declare, or keys of another database.
-            (CommandKind::Script | CommandKind::Transfer, _) => false,
-            _ if spec.keys == KeyPositions::None => false,
-            _ => {
-                let mut names = spec.key_names(arguments).peekable();
-                names.peek().is_some()
-                    && names
-                        .all(|name| database.key(name).is_ok_and(|key| self.caller.may_read(&key)))
-            }
-        }
-    }
-
     pub(crate) fn send(&self, line: &Bytes) {
         let mut lines = self.lines.lock();
         match (&*lines, self.budget.reserve((line.len() + LINE_OVERHEAD_BYTES) as u64)) {
