@@ -45,7 +45,7 @@ macro_rules! web_asset {
     };
 }
 
-pub(crate) static ASSETS: [Asset; 69] = [
+pub(crate) static ASSETS: [Asset; 75] = [
     web_asset!("admin/access.js", JAVASCRIPT),
     web_asset!("admin/account.js", JAVASCRIPT),
     web_asset!("admin/admin.css", CSS),
@@ -79,6 +79,12 @@ pub(crate) static ASSETS: [Asset; 69] = [
     web_asset!("admin/place.js", JAVASCRIPT),
     asset("admin/preact.js", JAVASCRIPT, include_bytes!("../web/vendor/preact/preact.js")),
     web_asset!("admin/previews.js", JAVASCRIPT),
+    web_asset!("admin/redis/database-select.js", JAVASCRIPT),
+    web_asset!("admin/redis/databases.js", JAVASCRIPT),
+    web_asset!("admin/redis/escapes.js", JAVASCRIPT),
+    web_asset!("admin/redis/patterns.js", JAVASCRIPT),
+    web_asset!("admin/redis/separator.js", JAVASCRIPT),
+    web_asset!("admin/redis/value-types.js", JAVASCRIPT),
     web_asset!("admin/rows.js", JAVASCRIPT),
     web_asset!("admin/shared.js", JAVASCRIPT),
     web_asset!("admin/snippets.js", JAVASCRIPT),
@@ -192,7 +198,7 @@ mod tests {
 
     #[test]
     fn every_web_file_is_served() {
-        for directory in ["", "admin/", "admin/collections/", "admin/transfer/"] {
+        for directory in ["", "admin/", "admin/collections/", "admin/redis/", "admin/transfer/"] {
             let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web").join(directory);
             let entries = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
             for entry in entries.filter(|entry| entry.file_type().unwrap().is_file()) {

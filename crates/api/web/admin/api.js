@@ -93,8 +93,8 @@ export const previews = (range, signal) => json({ limit: 200, ...range, preview:
 /** A page of folders. */
 export const folders = (range, signal) => json({ ...range, folders_only: true }, { signal });
 
-/** Counts a page of the keys below a prefix. */
-export const countPage = (prefix, cursor) => json({ prefix, cursor, count_only: true });
+/** Counts a page of the keys below a prefix, up to the optional key `end`. */
+export const countPage = (prefix, cursor, end) => json({ prefix, cursor, end, count_only: true });
 
 /** Counts all keys below a prefix. */
 export async function count(prefix) {

@@ -5,6 +5,7 @@
 
 import * as api from "./api.js";
 import { news } from "./feed.js";
+import { countPageOfDatabaseZero } from "./redis/databases.js";
 import { Shared, useShared } from "./shared.js";
 import { useEffect, useMemo } from "./preact.js";
 
@@ -30,8 +31,9 @@ class Count {
   /** The pass that is under way. */
   pass = null;
 
-  constructor(prefix) {
+  constructor(prefix, isDatabaseZero) {
     this.prefix = prefix;
+    this.countPage = isDatabaseZero ? countPageOfDatabaseZero : api.countPage;
   }
 
   /** Counts one more page. The result of the pass before stays in view until this one has overtaken it. */
@@ -39,7 +41,7 @@ class Count {
     if (!this.pass) [this.pass, this.isStale] = [{ cursor: "", total: 0, costMs: 0 }, false];
     const { pass } = this;
     const began = performance.now();
-    const page = await api.countPage(this.prefix, pass.cursor);
+    const page = await this.countPage(this.prefix, pass.cursor);
     if (pass !== this.pass) return;
     Object.assign(pass, { cursor: page.next_cursor, total: pass.total + page.count, costMs: pass.costMs + performance.now() - began });
     const state = !page.has_more ? "exact" : pass.total >= this.limit ? "stopped" : "counting";
@@ -94,10 +96,11 @@ news.follow((changes) => {
   run();
 });
 
-function countOf(prefix) {
+function countOf(prefix, isDatabaseZero = false) {
   if (counts.size > FOLDERS_KEPT) counts.forEach((count, known) => { if (!watched.has(count)) counts.delete(known); });
-  if (!counts.has(prefix)) counts.set(prefix, new Count(prefix));
-  return counts.get(prefix);
+  const id = `${isDatabaseZero} ${prefix}`;
+  if (!counts.has(id)) counts.set(id, new Count(prefix, isDatabaseZero));
+  return counts.get(id);
 }
 
 function watch(count, change) {
@@ -112,8 +115,8 @@ function watch(count, change) {
 const NO_COUNT = new Shared(null);
 
 /** How many keys begin with a prefix: `{total, state}`. Null until something is known, and for the prefix null. */
-export function useCount(prefix) {
-  const count = useMemo(() => prefix !== null && countOf(prefix), [prefix]);
+export function useCount(prefix, isDatabaseZero) {
+  const count = useMemo(() => prefix !== null && countOf(prefix, isDatabaseZero), [prefix, isDatabaseZero]);
   useEffect(() => {
     if (!count) return undefined;
     let isWatched = false;
@@ -127,8 +130,8 @@ export function useCount(prefix) {
 }
 
 /** Counts a folder to its end, however long that takes. */
-export function countAll(prefix) {
-  const count = countOf(prefix);
+export function countAll(prefix, isDatabaseZero) {
+  const count = countOf(prefix, isDatabaseZero);
   count.limit = Infinity;
   count.restart();
   run();

@@ -1,6 +1,7 @@
 // Dialogs and messages: questions are promises, so that an action reads from top to bottom.
 
 import { login, Unreachable } from "./api.js";
+import { withBytes } from "./redis/escapes.js";
 import { Shared, useShared } from "./shared.js";
 import { html, useEffect, useRef, useState } from "./preact.js";
 
@@ -34,11 +35,11 @@ function Question({ title, text, ok, danger, word, field, choice, close }) {
   };
   return html`<form onSubmit=${submit} id="ask">
     <h2 id="dialog-title">${title}</h2>
-    ${text && html`<p class="quiet">${text}</p>`}
+    ${text && html`<p class="quiet">${withBytes(text)}</p>`}
     ${word && html`<label for="answer">Type <strong>${word}</strong> to confirm</label>`}
     ${field && html`<label for="answer">${field.label}</label>`}
     ${(word || field) && html`<input id="answer" value=${typed} onInput=${(event) => type(event.target.value)} autofocus autocomplete="off"
-      spellcheck=${false} maxlength=${255} list=${field?.known && "known"} placeholder=${field?.placeholder} type=${field?.type ?? "text"} />`}
+      spellcheck=${false} maxlength=${field?.maxLength ?? 255} list=${field?.known && "known"} placeholder=${field?.placeholder} type=${field?.type ?? "text"} />`}
     ${field?.known && html`<datalist id="known">${field.known.map((value) => html`<option value=${value} />`)}</datalist>`}
     <div class="actions">
       <button type="button" value="cancel" onClick=${() => close(null)}>Cancel</button>
@@ -106,7 +107,7 @@ export function takeUndo(offer = undos.value.at(-1)) {
 export function Messages() {
   const said = useShared(message);
   return html`<div class="toasts" role="status">
-    <p id="message" class=${said?.isBad && "bad"} hidden=${!said}>${said?.text}
+    <p id="message" class=${said?.isBad && "bad"} hidden=${!said}><span>${said && withBytes(said.text)}</span>
       ${said?.isBad && html`<button type="button" class="plain" aria-label="Close" onClick=${() => message.set(null)}>✕</button>`}</p>
     ${useShared(undos).map((offer) => html`<p class="undo" key=${offer} style=${{ "--lasts": `${UNDO_MS}ms` }}>${offer.text}
       <button type="button" class="plain" title="Ctrl+Z" onClick=${() => takeUndo(offer)}>Undo</button></p>`)}

@@ -1,6 +1,7 @@
 // A text area with colours: it lies over the same text in colour, which also gives it its height.
 
 import { coloured, mistake } from "./json.js";
+import { maskEscapes } from "./redis/escapes.js";
 import { html, useMemo, useRef } from "./preact.js";
 
 /** Longer texts are drawn without colours. */
@@ -23,9 +24,9 @@ function colours(text, isJson, wrong) {
 }
 
 /** `isJson` says that it has to be a document; where it is none, the place of the first mistake stands below until it is mended. */
-export function Editor({ id, label, value, onInput, isJson, isStrict = isJson, readOnly }) {
+export function Editor({ id, label, value, onInput, isJson, isStrict = isJson, hasBytes, readOnly }) {
   const area = useRef();
-  const wrong = useMemo(() => (isStrict && value.trim() ? mistake(value) : null), [value, isStrict]);
+  const wrong = useMemo(() => (isStrict && value.trim() ? mistake(hasBytes ? maskEscapes(value) : value) : null), [value, isStrict, hasBytes]);
   const show = () => {
     area.current.focus();
     area.current.setSelectionRange(wrong.at, wrong.at);

@@ -4,6 +4,7 @@ import * as api from "./api.js";
 import { pictureType, text } from "./bytes.js";
 import { kindOf, parseHead } from "./collections/heads.js";
 import { news } from "./feed.js";
+import { binaryFormat } from "./redis/value-types.js";
 import { editable } from "./text.js";
 import { useEffect, useRef, useState } from "./preact.js";
 
@@ -30,13 +31,15 @@ function withForms(entry) {
   const found = text(entry.bytes);
   const form = found === null ? null : editable(found, entry.about.content_type);
   const picture = pictureType(entry.about.content_type, entry.bytes);
+  const format = binaryFormat(entry.about.content_type, entry.bytes);
   const forms = [
     picture && "Picture",
+    format && "Hex",
     found !== null && (form?.document ? "JSON" : "Text"),
     form?.document && /^\s*[{[]/u.test(found) && "Tree",
-    "Hex",
+    !format && "Hex",
   ].filter(Boolean);
-  return { ...entry, text: found, form, forms, picture };
+  return { ...entry, text: found, form, forms, picture, format };
 }
 
 /** The value of a key, read again as it changes. `draft` is what was typed over it, or null. */

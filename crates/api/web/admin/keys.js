@@ -12,6 +12,10 @@ import { ListModel } from "./list-model.js";
 import { Menu } from "./menu.js";
 import { NewKey } from "./new-key.js";
 import { go, link, ORDERS } from "./place.js";
+import { DatabaseSelect } from "./redis/database-select.js";
+import { databaseOf, prefixOf } from "./redis/databases.js";
+import { ESCAPED_NAME_CHARS_MAX, escapeName, withBytes } from "./redis/escapes.js";
+import { useSeparator } from "./redis/separator.js";
 import { useShared } from "./shared.js";
 import { chooseFiles, chooseImport, storeFiles } from "./transfer/files.js";
 import { Value } from "./value.js";
@@ -25,14 +29,16 @@ const NO_FEED = "This deployment has no change feed, so the list does not update
 const exporting = () => import("./transfer/export-dialog.js");
 
 /** The model of a place, read again where anything may have changed. */
-function useModel({ prefix, delimiter, search, order }, rights) {
+function useModel({ prefix, isDatabaseZero, delimiter, search, order }, rights) {
   const [, draw] = useState(0);
   const [generation, renew] = useState(0);
   const model = useMemo(
-    () => new ListModel({ prefix, delimiter, search, order }, () => draw((times) => times + 1)),
-    [prefix, delimiter, search, order, rights, generation],
+    () => new ListModel({ prefix, isDatabaseZero, delimiter, search, order }, () => draw((times) => times + 1)),
+    [prefix, isDatabaseZero, delimiter, search, order, rights, generation],
   );
   useEffect(() => {
+    // The list stays in its loading state until the delimiter is known.
+    if (delimiter === null) return undefined;
     const stop = new AbortController();
     const unfollow = news.follow((changes) => {
       if (changes === null) renew((times) => times + 1);
@@ -57,7 +63,7 @@ function useModel({ prefix, delimiter, search, order }, rights) {
 function useSelection(model) {
   const [chosen, choose] = useState(new Set());
   const last = useRef(null);
-  useEffect(() => choose(new Set()), [model.prefix, model.search]);
+  useEffect(() => choose(new Set()), [model.prefix, model.isDatabaseZero, model.search]);
   const select = (key, isRange) => {
     const keys = model.entries.map((entry) => entry.key);
     const [from, to] = [keys.indexOf(isRange ? last.current : key), keys.indexOf(key)].sort((one, other) => one - other);
@@ -81,11 +87,11 @@ function SortProgress({ model }) {
 function Total({ place, model, count }) {
   if (!place.search) {
     return html`<span class="quiet" id="total">${keyCount(count)}
-      ${count?.state === "stopped" && html` <button type="button" class="plain" onClick=${() => countAll(place.prefix)}>Count all</button>`}</span>`;
+      ${count?.state === "stopped" && html` <button type="button" class="plain" onClick=${() => countAll(place.prefix, place.isDatabaseZero)}>Count all</button>`}</span>`;
   }
   const { entries, folders, next, isLoading } = model;
   const found = `${(entries.length + folders.length).toLocaleString("en")} found`;
-  const reached = next && html` up to <code>${next.slice(place.prefix.length, place.prefix.length + 24)}</code>`;
+  const reached = next && html` up to <code>${withBytes(Array.from(next.slice(place.prefix.length)).slice(0, 24).join(""))}</code>`;
   return html`<span class="quiet" id="total" role="status">${found}${next === null ? ", all keys searched" : reached}${isLoading && "…"}</span>`;
 }
 
@@ -100,21 +106,23 @@ function Search({ search, disabled }) {
   };
   return html`<form role="search" class="search" onSubmit=${(event) => event.preventDefault()}>
     <${Icon} name="search" />
-    <input id="search" ref=${field} type="search" aria-label="Search for keys" placeholder="Search key names" onInput=${type}
-      maxlength="255" autocomplete="off" spellcheck=${false} disabled=${disabled} />
+    <input id="search" ref=${field} type="search" aria-label="Search for keys" placeholder="Search keys" title="Part of a name, or a pattern such as user:*"
+      onInput=${type} maxlength=${ESCAPED_NAME_CHARS_MAX} autocomplete="off" spellcheck=${false} disabled=${disabled} />
     <kbd aria-hidden="true">/</kbd>
   </form>`;
 }
 
 function Path({ prefix, delimiter }) {
-  const parts = delimiter ? prefix.split(delimiter) : [prefix];
+  const root = prefixOf(databaseOf(prefix));
+  const folder = prefix.slice(root.length);
+  const parts = delimiter ? folder.split(delimiter) : [folder];
   const crumbs = parts.map((part, at) => {
     const isLast = at === parts.length - 1;
     if (isLast && !part) return null;
-    const to = parts.slice(0, at + 1).join(delimiter) + (isLast ? "" : delimiter);
+    const to = root + parts.slice(0, at + 1).join(delimiter) + (isLast ? "" : delimiter);
     return html`<a href=${link({ prefix: to })}>${visible(part || delimiter)}${isLast && "…"}</a>`;
   });
-  return html`<nav id="path" aria-label="Folder"><a href=${link({ prefix: "" })}>All keys</a>${crumbs}</nav>`;
+  return html`<nav id="path" aria-label="Folder"><a href=${link({ prefix: root })}>All keys</a>${crumbs}</nav>`;
 }
 
 function Selected({ selection }) {
@@ -132,12 +140,13 @@ function Selected({ selection }) {
 function Tools({ place, model }) {
   const { start } = model;
   const canWrite = may("write", place.prefix);
-  const those = place.search ? `keys that start with “${start}”` : start ? "this folder" : "all keys";
+  const those = start !== place.prefix ? `keys that start with “${escapeName(start)}”`
+    : !start ? "all keys" : start === prefixOf(databaseOf(start)) ? "this database" : "this folder";
   return html`<div class="tools">
     <${Search} search=${place.search} disabled=${Boolean(model.roots)} />
-    <label class="hidden" for="delimiter">Folder delimiter</label>
-    <select id="delimiter" title="Folder delimiter" value=${place.delimiter} onChange=${(event) => go({ delimiter: event.target.value })}>
-      <option value="/">Folders: /</option><option value=":">Folders: :</option><option value="">No folders</option>
+    <select id="delimiter" aria-label="Folder separator" title="The character that groups keys into folders" value=${place.delimiter ?? "/"}
+        onChange=${(event) => go({ delimiter: event.target.value })}>
+      <option value="/">Group by slash</option><option value=":">Group by colon</option><option value="">No grouping</option>
     </select>
     <select id="order" aria-label="Order" title="Order" value=${place.order} onChange=${(event) => go({ order: event.target.value }, { replace: true })}>
       ${Object.entries(ORDERS).map(([order, name]) => html`<option value=${order}>${name}</option>`)}
@@ -148,8 +157,8 @@ function Tools({ place, model }) {
     <${Menu} id="list-menu" label="Upload, import, export, delete" items=${[
       canWrite && { name: "Upload files…", id: "upload", action: () => attempt(() => chooseFiles(place.prefix)) },
       has("write") && { name: "Import entries…", id: "import", action: () => attempt(() => chooseImport(writableWithin(place.prefix) ?? "")) },
-      !model.roots && { name: `Export ${those}…`, id: "export", action: () => attempt(() => exporting().then(({ exportRange }) => exportRange(start))) },
-      may("write", start) && !model.roots && { name: `Delete ${those}…`, id: "delete-range", danger: true, action: () => attempt(() => deleteRange(start)) },
+      model.isRange && { name: `Export ${those}…`, id: "export", action: () => attempt(() => exporting().then(({ exportRange }) => exportRange(start))) },
+      may("write", start) && model.isRange && { name: `Delete ${those}…`, id: "delete-range", danger: true, action: () => attempt(() => deleteRange(start)) },
     ]} />
   </div>`;
 }
@@ -169,9 +178,10 @@ function Nothing({ prefix, needsToken }) {
   </div>`;
 }
 
-export function Keys({ place, rights }) {
+export function Keys({ place: requested, rights }) {
+  const place = { ...requested, delimiter: useSeparator(requested) };
   const model = useModel(place, rights);
-  const whole = useCount(model.roots ? null : place.prefix);
+  const whole = useCount(model.roots ? null : place.prefix, place.isDatabaseZero);
   const selection = useSelection(model);
   const hasFeed = useShared(isLive);
   const isEmpty = !model.isLoading && !model.error && !model.roots && !place.search && !model.folders.length && !model.entries.length;
@@ -181,6 +191,7 @@ export function Keys({ place, rights }) {
     <section class="keys" aria-label="Keys">
       <${Tools} place=${place} model=${model} />
       <div class="where">${selection.chosen.size ? html`<${Selected} selection=${selection} />` : html`
+        <${DatabaseSelect} ...${place} rights=${rights} />
         <${Path} ...${place} />
         <${Total} place=${place} model=${model} count=${whole} />
         ${!hasFeed && html`<button type="button" id="reload" title=${NO_FEED} onClick=${reloadAll}><${Icon} name="reload" />Reload</button>`}

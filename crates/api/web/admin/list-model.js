@@ -3,6 +3,8 @@
 
 import { readableWithin } from "./access.js";
 import * as api from "./api.js";
+import { databaseOf, onlyDatabaseZero, spansDatabases } from "./redis/databases.js";
+import { parseSearch } from "./redis/patterns.js";
 
 /** Folders that are read at once, and for how long: between two of them there may be many keys. */
 const FOLDERS = 200;
@@ -60,9 +62,11 @@ export class ListModel {
   #stop = new AbortController();
   #draw;
 
-  constructor({ prefix, delimiter, search, order }, draw) {
+  constructor({ prefix, isDatabaseZero, delimiter, search, order }, draw) {
     // `roots` are what the token may read, where that is not the whole folder.
-    Object.assign(this, { prefix, delimiter, search, order, roots: readableWithin(prefix) });
+    Object.assign(this, { prefix, isDatabaseZero, delimiter, search, query: parseSearch(search), order, roots: readableWithin(prefix) });
+    // A pattern matches whole names, so its results have no folders.
+    if (this.query.isPattern) this.delimiter = "";
     if (this.roots) Object.assign(this, { folders: this.roots, nextFolder: null, next: null, isLoading: false });
     this.#draw = () => { if (!this.#stop.signal.aborted) draw(); };
   }
@@ -73,7 +77,18 @@ export class ListModel {
 
   /** What keys begin with that a jump to the search's text would show. */
   get start() {
-    return this.prefix + this.search;
+    return this.prefix + this.query.start;
+  }
+
+  /** Whether all keys that begin with `start` belong to this list. If not, exporting or deleting them would include keys that it hides. */
+  get isRange() {
+    return !this.roots && this.query.isPrefix && !(this.isDatabaseZero && spansDatabases(this.start));
+  }
+
+  /** Reads a page with one of the API's listing functions. */
+  async #read(list, range) {
+    const page = await list(range, this.#stop.signal);
+    return this.isDatabaseZero ? onlyDatabaseZero(page, Boolean(range.reverse)) : page;
   }
 
   get #range() {
@@ -107,7 +122,7 @@ export class ListModel {
     try {
       do {
         const range = { ...this.#range, prefix: this.start, limit: FOLDERS, cursor: this.nextFolder };
-        const page = await api.folders(range, this.#stop.signal);
+        const page = await this.#read(api.folders, range);
         this.folders.push(...page.prefixes);
         this.nextFolder = page.next_cursor ?? null;
         this.#draw();
@@ -120,7 +135,7 @@ export class ListModel {
   /** Reads until there is a key: folders lie between them, and are shown already. */
   async #moreKeys() {
     for (let found = 0; !found && this.next !== null;) {
-      const page = await api.previews({ ...this.#range, limit: PAGE_KEYS, cursor: this.next }, this.#stop.signal);
+      const page = await this.#read(api.previews, { ...this.#range, limit: PAGE_KEYS, cursor: this.next });
       this.#add(page);
       found = page.results.length;
       if (!found && this.next !== null) await this.#skipFolders();
@@ -129,10 +144,10 @@ export class ListModel {
 
   /** Moves the cursor over a large page that has folders alone. */
   async #skipFolders() {
-    const page = await api.keys({ ...this.#range, limit: PAGE_KEYS_MAX, cursor: this.next }, this.#stop.signal);
+    const page = await this.#read(api.keys, { ...this.#range, limit: PAGE_KEYS_MAX, cursor: this.next });
     const [first] = page.results;
     if (!first) this.next = page.next_cursor ?? null;
-    else this.#add(await api.previews({ ...this.#range, [this.order === "reverse" ? "end" : "start"]: first.key }, this.#stop.signal));
+    else this.#add(await this.#read(api.previews, { ...this.#range, [this.order === "reverse" ? "end" : "start"]: first.key }));
   }
 
   /** Reads the keys of the folder from the last one down, since keys with a time in them have the newest there. */
@@ -140,7 +155,7 @@ export class ListModel {
     const began = performance.now();
     while (this.next !== null && performance.now() - began < SORT_MS) {
       const range = { ...this.#range, reverse: true, cursor: this.next };
-      const page = await (this.next === "" ? api.previews(range, this.#stop.signal) : api.keys({ ...range, limit: PAGE_KEYS_MAX }, this.#stop.signal));
+      const page = await (this.next === "" ? this.#read(api.previews, range) : this.#read(api.keys, { ...range, limit: PAGE_KEYS_MAX }));
       this.examined += page.results.length;
       this.#add({ ...page, results: page.results.filter(({ key }) => !this.#changed.has(key)) });
       this.#draw();
@@ -161,19 +176,19 @@ export class ListModel {
     this.isTrimmed = true;
   }
 
-  /** At first the keys that begin with the text, then all that contain it. */
+  /** At first the keys that begin with the text, then all that contain it. A pattern needs only the second step. */
   async #search() {
-    const { signal } = this.#stop;
-    if (this.next === "") {
-      const page = await api.previews({ ...this.#range, prefix: this.start, limit: SEARCH_KEYS }, signal);
+    const { isPattern, contains, matches } = this.query;
+    if (this.next === "" && !isPattern) {
+      const page = await this.#read(api.previews, { ...this.#range, prefix: this.start, limit: SEARCH_KEYS });
       this.entries = page.results;
       this.#draw();
     }
     const known = new Set(this.entries.map(nameOfEntry));
     const [began, wanted] = [performance.now(), this.entries.length + SEARCH_KEYS];
     do {
-      const page = await api.previews({ ...this.#range, delimiter: null, contains: this.search, cursor: this.next }, signal);
-      this.#add({ ...page, results: page.results.filter(({ key }) => !known.has(key)) });
+      const page = await this.#read(api.previews, { ...this.#range, prefix: isPattern ? this.start : this.prefix, delimiter: null, contains, cursor: this.next });
+      this.#add({ ...page, results: page.results.filter(({ key }) => !known.has(key) && matches(key.slice(this.prefix.length))) });
       this.#draw();
     } while (this.next !== null && this.entries.length < wanted && performance.now() - began < SEARCH_MS);
   }
@@ -183,9 +198,12 @@ export class ListModel {
     if (this.roots) return;
     const shrunk = new Set();
     for (const change of changes) {
+      if (this.isDatabaseZero && databaseOf(change.key)) continue;
       const folder = this.#folderOf(change.key);
-      if (folder === null) this.#applyToKey(change);
-      else if (change.type !== "put") shrunk.add(folder);
+      // A search also lists the keys inside folders.
+      if (folder === null || this.search) this.#applyToKey(change);
+      if (folder === null) continue;
+      if (change.type !== "put") shrunk.add(folder);
       else if (!this.search) this.#insert(this.folders, folder, nameOfFolder, this.nextFolder, folder);
     }
     this.#reorder();

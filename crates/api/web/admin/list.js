@@ -2,6 +2,7 @@
 
 import { attempt } from "./dialogs.js";
 import { useDrop } from "./drop.js";
+import { withBytes } from "./redis/escapes.js";
 import { Folder, Key, MoreFolders } from "./rows.js";
 import { useClock } from "./value-facts.js";
 import { counted } from "./words.js";
@@ -16,7 +17,7 @@ const SPARE = 12;
 
 /** The last line: what the list still waits for. */
 function Tail({ model }) {
-  const { isLoading, error, next, search, entries, folders } = model;
+  const { isLoading, error, next, search, query, entries, folders } = model;
   const again = (name) => html`<button type="button" id="more" onClick=${() => model.more()}>${name}</button>`;
   if (error) return html`<p class="tail">${error.message} ${again("Try again")}</p>`;
   if (search && next !== null) return html`<p class="tail">${isLoading ? "Searching…" : again("Continue search")}</p>`;
@@ -25,7 +26,11 @@ function Tail({ model }) {
   if (model.isTrimmed) {
     return html`<p class="tail">These are the newest ${counted(entries.length, "key")}. Sort by name to see older keys.</p>`;
   }
-  return search && !entries.length && !folders.length ? html`<p class="empty">No key here has <code>${search}</code> in its name.</p>` : null;
+  if (!search || entries.length || folders.length) return null;
+  const hint = (query.isPattern || /[?[]/u.test(search)) && html`<br /><span class="quiet">
+    A pattern must match the whole name after the current folder, and its only wildcard is <code>*</code>.</span>`;
+  const text = html`<code>${withBytes(search)}</code>`;
+  return html`<p class="empty">No key here ${query.isPattern ? html`matches ${text}` : html`has ${text} in its name`}.${hint}</p>`;
 }
 
 /** The lines in view, as the list is scrolled and resized. */
@@ -99,7 +104,7 @@ export function List({ model, current, selection, store, whole }) {
   const isCut = model.nextFolder ? 1 : 0;
   const length = folders.length + isCut + entries.length;
   const steps = useSteps(frame, length, view);
-  useEffect(() => { frame.current.scrollTop = 0; }, [model.prefix, model.search, model.order]);
+  useEffect(() => { frame.current.scrollTop = 0; }, [model.prefix, model.isDatabaseZero, model.search, model.order]);
   useEffect(() => {
     // A search or a sort that was long enough goes on when it is asked to.
     if (view.to < length || model.isLoading || model.error || model.search) return;
@@ -130,7 +135,7 @@ export function List({ model, current, selection, store, whole }) {
       aria-rowcount=${length + 1} onKeyDown=${space} onfocusin=${steps.focused} onfocusout=${steps.left} ...${store && drop.events}>
     <div role="row" class="head" aria-rowindex="1">
       <span role="columnheader" class="check"></span><span role="columnheader" class="sign"></span><span role="columnheader" class="name">Key</span>
-      <span role="columnheader" class="preview">Value</span><span role="columnheader" class="size">Size</span>
+      <span role="columnheader" class="type">Type</span><span role="columnheader" class="preview">Value</span><span role="columnheader" class="size">Size</span>
       <span role="columnheader" class="expires">Expires in</span><span role="columnheader" class="updated">Updated</span>
     </div>
     <div role="rowgroup" class="lines" style=${{ height: `${length * view.row}px` }}>${lines}</div>

@@ -11,6 +11,7 @@ import { reloadAll } from "./feed.js";
 import { Keys } from "./keys.js";
 import { Nodes } from "./nodes.js";
 import { go, link, place } from "./place.js";
+import { escapeName } from "./redis/escapes.js";
 import { useShared } from "./shared.js";
 import { Tokens } from "./tokens.js";
 import { size } from "./words.js";
@@ -73,8 +74,8 @@ function App() {
   const at = useShared(place);
   const health = useHealth();
   const rights = useShared(access);
-  useEffect(() => { document.title = `${at.key ?? (at.prefix || "Keys")} · kvstore`; }, [at]);
-  const start = link({ prefix: home() });
+  useEffect(() => { document.title = `${escapeName(at.key ?? (at.prefix || "Keys"))} · kvstore`; }, [at]);
+  const start = link({ prefix: home(), isDatabaseZero: false });
   const current = (...views) => (views.includes(at.view) ? "page" : undefined);
   return html`
     <header class="bar">

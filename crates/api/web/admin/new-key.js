@@ -8,6 +8,7 @@ import { announce } from "./feed.js";
 import { Icon } from "./icons.js";
 import { isJson } from "./json.js";
 import { go, link } from "./place.js";
+import { ESCAPED_NAME_CHARS_MAX, escapeName, unescapeName } from "./redis/escapes.js";
 import { forgetUnsaved, useUnsaved } from "./unsaved.js";
 import { seconds } from "./value-facts.js";
 import { html, useEffect, useRef, useState } from "./preact.js";
@@ -30,18 +31,18 @@ async function create(key, text, given, expiry) {
 }
 
 export function NewKey({ prefix }) {
-  const [[key, text, type, expiry], set] = useState([prefix, "", "", ""]);
+  const [[key, text, type, expiry], set] = useState([escapeName(prefix), "", "", ""]);
   const name = useRef();
   const change = (at) => (value) => set((fields) => fields.with(at, value));
   const field = (at) => (event) => change(at)(event.target.value);
   useEffect(() => {
     name.current.focus();
-    name.current.setSelectionRange(prefix.length, prefix.length);
+    name.current.setSelectionRange(key.length, key.length);
   }, []);
   useUnsaved(text !== "");
   const submit = (event) => {
     event.preventDefault();
-    attempt(() => create(key, text, type.trim(), expiry));
+    attempt(() => create(unescapeName(key), text, type.trim(), expiry));
   };
   return html`<section id="value" class="value" aria-labelledby="value-title">
     <header>
@@ -50,7 +51,7 @@ export function NewKey({ prefix }) {
     </header>
     <form onSubmit=${submit}>
       <label for="key">Key</label>
-      <input id="key" class="code" ref=${name} required maxlength="255" value=${key} onInput=${field(0)} spellcheck=${false} autocomplete="off" />
+      <input id="key" class="code" ref=${name} required maxlength=${ESCAPED_NAME_CHARS_MAX} value=${key} onInput=${field(0)} spellcheck=${false} autocomplete="off" />
       <label for="text">Value</label>
       <${Editor} id="text" value=${text} onInput=${change(1)} isJson=${/^\s*[{[]/u.test(text)} isStrict=${type.includes("json")} />
       <div class="columns">

@@ -1,8 +1,10 @@
 // The place in the data browser, as the part of the address behind "#": each folder, search and key has a link of its own.
 
+import { databaseOf } from "./redis/databases.js";
 import { Shared } from "./shared.js";
 
-const NOWHERE = { prefix: "", delimiter: "/", search: "", order: "", key: null, view: "keys" };
+/** The delimiter is null unless the user has chosen one. Redis databases 1 to 15 are prefixes, so only database 0 needs a flag. */
+const NOWHERE = { prefix: "", isDatabaseZero: false, delimiter: null, search: "", order: "", key: null, view: "keys" };
 const NAMES = { prefix: "p", delimiter: "d", search: "q", order: "o", key: "k" };
 /** The orders of the list, with their names. */
 export const ORDERS = { "": "A to Z", reverse: "Z to A", newest: "Newest first" };
@@ -12,6 +14,7 @@ function read(hash) {
   const from = new URLSearchParams(hash.slice(1));
   const place = { ...NOWHERE, view: VIEWS.find((view) => from.has(view)) ?? "keys" };
   for (const [name, short] of Object.entries(NAMES)) if (from.has(short)) place[name] = from.get(short);
+  place.isDatabaseZero = from.get("db") === "0" && !databaseOf(place.prefix);
   return Object.hasOwn(ORDERS, place.order) ? place : { ...place, order: "" };
 }
 
@@ -22,7 +25,7 @@ export function link(changes) {
   const stays = "prefix" in changes || "search" in changes || "delimiter" in changes ? { key: null, view: "keys" } : { view: "keys" };
   const to = { ...place.value, ...stays, ...("prefix" in changes && { search: "" }), ...changes };
   if (["nodes", "tokens"].includes(to.view)) return `#${to.view}`;
-  const query = new URLSearchParams();
+  const query = new URLSearchParams(to.isDatabaseZero ? { db: 0 } : {});
   for (const [name, short] of Object.entries(NAMES)) if (to[name] !== NOWHERE[name]) query.set(short, to[name]);
   if (to.view === "new") query.set("new", "");
   return `#${query}`;
@@ -30,7 +33,8 @@ export function link(changes) {
 
 /** The whole URL of a key, with its folder beside it where `mayOpen` allows that one. */
 export function urlOf(key, mayOpen) {
-  const { prefix, delimiter } = place.value;
+  const { prefix } = place.value;
+  const delimiter = place.value.delimiter ?? /[/:]/u.exec(key)?.[0];
   const end = delimiter ? key.slice(0, -1).lastIndexOf(delimiter) : -1;
   const folder = end < 0 ? "" : key.slice(0, end + delimiter.length);
   return new URL(link({ prefix: mayOpen(folder) ? folder : prefix, key }), location.href).href;

@@ -6,12 +6,15 @@
 import * as api from "./api.js";
 import { fromBase64, pictureType } from "./bytes.js";
 import { kindOf, previewOfHead } from "./collections/heads.js";
+import { binaryFormat } from "./redis/value-types.js";
 import { useEffect, useMemo, useState } from "./preact.js";
 
 /** Browsers have six connections for a server, for all tabs. */
 const AT_ONCE = 2;
 const IN_VIEW_MS = 80;
 const KEPT = 200;
+/** A JSON document up to this size is read for its beginning, which shows whether it is a hash. */
+const JSON_BYTES_MAX = 1 << 20;
 const THUMBNAIL_BYTES_MAX = 256 << 10;
 
 const cache = new Map();
@@ -57,23 +60,24 @@ function useLoaded(id, load) {
   return loaded;
 }
 
-/** `kind` is "json", "number", "text", "picture", "bytes" or that of a collection. There is a `text`, or else a `label`. */
-function described(length, bytes, type) {
+/** `kind` is "json", "number", "text", "picture", "bytes" or that of a collection. There may be a `text` or a `label`. */
+export function described(length, bytes, type) {
   if (kindOf(type)) return previewOfHead(kindOf(type), length, bytes);
   const picture = pictureType(type, bytes);
-  if (picture) return { length, kind: "picture", label: picture.replace("image/", "").toUpperCase(), picture };
+  if (picture) return { length, kind: "picture", label: picture.replace("image/", "").toUpperCase(), picture, isHash: false };
   // The last character may be cut.
   const text = new TextDecoder().decode(bytes, { stream: true }).replaceAll(/\s+/gu, " ");
   const isUnread = length > 0 && !bytes.length;
   const isBinary = isUnread ? !/^text\/|json|xml/u.test(type) : /[\u0000-\u0008\u000e-\u001f\ufffd]/u.test(text);
-  if (isBinary) return { length, kind: "bytes", label: !type || type === "application/octet-stream" ? "bytes" : type };
+  const format = binaryFormat(type, bytes);
+  if (isBinary || format) return { length, kind: "bytes", label: format ?? (type !== "application/octet-stream" && type), isHash: false };
   const kind = /^-?\d+(?:\.\d+)?$/u.test(text) ? "number" : type?.includes("json") ? "json" : "text";
-  return isUnread ? { length, kind, label: type } : { length, kind, text };
+  return isUnread ? { length, kind, label: type } : { length, kind, text, isHash: type === "application/json" && /^ ?\{/u.test(text) };
 }
 
-/** What the page says of a value; null where that is too little. A large value with a type is not read for its beginning. */
+/** What the page says of a value; null where that is too little. Most large values with a type are not read for their beginning. */
 function fromPage({ size, preview, encoding, content_type: type }) {
-  if (size === undefined || (preview === undefined && (!type || kindOf(type)))) return null;
+  if (size === undefined || (preview === undefined && (!type || kindOf(type) || (type === "application/json" && size <= JSON_BYTES_MAX)))) return null;
   return described(size, encoding ? fromBase64(preview) : new TextEncoder().encode(preview), type);
 }
 

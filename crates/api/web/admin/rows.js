@@ -5,16 +5,27 @@ import { attempt } from "./dialogs.js";
 import { Icon } from "./icons.js";
 import { link } from "./place.js";
 import { usePreview, useThumbnail } from "./previews.js";
+import { escapeName, withBytes } from "./redis/escapes.js";
+import { typeLabel } from "./redis/value-types.js";
 import { exact, keyCount, shortAgo, shortDuration, size, timeLeft, visible } from "./words.js";
 import { html } from "./preact.js";
 
+/** Long names, such as those of sessions, often differ only in their last characters, so those stay visible. */
+const LONG_NAME_END = /(?<=.{12}[!-~])[!-~]{8}$/u;
+
 /** A name below the prefix, with what was searched for marked. */
-function Name({ name, prefix, search }) {
+function Name({ name, prefix, query: { contains } }) {
   const shown = (name.startsWith(prefix) && name.slice(prefix.length)) || name;
-  const at = search ? shown.indexOf(search) : -1;
+  const { 0: end, index } = LONG_NAME_END.exec(shown) ?? {};
+  if (!end || (contains && shown.indexOf(contains) + contains.length > index)) return marked(shown, contains);
+  return html`<span class="name-start">${marked(shown.slice(0, index), contains)}</span>${end}`;
+}
+
+function marked(shown, contains) {
+  const at = contains ? shown.indexOf(contains) : -1;
   if (at < 0) return visible(shown);
-  const end = at + search.length;
-  return [shown.slice(0, at), html`<mark>${shown.slice(at, end)}</mark>`, shown.slice(end)];
+  const end = at + contains.length;
+  return [withBytes(shown.slice(0, at)), html`<mark>${withBytes(shown.slice(at, end))}</mark>`, withBytes(shown.slice(end))];
 }
 
 const Row = ({ at, kind, isCurrent, children }) =>
@@ -33,7 +44,7 @@ export function Folder({ at, name, model, tabIndex, whole }) {
   const count = useCount(name);
   return html`<${Row} at=${at} kind="folder">
     <span role="cell" class="sign"><${Icon} name="folder" /></span>
-    <span role="cell" class="name"><a href=${link({ prefix: name })} title=${name} tabIndex=${tabIndex}><${Name} name=${name} ...${model} /></a></span>
+    <span role="cell" class="name"><a href=${link({ prefix: name })} title=${escapeName(name)} tabIndex=${tabIndex}><${Name} name=${name} ...${model} /></a></span>
     <span role="cell" class="amount"><span class="count">${keyCount(count)}</span><${Share} count=${count} whole=${whole} /></span>
   <//>`;
 }
@@ -49,16 +60,18 @@ export function Key({ at, entry, model, tabIndex, isCurrent, isSelected, select 
   const preview = usePreview(entry);
   const thumbnail = useThumbnail(entry, preview);
   const { length, text, kind, label, summary } = preview;
+  const type = kind && typeLabel(preview);
   const { key, expires_at: expires, updated_at: updated } = entry;
   return html`<${Row} at=${at} kind="key" isCurrent=${isCurrent}>
     <span role="cell" class="check"><label>
-      <input type="checkbox" tabIndex="-1" checked=${isSelected} aria-label=${`Select ${key}`} onClick=${(event) => select(key, event.shiftKey)} />
+      <input type="checkbox" tabIndex="-1" checked=${isSelected} aria-label=${`Select ${escapeName(key)}`} onClick=${(event) => select(key, event.shiftKey)} />
     </label></span>
-    <span role="cell" class="sign" data-kind=${kind} aria-label=${kind}>
+    <span role="cell" class="sign" data-kind=${kind}>
       ${thumbnail ? html`<img src=${thumbnail} alt="" />` : kind && html`<${Icon} name=${kind} />`}
     </span>
-    <span role="cell" class="name"><a href=${link({ key })} title=${key} tabIndex=${tabIndex}><${Name} name=${key} ...${model} /></a></span>
-    <span role="cell" class="preview">${text ?? (label && html`<em>${label}</em>`)}${summary && html` <span class="summary">${summary}</span>`}</span>
+    <span role="cell" class="name"><a href=${link({ key })} title=${escapeName(key)} tabIndex=${tabIndex}><${Name} name=${key} ...${model} /></a></span>
+    <span role="cell" class="type" title=${type?.hint}>${type?.short}</span>
+    <span role="cell" class="preview">${text ? withBytes(text) : label && html`<em>${label}</em>`}${summary && html`<span class="summary">${summary}</span>`}</span>
     <span role="cell" class="size">${length !== undefined && size(length)}</span>
     <span role="cell" class="expires" title=${expires && exact(expires)}>${expires && shortDuration(timeLeft(expires))}</span>
     <span role="cell" class="updated" title=${exact(updated)}>${shortAgo(updated)}</span>

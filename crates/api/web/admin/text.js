@@ -1,12 +1,20 @@
 // How a stored text is shown in the editor, and what is stored of it again: what was not changed there stays as it was, byte for byte.
 
 import { isJson, laidOut, onOneLine } from "./json.js";
+import { escapeJson, unescapeJson } from "./redis/escapes.js";
 
 /**
  * The text to edit: `shown`, whether it is a JSON `document`, and `stored`, which gives what to store of an edited text; null where no text
- * area can hold it.
+ * area can hold it. If a JSON document `hasBytes`, as a Redis hash can, they are shown and edited as escapes.
  */
 export function editable(text, type) {
+  const form = plainForm(text, type);
+  const shown = form?.document && escapeJson(form.shown);
+  if (!shown || shown === form.shown || !isJson(text)) return form;
+  return { ...form, shown, hasBytes: true, stored: (edited) => form.stored(unescapeJson(edited)) };
+}
+
+function plainForm(text, type) {
   const isDocument = type?.includes("json") ?? false;
   if ((isDocument || /^\s*[{[]/u.test(text)) && !text.includes("\n") && isJson(text)) {
     const shown = laidOut(text);

@@ -14,6 +14,7 @@ import { announce } from "./feed.js";
 import { Icon } from "./icons.js";
 import { Menu } from "./menu.js";
 import { go, urlOf } from "./place.js";
+import { ESCAPED_NAME_CHARS_MAX, escapeName, unescapeName } from "./redis/escapes.js";
 import { SNIPPETS } from "./snippets.js";
 import { size, timeLeft } from "./words.js";
 import { html } from "./preact.js";
@@ -83,9 +84,11 @@ async function changeType(key, about) {
 /** Stores the value under another name, and removes the old one in the same step unless it is to stay. */
 async function rename(key, { about, collection }, { keepsOld }) {
   rejectPaged(collection, keepsOld);
-  const field = { label: "New name", value: key };
-  const name = await ask({ title: keepsOld ? "Duplicate this key" : "Rename this key", field, ok: keepsOld ? "Duplicate" : "Rename" });
-  if (name === null || name === key) return;
+  const field = { label: "New name", value: escapeName(key), maxLength: ESCAPED_NAME_CHARS_MAX };
+  const typed = await ask({ title: keepsOld ? "Duplicate this key" : "Rename this key", field, ok: keepsOld ? "Duplicate" : "Rename" });
+  if (typed === null || typed === field.value) return;
+  const name = unescapeName(typed);
+  if (name === key) return;
   const { bytes, revision, type } = await api.read(key);
   // The key may have changed while the dialog was open.
   rejectPaged(parseHead(type, bytes), keepsOld);

@@ -2,12 +2,16 @@
 
 import { may } from "./access.js";
 import * as api from "./api.js";
-import { KINDS, lengthInWords } from "./collections/heads.js";
+import { lengthInWords } from "./collections/heads.js";
 import { ask, attempt, tell } from "./dialogs.js";
 import { announce } from "./feed.js";
+import { described } from "./previews.js";
+import { typeLabel } from "./redis/value-types.js";
 import { ago, counted, duration, exact, size, timeLeft } from "./words.js";
 import { html, useEffect, useState } from "./preact.js";
 
+/** The type is named from the start of the value, as it is in the list. */
+const TYPE_BYTES = 200;
 const UNITS = { s: 1, m: 60, h: 3600, d: 86_400 };
 
 /** Seconds from "90", "90s", "15m", "1.5 h" or "7 days"; null where it is none of them. */
@@ -45,13 +49,16 @@ export function Facts({ entry, isUnsaved }) {
   const { about, collection } = entry;
   const length = collection?.bytes ?? entry.length;
   const canWrite = may("write", about.key);
+  const type = typeLabel(collection ?? described(length, entry.bytes?.subarray(0, TYPE_BYTES) ?? new Uint8Array(), about.content_type));
+  const mediaType = about.content_type ?? (entry.picture && `${entry.picture} (detected)`);
   useClock();
   const expiry = about.expires_at ? `expires in ${duration(timeLeft(about.expires_at))}` : "never expires";
   return html`<p class="facts">
-    ${collection && html`<span title=${about.content_type}>${KINDS[collection.kind].name}</span><span>${lengthInWords(collection)}</span>`}
+    <span id="value-type" title=${type.hint ?? about.content_type}>${type.long}</span>
+    ${collection && html`<span>${lengthInWords(collection)}</span>`}
     <span title=${counted(length, "byte")}>${size(length)}</span>
     ${collection?.lastId && html`<span>last ID ${collection.lastId}</span>`}
-    ${!collection && html`<span>${about.content_type ?? (entry.picture ? `${entry.picture} (detected)` : typeof entry.text === "string" ? "text" : "bytes")}</span>`}
+    ${!collection && mediaType && html`<span>${mediaType}</span>`}
     <span title=${`Revision ${about.revision}`}>version ${about.version}</span>
     <span title=${`Updated ${exact(about.updated_at)}\n\nCreated ${exact(about.created_at)}`}>updated ${ago(about.updated_at)}</span>
     <span title=${about.expires_at ? exact(about.expires_at) : null}>${canWrite && !isUnsaved

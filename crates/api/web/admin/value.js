@@ -97,10 +97,13 @@ export function Value({ name }) {
       ${!entry.bytes && html`<p class="empty">The value is large. <button type="button" onClick=${() => read(Infinity)}>Show it</button></p>`}
       ${form === "Picture" && html`<${Picture} entry=${entry} />`}
       ${form === "Tree" && html`<${Tree} json=${entry.text} />`}
+      ${form === "Hex" && entry.format && html`<p class="quiet" id="format">
+        The first bytes suggest the <strong>${entry.format}</strong> format, which this page does not decode.</p>`}
       ${form === "Hex" && html`<pre class="hex" tabindex="0">${bytes.hex(entry.bytes)}</pre>`}
       ${["JSON", "Text"].includes(form) && html`<form onSubmit=${submit}>
-        <${Editor} id="text" label="Value" value=${text ?? entry.text} isJson=${entry.form?.document} isStrict=${entry.form?.isStrict}
+        <${Editor} id="text" label="Value" value=${text ?? entry.text} isJson=${entry.form?.document} isStrict=${entry.form?.isStrict} hasBytes=${entry.form?.hasBytes}
           readOnly=${!entry.form || !canWrite} onInput=${(typed) => type(typed === entry.form.shown ? null : typed)} />
+        ${entry.form?.hasBytes && html`<p class="quiet">Escapes such as <code>\\xff</code> stand for binary bytes. Saving keeps them.</p>`}
         ${!entry.form && html`<p class="quiet">This text can't be edited here because it has mixed line endings.</p>`}
         ${isUnsaved && html`<div class="actions saving">
           <span class="quiet">Not saved yet</span>

@@ -1,5 +1,6 @@
 // How the data browser writes times, sizes, counts and keys.
 
+import { withBytes } from "./redis/escapes.js";
 import { html } from "./preact.js";
 
 const UNITS = [["year", 31_557_600], ["month", 2_629_800], ["day", 86_400], ["hour", 3600], ["minute", 60], ["second", 1]];
@@ -65,8 +66,11 @@ function sign(text) {
   return SIGNS[text] ?? `U+${text.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
 }
 
-/** A key with signs for what nobody sees in it. They are drawn by the style, so that the key itself is what is copied. */
-export function visible(key) {
+/** A key with escapes for its binary bytes, and with signs for its invisible characters. */
+export const visible = (key) => withBytes(key, withSigns);
+
+/** The signs are drawn by the style, so that the key itself is what is copied. */
+function withSigns(key) {
   const parts = [];
   let from = 0;
   for (const { 0: hidden, index } of key.matchAll(INVISIBLE)) {

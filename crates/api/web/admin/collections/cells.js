@@ -10,25 +10,6 @@ const EXPANDED_CHARS = 20_000;
 const TRUNCATED_FIELDS = 10;
 const EXPANDED_FIELDS = 1000;
 
-/** The server represents NUL and each byte that is not valid UTF-8 as this code point plus the byte's value. */
-const ESCAPE_BASE = 0x10_FE00;
-// oxlint-disable-next-line no-control-regex -- Control characters are shown as bytes too.
-const BYTES = /([\u{10FE00}\u{10FE80}-\u{10FEFF}\u0001-\u0008\u000b\u000c\u000e-\u001f\u007f]+)/u;
-
-/**
- * @param {string} character
- * @returns {string}
- */
-const hexEscape = (character) => `\\x${((character.codePointAt(0) ?? 0) % ESCAPE_BASE).toString(16).padStart(2, "0")}`;
-
-/**
- * Bytes get their own style, so that they differ from a text that contains `\x00` literally.
- * @param {string} text
- * @returns {unknown[]}
- */
-const readable = (text) =>
-  text.split(BYTES).map((part, at) => (at % 2 ? html`<span class="byte">${Array.from(part, hexEscape).join("")}</span>` : visible(part)));
-
 /**
  * @param {{isExpanded: boolean, isComplete: boolean, expand: (isExpanded: boolean) => void, label?: string}} properties
  * @returns {unknown}
@@ -47,7 +28,7 @@ export function Bytes({ text }) {
   // The cut must not split a surrogate pair.
   const shown = text.slice(0, isExpanded ? EXPANDED_CHARS : TRUNCATED_CHARS).replace(/\p{Surrogate}$/u, "");
   const isComplete = shown.length === text.length;
-  return html`<bdi>${readable(shown)}</bdi>${!isComplete && "…"}
+  return html`<bdi>${visible(shown)}</bdi>${!isComplete && "…"}
     ${text.length > TRUNCATED_CHARS && html` <${Expander} isExpanded=${isExpanded} isComplete=${isComplete} expand=${expand} />`}`;
 }
 

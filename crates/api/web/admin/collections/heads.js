@@ -54,7 +54,7 @@ export function parseHead(type, value) {
  * @param {Kind} kind
  * @param {number} headBytes
  * @param {Uint8Array} beginning
- * @returns {{kind: Kind, length: number, label: string, summary?: string}}
+ * @returns {{kind: Kind, length: number, summary?: string}}
  */
 export function previewOfHead(kind, headBytes, beginning) {
   const text = new TextDecoder().decode(beginning);
@@ -62,5 +62,5 @@ export function previewOfHead(kind, headBytes, beginning) {
   const [, count] = /^[^[]*"length"\s*:\s*(\d+)/u.exec(text) ?? [];
   // A paged head stores the size of the elements, which says more than the size of the head.
   const [, bytes = headBytes] = /^[^[]*"bytes":(\d+)/u.exec(text) ?? [];
-  return { kind, length: Number(bytes), label: KINDS[kind].name, summary: count && lengthInWords({ kind, length: Number(count) }) };
+  return { kind, length: Number(bytes), summary: count && lengthInWords({ kind, length: Number(count) }) };
 }

@@ -4,7 +4,9 @@
 use serde_json::{Value, json};
 
 use super::{
-    assert_no_errors_or_external_requests, click_row, import_items, keys, open, row_link,
+    assert_no_errors_or_external_requests, click_row, import_items, keys,
+    list::wait_for_row,
+    open, row_link,
     transfer::{confirm_import, open_import_dialog},
     undo::HOLD_TIMERS,
     wait_for,
@@ -63,14 +65,14 @@ fn collections_are_shown_in_pages_and_update_live() {
     );
     let browser = Browser::start();
     open(&browser, &server);
-    wait_for(&browser, "list 150 elements");
+    wait_for_row(&browser, "jobs", "list 150 elements");
     click_row(&browser, "jobs");
     wait_for_cells(&browser, &["99", "job 99"]);
     browser.click("#next-page");
     wait_for_cells(&browser, &["149", "job 149"]);
     import_items(&server, &[append("jobs", "list", &json!(["late"]))]);
     wait_for_cells(&browser, &["150", "late"]);
-    wait_for(&browser, "list 151 elements");
+    wait_for_row(&browser, "jobs", "list 151 elements");
     browser.click("#previous-page");
     wait_for(&browser, "1–100 of 151");
 

@@ -19,7 +19,7 @@ test_each_backend!(counts_are_exact_show_percentages_and_update_live);
 const GIF: &str = "R0lGODlhAQABAIAAAAAAAP///yH5BAEAAAAALAAAAAABAAEAAAIBRAA7";
 
 #[track_caller]
-fn wait_for_row(browser: &Browser, name: &str, text: &str) {
+pub(super) fn wait_for_row(browser: &Browser, name: &str, text: &str) {
     browser.wait(
         text,
         &format!(
@@ -141,8 +141,8 @@ fn phone_layout_shows_values_and_allows_selection_without_a_mouse() {
     wait_for_row(&browser, "one", "of one");
     wait_for_row(&browser, "folder/", "1 key 33%");
     let is_below =
-        "const [name, value] = ['.name', '.preview'].map((cell) => document.querySelector(`.key ${cell}`).getBoundingClientRect());
-        return value.width > 100 && value.top >= name.bottom - 1 && value.left === name.left";
+        "const [name, value] = ['.name', '.type'].map((cell) => document.querySelector(`.key ${cell}`).getBoundingClientRect());
+        return document.querySelector('.key .preview').offsetWidth > 100 && value.top >= name.bottom - 1 && value.left === name.left";
     assert_eq!(browser.run(is_below), true, "the value is below its key");
     assert_eq!(
         browser.run("return getComputedStyle(document.querySelector('.check input')).opacity"),

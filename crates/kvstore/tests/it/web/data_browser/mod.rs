@@ -4,6 +4,7 @@
 mod access;
 mod collections;
 mod list;
+mod redis_data;
 pub(crate) mod transfer;
 mod undo;
 
@@ -116,7 +117,7 @@ fn folders_are_listed_first_and_search_matches_substrings() {
         .wait("its count", "document.querySelector('#list .row .count').textContent === '2 keys'");
     browser.wait(
         "a key with its value and size",
-        "document.querySelector('#list .key')?.innerText.replace(/\\s+/g, ' ').includes('a000 of \
+        "document.querySelector('#list .key')?.innerText.replace(/\\s+/g, ' ').includes('a000 text of \
          a000 7 B')",
     );
     browser.screenshot("data-list");
@@ -140,7 +141,7 @@ fn long_list_loads_on_scroll_and_bulk_delete_needs_confirmation() {
     let server = ServerProcess::start(dir.path(), &[]);
     import(&server, (0..450).map(|number| format!("user:{number:04}")).chain(["other".into()]));
     let browser = Browser::start();
-    open(&browser, &server);
+    browser.open(&format!("{}/kv-store/admin/#d=", server.url));
     click_row(&browser, "user:0000");
     browser.run("document.querySelector('#list [aria-current] a').focus()");
     let end = "document.activeElement.dispatchEvent(new KeyboardEvent('keydown', { key: 'End', \
