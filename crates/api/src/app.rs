@@ -223,7 +223,7 @@ async fn check_and_dispatch(
     let operation = route.map_err(|no_route| match no_route {
         NoRoute::Path => ApiProblem::new(
             ProblemKind::UnknownPath,
-            "This path does not exist. Keys are at /kv-store/v1/kv/<key>/.",
+            format!("This path does not exist. {}", urls::hint(request.uri().path())),
         ),
         NoRoute::Method(allowed) => {
             let problem = ApiProblem::new(

@@ -10,6 +10,7 @@ use kvstore_service::{AuthenticationFailure, Caller, RejectionReason};
 use crate::{
     operation::Operation,
     problem::{ApiProblem, ProblemKind},
+    request::query::trim_common_parameters,
     signed_url::{self, SignedUrl},
     state::ApiState,
 };
@@ -26,6 +27,8 @@ impl ApiState {
         operation: Operation,
     ) -> Result<(Arc<Caller>, Option<SignedUrl>), ApiProblem> {
         let uri = request.uri().path_and_query().map_or("", |uri| uri.as_str());
+        // Parameters that follow the signature are not signed, so they are dropped.
+        let uri = trim_common_parameters(uri);
         if let Some((target, signature)) =
             signed_url::split_last_parameter(uri, signed_url::SIGNATURE)
         {

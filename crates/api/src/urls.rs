@@ -44,6 +44,22 @@ pub(crate) fn operation(method: &Method, uri: &Uri) -> Result<Operation, NoRoute
     }
 }
 
+/// Returns a sentence that names the path that the client probably meant by an unknown one.
+pub(crate) fn hint(path: &str) -> &'static str {
+    match path.trim_matches('/').trim_start_matches("kv-store/").trim_start_matches("v1/") {
+        "health" | "healthz" | "healthcheck" | "live" | "livez" | "ping" | "ready" | "readyz"
+        | "status" => {
+            "Use /readyz for readiness, /livez for liveness, or /kv-store/v1/health/ for details."
+        }
+        "admin" => "The data browser is at /kv-store/admin/.",
+        "docs" | "openapi.json" | "redoc" | "schema" | "swagger" => {
+            "The API documentation is at /kv-store/docs/, and its OpenAPI document is at \
+             /kv-store/schema/."
+        }
+        _ => "Keys are at /kv-store/v1/kv/<key>/.",
+    }
+}
+
 /// Returns the route template that matches `path`. `/kv/batch/` is the batch endpoint only for
 /// POST, so `batch` remains a valid key.
 fn route_template(method: &Method, path: &str) -> Option<&'static str> {

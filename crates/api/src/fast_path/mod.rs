@@ -285,7 +285,7 @@ impl<'a> FastPath<'a> {
         simple: &SimpleRequest<'_>,
     ) -> Result<(), Option<Response>> {
         let key = key::from_path(simple.key).map_err(|_| None)?;
-        let ParsedPutBody { value, expiry } = parse_put(simple.body).map_err(|_| None)?;
+        let ParsedPutBody { value, expiry } = parse_put(simple.body, &key).map_err(|_| None)?;
         let session = self
             .auth_cache
             .admit(api, simple, simple.body.len() as u64 * BODY_COPIES)

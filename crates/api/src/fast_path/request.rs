@@ -8,7 +8,7 @@ use axum_core::body::Body;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use httparse::{Header, Status};
 
-use crate::operation::KV;
+use crate::{operation::KV, request::query::trim_common_parameters};
 
 /// The maximum size of the request headers, and also of the body.
 const PART_BYTES_MAX: usize = 4 << 10;
@@ -72,11 +72,16 @@ pub(super) enum SimpleRequestKind {
     General,
 }
 
-/// Returns whether the request targets a single key and has no query string. This cheap check rules
-/// out most of the requests that need hyper.
+/// Returns whether the request targets a single key and has no query parameters except the common
+/// ones. This cheap check rules out most of the requests that need hyper.
 pub(super) fn targets_single_key(bytes: &[u8]) -> bool {
     let target = bytes.splitn(3, |byte| *byte == b' ').nth(1);
-    target.is_some_and(|target| target.starts_with(KV.as_bytes()) && !target.contains(&b'?'))
+    target.is_some_and(|target| {
+        target.starts_with(KV.as_bytes())
+            && (!target.contains(&b'?')
+                || str::from_utf8(target)
+                    .is_ok_and(|text| !trim_common_parameters(text).contains('?')))
+    })
 }
 
 /// Parses the first request in `bytes`.
@@ -114,11 +119,13 @@ struct SimpleRequestHeaders<'a> {
 
 impl<'a> SimpleRequestHeaders<'a> {
     fn from_request(request: &httparse::Request<'_, 'a>) -> Option<Self> {
-        let (method, path) = (request.method?, request.path?);
+        let (method, target) = (request.method?, request.path?);
+        let (path, query) = target.split_at_checked(trim_common_parameters(target).len())?;
         let key = path.strip_prefix(KV).filter(|key| {
             request.version == Some(1)
                 && !key.is_empty()
                 && key.bytes().all(is_unambiguous_path_byte)
+                && query.bytes().skip(1).all(|byte| byte == b'&' || is_unambiguous_path_byte(byte))
         })?;
         if !matches!(method, "GET" | "PUT" | "PATCH" | "DELETE") {
             return None;
@@ -221,6 +228,7 @@ mod tests {
          content-length: 13";
         for (head, body, expected) in [
             (get.to_owned(), "", Some(SimpleRequestKind::Get)),
+            (get.replace("/ ", "/?format=json&_=17 "), "", Some(SimpleRequestKind::Get)),
             (
                 format!("{get}\nUser-Agent: curl/7.88.1\nAccept: */*"),
                 "",

@@ -1,4 +1,7 @@
 //! Parses query strings strictly. Malformed, repeated and unknown parameters are rejected.
+//!
+//! Every route accepts two common parameters: `_`, which clients add to bypass caches, and
+//! `format=json`, which clients of Django REST framework send.
 
 use std::borrow::Cow;
 
@@ -6,13 +9,26 @@ use crate::problem::{ApiProblem, ProblemKind};
 
 /// The decoded query parameters of a request.
 #[derive(Debug, Default)]
-pub(crate) struct Query<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
+pub(crate) struct Query<'a> {
+    parameters: Vec<(Cow<'a, str>, Cow<'a, str>)>,
+    /// Whether the query contains `format=json`, which takes precedence over `Accept`.
+    pub(crate) requests_json: bool,
+}
 
 /// Returns whether the query has a `key` parameter, which makes a request to `/kv/` a single-key
 /// request.
 pub(crate) fn has_key_parameter(query: Option<&str>) -> bool {
     query
         .is_some_and(|query| query.split('&').any(|pair| pair == "key" || pair.starts_with("key=")))
+}
+
+/// Removes the common parameters from the end of a path and query.
+pub(crate) fn trim_common_parameters(target: &str) -> &str {
+    let Some((_, query)) = target.split_once('?') else { return target };
+    let is_common = |pair: &&str| matches!(*pair, "_" | "format=json") || pair.starts_with("_=");
+    // Each parameter is preceded by one separator.
+    let common: usize = query.rsplit('&').take_while(is_common).map(|pair| pair.len() + 1).sum();
+    target.get(..target.len() - common).unwrap_or(target)
 }
 
 impl<'a> Query<'a> {
@@ -22,10 +38,20 @@ impl<'a> Query<'a> {
     /// Fails if the percent-encoding is invalid, or if a parameter is repeated or is not in
     /// `known`.
     pub(crate) fn parse(query: Option<&'a str>, known: &[&str]) -> Result<Self, ApiProblem> {
-        let mut parameters = Vec::new();
+        let (mut parameters, mut requests_json) = (Vec::new(), false);
         for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = decode(name)?;
+            if name == "_" {
+                continue;
+            }
+            if name == "format" {
+                if decode(value)? != "json" {
+                    return Err(bad_query("`format` must be `json` or omitted.".to_owned()));
+                }
+                requests_json = true;
+                continue;
+            }
             if !known.contains(&&*name) {
                 let truncated_name = truncate(&name);
                 let supported = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
@@ -38,11 +64,11 @@ impl<'a> Query<'a> {
             }
             parameters.push((name, decode(value)?));
         }
-        Ok(Self(parameters))
+        Ok(Self { parameters, requests_json })
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| &**value)
+        self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| &**value)
     }
 
     /// Returns a parameter's value unless it is empty, because HTML forms send unset fields as

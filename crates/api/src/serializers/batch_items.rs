@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, de::Visitor};
 use serde_json::value::RawValue;
 
 use super::{
+    entry_metadata::EntryMetadata,
     json::{self, Text},
     patch_body::PatchInput,
     put_body::{ValueInput, ValueLiteral, validate_value},
@@ -120,6 +121,7 @@ struct DraftItem<'a> {
     check: Option<bool>,
     if_match: Option<IfMatch>,
     if_none_match: Option<String>,
+    metadata: EntryMetadata,
 }
 
 /// Parses the body of a batch request. `value_bytes_max` limits the size of patched values.
@@ -183,11 +185,13 @@ fn parse_batch_by_field<'a>(text: &'a str, errors: &mut ValidationErrors) -> Vec
         json::elements(items, "items", BATCH_ITEMS_MAX, too_long, errors).unwrap_or_default();
     let drafts = items.into_iter().enumerate().map(|(index, raw)| {
         let at = format!("/items/{index}");
-        let fields = json::fields(raw.get(), &at, &ITEM_FIELDS, errors)?;
+        let (fields, metadata) =
+            json::field_groups(raw.get(), &at, &ITEM_FIELDS, &EntryMetadata::FIELDS, errors)?;
         if fields[0].is_none() {
             errors.push(json::pointer(&at, "key"), "the field is missing");
         }
-        Some(read_draft_item(&at, errors, fields))
+        let metadata = EntryMetadata::read(&at, metadata, errors);
+        Some(DraftItem { metadata, ..read_draft_item(&at, errors, fields) })
     });
     drafts.map(Option::unwrap_or_default).collect()
 }
@@ -234,6 +238,7 @@ fn read_draft_item<'a>(
         if_none_match: if_none_match.and_then(|raw| {
             json::field(raw, || json::pointer(at, "if_none_match"), "\"*\"", errors)
         }),
+        metadata: EntryMetadata::default(),
     }
 }
 
@@ -257,6 +262,7 @@ impl<'a> From<BatchItemInput<'a>> for DraftItem<'a> {
             check: item.check,
             if_match: item.if_match,
             if_none_match: item.if_none_match,
+            metadata: EntryMetadata::default(),
         }
     }
 }
@@ -268,7 +274,7 @@ fn validate_item(
     value_bytes_max: usize,
     errors: &mut ValidationErrors,
 ) -> Option<Item> {
-    let DraftItem { key, value, patch, delete, check, if_match, if_none_match } = draft;
+    let DraftItem { key, value, patch, delete, check, if_match, if_none_match, metadata } = draft;
     let is_patch = patch.merge.is_some() || patch.increment.is_some();
     if key.is_none() && value.value.is_none() && !is_patch && delete.is_none() && check.is_none() {
         // The item is not an object or has no usable fields, which has already been reported.
@@ -282,6 +288,12 @@ fn validate_item(
             .ok()
     });
     let condition = parse_condition(if_match, if_none_match, at, errors);
+    if let (Some(field), None) = (metadata.first_field, &value.value) {
+        errors.push(
+            json::pointer(&at(), field),
+            "this field is only allowed in an item with a value",
+        );
+    }
     // Generated clients send `false` for flags that are not set.
     let flags = (delete.filter(|is_set| *is_set), check.filter(|is_set| *is_set));
     let is_present = [
@@ -311,7 +323,7 @@ fn validate_item(
             let ValueInput { value, encoding, content_type, ttl } = value;
             let value =
                 validate_value(value, encoding.as_deref(), content_type.as_deref(), at, errors);
-            let expiry = TtlInput::expiry_for_put(ttl, at, errors);
+            let expiry = metadata.expiry_for_put(ttl, at, errors);
             value.map(|value| Mutation::put(value, expiry))
         }
         (false, true, (None, None)) => {

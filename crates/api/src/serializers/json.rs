@@ -72,13 +72,27 @@ pub(crate) fn fields<'a, const N: usize>(
     at: &str,
     known: &[&'static str; N],
     errors: &mut ValidationErrors,
-) -> Option<[Option<&'a RawValue>; N]> {
+) -> Option<RawFields<'a, N>> {
+    field_groups(raw, at, known, &[], errors).map(|(fields, [])| fields)
+}
+
+/// The raw value of each known field of an object, if it is present.
+type RawFields<'a, const N: usize> = [Option<&'a RawValue>; N];
+
+/// Like [`fields`], for an object with two groups of fields that are read separately.
+pub(crate) fn field_groups<'a, const N: usize, const M: usize>(
+    raw: &'a str,
+    at: &str,
+    known: &[&'static str; N],
+    also_known: &[&'static str; M],
+    errors: &mut ValidationErrors,
+) -> Option<(RawFields<'a, N>, RawFields<'a, M>)> {
     if !raw.trim_start().starts_with('{') {
         errors.push(at, "must be a JSON object");
         return None;
     }
     let mut deserializer = serde_json::Deserializer::from_str(raw);
-    let seed = FieldsVisitor { at, known, errors: &mut *errors };
+    let seed = FieldsVisitor { at, known, also_known, errors: &mut *errors };
     match seed.deserialize(&mut deserializer) {
         Ok(fields) => Some(fields),
         Err(error) => {
@@ -88,36 +102,39 @@ pub(crate) fn fields<'a, const N: usize>(
     }
 }
 
-struct FieldsVisitor<'f, const N: usize> {
+struct FieldsVisitor<'f, const N: usize, const M: usize> {
     at: &'f str,
     known: &'f [&'static str; N],
+    also_known: &'f [&'static str; M],
     errors: &'f mut ValidationErrors,
 }
 
-impl<'de, const N: usize> DeserializeSeed<'de> for FieldsVisitor<'_, N> {
-    type Value = [Option<&'de RawValue>; N];
+impl<'de, const N: usize, const M: usize> DeserializeSeed<'de> for FieldsVisitor<'_, N, M> {
+    type Value = (RawFields<'de, N>, RawFields<'de, M>);
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_map(self)
     }
 }
 
-impl<'de, const N: usize> Visitor<'de> for FieldsVisitor<'_, N> {
-    type Value = [Option<&'de RawValue>; N];
+impl<'de, const N: usize, const M: usize> Visitor<'de> for FieldsVisitor<'_, N, M> {
+    type Value = (RawFields<'de, N>, RawFields<'de, M>);
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a JSON object")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut found = [None; N];
+        let (mut found, mut also_found) = ([None; N], [None; M]);
+        let names = || self.known.iter().chain(self.also_known).copied();
         while let Some(Text(name)) = map.next_key()? {
             let raw = map.next_value::<&RawValue>()?;
-            match self.known.iter().zip(&mut found).find(|(known, _)| **known == name) {
+            let slots = found.iter_mut().chain(&mut also_found);
+            match names().zip(slots).find(|(known, _)| *known == name) {
                 Some((_, slot @ None)) => *slot = Some(raw),
                 Some((_, Some(_))) => self.errors.push(pointer(self.at, &name), "duplicate field"),
                 None => {
-                    let supported = self.known.join(", ");
+                    let supported = names().collect::<Vec<_>>().join(", ");
                     self.errors.push(
                         pointer(self.at, &name),
                         format!("unknown field; the supported fields are {supported}"),
@@ -125,7 +142,7 @@ impl<'de, const N: usize> Visitor<'de> for FieldsVisitor<'_, N> {
                 }
             }
         }
-        Ok(found)
+        Ok((found, also_found))
     }
 }
 

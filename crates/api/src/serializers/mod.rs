@@ -4,6 +4,7 @@
 pub(crate) mod append_body;
 pub(crate) mod batch_items;
 pub(crate) mod entry;
+mod entry_metadata;
 pub(crate) mod examples;
 pub(crate) mod grants;
 pub(crate) mod json;

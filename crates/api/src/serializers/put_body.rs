@@ -4,11 +4,12 @@ use std::borrow::Cow;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use kvstore_types::{Expiry, MediaType, Value};
+use kvstore_types::{Expiry, Key, MediaType, Value};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{
+    entry_metadata::EntryMetadata,
     json::{self, Text},
     ttl_input::TtlInput,
 };
@@ -90,13 +91,15 @@ impl<'a> ValueInput<'a> {
     }
 }
 
-/// Parses the JSON body of a PUT request.
+/// Parses the JSON body of a PUT request for `key`. The body may be a whole entry, as a GET request
+/// returns it.
 ///
 /// # Errors
 /// Returns 400 with a list of the validation errors.
-pub(crate) fn parse_put(body: &[u8]) -> Result<ParsedPutBody, ApiProblem> {
+pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProblem> {
     let text = json::text(body)?;
     let mut errors = ValidationErrors::default();
+    let mut metadata = EntryMetadata::default();
     let input = match serde_json::from_str::<PutInput<'_>>(text) {
         Ok(PutInput { value, encoding, content_type, ttl }) => {
             ValueInput { value: Some(ValueLiteral::Text(value.0)), encoding, content_type, ttl }
@@ -104,8 +107,9 @@ pub(crate) fn parse_put(body: &[u8]) -> Result<ParsedPutBody, ApiProblem> {
         Err(error) if json::is_syntax_error(&error) => return Err(json::syntax_problem(&error)),
         Err(_) => {
             json::check_syntax(text)?;
-            let Some(fields) =
-                json::fields(text, "", &["value", "encoding", "content_type", "ttl"], &mut errors)
+            let known = ["value", "encoding", "content_type", "ttl", "key"];
+            let Some(([fields @ .., body_key], metadata_fields)) =
+                json::field_groups(text, "", &known, &EntryMetadata::FIELDS, &mut errors)
             else {
                 errors.push("", MISSING_WRAPPER_HINT);
                 return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
@@ -113,6 +117,17 @@ pub(crate) fn parse_put(body: &[u8]) -> Result<ParsedPutBody, ApiProblem> {
             if fields[0].is_none() {
                 errors.push("/value", format!("the field is missing; {MISSING_WRAPPER_HINT}"));
             }
+            let is_url_key = |raw: &RawValue| {
+                serde_json::from_str(raw.get()).is_ok_and(|Text(text)| text == key.as_str())
+            };
+            if !body_key.is_none_or(is_url_key) {
+                errors.push(
+                    "/key",
+                    "differs from the key in the URL; to copy the entry to that key, omit this \
+                     field",
+                );
+            }
+            metadata = EntryMetadata::read("", metadata_fields, &mut errors);
             ValueInput::read("", fields, &mut errors)
         }
     };
@@ -123,7 +138,7 @@ pub(crate) fn parse_put(body: &[u8]) -> Result<ParsedPutBody, ApiProblem> {
         String::new,
         &mut errors,
     );
-    let expiry = TtlInput::expiry_for_put(input.ttl, String::new, &mut errors);
+    let expiry = metadata.expiry_for_put(input.ttl, String::new, &mut errors);
     match value {
         Some(value) if errors.count() == 0 => Ok(ParsedPutBody { value, expiry }),
         _ => Err(ApiProblem::with_errors(ProblemKind::BadBody, errors)),

@@ -26,7 +26,8 @@ use crate::{
 /// Store, patch, delete and check multiple keys atomically
 ///
 /// Each item must have exactly one of `value`, `merge`, `increment`, `"delete": true` or
-/// `"check": true`. `merge` and `increment` work as they do in a PATCH request.
+/// `"check": true`. `merge` and `increment` work as they do in a PATCH request. An item with a
+/// `value` may be a whole entry, as in a PUT request.
 ///
 /// The response contains one result per item, in request order. With `Prefer: return=minimal`, it
 /// contains only the number of items and the batch's revision. The revision is omitted if the batch

@@ -37,6 +37,10 @@ use crate::{
 ///
 /// A PUT without a TTL removes any existing expiry, and `"ttl": "keep"` retains it. With
 /// `Prefer: return=minimal`, the response omits the value.
+///
+/// You can also send an entry back as a GET request returned it. Its `expires_at` sets the expiry
+/// unless you add `ttl`. Its version, revision and other timestamps are ignored, so use `If-Match`
+/// to detect a concurrent write.
 #[cfg_attr(test, utoipa::path(
     put,
     path = "/kv-store/v1/kv/{key}/",
@@ -110,11 +114,14 @@ async fn put(
     }
     let (bytes, reservation) = body::receive(api, headers, body, limit).await?.into_parts();
     let ParsedPutBody { value, expiry } = if is_json {
-        let parsed = parse_put(&bytes)?;
+        let parsed = parse_put(&bytes, key)?;
         drop(bytes);
         parsed
     } else {
-        ParsedPutBody { value: raw_value(media, bytes)?, expiry: query_expiry.unwrap_or_default() }
+        ParsedPutBody {
+            value: raw_value(key, media, bytes)?,
+            expiry: query_expiry.unwrap_or_default(),
+        }
     };
     // Attach the reservation to a large value, so that it is held while the value is in the write
     // queue or in the response.
@@ -167,7 +174,7 @@ pub(super) fn stored_response(
 }
 
 /// Converts a raw request body into a value.
-fn raw_value(media: BodyType, body: Vec<u8>) -> Result<Value, ApiProblem> {
+fn raw_value(key: &Key, media: BodyType, body: Vec<u8>) -> Result<Value, ApiProblem> {
     let invalid_json = |reason| {
         ApiProblem::new(
             ProblemKind::BadJson,
@@ -176,7 +183,7 @@ fn raw_value(media: BodyType, body: Vec<u8>) -> Result<Value, ApiProblem> {
     };
     let media_type = match media {
         BodyType::Json => return Value::json(json::text(&body)?).map_err(invalid_json),
-        BodyType::Form if parse_put(&body).is_ok() => {
+        BodyType::Form if parse_put(&body, key).is_ok() => {
             return Err(ApiProblem::new(
                 ProblemKind::BadRequest,
                 "The body is JSON but was sent as a form. Send Content-Type: application/json, or \

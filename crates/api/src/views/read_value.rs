@@ -156,7 +156,7 @@ pub(crate) async fn head_value(
 /// The parsed parameters of a read request.
 struct ReadParameters {
     key: Key,
-    /// The format selected by the `raw` parameter, which takes precedence over `PeerAcceptor`.
+    /// The format selected by the query, which takes precedence over `Accept`.
     format: Option<ResponseFormat>,
     consistency: Consistency,
 }
@@ -165,7 +165,7 @@ impl ReadParameters {
     fn parse(request: &Request) -> Result<Self, ApiProblem> {
         let (key, query) = key::key_and_query(request.uri(), &["raw", "consistency"])?;
         let format = match query.get("raw") {
-            None => None,
+            None => query.requests_json.then_some(ResponseFormat::Json),
             Some(_) if query.flag("raw")? => Some(ResponseFormat::Raw),
             Some(_) => Some(ResponseFormat::Json),
         };

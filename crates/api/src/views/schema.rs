@@ -52,13 +52,13 @@ pub(crate) async fn schema(
     _: &RequestContext<'_>,
     request: Request,
 ) -> Result<Response, ApiProblem> {
-    Query::parse(request.uri().query(), &[])?;
+    let query = Query::parse(request.uri().query(), &[])?;
     let yaml =
         ["application/yaml", "application/x-yaml", "text/yaml", "application/vnd.oai.openapi"]
             .into_iter()
             .filter_map(|name| name.split_once('/'))
             .any(|(kind, subtype)| accept::prefers(request.headers(), kind, subtype));
-    let mut response = if yaml {
+    let mut response = if yaml && !query.requests_json {
         headers::uncacheable(StatusCode::OK, "application/yaml", YAML.as_bytes())
     } else {
         headers::uncacheable(StatusCode::OK, "application/json", JSON)

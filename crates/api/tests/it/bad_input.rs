@@ -170,6 +170,22 @@ async fn invalid_single_key_parameters_are_rejected() {
 }
 
 #[tokio::test]
+async fn commonly_guessed_paths_name_the_right_one() {
+    let server = ApiTestServer::start().await;
+    for (guess, path) in [
+        ("/health", "/readyz"),
+        ("/healthz", "/readyz"),
+        ("/kv-store/health/", "/readyz"),
+        ("/admin/", "/kv-store/admin/"),
+        ("/openapi.json", "/kv-store/schema/"),
+    ] {
+        let problem = server.get(guess).await.problem(404, "unknown-path");
+        assert!(problem["detail"].as_str().unwrap().contains(path), "{problem}");
+        assert_eq!(server.get(path).await.status, 200, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn unknown_paths_and_methods_are_rejected() {
     let server = ApiTestServer::start().await;
     for path in [

@@ -34,7 +34,7 @@ fn line() -> impl Strategy<Value = String> {
     let method = prop_oneof![6 => Just("GET"), 6 => Just("PUT"), 1 => select(vec!["DELETE", "PATCH", "HEAD", "POST", "get", "OPTIONS"])];
     let key = prop_oneof![
         8 => select(vec!["a/", "b", "a%2Fb/", "user:1/"]),
-        1 => select(vec!["", "%zz/", "%00/", "a//", "../a/", "a/?raw=true", "?key=a", "a/?x=1", "a b/", "\u{e9}/", "batch/", "%2F/", "#/"]),
+        1 => select(vec!["", "%zz/", "%00/", "a//", "../a/", "a/?raw=true", "?key=a", "a/?x=1", "a b/", "\u{e9}/", "batch/", "%2F/", "#/", "a/?_=1", "a/?format=json&_=%zz", "?_=1", "a/?x&_=1", "a/?_=#"]),
     ];
     let version = prop_oneof![12 => Just("HTTP/1.1"), 1 => select(vec!["HTTP/1.0", "HTTP/1.2", "HTTP/2.0", "http/1.1", ""])];
     (method, key, version)

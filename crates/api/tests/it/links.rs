@@ -65,6 +65,15 @@ async fn signed_url_sets_the_download_file_name() {
 }
 
 #[tokio::test]
+async fn only_common_parameters_may_follow_the_signature() {
+    let server = start().await;
+    let path = store_value(&server, "a").await;
+    let url = create_signed_url(&server, json!({ "path": path })).await;
+    assert_eq!(server.get(&format!("{url}&format=json&_=1")).await.text(), "bytes");
+    server.get(&format!("{url}&consistency=stale&_=1")).await.problem(401, "unauthorized");
+}
+
+#[tokio::test]
 async fn signature_covers_the_file_name() {
     let server = start().await;
     let path = store_value(&server, "a").await;

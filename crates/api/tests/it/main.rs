@@ -14,6 +14,7 @@ mod backup;
 mod bad_input;
 mod batches;
 mod conditions;
+mod django_clients;
 mod documents;
 mod elements;
 mod failures;

@@ -70,10 +70,30 @@ pub(crate) struct PutBody {
     /// The media type of the value.
     #[schema(example = "image/png", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    /// The TTL in seconds, or `keep` to retain the current expiry. If omitted, the entry does not
-    /// expire.
+    /// The TTL in seconds, or `keep` to retain the current expiry. Without `ttl` or `expires_at`,
+    /// the entry does not expire.
     #[schema(required = false, nullable = false)]
     ttl: Option<TtlOrKeep>,
+    /// The key of an entry that is written back. It must equal the key in the URL.
+    #[schema(required = false, nullable = false)]
+    key: Option<String>,
+    /// The version of an entry that is written back. It is ignored.
+    #[schema(required = false, nullable = false)]
+    version: Option<u64>,
+    /// The revision of an entry that is written back. It requires `version`, and it is ignored
+    /// instead of being used as a precondition.
+    #[schema(required = false, nullable = false)]
+    revision: Option<u64>,
+    /// The creation time of an entry that is written back. It is ignored.
+    #[schema(format = DateTime, required = false, nullable = false)]
+    created_at: Option<String>,
+    /// The update time of an entry that is written back. It is ignored.
+    #[schema(format = DateTime, required = false, nullable = false)]
+    updated_at: Option<String>,
+    /// When the value expires, unless `ttl` is present. If this time has passed, the value expires
+    /// immediately.
+    #[schema(format = DateTime, required = false)]
+    expires_at: Option<String>,
 }
 
 /// A TTL in seconds, or `keep` to retain the current expiry.
@@ -138,6 +158,23 @@ pub(crate) struct BatchItem {
     /// Requires that the key does not exist. The value must be `*`.
     #[schema(required = false, nullable = false, pattern = r"^\*$")]
     if_none_match: Option<String>,
+    /// The version of an entry that is written back. It is ignored.
+    #[schema(required = false, nullable = false)]
+    version: Option<u64>,
+    /// The revision of an entry that is written back. It requires `version`, and it is ignored
+    /// instead of being used as a precondition.
+    #[schema(required = false, nullable = false)]
+    revision: Option<u64>,
+    /// The creation time of an entry that is written back. It is ignored.
+    #[schema(format = DateTime, required = false, nullable = false)]
+    created_at: Option<String>,
+    /// The update time of an entry that is written back. It is ignored.
+    #[schema(format = DateTime, required = false, nullable = false)]
+    updated_at: Option<String>,
+    /// When the value expires, unless `ttl` is present. If this time has passed, the value expires
+    /// immediately.
+    #[schema(format = DateTime, required = false)]
+    expires_at: Option<String>,
 }
 
 /// A revision number or an ETag.

@@ -375,6 +375,11 @@ fn import_and_export_examples_work() {
 }
 
 #[test]
+fn django_guide_examples_work() {
+    assert_examples_work("docs/guides/migrate-from-django.md", true, 1, 1);
+}
+
+#[test]
 fn job_queue_guide_examples_work() {
     assert_examples_work("docs/guides/job-queues.md", true, 1, 6);
 }

@@ -92,16 +92,17 @@ fn assert_move_succeeds_after_failed_deletes(failed_deletes: u64) {
     server.stop();
 }
 
-/// Returns a shell that runs the code block in the guide's section on Django.
+/// Returns a shell that runs the code block of the migration guide.
 fn documented_commands(
     postgres: &PostgresServer,
     database: &str,
     server: &ServerProcess,
     dir: &Path,
 ) -> Command {
-    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/import-export.md");
+    let guide =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/migrate-from-django.md");
     let guide = std::fs::read_to_string(guide).expect("the guide exists");
-    let (_, section) = guide.split_once("## Move from the Django application").expect("a section");
+    let (_, section) = guide.split_once("## Move the entries").expect("a section");
     let (_, block) = section.split_once("```sh\n").expect("a code block");
     let (commands, _) = block.split_once("```").expect("the end of the code block");
 

@@ -1,0 +1,99 @@
+//! Reads the metadata of an entry that a client has read and now writes back, in a PUT request or a
+//! batch. The server assigns versions, revisions and write times itself, so only `expires_at` has
+//! an effect.
+
+use kvstore_types::{Expiry, Timestamp, Ttl};
+use serde_json::value::RawValue;
+
+use super::{
+    json::{self, Text},
+    time::parse_time,
+    ttl_input::TtlInput,
+};
+use crate::problem::ValidationErrors;
+
+/// The metadata fields of a request body or batch item.
+#[derive(Default)]
+pub(crate) struct EntryMetadata {
+    /// The name of the first metadata field that is present, for error messages.
+    pub(crate) first_field: Option<&'static str>,
+    expires_at: Option<Timestamp>,
+}
+
+impl EntryMetadata {
+    pub(crate) const FIELDS: [&'static str; 5] =
+        ["version", "revision", "created_at", "updated_at", "expires_at"];
+
+    /// Reads the fields, which are in the order of [`Self::FIELDS`], and records an error for each
+    /// invalid one.
+    pub(crate) fn read(
+        at: &str,
+        fields: [Option<&RawValue>; 5],
+        errors: &mut ValidationErrors,
+    ) -> Self {
+        let [version, revision, created_at, updated_at, expires_at] = fields;
+        for (name, raw) in [("version", version), ("revision", revision)] {
+            if let Some(raw) = raw {
+                json::field::<u64>(
+                    raw,
+                    || json::pointer(at, name),
+                    "a non-negative integer",
+                    errors,
+                );
+            }
+        }
+        // Every entry has a version, so a revision without one was meant as a precondition.
+        // Ignoring it would lose another client's update.
+        if revision.is_some() && version.is_none() {
+            errors.push(
+                json::pointer(at, "revision"),
+                "this field is not a precondition; send the revision in the If-Match header, or \
+                 as if_match in a batch",
+            );
+        }
+        read_time(created_at, at, "created_at", errors);
+        read_time(updated_at, at, "updated_at", errors);
+        let expires_at =
+            read_time(expires_at.filter(|raw| raw.get() != "null"), at, "expires_at", errors);
+        // Some languages serialize an unset time as the year 1 or 1970, which would delete the key.
+        if expires_at.is_some_and(|time| time <= Timestamp::ZERO) {
+            errors.push(
+                json::pointer(at, "expires_at"),
+                "must be later than 1970-01-01; omit it or send null if the value should not expire",
+            );
+        }
+        let first_field =
+            Self::FIELDS.into_iter().zip(fields).find_map(|(name, raw)| raw.map(|_| name));
+        Self { first_field, expires_at }
+    }
+
+    /// Returns the expiry for a put. `ttl` takes precedence, because responses never contain it, so
+    /// the client must have added it on purpose.
+    pub(crate) fn expiry_for_put(
+        &self,
+        ttl: Option<TtlInput>,
+        at: impl Fn() -> String,
+        errors: &mut ValidationErrors,
+    ) -> Expiry {
+        match (ttl, self.expires_at) {
+            (None, Some(deadline)) => Expiry::Set(Some(Ttl::until(deadline))),
+            (ttl, _) => TtlInput::expiry_for_put(ttl, at, errors),
+        }
+    }
+}
+
+fn read_time(
+    raw: Option<&RawValue>,
+    at: &str,
+    name: &str,
+    errors: &mut ValidationErrors,
+) -> Option<Timestamp> {
+    let time = serde_json::from_str(raw?.get()).ok().and_then(|Text(text)| parse_time(&text));
+    if time.is_none() {
+        errors.push(
+            json::pointer(at, name),
+            "must be a timestamp such as 2026-11-22T21:00:00.000000Z",
+        );
+    }
+    time
+}
