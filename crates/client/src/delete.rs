@@ -1,6 +1,8 @@
-//! Deletes a single key.
+//! Deletes individual keys.
 
 use kvstore_types::{Condition, IdempotencyKey, Key};
+use serde::Deserialize;
+use serde_json::json;
 
 use crate::{
     Client, ClientError,
@@ -15,6 +17,11 @@ pub struct DeleteOptions {
     pub condition: Option<Condition>,
     /// An idempotency key, which makes retries safe. The client then retries automatically.
     pub idempotency: Option<IdempotencyKey>,
+}
+
+#[derive(Deserialize)]
+struct WireDeletion {
+    deleted: bool,
 }
 
 impl Client {
@@ -36,5 +43,31 @@ impl Client {
         }
         response.check_key(key)?;
         Ok(true)
+    }
+
+    /// Atomically deletes up to 10,000 distinct keys. Returns for each key whether it existed.
+    ///
+    /// # Errors
+    /// Fails like [`Client::delete`].
+    pub async fn delete_many(
+        &self,
+        keys: &[Key],
+        idempotency: Option<&IdempotencyKey>,
+    ) -> Result<Vec<bool>, ClientError> {
+        let items: Vec<_> =
+            keys.iter().map(|key| json!({"key": key.as_str(), "delete": true})).collect();
+        let (url, body) = (self.address.batch(), json!({ "items": items }));
+        let build = || with_conditions(self.http.post(&url).json(&body), None, idempotency);
+        let response =
+            self.send(RetrySafety::of(idempotency), AcceptedStatus::Success, build).await?;
+        let results: Vec<WireDeletion> = response.json()?;
+        if results.len() != keys.len() {
+            return Err(ClientError::BadAnswer(format!(
+                "{} keys were sent, but the response has {} results",
+                keys.len(),
+                results.len()
+            )));
+        }
+        Ok(results.into_iter().map(|result| result.deleted).collect())
     }
 }

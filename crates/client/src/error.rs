@@ -141,7 +141,8 @@ pub struct Problem {
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// A human-readable explanation of what went wrong and what to do.
+    /// A human-readable explanation of what went wrong and what to do. If the server sent a reason
+    /// code, the explanation ends with it.
     #[serde(default)]
     pub detail: String,
     /// The individual validation errors, each with its location in the request.

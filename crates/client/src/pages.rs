@@ -92,11 +92,7 @@ impl Pages {
     /// See [`ClientError`].
     pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, ClientError> {
         let Some(url) = self.next_url() else { return Ok(None) };
-        let response = self
-            .client
-            .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
-            .await?;
-        let page: PageResponse = response.json()?;
+        let page = self.fetch(&url).await?;
         if page.count != page.results.len() {
             return Err(ClientError::BadAnswer(format!(
                 "a page has count {} but contains {} entries",
@@ -108,13 +104,35 @@ impl Pages {
         Ok(Some(page.results.into_iter().map(|entry| entry.0).collect()))
     }
 
+    /// Like [`Self::next_page`], but returns only the number of keys on the page.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn count_next(&mut self) -> Result<Option<u64>, ClientError> {
+        let Some(url) = self.next_url_with(&[("count_only", "true".into())]) else {
+            return Ok(None);
+        };
+        let page = self.fetch(&url).await?;
+        self.next = NextPage::from_response(page.has_more, page.next_cursor)?;
+        Ok(Some(page.count as u64))
+    }
+
     /// Sets the maximum number of entries for all following pages.
     pub fn limit(&mut self, page_entries_max: usize) {
         self.limit = Some(page_entries_max);
     }
 
     pub(crate) fn next_url(&self) -> Option<String> {
-        let mut query = self.query.clone();
+        self.next_url_with(&[])
+    }
+
+    async fn fetch(&self, url: &str) -> Result<PageResponse, ClientError> {
+        let build = || self.client.http.get(url);
+        self.client.send(RetrySafety::Read, AcceptedStatus::Success, build).await?.json()
+    }
+
+    fn next_url_with(&self, more: &[(&'static str, String)]) -> Option<String> {
+        let mut query = [&self.query, more].concat();
         query.extend(self.limit.map(|limit| ("limit", limit.to_string())));
         match &self.next {
             NextPage::End => return None,

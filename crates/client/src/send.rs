@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use jiff::fmt::rfc2822::DateTimeParser;
 use kvstore_types::{Key, Revision, limits};
 use reqwest::{RequestBuilder, header::HeaderMap};
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, de::DeserializeOwned};
 
 pub(crate) use crate::retries::RetrySafety;
 use crate::{
@@ -276,9 +276,18 @@ impl BufferedResponse {
     }
 
     fn problem(&self) -> Option<Problem> {
-        serde_json::from_slice::<Problem>(&self.body)
+        #[derive(Deserialize)]
+        struct WireReason {
+            reason: String,
+        }
+        let mut problem = serde_json::from_slice::<Problem>(&self.body)
             .ok()
-            .filter(|problem| problem.status == self.status)
+            .filter(|problem| problem.status == self.status)?;
+        // A new field in `Problem` would break programs that construct it.
+        if let Ok(WireReason { reason }) = serde_json::from_slice(&self.body) {
+            problem.detail = format!("{} The reason code is {reason}.", problem.detail);
+        }
+        Some(problem)
     }
 
     fn has_media_type(&self, media_type: &str) -> bool {

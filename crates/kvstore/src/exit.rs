@@ -48,15 +48,15 @@ pub(crate) const HELP: &str = "Exit codes: 0 success; 1 the key was not found or
 pub(crate) const GET_HELP: &str = "Exit codes: 0 success; 1 the key was not found; 2 invalid \
     usage or a rejected request; 7 the server is unreachable.";
 
-/// Exit codes of `delete`.
+/// Exit codes of `delete`, `expire` and `merge`.
 pub(crate) const DELETE_HELP: &str = "Exit codes: 0 success; 1 the key was not found; 2 invalid \
     usage or a rejected request; 7 the server is unreachable; 8 a precondition failed.";
 
-/// Exit codes of `list` and `token`.
+/// Exit codes of `list`, `count` and `token`.
 pub(crate) const REQUEST_HELP: &str = "Exit codes: 0 success; 2 invalid usage or a rejected \
     request; 7 the server is unreachable.";
 
-/// Exit codes of `put` and `batch`.
+/// Exit codes of `put`, `incr` and `batch`.
 pub(crate) const WRITE_HELP: &str = "Exit codes: 0 success; 2 invalid usage or a rejected \
     request; 7 the server is unreachable; 8 a precondition failed.";
 

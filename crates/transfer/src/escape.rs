@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use kvstore_types::escape::{has_escapes, to_bytes, to_text};
+
 /// Replaces control and invisible characters in JSON with `\u` escapes. The result is an equivalent
 /// document.
 pub fn escape_json(json: &str) -> String {
@@ -22,9 +24,74 @@ pub fn escape_json(json: &str) -> String {
 }
 
 /// Escapes a message that may contain untrusted text. Line breaks, tabs and existing backslash
-/// escapes are preserved.
+/// escapes are preserved. Binary bytes in a name are shown as in [`show_binary`], even if the name
+/// was formatted with `Debug`.
 pub fn escape_for_terminal(message: &str) -> String {
-    escape_except(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'))
+    let escaped =
+        escape_except(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'));
+    let (mut text, mut rest) = (String::with_capacity(escaped.len()), escaped.as_str());
+    while let Some((before, after)) = rest.split_once('\\') {
+        text.push_str(before);
+        rest = match (unicode_escape(after), after.strip_prefix('\\')) {
+            (Some((character, rest)), _) if binary_byte(character).is_some() => {
+                text.push(character);
+                rest
+            }
+            (_, Some(rest)) => {
+                text.push_str(r"\\");
+                rest
+            }
+            (_, None) => {
+                text.push('\\');
+                after
+            }
+        };
+    }
+    show_binary(text + rest)
+}
+
+/// Replaces the private-use characters that represent the binary bytes of a Redis key, field or
+/// element with escapes such as `\x81`. Terminals draw all of these characters as the same box.
+pub fn show_binary(text: String) -> String {
+    if !has_escapes(&text) {
+        return text;
+    }
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        match binary_byte(character) {
+            // Writing to a `String` cannot fail.
+            Some(byte) => drop(write!(shown, "\\x{byte:02x}")),
+            None => shown.push(character),
+        }
+    }
+    shown
+}
+
+/// Converts a name as the command line or `redis-cli` shows it back to the stored name.
+///
+/// # Errors
+/// Returns a message if a backslash does not start a known escape sequence.
+pub fn unescape(shown: &str) -> Result<String, String> {
+    let (mut bytes, mut rest) = (Vec::with_capacity(shown.len()), shown);
+    while let Some((before, after)) = rest.split_once('\\') {
+        bytes.extend(to_bytes(before));
+        if let Some((character, after)) = unicode_escape(after) {
+            bytes.extend(to_bytes(character.encode_utf8(&mut [0; 4])));
+            rest = after;
+        } else {
+            let (byte, after) = byte_escape(after).ok_or_else(|| {
+                let start: String = after.chars().take(3).collect();
+                format!(
+                    "the escape sequence at \\{start} is invalid; write a byte as \\x81, a \
+                     character as \\u{{1b}}, and a backslash as \\\\"
+                )
+            })?;
+            bytes.push(byte);
+            rest = after;
+        }
+    }
+    bytes.extend(to_bytes(rest));
+    Ok(to_text(&bytes).into_owned())
 }
 
 /// Converts bytes to a single printable line. Control characters and invalid UTF-8 bytes are
@@ -60,6 +127,40 @@ fn escape_except(bytes: &[u8], keep: impl Fn(char) -> bool) -> String {
     text
 }
 
+/// Returns the byte that a private-use character represents in a Redis name.
+fn binary_byte(character: char) -> Option<u8> {
+    let mut buffer = [0; 4];
+    let text = character.encode_utf8(&mut buffer);
+    let [byte] = <[u8; 1]>::try_from(has_escapes(text).then(|| to_bytes(text))?).ok()?;
+    Some(byte)
+}
+
+/// Parses an escape such as `u{1b}`, which follows a backslash, and returns the remaining text too.
+fn unicode_escape(text: &str) -> Option<(char, &str)> {
+    let text = text.strip_prefix("u{")?;
+    let (digits, rest) = text.split_at(text.find(|digit: char| !digit.is_ascii_hexdigit())?);
+    Some((char::from_u32(u32::from_str_radix(digits, 16).ok()?)?, rest.strip_prefix('}')?))
+}
+
+/// Like [`unicode_escape`], for an escape that represents one byte, such as `x81` or `n`.
+fn byte_escape(text: &str) -> Option<(u8, &str)> {
+    let (letter, rest) = text.split_at_checked(1)?;
+    let byte = match letter {
+        "x" => {
+            let (digits, rest) = rest.split_at_checked(2).filter(|_| !rest.starts_with('+'))?;
+            return Some((u8::from_str_radix(digits, 16).ok()?, rest));
+        }
+        "a" => 0x07,
+        "b" => 0x08,
+        "n" => b'\n',
+        "r" => b'\r',
+        "t" => b'\t',
+        "\\" | "\"" | "'" => letter.bytes().next()?,
+        _ => return None,
+    };
+    Some((byte, rest))
+}
+
 /// Returns whether a character can reorder or hide text. Such characters are escaped like control
 /// characters.
 const fn is_invisible_formatting(character: char) -> bool {
@@ -83,6 +184,32 @@ mod tests {
             escape_for_terminal("a\u{9b}31m\\n\n\tb\u{202e}\u{7f}"),
             "a\\u{9b}31m\\n\n\tb\\u{202e}\\u{7f}"
         );
+    }
+
+    #[test]
+    fn shown_names_convert_back_to_the_stored_names() {
+        let special = [0, 5, b'\n', b'\\', b'x', b'"', 0x80, 0x8F, 0xB8, 0xC3, 0xF4];
+        for number in 0..11_usize.pow(4) {
+            let bytes = [0, 1, 2, 3].map(|digit| special[number / 11_usize.pow(digit) % 11]);
+            let name = to_text(&bytes);
+            let listed = show_binary(escape(name.as_bytes()));
+            let quoted = escape_for_terminal(&format!("{name:?}"));
+            for shown in [&listed, &quoted[1..quoted.len() - 1]] {
+                assert!(to_bytes(shown) == shown.as_bytes() && !shown.contains("10fe8"), "{shown}");
+                assert_eq!(unescape(shown).as_deref(), Ok(&*name), "{shown}");
+            }
+        }
+        assert_eq!(unescape(r"caf\xc3\xa9\a").as_deref(), Ok("café\u{7}"));
+        for invalid in [r"\", r"\x8", r"\x+1", r"\xé", r"\q", r"\é", r"\u{}", r"\u{d800}", r"\u{1b"]
+        {
+            assert!(unescape(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn text_that_resembles_a_binary_byte_is_left_in_messages() {
+        let message = format!("{:?}", r"\u{10fe81}");
+        assert_eq!(escape_for_terminal(&message), message);
     }
 
     #[test]

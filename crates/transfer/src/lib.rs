@@ -22,7 +22,7 @@ mod text_encoding;
 mod wording;
 
 pub use amount::{ProgressAmount, ProgressTotal, ProgressUnit};
-pub use escape::{escape, escape_for_terminal, escape_json, escape_lines};
+pub use escape::{escape, escape_for_terminal, escape_json, escape_lines, show_binary, unescape};
 pub use export::{ExportDestination, ExportFormat, ExportOptions, ExportOutput, PassOutcome};
 pub use files::{read_error_message, write_error_message};
 pub use frontend::{Frontend, MessageSink, ProgressReporter, StopSignals};

@@ -18,8 +18,9 @@ use kvstore_types::{
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::patch::explain_patch;
 use crate::{
-    client_args::server::{ServerArgs, explain_write, parse_idempotency_key},
+    client_args::server::{ServerArgs, parse_idempotency_key},
     exit::Exit,
     terminal::output::{self, OutputArgs},
 };
@@ -70,7 +71,7 @@ impl BatchCommand {
         let mut items = EncodedItems::default();
         raw.iter().for_each(|item| items.push(item.get().as_bytes()));
         let response = client.batch_encoded(&items, self.idempotency_key.as_ref()).await;
-        let response = response.map_err(|error| explain_write(with_keys(error, &raw)))?;
+        let response = response.map_err(|error| explain_patch(with_keys(error, &raw)))?;
         if self.output_args.is_json() {
             let revision = response.revision.map(|revision| revision.0);
             let document = serde_json::json!({"count": response.count, "revision": revision, "replayed": response.replayed});

@@ -1,20 +1,21 @@
-//! `kvstore delete`: deletes one key, or all keys with a given prefix.
+//! `kvstore delete`: deletes the given keys, or all keys with a given prefix.
 
 use std::{
+    collections::HashSet,
     io::{self, Write},
     time::Instant,
 };
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use clap::Args;
 use kvstore_client::{Client, DeleteOptions};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
-use kvstore_types::Key;
+use kvstore_types::{Key, limits::BATCH_ITEMS_MAX};
 
-use super::get::key_not_found;
+use super::key_args::KeySyntaxArgs;
 use crate::{
     client_args::{
-        server::{ServerArgs, explain, explain_write, parse_key},
+        server::{ServerArgs, explain, explain_write},
         write_conditions::WriteConditionArgs,
     },
     exit::Exit,
@@ -25,20 +26,26 @@ use crate::{
     },
 };
 
-/// Delete a key, or all keys with a prefix
+/// Delete one or more keys, or all keys with a prefix
+///
+/// Several keys are deleted in one atomic write. If any of them is missing, the command deletes the
+/// others and exits with 1.
 #[derive(Debug, Args)]
 pub(super) struct DeleteCommand {
-    /// Key to delete
-    #[arg(value_parser = parse_key, required_unless_present = "prefix")]
-    key: Option<Key>,
+    /// Keys to delete
+    #[arg(value_name = "KEY", required_unless_present = "prefix")]
+    keys: Vec<String>,
 
     /// Delete all keys with this prefix, after showing their number and asking for confirmation
-    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["key", "if_match", "idempotency_key"])]
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys", "if_match", "idempotency_key"])]
     prefix: Option<String>,
 
     /// Delete a prefix without asking for confirmation
     #[arg(long, short, requires = "prefix")]
     yes: bool,
+
+    #[command(flatten)]
+    syntax: KeySyntaxArgs,
 
     #[command(flatten)]
     conditions: WriteConditionArgs,
@@ -56,23 +63,46 @@ impl DeleteCommand {
         if let Some(prefix) = &self.prefix {
             return self.delete_prefix(&client, prefix).await;
         }
-        let Some(key) = &self.key else { bail!("specify a key or --prefix") };
-        let options = DeleteOptions {
-            condition: self.conditions.condition(),
-            idempotency: self.conditions.idempotency_key(),
-        };
-        if !client.delete(key, &options).await.map_err(explain_write)? {
-            return Err(key_not_found(key).into());
+        let (mut keys, mut seen) = (self.syntax.keys(&self.keys)?, HashSet::new());
+        keys.retain(|key| seen.insert(key.clone()));
+        let mut missing = Vec::new();
+        for (key, existed) in keys.iter().zip(self.delete_keys(&client, &keys).await?) {
+            if !existed {
+                missing.push(key);
+            } else if self.output_args.is_json() {
+                output::print_json_line(
+                    &serde_json::json!({"key": key.as_str(), "deleted": true}),
+                )?;
+            } else {
+                output::print_message(&format!("deleted {key:?}"))?;
+            }
         }
-        if self.output_args.is_json() {
-            output::print_json_line(&serde_json::json!({"key": key.as_str(), "deleted": true}))?;
-            return Ok(Exit::Ok);
-        }
-        writeln!(io::stdout(), "deleted {key:?}")?;
+        self.syntax.ensure_found(&missing)?;
         Ok(Exit::Ok)
     }
 
-    async fn delete_prefix(&self, client: &Client, prefix: &str) -> anyhow::Result<Exit> {
+    /// Deletes the keys, and returns for each one whether it existed.
+    async fn delete_keys(&self, client: &Client, keys: &[Key]) -> anyhow::Result<Vec<bool>> {
+        let (condition, idempotency) =
+            (self.conditions.condition(), self.conditions.idempotency_key());
+        if let [key] = keys {
+            let options = DeleteOptions { condition, idempotency };
+            return Ok(vec![client.delete(key, &options).await.map_err(explain_write)?]);
+        }
+        ensure!(
+            condition.is_none(),
+            "--if-match needs exactly one key; use `kvstore batch` to give each key a precondition"
+        );
+        ensure!(
+            keys.len() <= BATCH_ITEMS_MAX,
+            "{} keys were given, but the limit is {BATCH_ITEMS_MAX}; use --prefix or several commands",
+            keys.len()
+        );
+        client.delete_many(keys, idempotency.as_ref()).await.map_err(explain_write)
+    }
+
+    async fn delete_prefix(&self, client: &Client, argument: &str) -> anyhow::Result<Exit> {
+        let prefix = &self.syntax.text(argument)?;
         ensure!(
             !prefix.is_empty(),
             "--prefix must not be empty, because that would delete every key"
@@ -109,6 +139,9 @@ impl DeleteCommand {
             )?;
         } else {
             writeln!(io::stdout(), "deleted {}", counted(done.entries, "key", "keys"))?;
+        }
+        if done.entries == 0 {
+            self.syntax.explain_no_match(argument)?;
         }
         Ok(Exit::Ok)
     }

@@ -1,30 +1,40 @@
 //! `kvstore get`: prints the raw value of a key, or its entry as JSON. For a collection, it prints
-//! the elements.
+//! the elements. For several keys, it prints one line for each entry.
 
-use std::{fs::File, io::Write, path::PathBuf};
+use std::{
+    fs::File,
+    io::{self, Write},
+    path::PathBuf,
+};
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use kvstore_client::{Client, CollectionSummary};
-use kvstore_transfer::{escape_json, escape_lines, write_error_message};
-use kvstore_types::{CollectionKind, Key, limits::ELEMENTS_MAX};
-
-use crate::{
-    client_args::server::{ServerArgs, explain, parse_key},
-    error::FatalError,
-    exit::Exit,
-    terminal::output,
+use kvstore_transfer::{escape_json, escape_lines, show_binary, write_error_message};
+use kvstore_types::{
+    CollectionKind, Key,
+    limits::{ELEMENTS_MAX, READ_KEYS_MAX},
 };
 
-/// Read the value of a key
+use super::key_args::KeySyntaxArgs;
+use crate::{
+    client_args::server::{ServerArgs, explain},
+    exit::Exit,
+    terminal::{entry_text::Audience, output},
+};
+
+/// Read the value of one or more keys
 ///
 /// For a list, set, sorted set or stream, the command prints each element as a line of JSON. With
 /// `--output`, it prints the stored entry instead, which for a large collection has no elements.
+///
+/// Several keys are read from one snapshot and printed one per line, as `kvstore list` prints them.
+/// If any of them is missing, the command prints the others and exits with 1.
 #[derive(Debug, Args)]
 pub(super) struct GetCommand {
-    /// Key to read
-    #[arg(value_parser = parse_key)]
-    key: Key,
+    /// Keys to read
+    #[arg(value_name = "KEY", required = true)]
+    keys: Vec<String>,
 
     /// Output format [default: the raw value, with control characters escaped on a terminal]
     #[arg(long, short, value_name = "FORMAT")]
@@ -37,6 +47,9 @@ pub(super) struct GetCommand {
     /// Write the value to this file
     #[arg(long, short, value_name = "FILE", conflicts_with_all = ["output", "json"])]
     file: Option<PathBuf>,
+
+    #[command(flatten)]
+    syntax: KeySyntaxArgs,
 
     #[command(flatten)]
     server: ServerArgs,
@@ -53,27 +66,65 @@ enum GetOutputFormat {
 
 impl GetCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let keys = self.syntax.keys(&self.keys)?;
         let client = self.server.client()?;
-        if self.json || self.output == Some(GetOutputFormat::Json) {
+        match &keys[..] {
+            [key] => self.get_one(&client, key).await,
+            keys => self.get_many(&client, keys).await,
+        }
+    }
+
+    fn is_json(&self) -> bool {
+        self.json || self.output == Some(GetOutputFormat::Json)
+    }
+
+    async fn get_many(&self, client: &Client, keys: &[Key]) -> anyhow::Result<Exit> {
+        ensure!(
+            self.file.is_none() && self.output != Some(GetOutputFormat::Raw),
+            "--file and `-o raw` need exactly one key; use `-o json` to read several values exactly"
+        );
+        ensure!(
+            keys.len() <= READ_KEYS_MAX,
+            "{} keys were given, but the limit is {READ_KEYS_MAX}; read them in several commands",
+            keys.len()
+        );
+        let (audience, mut missing) = (Audience::of_stdout(), Vec::new());
+        for (key, entry) in keys.iter().zip(client.read_many(keys).await.map_err(explain)?) {
+            match entry {
+                Some(entry) if self.is_json() => output::print_json_line(&entry)?,
+                Some(entry) => writeln!(io::stdout(), "{}", audience.line(&entry))?,
+                None => missing.push(key),
+            }
+        }
+        self.syntax.ensure_found(&missing)?;
+        Ok(Exit::Ok)
+    }
+
+    async fn get_one(&self, client: &Client, key: &Key) -> anyhow::Result<Exit> {
+        if self.is_json() {
             let entry = client
-                .get(&self.key)
+                .get(key)
                 .await
                 .map_err(explain)?
-                .ok_or_else(|| key_not_found(&self.key))?;
+                .ok_or_else(|| self.syntax.not_found(key))?;
             output::print_document(&entry)?;
             return Ok(Exit::Ok);
         }
         let entry = client
-            .get_raw(&self.key)
+            .get_raw(key)
             .await
             .map_err(explain)?
-            .ok_or_else(|| key_not_found(&self.key))?;
-        if self.output.is_none() && self.is_collection(&client, &entry.value).await? {
-            self.write_elements(&client).await?;
+            .ok_or_else(|| self.syntax.not_found(key))?;
+        if self.output.is_none() && self.is_collection(client, key, &entry.value).await? {
+            self.write_elements(client, key).await?;
         } else if let Some(file) = &self.file {
             std::fs::write(file, &entry.value).with_context(|| write_error_message(file))?;
         } else if output::stdout_is_terminal() && self.output.is_none() {
             let mut text = escape_lines(&entry.value);
+            // A hash is stored as a JSON object.
+            if text.starts_with('{') {
+                text = show_binary(text);
+            }
             if !text.ends_with('\n') {
                 text.push('\n');
             }
@@ -86,18 +137,23 @@ impl GetCommand {
 
     /// Returns whether the key holds a collection. A raw value has no media type, so the entry is
     /// read again if the value could belong to a collection.
-    async fn is_collection(&self, client: &Client, value: &[u8]) -> anyhow::Result<bool> {
+    async fn is_collection(
+        &self,
+        client: &Client,
+        key: &Key,
+        value: &[u8],
+    ) -> anyhow::Result<bool> {
         let any_collection = CollectionKind::List.media_type();
         if CollectionSummary::of(Some(any_collection.as_str()), value).is_none() {
             return Ok(false);
         }
-        let entry = client.get(&self.key).await.map_err(explain)?;
-        let entry = entry.ok_or_else(|| key_not_found(&self.key))?;
+        let entry = client.get(key).await.map_err(explain)?;
+        let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
         Ok(CollectionSummary::of(entry.content_type.as_deref(), value).is_some())
     }
 
     /// Writes one line for each element of the collection.
-    async fn write_elements(&self, client: &Client) -> anyhow::Result<()> {
+    async fn write_elements(&self, client: &Client, key: &Key) -> anyhow::Result<()> {
         let mut file = match &self.file {
             Some(path) => {
                 Some((File::create(path).with_context(|| write_error_message(path))?, path))
@@ -106,14 +162,13 @@ impl GetCommand {
         };
         let (mut cursor, mut first_page) = (None, None);
         loop {
-            let page = client.read_elements(&self.key, cursor.as_deref(), ELEMENTS_MAX).await;
-            let page = page.map_err(explain)?.ok_or_else(|| key_not_found(&self.key))?;
+            let page = client.read_elements(key, cursor.as_deref(), ELEMENTS_MAX).await;
+            let page = page.map_err(explain)?.ok_or_else(|| self.syntax.not_found(key))?;
             let (kind, revision) = *first_page.get_or_insert((page.kind, page.revision));
             ensure!(
                 page.continues(kind, revision),
-                "the collection {:?} changed while it was being read, so the output is \
-                 incomplete; run the command again",
-                self.key
+                "the collection {key:?} changed while it was being read, so the output is \
+                 incomplete; run the command again"
             );
             let lines: String =
                 page.elements.iter().flat_map(|element| [element.get(), "\n"]).collect();
@@ -122,7 +177,7 @@ impl GetCommand {
                     file.write_all(lines.as_bytes()).with_context(|| write_error_message(path))?;
                 }
                 None if output::stdout_is_terminal() => {
-                    output::print(escape_json(&lines).as_bytes())?
+                    output::print(show_binary(escape_json(&lines)).as_bytes())?
                 }
                 None => output::print(lines.as_bytes())?,
             }
@@ -132,12 +187,4 @@ impl GetCommand {
             }
         }
     }
-}
-
-/// Returns the error for a key that does not exist.
-pub(super) fn key_not_found(key: &Key) -> FatalError {
-    FatalError::new(
-        Exit::NotFoundOrUnhealthy,
-        format!("the key {key:?} does not exist; run `kvstore list` to see the existing keys"),
-    )
 }

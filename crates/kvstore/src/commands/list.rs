@@ -3,17 +3,20 @@
 
 use std::io::{self, BufWriter, Write};
 
-use anyhow::ensure;
 use clap::Args;
 use comfy_table::{CellAlignment, ColumnConstraint, Row, Width};
-use kvstore_client::{CollectionSummary, Entry, PageQuery, Pages};
+use kvstore_client::{Entry, PageQuery, Pages};
 use kvstore_transfer::{escape, escape_json};
-use kvstore_types::{Key, limits};
+use kvstore_types::limits;
 
+use super::key_args::KeyRangeArgs;
 use crate::{
-    client_args::server::{ServerArgs, explain, parse_key},
+    client_args::server::{ServerArgs, explain},
     exit::Exit,
-    terminal::output::{self, OutputFormat},
+    terminal::{
+        entry_text::{Audience, describe_collection},
+        output::{self, OutputFormat},
+    },
 };
 
 /// The default number of entries in table output, chosen to be readable by a person.
@@ -27,31 +30,8 @@ const METADATA_COLUMNS: &[&str] = &["VERSION", "REVISION", "UPDATED"];
 /// List entries in key order
 #[derive(Debug, Args)]
 pub(super) struct ListCommand {
-    /// List only keys with this prefix
-    #[arg(value_name = "PREFIX")]
-    below: Option<String>,
-
-    /// List only keys with this prefix (an alternative to the PREFIX argument)
-    #[arg(
-        long,
-        short,
-        value_name = "PREFIX",
-        conflicts_with = "below",
-        help_heading = "Key range options"
-    )]
-    prefix: Option<String>,
-
-    /// List only keys that contain this string
-    #[arg(long, value_name = "TEXT", help_heading = "Key range options")]
-    contains: Option<String>,
-
-    /// First key of the range (inclusive)
-    #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = "Key range options")]
-    start: Option<Key>,
-
-    /// Last key of the range (inclusive)
-    #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = "Key range options")]
-    end: Option<Key>,
+    #[command(flatten)]
+    range: KeyRangeArgs,
 
     /// Maximum number of entries [default: 100 in a table, otherwise unlimited]
     #[arg(long, short = 'n', value_name = "N", value_parser = parse_limit)]
@@ -85,12 +65,7 @@ fn parse_limit(text: &str) -> Result<usize, String> {
 
 impl ListCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        // Check this here, so that the error refers to the flags instead of the API parameters.
-        ensure!(
-            self.start.is_none() || self.end.is_none() || self.start <= self.end,
-            "--start is greater than --end; swap them, and use --reverse to read the range \
-             backward"
-        );
+        let range = self.range.query()?;
         let format = self.output.unwrap_or(if output::stdout_is_terminal() {
             OutputFormat::Table
         } else {
@@ -105,29 +80,33 @@ impl ListCommand {
         let requested = if format == OutputFormat::Table { limit.saturating_add(1) } else { limit };
         let columns = if self.keys_only { &["KEY"][..] } else { &["KEY", "VALUE"] };
         let pages = self.server.client()?.pages(&PageQuery {
-            start: self.start,
-            end: self.end,
-            prefix: self.prefix.or(self.below),
-            contains: self.contains,
             page_entries_max: Some(requested.clamp(1, limits::PAGE_ENTRIES_MAX)),
             reverse: self.reverse,
             keys_only: self.keys_only,
-            ..PageQuery::default()
+            ..range
         });
-        match format {
+        let audience = Audience::of_stdout();
+        let shown = match format {
             OutputFormat::Table => print_table(pages, limit, columns).await?,
-            OutputFormat::Plain => print_lines(pages, limit, plain_line).await?,
+            OutputFormat::Plain => {
+                print_lines(pages, limit, |out, entry| writeln!(out, "{}", audience.line(entry)))
+                    .await?
+            }
             OutputFormat::Json => print_lines(pages, limit, json_line).await?,
+        };
+        if shown == 0 {
+            self.range.explain_no_match()?;
         }
         Ok(Exit::Ok)
     }
 }
 
+/// Prints one line for each entry, and returns the number of entries.
 async fn print_lines(
     mut pages: Pages,
     limit: usize,
     line: impl Fn(&mut BufWriter<io::StdoutLock<'static>>, &Entry) -> io::Result<()>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<usize> {
     let mut out = BufWriter::new(io::stdout().lock());
     let mut remaining = limit;
     while remaining > 0
@@ -139,16 +118,7 @@ async fn print_lines(
         remaining = remaining.saturating_sub(entries.len());
         out.flush()?;
     }
-    Ok(())
-}
-
-fn plain_line(out: &mut BufWriter<io::StdoutLock<'static>>, entry: &Entry) -> io::Result<()> {
-    out.write_all(escape(entry.key.as_bytes()).as_bytes())?;
-    if let Some(value) = &entry.value {
-        out.write_all(b"\t")?;
-        out.write_all(describe_collection(entry).unwrap_or_else(|| escape(value)).as_bytes())?;
-    }
-    out.write_all(b"\n")
+    Ok(limit - remaining)
 }
 
 fn json_line(out: &mut BufWriter<io::StdoutLock<'static>>, entry: &Entry) -> io::Result<()> {
@@ -158,8 +128,9 @@ fn json_line(out: &mut BufWriter<io::StdoutLock<'static>>, entry: &Entry) -> io:
     out.write_all(b"\n")
 }
 
-/// Prints a table with the given `columns`, followed by the metadata columns.
-async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow::Result<()> {
+/// Prints a table with the given `columns`, followed by the metadata columns. Returns the number of
+/// rows.
+async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow::Result<usize> {
     let mut rows = Vec::new();
     while rows.len() <= limit
         && let Some(entries) = pages.next_page().await.map_err(explain)?
@@ -191,7 +162,7 @@ async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow
             "showing only the first {shown} entries; use --limit, --start or a pipe to see more"
         )?;
     }
-    Ok(())
+    Ok(shown)
 }
 
 /// Formats an entry as a table row that is exactly one line high.
@@ -202,10 +173,10 @@ fn row(entry: &Entry) -> Row {
         }
         // Escape only the start of a large value, because the rest is truncated anyway.
         let head = value.get(..TABLE_VALUE_CHARS * 4).unwrap_or(value);
-        output::shorten(&escape(head), TABLE_VALUE_CHARS)
+        output::shorten(&Audience::Person.value(entry, head), TABLE_VALUE_CHARS)
     });
     let cells = [
-        Some(escape(entry.key.as_bytes())),
+        Some(Audience::Person.key(&entry.key)),
         value,
         Some(entry.version.to_string()),
         Some(entry.revision.to_string()),
@@ -214,13 +185,6 @@ fn row(entry: &Entry) -> Row {
     let mut row = Row::from(cells.into_iter().flatten());
     row.max_height(1);
     row
-}
-
-/// Returns the type and length of a collection, or `None` if the entry is not a collection.
-fn describe_collection(entry: &Entry) -> Option<String> {
-    let summary = CollectionSummary::of(entry.content_type.as_deref(), entry.value.as_deref()?)?;
-    let elements = output::counted(summary.length, "element", "elements");
-    Some(format!("({} with {elements})", summary.kind.name()))
 }
 
 /// Removes the fractional seconds from a timestamp.

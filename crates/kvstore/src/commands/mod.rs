@@ -10,15 +10,21 @@ mod check;
 mod cluster;
 mod completions;
 mod config;
+mod count;
 mod delete;
 mod doctor;
+mod expire;
 mod export;
 mod get;
 mod health;
 mod import;
+mod incr;
+mod key_args;
 mod list;
 mod man;
+mod merge;
 mod migrate;
+mod patch;
 mod put;
 mod restore;
 mod serve;
@@ -51,10 +57,18 @@ enum CliSubcommand {
     Get(get::GetCommand),
     #[command(after_help = exit::WRITE_HELP, visible_alias = "set")]
     Put(put::PutCommand),
+    #[command(after_help = exit::WRITE_HELP)]
+    Incr(incr::IncrCommand),
+    #[command(after_help = exit::DELETE_HELP)]
+    Merge(merge::MergeCommand),
+    #[command(after_help = exit::DELETE_HELP)]
+    Expire(expire::ExpireCommand),
     #[command(after_help = exit::DELETE_HELP, visible_aliases = ["del", "rm"])]
     Delete(delete::DeleteCommand),
     #[command(after_help = exit::REQUEST_HELP, visible_alias = "ls")]
     List(list::ListCommand),
+    #[command(after_help = exit::REQUEST_HELP)]
+    Count(count::CountCommand),
     #[command(after_help = exit::WATCH_HELP)]
     Watch(watch::WatchCommand),
     #[command(after_help = exit::WRITE_HELP)]
@@ -131,6 +145,10 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
         CliSubcommand::Serve(subcommand) => subcommand.run(),
         CliSubcommand::Get(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Put(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Incr(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Merge(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Expire(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Count(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Delete(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Watch(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Batch(subcommand) => block_on(subcommand.run()),

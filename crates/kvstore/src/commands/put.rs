@@ -1,7 +1,7 @@
 //! `kvstore put`: stores a value from the command line, a file or stdin.
 
 use std::{
-    io::{IsTerminal, Read, Write},
+    io::{self, IsTerminal, Read},
     path::{Path, PathBuf},
 };
 
@@ -9,12 +9,13 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
 use kvstore_client::{Entry, PutOptions};
-use kvstore_transfer::read_error_message;
-use kvstore_types::{Expiry, Key, MediaType, Ttl, limits};
+use kvstore_transfer::{decode, read_error_message};
+use kvstore_types::{Expiry, MediaType, Ttl, limits};
 
+use super::key_args::KeySyntaxArgs;
 use crate::{
     client_args::{
-        server::{ServerArgs, explain_write, parse_key},
+        server::{ServerArgs, explain_write},
         write_conditions::PutConditionArgs,
     },
     duration::parse_seconds,
@@ -26,8 +27,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub(super) struct PutCommand {
     /// Key to write
-    #[arg(value_parser = parse_key)]
-    key: Key,
+    key: String,
 
     /// Value to store, or `-` for stdin
     ///
@@ -39,6 +39,14 @@ pub(super) struct PutCommand {
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
 
+    /// Store the value as a JSON document instead of a string, so that `merge` can change it
+    // The ID must not be `json`, which would also request errors as JSON.
+    #[arg(long = "json", conflicts_with = "content_type")]
+    is_json: bool,
+
+    #[command(flatten)]
+    syntax: KeySyntaxArgs,
+
     #[command(flatten)]
     conditions: PutConditionArgs,
 
@@ -48,8 +56,8 @@ pub(super) struct PutCommand {
 
     /// Media type of the value, such as `image/png`
     ///
-    /// Use `application/json` to store a JSON value. If `--file` names an image or another binary
-    /// file, the default is derived from the file name.
+    /// If `--file` names an image or another binary file, the default is derived from the file
+    /// name.
     #[arg(long, value_name = "TYPE", value_parser = parse_media_type)]
     content_type: Option<MediaType>,
 
@@ -62,55 +70,60 @@ pub(super) struct PutCommand {
 
 impl PutCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let key = self.syntax.key(&self.key)?;
         let client = self.server.client()?;
-        let value = self.value()?;
+        let mut value = read_value(self.value.as_deref(), self.file.as_deref())?;
+        let media_type = if self.is_json {
+            value = decode(&value).context("cannot read the value")?.into();
+            Some(MediaType::json())
+        } else {
+            self.content_type.or_else(|| guess_media_type(self.file.as_deref()?, &value))
+        };
         let (condition, idempotency) =
             (self.conditions.condition(), self.conditions.idempotency_key());
         let ttl = if let Some(Expiry::Set(ttl)) = self.ttl { ttl } else { None };
         let keeps_expiry = self.ttl == Some(Expiry::Keep);
-        let media_type =
-            self.content_type.or_else(|| guess_media_type(self.file.as_deref()?, &value));
         let options = PutOptions { ttl, keeps_expiry, media_type, condition, idempotency };
-        let response = client.put(&self.key, value, &options).await.map_err(explain_write)?;
+        let response = client.put(&key, value, &options).await.map_err(explain_write)?;
         if self.output_args.is_json() {
             let entry = Entry { value: None, ..response.entry };
             output::print_json_line(&entry)?;
             return Ok(Exit::Ok);
         }
-        let action = if response.created { "created" } else { "updated" };
-        writeln!(
-            std::io::stdout(),
-            "{action} {:?} version {} revision {}",
-            self.key,
-            response.entry.version,
-            response.entry.revision
-        )?;
+        print_write(if response.created { "created" } else { "updated" }, &response.entry)?;
         Ok(Exit::Ok)
     }
+}
 
-    fn value(&self) -> anyhow::Result<Bytes> {
-        match (&self.value, &self.file) {
-            (_, Some(file)) => {
-                let reader = std::fs::File::open(file).with_context(|| read_error_message(file))?;
-                read_to_end(reader).with_context(|| read_error_message(file))
-            }
-            (Some(text), None) if text != "-" => Ok(text.clone().into()),
-            (value, None) => {
-                ensure!(
-                    value.is_some() || !std::io::stdin().is_terminal(),
-                    "no value was given; pass it after the key, with --file, or through a pipe \
+/// Prints the result of a write as text.
+pub(super) fn print_write(action: &str, entry: &Entry) -> io::Result<()> {
+    let Entry { key, version, revision, .. } = entry;
+    output::print_message(&format!("{action} {key:?} version {version} revision {revision}"))
+}
+
+/// Returns the contents of the file, the argument, or stdin if the argument is `-` or missing.
+pub(super) fn read_value(argument: Option<&str>, file: Option<&Path>) -> anyhow::Result<Bytes> {
+    match (argument, file) {
+        (_, Some(file)) => {
+            let reader = std::fs::File::open(file).with_context(|| read_error_message(file))?;
+            read_to_end(reader).with_context(|| read_error_message(file))
+        }
+        (Some(text), None) if text != "-" => Ok(text.to_owned().into()),
+        (value, None) => {
+            ensure!(
+                value.is_some() || !io::stdin().is_terminal(),
+                "no value was given; pass it after the key, with --file, or through a pipe \
                      (`kvstore put KEY -` reads from the terminal)"
-                );
-                let bytes = read_to_end(std::io::stdin().lock()).context("cannot read stdin")?;
-                // Under cron or systemd, stdin is empty, so a forgotten value would otherwise be
-                // stored as an empty one.
-                ensure!(
-                    value.is_some() || !bytes.is_empty(),
-                    "no value was given and stdin is empty; to store an empty value, use `kvstore \
+            );
+            let bytes = read_to_end(io::stdin().lock()).context("cannot read stdin")?;
+            // Under cron or systemd, stdin is empty, so a forgotten value would otherwise be
+            // stored as an empty one.
+            ensure!(
+                value.is_some() || !bytes.is_empty(),
+                "no value was given and stdin is empty; to store an empty value, use `kvstore \
                      put KEY ''`, or pass `-` to read stdin explicitly"
-                );
-                Ok(bytes)
-            }
+            );
+            Ok(bytes)
         }
     }
 }
@@ -150,7 +163,7 @@ fn parse_expiry(text: &str) -> Result<Expiry, String> {
     }
 }
 
-fn parse_ttl(text: &str) -> Result<Ttl, String> {
+pub(super) fn parse_ttl(text: &str) -> Result<Ttl, String> {
     Ttl::from_seconds(parse_seconds(text)?).map_err(|error| error.to_string())
 }
 

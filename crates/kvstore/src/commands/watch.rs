@@ -4,14 +4,15 @@ use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
 use kvstore_client::{Change, Retries};
-use kvstore_transfer::{escape, escape_json};
+use kvstore_transfer::escape_json;
 use kvstore_types::{Key, Revision};
 
+use super::key_args::KeySyntaxArgs;
 use crate::{
     client_args::server::{ServerArgs, explain},
     error::RequestError,
     exit::Exit,
-    terminal::output,
+    terminal::{entry_text::Audience, output},
 };
 
 /// Print changes as they happen
@@ -31,6 +32,9 @@ pub(super) struct WatchCommand {
     #[arg(long, short)]
     keys_only: bool,
 
+    #[command(flatten)]
+    syntax: KeySyntaxArgs,
+
     /// Output format
     #[arg(long, short, value_name = "FORMAT", default_value = "plain")]
     output: WatchFormat,
@@ -49,10 +53,18 @@ enum WatchFormat {
 
 impl WatchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let prefix = self.prefix.as_deref().map(|prefix| self.syntax.text(prefix)).transpose()?;
+        // A watch on a pattern would stay silent forever, so the hint cannot wait for a result.
+        if let Some(hint) = self.prefix.and_then(|prefix| self.syntax.literal_hint(&prefix))
+            && self.output == WatchFormat::Plain
+        {
+            writeln!(io::stderr(), "hint: {hint}")?;
+        }
+        let audience = Audience::of_stdout();
         // Disable retries so that every failure can be reported here. After a failure, the next
         // call backs off automatically.
         let mut changes = self.server.client()?.with_retries(Retries::AtMost(0)).changes(
-            self.prefix,
+            prefix,
             self.keys_only,
             None,
         );
@@ -81,7 +93,7 @@ impl WatchCommand {
                     }
                     let mut out = io::stdout().lock();
                     for change in &batch {
-                        writeln!(out, "{}", self.output.line(change)?)?;
+                        writeln!(out, "{}", self.output.line(change, audience)?)?;
                     }
                     out.flush()?;
                 }
@@ -121,19 +133,17 @@ impl WatchFormat {
         Ok(writeln!(io::stderr(), "{line}")?)
     }
 
-    fn line(self, change: &Change) -> anyhow::Result<String> {
-        let escape_key = |key: &Key| escape(key.as_bytes());
+    fn line(self, change: &Change, audience: Audience) -> anyhow::Result<String> {
         if self == Self::Plain {
             return Ok(match change {
                 Change::Put(entry) => {
-                    let value = entry
-                        .value
-                        .as_ref()
-                        .map_or(String::new(), |value| format!("\t{}", escape(value)));
-                    format!("put\t{}{value}", escape_key(&entry.key))
+                    let value = entry.value.as_ref().map_or(String::new(), |value| {
+                        format!("\t{}", audience.value(entry, value))
+                    });
+                    format!("put\t{}{value}", audience.key(&entry.key))
                 }
-                Change::Deleted(key, _) => format!("delete\t{}", escape_key(key)),
-                Change::Expired(key, _) => format!("expire\t{}", escape_key(key)),
+                Change::Deleted(key, _) => format!("delete\t{}", audience.key(key)),
+                Change::Expired(key, _) => format!("expire\t{}", audience.key(key)),
             });
         }
         let removal_json = |kind, key: &Key, revision: &Revision| {

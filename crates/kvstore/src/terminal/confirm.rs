@@ -3,12 +3,13 @@
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use anyhow::ensure;
+use kvstore_transfer::escape_for_terminal;
 
 /// Asks a yes-or-no question on the terminal. If standard input is not a terminal, fails with the
 /// message `no_terminal_error`.
 pub(crate) fn confirm(question: &str, no_terminal_error: &str) -> anyhow::Result<bool> {
     ensure!(io::stdin().is_terminal(), "{no_terminal_error}");
-    write!(io::stderr(), "{question} [y/N] ")?;
+    write!(io::stderr(), "{} [y/N] ", escape_for_terminal(question))?;
     io::stderr().flush()?;
     let mut response = String::new();
     io::stdin().lock().read_line(&mut response)?;

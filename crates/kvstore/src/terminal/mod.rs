@@ -3,5 +3,6 @@
 
 pub(crate) mod bar;
 pub(crate) mod confirm;
+pub(crate) mod entry_text;
 pub(crate) mod output;
 pub(crate) mod progress;

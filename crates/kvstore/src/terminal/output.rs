@@ -7,8 +7,8 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use comfy_table::{ContentArrangement, LineStyle, Table, TableStyle};
-use kvstore_transfer::escape_json;
 pub(crate) use kvstore_transfer::{counted, entries, shorten};
+use kvstore_transfer::{escape_for_terminal, escape_json};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
@@ -89,6 +89,11 @@ pub(crate) fn print(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
     out.flush()
+}
+
+/// Prints one line for a person to stdout. The line may quote keys.
+pub(crate) fn print_message(message: &str) -> io::Result<()> {
+    writeln!(io::stdout(), "{}", escape_for_terminal(message))
 }
 
 /// Prints a pretty-printed JSON document to stdout.

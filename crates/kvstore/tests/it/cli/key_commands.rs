@@ -142,7 +142,7 @@ fn list_selects_orders_and_escapes() {
             server.client(&[&["list", "--start", "b2", "--end", "a"], reverse].concat(), b"");
         expect_exit(&rejected, 2);
         assert!(
-            text(&rejected.stderr).contains("swap them, and use --reverse to read"),
+            text(&rejected.stderr).contains("swap them, and use `list --reverse` to read"),
             "{}",
             text(&rejected.stderr)
         );

@@ -7,6 +7,8 @@ mod doctor;
 mod encrypted;
 mod json_output;
 mod key_commands;
+mod key_selection;
+mod patch_commands;
 mod progress_bars;
 mod retries;
 mod subcommands;

@@ -101,6 +101,25 @@ fn rust_client_survives_a_restart_without_duplicate_watch_events() {
 }
 
 #[test]
+fn rejection_is_reported_with_its_reason_code() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    let responder = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().expect("a connection");
+        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        lines.take_while(|line| !line.is_empty()).for_each(drop);
+        let body = r#"{"status":503,"detail":"There is no leader.","reason":"no_leader"}"#;
+        write!(stream, "HTTP/1.1 503 X\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+            .expect("the response is sent");
+    });
+    let rejected = run(kvstore(&["get", "a", "--url", &url, "--retries", "0"]), b"");
+    expect_exit(&rejected, 2);
+    let message = text(&rejected.stderr);
+    assert!(message.contains("There is no leader. The reason code is no_leader."), "{message}");
+    responder.join().expect("the request arrived");
+}
+
+#[test]
 fn watch_honors_retry_after_beyond_the_request_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));

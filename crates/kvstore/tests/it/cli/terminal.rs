@@ -5,7 +5,7 @@ use tempfile::TempDir;
 use crate::support::running::{ServerProcess, expect_exit, run};
 
 /// Runs a client command on a pseudo-terminal and returns all of its output.
-fn on_a_terminal(server: &ServerProcess, arguments: &str) -> String {
+pub(super) fn on_a_terminal(server: &ServerProcess, arguments: &str) -> String {
     on_a_terminal_with_exit_code(server, arguments, 0)
 }
 

@@ -26,6 +26,6 @@ mod script_library;
 mod scripts;
 mod shared_entries;
 mod sizes;
-mod wire;
+pub(crate) mod wire;
 
 pub(crate) use wire::{RespClient, port, start};

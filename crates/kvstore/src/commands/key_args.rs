@@ -1,0 +1,154 @@
+//! The options that select keys: `--escaped`, and the key range that `list` and `count` share.
+
+use std::io::{self, Write};
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use kvstore_client::PageQuery;
+use kvstore_transfer::{escape_for_terminal, unescape};
+use kvstore_types::Key;
+
+use crate::{error::FatalError, exit::Exit};
+
+/// The characters that make a Redis pattern match more than one key.
+const WILDCARDS: [char; 3] = ['*', '?', '['];
+
+/// The `--escaped` option, which determines how keys and prefixes are read.
+#[derive(Debug, Args)]
+pub(super) struct KeySyntaxArgs {
+    /// Interpret backslash escapes in keys, such as `\x81` for a binary byte in a Redis key
+    ///
+    /// With this option, you can pass a key or prefix as `kvstore list` shows it. Write a backslash
+    /// as `\\`.
+    #[arg(long, short)]
+    escaped: bool,
+}
+
+impl KeySyntaxArgs {
+    pub(super) fn key(&self, argument: &str) -> anyhow::Result<Key> {
+        Ok(Key::new(&self.text(argument)?)?)
+    }
+
+    pub(super) fn keys(&self, arguments: &[String]) -> anyhow::Result<Vec<Key>> {
+        arguments.iter().map(|argument| self.key(argument)).collect()
+    }
+
+    /// Converts an argument that is part of a key, such as a prefix.
+    pub(super) fn text(&self, argument: &str) -> anyhow::Result<String> {
+        if self.escaped {
+            unescape(argument).map_err(anyhow::Error::msg)
+        } else {
+            Ok(argument.into())
+        }
+    }
+
+    /// Returns the error for a key that does not exist.
+    pub(super) fn not_found(&self, key: &Key) -> FatalError {
+        let advice =
+            self.escape_hint(key.as_str()).unwrap_or("run `kvstore list` to see the existing keys");
+        FatalError::new(
+            Exit::NotFoundOrUnhealthy,
+            format!("the key {key:?} does not exist; {advice}"),
+        )
+    }
+
+    /// Fails if there are `missing` keys, and names them.
+    pub(super) fn ensure_found(&self, missing: &[&Key]) -> Result<(), FatalError> {
+        match missing {
+            [] => Ok(()),
+            [key] => Err(self.not_found(key)),
+            keys => {
+                let names: Vec<_> = keys.iter().map(|key| format!("{key:?}")).collect();
+                let message = format!("{} keys do not exist: {}", keys.len(), names.join(", "));
+                Err(FatalError::new(Exit::NotFoundOrUnhealthy, message))
+            }
+        }
+    }
+
+    /// Prints a hint to stderr if a prefix or search string that matched no key was probably not
+    /// meant literally.
+    pub(super) fn explain_no_match(&self, argument: &str) -> io::Result<()> {
+        let Some(hint) = self.literal_hint(argument) else { return Ok(()) };
+        writeln!(io::stderr(), "hint: {hint}")
+    }
+
+    /// Returns a hint if the argument looks like a pattern or contains escapes.
+    pub(super) fn literal_hint(&self, argument: &str) -> Option<String> {
+        let prefix = argument.trim_end_matches('*');
+        let advice = match self.escape_hint(argument) {
+            Some(advice) => advice.to_owned(),
+            None if prefix.contains(WILDCARDS) => {
+                "patterns are not supported, but `kvstore list --contains TEXT` searches within keys"
+                    .to_owned()
+            }
+            None if prefix != argument => "patterns are not supported, so omit the *".to_owned(),
+            None => return None,
+        };
+        Some(escape_for_terminal(&format!("'{argument}' is matched literally; {advice}")))
+    }
+
+    fn escape_hint(&self, argument: &str) -> Option<&'static str> {
+        (!self.escaped && argument.contains('\\') && unescape(argument).is_ok())
+            .then_some("add --escaped if the backslashes start escape sequences")
+    }
+}
+
+/// The options that select a range of keys.
+#[derive(Debug, Args)]
+pub(super) struct KeyRangeArgs {
+    /// Include only keys with this prefix, which is not a pattern
+    #[arg(value_name = "PREFIX")]
+    below: Option<String>,
+
+    /// Include only keys with this prefix (an alternative to the PREFIX argument)
+    #[arg(
+        long,
+        short,
+        value_name = "PREFIX",
+        conflicts_with = "below",
+        help_heading = "Key range options"
+    )]
+    prefix: Option<String>,
+
+    /// Include only keys that contain this string
+    #[arg(long, value_name = "TEXT", help_heading = "Key range options")]
+    contains: Option<String>,
+
+    /// First key of the range (inclusive)
+    #[arg(long, value_name = "KEY", help_heading = "Key range options")]
+    start: Option<String>,
+
+    /// Last key of the range (inclusive)
+    #[arg(long, value_name = "KEY", help_heading = "Key range options")]
+    end: Option<String>,
+
+    #[command(flatten)]
+    syntax: KeySyntaxArgs,
+}
+
+impl KeyRangeArgs {
+    pub(super) fn query(&self) -> anyhow::Result<PageQuery> {
+        let key = |key: &Option<String>| key.as_deref().map(|key| self.syntax.key(key)).transpose();
+        let text = |text: Option<&str>| text.map(|text| self.syntax.text(text)).transpose();
+        let start = key(&self.start).context("--start is invalid")?;
+        let end = key(&self.end).context("--end is invalid")?;
+        // Check this here, so that the error refers to the flags instead of the API parameters.
+        ensure!(
+            start.is_none() || end.is_none() || start <= end,
+            "--start is greater than --end; swap them, and use `list --reverse` to read the range \
+             backward"
+        );
+        let (prefix, contains) = (text(self.prefix())?, text(self.contains.as_deref())?);
+        Ok(PageQuery { start, end, prefix, contains, ..PageQuery::default() })
+    }
+
+    /// See [`KeySyntaxArgs::explain_no_match`].
+    pub(super) fn explain_no_match(&self) -> io::Result<()> {
+        let mut arguments = self.prefix().into_iter().chain(self.contains.as_deref());
+        arguments.try_for_each(|argument| self.syntax.explain_no_match(argument))
+    }
+
+    fn prefix(&self) -> Option<&str> {
+        self.prefix.as_deref().or(self.below.as_deref())
+    }
+}
