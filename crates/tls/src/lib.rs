@@ -51,7 +51,7 @@ pub fn read_ca_pem(path: &Path) -> Result<Vec<u8>, String> {
 /// # Errors
 /// Fails if the file cannot be read.
 pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
-    Ok(String::from_utf8_lossy(&std::fs::read(path)?).replace('\u{feff}', "").into_bytes())
+    Ok(kvstore_text::read_text_lossy(path)?.replace('\u{feff}', "").into_bytes())
 }
 
 fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

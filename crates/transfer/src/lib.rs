@@ -30,7 +30,7 @@ pub use import::{
     ImportBatchError, ImportFormat, ImportOptions, ImportOutcome, ImportReport, ImportTotals,
     OpenedSource, RowOptions,
 };
+pub use kvstore_text::decode;
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 pub use table::{CsvDialect, number::DecimalSeparator};
-pub use text_encoding::decode;
 pub use wording::{counted, entries, shorten};

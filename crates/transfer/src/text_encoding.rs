@@ -1,58 +1,13 @@
-//! Decodes text files in UTF-8, with or without a byte order mark (BOM), and in the UTF-16 that
-//! PowerShell and Notepad write.
+//! Converts an input stream from the UTF-16 that PowerShell and Notepad write to UTF-8, without
+//! loading it into memory.
 
 use std::io::{self, BufRead, Read};
 
-use anyhow::{Context, anyhow};
+use kvstore_text::{UnitDecoder, invalid_utf_16};
+pub(crate) use kvstore_text::{detect_utf_16, strip_bom};
 
 /// The number of UTF-8 bytes that are decoded at a time.
 const CHUNK_BYTES: usize = 64 << 10;
-const BOM: &str = "\u{feff}";
-
-/// Converts two bytes to a UTF-16 code unit, in a specific byte order.
-type UnitDecoder = fn([u8; 2]) -> u16;
-
-/// Decodes the content of a file.
-///
-/// # Errors
-/// Returns an error with a hint if the content is not valid UTF-8 or UTF-16.
-pub fn decode(bytes: &[u8]) -> anyhow::Result<String> {
-    let text = match detect_utf_16(bytes) {
-        Some((decode_unit, bom_len)) => {
-            let (pairs, rest) = bytes.get(bom_len..).unwrap_or_default().as_chunks();
-            let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
-            let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-            text.context("the file contains invalid UTF-16; save it as UTF-8")?
-        }
-        None => String::from_utf8(bytes.to_vec()).map_err(|error| {
-            let before = bytes.iter().take(error.utf8_error().valid_up_to());
-            let line = 1 + before.filter(|byte| **byte == b'\n').count();
-            anyhow!(
-                "line {line} is not UTF-8; save the file as UTF-8, or convert it: iconv -f \
-                 WINDOWS-1252 -t UTF-8"
-            )
-        })?,
-    };
-    Ok(text.strip_prefix(BOM).map(str::to_owned).unwrap_or(text))
-}
-
-/// Strips a leading UTF-8 BOM.
-pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix(BOM.as_bytes()).unwrap_or(text)
-}
-
-/// Detects UTF-16 and returns its byte order and the length of its BOM, or `None` for other text.
-/// Without a BOM, UTF-16 is recognized by the zero byte in its first code unit, because settings
-/// files and JSON always start with an ASCII character.
-pub(crate) fn detect_utf_16(beginning: &[u8]) -> Option<(UnitDecoder, usize)> {
-    match beginning {
-        [0xff, 0xfe, ..] => Some((u16::from_le_bytes, 2)),
-        [0xfe, 0xff, ..] => Some((u16::from_be_bytes, 2)),
-        [1..=0xff, 0, ..] => Some((u16::from_le_bytes, 0)),
-        [0, 1..=0xff, ..] => Some((u16::from_be_bytes, 0)),
-        _ => None,
-    }
-}
 
 /// A reader that converts UTF-16 to UTF-8. Any other input is passed through unchanged.
 pub(crate) struct Utf8Reader<R> {
@@ -134,13 +89,13 @@ impl<R: BufRead> Read for Utf8Reader<R> {
     }
 }
 
-fn invalid_utf_16() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the file contains invalid UTF-16; save it as UTF-8")
-}
-
 #[cfg(test)]
 mod tests {
+    use kvstore_text::decode;
+
     use super::*;
+
+    const BOM: &str = "\u{feff}";
 
     fn utf_16_of(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         text.encode_utf16().flat_map(bytes).collect()

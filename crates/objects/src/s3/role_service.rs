@@ -36,10 +36,12 @@ impl HttpService for RoleService {
                     path.display()
                 )))
             };
-            let token = tokio::fs::read_to_string(path)
+            let file = path.clone();
+            let token = tokio::task::spawn_blocking(move || kvstore_text::read_text(&file))
                 .await
+                .unwrap_or_else(|error| Err(error.into()))
                 .map_err(|error| unusable(&format!("cannot be read: {error}")))?;
-            let token = HeaderValue::from_str(token.trim_start_matches('\u{feff}').trim());
+            let token = HeaderValue::from_str(token.trim());
             request
                 .headers_mut()
                 .insert(AUTHORIZATION, token.map_err(|_| unusable("must contain a single line"))?);

@@ -10,9 +10,10 @@ use super::workspace::{assert_no_violations, crates};
 /// entry here.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-types", &[]),
-    ("kvstore-tls", &[]),
+    ("kvstore-text", &[]),
+    ("kvstore-tls", &["kvstore-text"]),
     ("kvstore-net", &[]),
-    ("kvstore-objects", &["kvstore-tls"]),
+    ("kvstore-objects", &["kvstore-text", "kvstore-tls"]),
     ("kvstore-storage", &["kvstore-types"]),
     ("kvstore-embedded", &["kvstore-storage", "kvstore-types"]),
     ("kvstore-cluster", &["kvstore-embedded", "kvstore-storage", "kvstore-types"]),
@@ -22,7 +23,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-api", &["kvstore-net", "kvstore-service", "kvstore-types"]),
     ("kvstore-resp", &["kvstore-net", "kvstore-service", "kvstore-types"]),
     ("kvstore-client", &["kvstore-tls", "kvstore-types"]),
-    ("kvstore-transfer", &["kvstore-client", "kvstore-storage", "kvstore-tls", "kvstore-types"]),
+    (
+        "kvstore-transfer",
+        &["kvstore-client", "kvstore-storage", "kvstore-text", "kvstore-tls", "kvstore-types"],
+    ),
     (
         "kvstore",
         &[
@@ -36,6 +40,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "kvstore-resp",
             "kvstore-service",
             "kvstore-storage",
+            "kvstore-text",
             "kvstore-tls",
             "kvstore-transfer",
             "kvstore-types",
