@@ -15,6 +15,11 @@ pub struct ApiOptions {
     pub allowed_hosts: Vec<String>,
     /// The address that the server listens on.
     pub listen: SocketAddr,
+    /// The address on which the server serves the Redis protocol, for the landing page.
+    pub redis_listen: Option<SocketAddr>,
+    /// Whether that address requires TLS. `node_url` does not show this, because it may be the URL
+    /// of a proxy.
+    pub redis_uses_tls: bool,
     /// The origins whose pages may read responses. An empty list disables CORS, and `*` allows
     /// every origin.
     pub cors_origins: Vec<String>,
@@ -42,6 +47,8 @@ impl Default for ApiOptions {
         Self {
             allowed_hosts: Vec::new(),
             listen: SocketAddr::from(([127, 0, 0, 1], 8000)),
+            redis_listen: None,
+            redis_uses_tls: false,
             cors_origins: Vec::new(),
             node_url: "http://127.0.0.1:8000/kv-store/v1".to_owned(),
             render_metrics: Arc::new(String::new),

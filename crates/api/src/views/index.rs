@@ -1,7 +1,7 @@
 //! `GET /` serves the landing page to browsers and a JSON index to other clients.
 //!
-//! Like the pages in `pages.rs`, it requires no token. It reveals no more than the health endpoint,
-//! which is also public.
+//! Like the pages in `pages.rs`, it requires no token. Apart from the address of the Redis port, it
+//! reveals no more than the health endpoint, which is also public.
 
 use axum_core::extract::Request;
 use http::{HeaderValue, StatusCode, header};
@@ -10,6 +10,7 @@ use serde::Serialize;
 #[cfg(test)]
 use crate::serializers::examples;
 use crate::{
+    host_pattern::split_port,
     problem::ApiProblem,
     request::accept,
     response::{Response, headers},
@@ -124,7 +125,35 @@ fn page(api: &RequestContext<'_>, request: &Request) -> String {
     let page = TOKEN_PLACEHOLDERS.iter().fold(page, |page, (placeholder, html)| {
         page.replace(placeholder, if api.needs_token { html } else { "" })
     });
-    page.replace("{{origin}}", &escape_html(&origin))
+    page.replace("{{redis}}", &redis_section(api, &origin))
+        .replace("{{origin}}", &escape_html(&origin))
+}
+
+/// Renders a sample command for the Redis port, or explains how to enable the port.
+fn redis_section(api: &RequestContext<'_>, origin: &str) -> String {
+    let Some(address) = api.options.redis_listen else {
+        return "<p>This server does not serve the Redis protocol. To let Redis clients use the \
+            same data, start it with <code>--redis-listen 6379</code> or \
+            <code>KVSTORE_REDIS_LISTEN=6379</code>.</p>"
+            .to_owned();
+    };
+    // The host in the request also reaches the Redis port, unless that port has its own address.
+    let shares_host = address.ip().is_unspecified() || address.ip() == api.options.listen.ip();
+    let authority = origin.split('/').nth(2).and_then(split_port).filter(|_| shares_host);
+    let authority = authority
+        .map_or_else(|| address.to_string(), |(host, _)| format!("{host}:{}", address.port()));
+    let scheme = if api.options.redis_uses_tls { "rediss" } else { "redis" };
+    let url = escape_html(&format!("{scheme}://{authority}"));
+    let (note, password) = if api.needs_token {
+        (" Use the token as the password.", "REDISCLI_AUTH=&quot;$KVSTORE_TOKEN&quot; ")
+    } else {
+        ("", "")
+    };
+    format!(
+        "<p>Redis clients can use the same data at <code>{url}</code>.{note}</p>\n\
+         <pre class=\"command\"><code id=\"redis-cli\">{password}redis-cli -u {url} GET \
+         hello</code></pre>"
+    )
 }
 
 /// Escapes a string for use in HTML.

@@ -229,3 +229,21 @@ async fn sample_command_has_an_auth_header_if_a_token_is_required() {
     assert!(html.contains("hello/ -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot;"), "{html}");
     assert!(!html.contains("s3cret"), "the page must not reveal the token");
 }
+
+#[tokio::test]
+async fn landing_page_shows_the_redis_url_or_how_to_enable_it() {
+    for (redis_listen, redis_uses_tls, host, expected) in [
+        (None, false, "localhost", "--redis-listen 6379"),
+        (Some("0.0.0.0:6380"), false, "kv.example:8000", "-u redis://kv.example:6380 GET"),
+        (Some("[::]:6380"), true, "[::1]:8000", "-u rediss://[::1]:6380 GET"),
+        (Some("127.0.0.2:6380"), false, "kv.example", "-u redis://127.0.0.2:6380 GET"),
+        (Some("0.0.0.0:6380"), false, "<b>", "-u redis://&lt;b&gt;:6380 GET"),
+    ] {
+        let redis_listen = redis_listen.map(|address| address.parse().expect("an address"));
+        let api = ApiOptions { redis_listen, redis_uses_tls, ..ApiOptions::default() };
+        let config = ApiTestConfig { api, token: Some("s3cret"), ..ApiTestConfig::default() };
+        let server = ApiTestServer::with(config).await;
+        let html = server.call("GET", "/", &[BROWSER, ("Host", host)], b"").await.text();
+        assert!(html.contains(expected), "{expected:?} is missing from {html}");
+    }
+}
