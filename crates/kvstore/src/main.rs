@@ -8,6 +8,7 @@ mod duration;
 mod error;
 mod exit;
 mod limits;
+mod memory_limit;
 mod reference;
 mod resources;
 mod serve;
@@ -29,12 +30,12 @@ fn main() -> ! {
 }
 
 fn run() -> Exit {
-    let parsed = commands::command()
+    let parsed = settings::with_path_expansion(commands::command())
         .try_get_matches()
         .and_then(|matches| Ok((commands::Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return error::report_usage(&error),
+        Err(error) => return error::report_usage(&settings::with_shell_syntax_tip(error)),
     };
     match commands::run(cli) {
         Ok(exit) => exit,

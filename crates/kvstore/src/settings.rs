@@ -9,11 +9,15 @@ mod database;
 mod environment;
 mod file;
 mod flags;
+mod listen;
 mod log_filter;
 mod nodes;
 mod origin;
+mod paths;
 mod tls;
 mod token;
+mod unexpanded;
+mod warnings;
 
 use std::net::SocketAddr;
 
@@ -30,10 +34,13 @@ pub(crate) use self::{
         without_ignored_variable,
     },
     flags::ServerSettings,
+    listen::RedisListen,
     origin::{EffectiveSetting, explain},
-    token::read_token,
+    paths::with_path_expansion,
+    token::{invisible_character, read_token},
+    unexpanded::{secret_warning, with_shell_syntax_tip},
 };
-use crate::limits::MEMORY_MB_MIN;
+use crate::limits::{CONNECTIONS_PER_MB_MAX, MEMORY_MB_MIN};
 
 /// The storage backend. It does not implement `PartialEq`, so that adding a backend causes a
 /// compile error in every `match` on it.
@@ -60,9 +67,19 @@ impl ServerSettings {
         Some(CacheConfig { ca_file: self.redis_ca_file.clone(), ..CacheConfig::new(url) })
     }
 
-    /// Returns whether the obsolete cache mode setting is present.
-    pub(crate) const fn has_cache_mode(&self) -> bool {
-        self.cache.is_some()
+    /// Returns the address of the Redis listener, if there is one.
+    pub(crate) fn redis_address(&self) -> Option<SocketAddr> {
+        self.redis_listen.map(|redis| redis.address(self.listen))
+    }
+
+    /// Returns the first listener address that other machines can reach.
+    pub(crate) fn exposed_address(&self) -> Option<SocketAddr> {
+        let mut addresses = [self.listen].into_iter().chain(self.redis_address());
+        addresses.find(|address| !address.ip().is_loopback())
+    }
+
+    pub(crate) fn connections_allowed_by_memory(&self) -> usize {
+        usize::try_from(self.memory_mb).unwrap_or(usize::MAX).saturating_mul(CONNECTIONS_PER_MB_MAX)
     }
 
     /// Applies `--port` to the listen address, and converts CORS origins to the format that
@@ -126,10 +143,13 @@ impl ServerSettings {
             "election_timeout_ms is {election}; use a value from 100 to 60000 milliseconds"
         );
         self.check_token()?;
-        let exposed = [self.listen]
-            .into_iter()
-            .chain(self.redis_listen)
-            .find(|address| !address.ip().is_loopback());
+        ensure!(
+            !self.redis_address().is_some_and(|redis| listen::overlap(redis, self.listen)),
+            "HTTP and the Redis protocol cannot share port {}; choose another port with \
+             --redis-listen",
+            self.listen.port()
+        );
+        let exposed = self.exposed_address();
         if let Some(address) = exposed.filter(|_| self.token.is_none() && !self.insecure_no_auth) {
             bail!(
                 "listening on {address} would let other machines read and write without a token; \
@@ -139,16 +159,6 @@ impl ServerSettings {
         }
         Ok(())
     }
-}
-
-/// Parses a socket address. `:PORT` is short for `127.0.0.1:PORT`.
-fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    let address = if text.starts_with(':') { format!("127.0.0.1{text}") } else { text.to_owned() };
-    address.parse().map_err(|_| {
-        "expected an IP address and a port, such as 127.0.0.1:8000 or [::]:8000; to change only \
-         the port, use --port"
-            .into()
-    })
 }
 
 /// Parses a size in MiB, with an optional `M` or `G` suffix.
@@ -175,17 +185,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_addresses_accept_common_notations() {
+    fn sizes_accept_common_notations() {
         for (text, mib) in [("512", 512), ("512M", 512), ("2G", 2_048), ("1g", 1_024)] {
             assert_eq!(parse_mib(text), Ok(mib), "{text}");
         }
         for text in ["", "G", "1.5G", "-1", "1T", "99999999999999999999G"] {
             assert!(parse_mib(text).is_err(), "{text} was accepted");
         }
-        assert_eq!(
-            parse_listen(":8001").map(|address| address.to_string()).as_deref(),
-            Ok("127.0.0.1:8001")
-        );
-        assert!(parse_listen("8001").is_err() && parse_listen("localhost:8001").is_err());
     }
 }

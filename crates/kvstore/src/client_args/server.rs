@@ -3,14 +3,16 @@
 
 use std::{
     future::Future,
+    io::{self, Write},
     path::{Path, PathBuf},
     pin::Pin,
     time::Duration,
 };
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Args;
 use kvstore_client::{Client, ClientError, ClientOptions, HttpsProxy, Retries, WriteOutcome};
+use kvstore_text::ShellSyntax;
 use kvstore_types::{IdempotencyKey, Key, limits};
 
 use crate::{
@@ -75,6 +77,7 @@ pub(crate) struct ServerArgs {
 
 impl ServerArgs {
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
+        self.check_shell_syntax()?;
         let options = ClientOptions {
             token: self.token.clone().filter(|token| !token.is_empty()),
             timeout: self.timeout(),
@@ -88,6 +91,22 @@ impl ServerArgs {
         };
         let retries = self.retries.map_or(Retries::UntilTimeout, Retries::AtMost);
         Ok(Client::with_options(&self.url, &options).map_err(explain)?.with_retries(retries))
+    }
+
+    /// Names the cause if the URL or the token is not what the user meant to pass. Otherwise, the
+    /// command would only report an unknown host or an invalid token.
+    fn check_shell_syntax(&self) -> anyhow::Result<()> {
+        if let Some(syntax) = ShellSyntax::find(&self.url) {
+            bail!("the server's URL (--url, KVSTORE_URL) {syntax}; {}", syntax.advice());
+        }
+        let token = self.token.as_deref().unwrap_or_default();
+        if let Some(character) = settings::invisible_character(token) {
+            bail!("the token (--token, KVSTORE_TOKEN) contains {character}; remove it");
+        }
+        if let Some(warning) = settings::secret_warning("the token", token) {
+            writeln!(io::stderr(), "warning: {warning}")?;
+        }
+        Ok(())
     }
 
     pub(crate) const fn timeout(&self) -> Duration {

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use kvstore_transfer::escape;
+use kvstore_transfer::{escape, escape_for_terminal};
 use serde_json::json;
 
 use crate::{
@@ -48,6 +48,9 @@ impl ConfigCommand {
             )?;
         }
         let settings = self.settings_args.resolve()?;
+        for warning in settings.warnings().into_iter().chain(settings.memory_warning()) {
+            writeln!(io::stderr(), "warning: {}", escape_for_terminal(&warning))?;
+        }
         let explained = settings::explain(&self.settings_args, &settings)?;
         match self.output.unwrap_or(if output::stdout_is_terminal() {
             ConfigFormat::Table

@@ -89,21 +89,10 @@ fn resolve(given: &SettingsArgs) -> anyhow::Result<(ServerSettings, Vec<String>)
 }
 
 async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -> Vec<Diagnosis> {
-    let mut diagnoses = vec![if unknown_variables.is_empty() {
-        Diagnosis::ok("settings", "they can be used")
-    } else {
-        let detail = format!(
-            "these variables are no settings, and are ignored: {}",
-            unknown_variables.join(", ")
-        );
-        Diagnosis::warning(
-            "settings",
-            detail,
-            "look for a misspelt name; `kvstore serve --help` lists the settings",
-        )
-    }];
+    let mut diagnoses = diagnose_settings(settings, &unknown_variables);
     let (port, is_serving) = port::diagnose(settings).await;
     diagnoses.push(port);
+    diagnoses.extend(port::diagnose_redis(settings, is_serving));
     diagnoses.push(access::diagnose(settings));
     diagnoses.extend(tls::diagnose(settings));
     match settings.storage {
@@ -124,6 +113,26 @@ async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -
         StorageBackend::Postgres => None,
     };
     diagnoses.push(clock::diagnose(last_write));
+    diagnoses
+}
+
+fn diagnose_settings(settings: &ServerSettings, unknown_variables: &[String]) -> Vec<Diagnosis> {
+    let mut diagnoses = Vec::new();
+    if !unknown_variables.is_empty() {
+        let detail = format!(
+            "these variables are no settings, and are ignored: {}",
+            unknown_variables.join(", ")
+        );
+        let advice = "look for a misspelt name; `kvstore serve --help` lists the settings";
+        diagnoses.push(Diagnosis::warning("settings", detail, advice));
+    }
+    for warning in settings.warnings() {
+        let (detail, advice) = warning.rsplit_once("; ").unwrap_or((&warning, "correct it"));
+        diagnoses.push(Diagnosis::warning("settings", detail, advice));
+    }
+    if diagnoses.is_empty() {
+        diagnoses.push(Diagnosis::ok("settings", "they can be used"));
+    }
     diagnoses
 }
 

@@ -26,9 +26,8 @@ use super::{
 use crate::{
     error::FatalError,
     exit::Exit,
-    limits::CONNECTIONS_PER_MB_MAX,
     resources,
-    settings::{self, ServerSettings, StorageBackend},
+    settings::{self, RedisListen, ServerSettings, StorageBackend},
 };
 
 /// How long in-flight requests have to complete after a storage failure, before the process exits.
@@ -46,11 +45,8 @@ pub(crate) fn serve(settings: ServerSettings, unknown: &[String]) -> anyhow::Res
              settings"
         );
     }
-    if settings.has_cache_mode() {
-        tracing::warn!(
-            "ignoring the cache mode setting because only one mode exists, which earlier versions \
-             called `fenced`"
-        );
+    for warning in settings.warnings().into_iter().chain(settings.memory_warning()) {
+        tracing::warn!("{warning}");
     }
     resources::raise_open_file_limit();
     resources::keep_files_private();
@@ -82,7 +78,8 @@ async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow:
             ServeOutcome::Exit(exit) => return Ok(exit),
             // Reuse the same addresses, even if the OS originally chose the ports.
             ServeOutcome::Reopen(address, redis_address) => {
-                (settings.listen, settings.redis_listen) = (address, redis_address)
+                settings.listen = address;
+                settings.redis_listen = redis_address.map(RedisListen::Address);
             }
         }
         // The token file may have changed since startup.
@@ -111,7 +108,7 @@ async fn serve_store(
     let socket =
         bind(settings.listen).map_err(|error| listen_error("--listen", settings.listen, &error))?;
     let redis_socket = settings
-        .redis_listen
+        .redis_address()
         .map(|at| bind(at).map_err(|error| listen_error(REDIS_FLAG, at, &error)))
         .transpose()?;
     // Load the certificate first, because opening the store can take minutes.
@@ -172,7 +169,7 @@ async fn serve_store(
         return Err(FatalError::new(Exit::Error, reason).into());
     }
     let listener = listen(socket, ("--listen", settings.listen), &*store).await?;
-    let redis_listener = match redis_socket.zip(settings.redis_listen) {
+    let redis_listener = match redis_socket.zip(settings.redis_address()) {
         Some((socket, address)) => Some(listen(socket, (REDIS_FLAG, address), &*store).await?),
         None => None,
     };
@@ -180,6 +177,7 @@ async fn serve_store(
     let address = listener.local_addr().context("failed to get the listener's address")?;
     let options = ApiOptions {
         peer_handler,
+        redis_listen: redis_address,
         ..api_options(settings, address, telemetry::renderer(metrics.clone()))
     };
     let app = HttpApp::new(service.clone(), options);
@@ -322,6 +320,7 @@ fn api_options(
     ApiOptions {
         allowed_hosts: settings.allowed_hosts.clone(),
         listen: address,
+        redis_uses_tls: settings.scheme() == "https",
         cors_origins: settings.cors_origins.clone(),
         node_url: settings.node_url.clone().unwrap_or_else(|| {
             format!("{}://{}/kv-store/v1", settings.scheme(), banner::local_client_address(address))
@@ -348,11 +347,8 @@ fn collection_settings(settings: &ServerSettings) -> CollectionSettings {
 }
 
 fn serve_options(settings: &ServerSettings) -> ServeOptions {
-    let connections_allowed_by_memory = usize::try_from(settings.memory_mb)
-        .unwrap_or(usize::MAX)
-        .saturating_mul(CONNECTIONS_PER_MB_MAX);
-    let max_connections =
-        resources::connections_max(settings.max_connections).min(connections_allowed_by_memory);
+    let max_connections = resources::connections_max(settings.max_connections)
+        .min(settings.connections_allowed_by_memory());
     ServeOptions {
         connections: ConnectionLimit::new(max_connections),
         drain: Duration::from_millis(settings.drain_ms),

@@ -41,12 +41,6 @@ async fn open_data_dir(
     budget: &Budget,
     membership: Option<MembershipSettings>,
 ) -> anyhow::Result<OpenStore> {
-    if settings.cache().is_some() {
-        tracing::warn!(
-            "ignoring REDIS_URL because the Redis cache is only used with PostgreSQL; the \
-             embedded store has its own cache"
-        );
-    }
     let config = EmbeddedConfig {
         memory,
         budget: budget.clone(),

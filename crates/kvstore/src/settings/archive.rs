@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use kvstore_objects::{ArchiveLocation, AwsSettings};
+use kvstore_text::ShellSyntax;
 use kvstore_types::limits::ARCHIVE_EVERY_SECONDS_DEFAULT;
 
-use super::{ServerSettings, StorageBackend};
+use super::{ServerSettings, StorageBackend, unexpanded::literal_value_warning};
 
 impl ServerSettings {
     /// Returns the archive location, if one is configured.
@@ -69,4 +70,13 @@ impl ServerSettings {
 /// Reads the object storage configuration from the standard AWS environment variables.
 pub(crate) fn aws_settings() -> AwsSettings {
     AwsSettings::from_variables(|name| std::env::var(name).ok())
+}
+
+/// Returns a warning for each AWS variable that contains shell syntax.
+pub(super) fn aws_variable_warnings() -> Vec<String> {
+    let warnings = std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
+        Some(literal_value_warning(name, ShellSyntax::find(value.to_str()?)?))
+    });
+    warnings.collect()
 }

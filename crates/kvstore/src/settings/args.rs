@@ -20,8 +20,9 @@ use super::{
     ServerSettings,
     environment::{NEVER_EMPTY, is_set_to_empty, without_ignored_variable},
     file, log_filter,
+    paths::{with_lenient_path_expansion, with_path_expansion},
 };
-use crate::serve::banner::local_client_address;
+use crate::{memory_limit, serve::banner::local_client_address};
 
 /// The server that is configured in the environment in which a command runs.
 pub(crate) struct LocalServer {
@@ -46,23 +47,27 @@ impl SettingsArgs {
             let is_empty = self.source(name).is_none() && is_set_to_empty(variable);
             ensure!(!is_empty, "{variable} is set but empty; set it to a value, or unset it");
         }
-        let mut settings = self.merged()?;
+        let mut settings = self.merged(with_path_expansion)?;
+        settings.check_shell_syntax()?;
         settings.log = log_filter::parse(&settings.log)?;
         settings.read_token_file()?;
         settings.check()?;
         Ok(settings)
     }
 
-    fn merged(&self) -> anyhow::Result<ServerSettings> {
+    fn merged(&self, expand_paths: fn(Command) -> Command) -> anyhow::Result<ServerSettings> {
         let mut settings = self.parsed.clone();
+        if self.source("memory_mb").is_none() {
+            settings.memory_mb = memory_limit::default_budget_mb();
+        }
         if let Some(file) = self.file() {
             ensure!(
                 file.is_file(),
                 "the settings file {} does not exist or is not a file",
                 file.display()
             );
-            let layers = Figment::from(Serialized::defaults(&self.parsed))
-                .merge(Serialized::defaults(file::read(file)?));
+            let layers = Figment::from(Serialized::defaults(&settings))
+                .merge(Serialized::defaults(file::read(file, expand_paths)?));
             let all = layers.merge(Serialized::defaults(self.explicit_settings()?));
             settings = all.extract().context(
                 "the settings are invalid; `kvstore serve --help` lists the valid settings",
@@ -86,14 +91,17 @@ impl SettingsArgs {
         {
             return None;
         }
-        let command = ServerSettings::augment_args(Command::new("settings"))
-            .mut_args(without_ignored_variable);
+        let command =
+            with_lenient_path_expansion(ServerSettings::augment_args(Command::new("settings")))
+                .mut_args(without_ignored_variable);
         let args =
             Self::from_arg_matches(&command.try_get_matches_from(["settings"]).ok()?).ok()?;
         let is_given =
             ["listen", "port", "tls_cert", "config"].iter().any(|name| args.source(name).is_some());
-        let settings =
-            args.merged().ok().filter(|settings| is_given && settings.listen.port() != 0)?;
+        let settings = args
+            .merged(with_lenient_path_expansion)
+            .ok()
+            .filter(|settings| is_given && settings.listen.port() != 0)?;
         Some(LocalServer {
             url: format!("{}://{}", settings.scheme(), local_client_address(settings.listen)),
             certificate: settings.tls_cert,

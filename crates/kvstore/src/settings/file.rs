@@ -1,6 +1,6 @@
 //! Reads the TOML settings file. Each setting accepts the same syntax as its command-line flag.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::{
@@ -11,24 +11,21 @@ use figment::{
     providers::{Format, Toml},
     value::{Dict, Value},
 };
-use kvstore_transfer::decode;
 use serde_json::Value as RawSetting;
 
-use super::ServerSettings;
+use super::{ServerSettings, unexpanded::shell_syntax_tip};
 
-/// Reads the settings from a file.
+/// Reads the settings from a file. `expand_paths` installs the parser for paths.
 ///
 /// # Errors
 /// Returns an error that names the file, the line and the invalid setting.
-pub(super) fn read(path: &Path) -> anyhow::Result<Dict> {
+pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow::Result<Dict> {
     let file_name = path.display();
-    let bytes =
-        fs::read(path).with_context(|| format!("cannot read the settings file {file_name}"))?;
-    let text =
-        decode(&bytes).with_context(|| format!("cannot read the settings file {file_name}"))?;
+    let text = kvstore_text::read_text(path)
+        .with_context(|| format!("cannot read the settings file {file_name}"))?;
     let given: serde_json::Map<String, RawSetting> = Toml::from_str(&text)
         .with_context(|| format!("cannot read the settings file {file_name}"))?;
-    let command = ServerSettings::augment_args(Command::new("settings"))
+    let command = expand_paths(ServerSettings::augment_args(Command::new("settings")))
         .mut_args(|argument| argument.env(None));
     let mut settings = Dict::new();
     for (key, value) in &given {
@@ -102,7 +99,8 @@ fn unknown_setting_error(command: &Command, flag: &str, given: &RawSetting) -> a
 fn to_single_line(error: &clap::Error) -> anyhow::Error {
     let text = error.to_string();
     let text = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
-    anyhow!("{}", text.split_whitespace().collect::<Vec<_>>().join(" "))
+    let tip = shell_syntax_tip(error).map(|tip| format!("; {tip}")).unwrap_or_default();
+    anyhow!("{}{tip}", text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 /// Returns the number of the line that defines a key.
@@ -122,8 +120,8 @@ mod tests {
     fn read_text(content: impl AsRef<[u8]>) -> anyhow::Result<Dict> {
         let dir = tempfile::TempDir::new()?;
         let path = dir.path().join("kvstore.toml");
-        fs::write(&path, content)?;
-        read(&path)
+        std::fs::write(&path, content)?;
+        read(&path, |command| command)
     }
 
     #[test]

@@ -8,7 +8,11 @@ use kvstore_postgres::PoolingMode;
 use kvstore_types::limits;
 use serde::{Deserialize, Serialize};
 
-use super::{MigrateSetting, StorageBackend, parse_listen, parse_mib};
+use super::{
+    MigrateSetting, StorageBackend,
+    listen::{RedisListen, parse_listen, parse_redis_listen},
+    parse_mib,
+};
 use crate::duration::parse_seconds;
 
 const GENERAL: &str = "General settings";
@@ -45,11 +49,13 @@ pub(crate) struct ServerSettings {
     #[arg(long, env = "KVSTORE_PORT", value_name = "PORT", help_heading = NETWORK)]
     pub(super) port: Option<u16>,
 
-    /// Address for the Redis protocol, such as `:6379`
+    /// Port or address on which to serve the Redis protocol, such as `6379`
     ///
-    /// It shares the TLS certificate, connection limit and token requirement of the REST API.
-    #[arg(long, env = "KVSTORE_REDIS_LISTEN", value_name = "IP:PORT", value_parser = parse_listen, help_heading = NETWORK)]
-    pub(crate) redis_listen: Option<SocketAddr>,
+    /// A bare port uses the host of `--listen`, while `:6379` and `localhost:6379` mean
+    /// 127.0.0.1:6379. The Redis port shares the TLS certificate, connection limit and token
+    /// requirement of the REST API.
+    #[arg(long, env = "KVSTORE_REDIS_LISTEN", value_name = "[IP:]PORT", value_parser = parse_redis_listen, help_heading = NETWORK)]
+    pub(crate) redis_listen: Option<RedisListen>,
 
     /// Data directory, which is created if necessary
     ///
@@ -65,7 +71,7 @@ pub(crate) struct ServerSettings {
     /// Redis server to use as a cache in front of PostgreSQL
     ///
     /// The syntax is `redis://[user:password@]host:port[/database]`, or `rediss://` for TLS.
-    /// Embedded storage ignores this setting.
+    /// Embedded storage ignores this setting. To serve the Redis protocol, use `--redis-listen`.
     #[arg(long, env = "REDIS_URL", hide_env_values = true, value_name = "URL", help_heading = CACHE)]
     pub(super) redis_url: Option<String>,
 
@@ -203,7 +209,8 @@ pub(crate) struct ServerSettings {
 
     /// Memory budget for caches, write buffers and requests, in MiB
     ///
-    /// The minimum is 64. You can also specify a unit, as in 512M or 2G.
+    /// The minimum is 64. You can also specify a unit, as in 512M or 2G. If the cgroup (container)
+    /// has a memory limit below 1 GiB, the default is half of that limit.
     ///
     /// RocksDB gets half of the budget, minus an allowance for process overhead. That allowance is
     /// an eighth of the budget, but at most 64 MiB. One eighth of the budget is a cache for entries

@@ -6,7 +6,7 @@ use std::{fmt, path::PathBuf};
 use clap::{Args, Command, parser::ValueSource};
 use serde_json::Value;
 
-use super::{ServerSettings, SettingsArgs, file};
+use super::{ServerSettings, SettingsArgs, file, paths::with_path_expansion};
 
 /// The placeholder that is shown instead of a secret.
 const HIDDEN: &str = "(hidden)";
@@ -58,8 +58,10 @@ pub(crate) fn explain(
     settings: &ServerSettings,
 ) -> anyhow::Result<Vec<EffectiveSetting>> {
     let values = serde_json::to_value(settings)?;
-    let file =
-        args.file().map(|path| Ok::<_, anyhow::Error>((path, file::read(path)?))).transpose()?;
+    let file = args
+        .file()
+        .map(|path| Ok::<_, anyhow::Error>((path, file::read(path, with_path_expansion)?)))
+        .transpose()?;
     let flags = ServerSettings::augment_args(Command::new("settings"));
     let explained =
         flags.get_arguments().filter(|argument| !argument.is_hide_set()).map(|argument| {
@@ -82,6 +84,7 @@ pub(crate) fn explain(
             };
             let value = match name {
                 "config" => args.file().map(|path| path.display().to_string()),
+                "redis_listen" => settings.redis_address().map(|address| address.to_string()),
                 name => values.get(name).and_then(display_value),
             };
             let value = match name {

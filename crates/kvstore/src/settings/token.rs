@@ -2,12 +2,19 @@
 
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
+use kvstore_text::ShellSyntax;
 
 use super::ServerSettings;
 
 /// Checks that a token is not empty and contains only visible ASCII characters.
 fn check(token: &str) -> anyhow::Result<()> {
+    if let Some(character) = invisible_character(token) {
+        bail!("the token (KVSTORE_TOKEN) contains {character}; remove it");
+    }
+    if let Some(syntax) = ShellSyntax::find_in_secret(token).filter(|_| token.contains(' ')) {
+        bail!("the token (KVSTORE_TOKEN) {syntax}; {}", syntax.advice());
+    }
     ensure!(
         !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()),
         "the token (KVSTORE_TOKEN) must consist of one or more visible ASCII characters, without \
@@ -16,9 +23,19 @@ fn check(token: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Names a character that a token gets from the file it was copied from and that is hard to see.
+pub(crate) fn invisible_character(token: &str) -> Option<&'static str> {
+    token.chars().find_map(|character| match character {
+        '\u{feff}' => Some("a byte order mark"),
+        '\r' => Some("a carriage return from a file with CRLF line endings"),
+        '\n' => Some("a line break"),
+        _ => None,
+    })
+}
+
 /// Reads a token from a file, ignoring surrounding whitespace.
 pub(crate) fn read_token(path: &Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(path)
+    let text = kvstore_text::read_text(path)
         .with_context(|| format!("cannot read the token from {}", path.display()))?;
     let token = text.trim().to_owned();
     check(&token).with_context(|| format!("{} does not contain a valid token", path.display()))?;

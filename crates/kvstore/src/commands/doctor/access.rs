@@ -8,7 +8,8 @@ const CHECK: &str = "access";
 const TOKEN_CHARS_MIN: usize = 16;
 
 pub(super) fn diagnose(settings: &ServerSettings) -> Diagnosis {
-    let is_local = settings.listen.ip().is_loopback();
+    let exposed = settings.exposed_address();
+    let (is_local, address) = (exposed.is_none(), exposed.unwrap_or(settings.listen));
     match &settings.token {
         Some(token) if token.len() < TOKEN_CHARS_MIN => {
             let detail = format!("the token has {} characters and can be guessed", token.len());
@@ -23,14 +24,13 @@ pub(super) fn diagnose(settings: &ServerSettings) -> Diagnosis {
         }
         Some(_) if settings.scheme() == "https" => Diagnosis::ok(
             CHECK,
-            format!("other machines can reach {}, with the token and over TLS", settings.listen),
+            format!("other machines can reach {address}, with the token and over TLS"),
         ),
         Some(_) => Diagnosis::warning(
             CHECK,
             format!(
-                "other machines can reach {}, with the token; what they send and get can be read \
-                 on the way",
-                settings.listen
+                "other machines can reach {address}, with the token; what they send and get can \
+                 be read on the way"
             ),
             "where the network is not yours, give the server a certificate with --tls-cert, or \
              put a proxy with TLS in front",
@@ -40,7 +40,7 @@ pub(super) fn diagnose(settings: &ServerSettings) -> Diagnosis {
         }
         None => Diagnosis::warning(
             CHECK,
-            format!("whoever can reach {} can read and write everything", settings.listen),
+            format!("whoever can reach {address} can read and write everything"),
             "set KVSTORE_TOKEN, unless the network is trusted",
         ),
     }

@@ -1,4 +1,4 @@
-//! Checks whether the listen address is free, in use by kvstore, or in use by another program.
+//! Checks whether the listen addresses are free, in use by kvstore, or in use by another program.
 
 use std::{io::ErrorKind, net::TcpListener, time::Duration};
 
@@ -11,6 +11,7 @@ use crate::{
 };
 
 const CHECK: &str = "port";
+const REDIS_CHECK: &str = "redis-port";
 /// Limits the wait for a health response, because the process that owns the port may never respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,6 +42,30 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, bool) {
         ),
     };
     (diagnosis, false)
+}
+
+/// Checks the address of the Redis listener, if there is one. `is_serving` is whether a kvstore
+/// server is running at the HTTP address.
+pub(super) fn diagnose_redis(settings: &ServerSettings, is_serving: bool) -> Option<Diagnosis> {
+    let address = settings.redis_address()?;
+    let error = match TcpListener::bind(address) {
+        Ok(_) => return Some(Diagnosis::ok(REDIS_CHECK, format!("{address} is free"))),
+        Err(error) => error,
+    };
+    let advice = "choose another address with --redis-listen";
+    if error.kind() != ErrorKind::AddrInUse {
+        let detail = format!("cannot listen on {address}: {error}");
+        return Some(Diagnosis::problem(REDIS_CHECK, detail, advice));
+    }
+    let holder = proc::holder_of_port(address.port());
+    let by = holder.as_ref().map_or(String::new(), |process| format!(" by {process}"));
+    let detail = format!("{address} is in use{by}");
+    // If the server belongs to another user, the holders of both ports are unknown.
+    Some(if is_serving && holder == proc::holder_of_port(settings.listen.port()) {
+        Diagnosis::ok(REDIS_CHECK, detail)
+    } else {
+        Diagnosis::problem(REDIS_CHECK, detail, format!("stop that process, or {advice}"))
+    })
 }
 
 async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, bool) {

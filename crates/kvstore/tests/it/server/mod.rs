@@ -3,11 +3,14 @@
 mod certificates;
 pub(crate) mod changes;
 pub(crate) mod collections;
+mod containers;
 mod file_permissions;
 mod file_systems;
 mod initial_changes;
 mod lifecycle;
 mod overload;
 mod settings;
+mod shell_syntax;
 mod telemetry;
+mod text_files;
 mod tls;

@@ -1,0 +1,108 @@
+//! Finds out how much memory this process may use, and derives the default memory budget from it.
+
+use std::{fs, path::Path};
+
+use kvstore_types::limits::MEMORY_MB_DEFAULT;
+
+use crate::limits::MEMORY_MB_MIN;
+
+/// The lower of the machine's memory and the cgroup limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MemoryLimit {
+    pub(crate) bytes: u64,
+    pub(crate) is_cgroup: bool,
+}
+
+impl MemoryLimit {
+    /// Returns `None` if neither limit can be read, as in some sandboxes.
+    pub(crate) fn of_this_process() -> Option<Self> {
+        let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+        Self::lower_of(meminfo_bytes(&meminfo, "MemTotal:"), own_cgroup_limit())
+    }
+
+    pub(crate) fn lower_of(machine: Option<u64>, cgroup: Option<u64>) -> Option<Self> {
+        let machine = machine.map(|bytes| Self { bytes, is_cgroup: false });
+        let cgroup = cgroup.map(|bytes| Self { bytes, is_cgroup: true });
+        machine.into_iter().chain(cgroup).min_by_key(|limit| limit.bytes)
+    }
+}
+
+/// Returns the default budget in MiB. It is at most half of the cgroup limit, because that limit
+/// also covers the page cache, socket buffers and the server's fixed overhead.
+pub(crate) fn default_budget_mb() -> u64 {
+    own_cgroup_limit().map_or(MEMORY_MB_DEFAULT, |bytes| {
+        ((bytes >> 20) / 2).clamp(MEMORY_MB_MIN, MEMORY_MB_DEFAULT)
+    })
+}
+
+/// Returns the largest budget, in bytes, that leaves enough of a limit for everything else.
+pub(crate) const fn recommended_budget_max(limit: u64) -> u64 {
+    limit / 4 * 3
+}
+
+/// Returns a field of `/proc/meminfo`, converted to bytes.
+pub(crate) fn meminfo_bytes(meminfo: &str, name: &str) -> Option<u64> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse::<u64>().ok().map(|size_kib| size_kib << 10)
+}
+
+fn own_cgroup_limit() -> Option<u64> {
+    cgroup_limit(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").ok()?)
+}
+
+/// Returns the lowest memory limit among the cgroups (v1 or v2) that contain this process. `groups`
+/// is the content of `/proc/self/cgroup`.
+fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
+    let limits = groups.lines().flat_map(|line| {
+        let mut parts = line.splitn(3, ':').skip(1);
+        let (controllers, path) =
+            (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let (base, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            controllers if controllers.split(',').any(|name| name == "memory") => {
+                (root.join("memory"), "memory.limit_in_bytes")
+            }
+            _ => return Vec::new(),
+        };
+        // The limits of ancestor cgroups apply too. In a container, the path may refer to the
+        // host's hierarchy and not exist.
+        let inner = base.join(path.trim_start_matches('/'));
+        inner
+            .ancestors()
+            .take_while(|dir| dir.starts_with(&base))
+            .filter_map(|dir| limit(&dir.join(file)))
+            .collect()
+    });
+    limits.min()
+}
+
+/// Reads a limit file. Returns `None` for `max` and for the very large number that cgroup v1 uses
+/// to mean unlimited.
+fn limit(path: &Path) -> Option<u64> {
+    fs::read_to_string(path).ok()?.trim().parse::<u64>().ok().filter(|limit| *limit < 1 << 62)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn v1_and_v2_limits_are_read_from_ancestor_cgroups() {
+        let root = tempfile::TempDir::new().expect("a directory");
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("directories");
+            fs::write(path, text).expect("a file");
+        };
+        write("system.slice/kv.service/memory.max", "max\n");
+        write("system.slice/memory.max", "1000\n");
+        assert_eq!(cgroup_limit(root.path(), "0::/system.slice/kv.service\n"), Some(1_000));
+        write("memory/box/memory.limit_in_bytes", "500\n");
+        write("memory/memory.limit_in_bytes", "9223372036854771712\n");
+        assert_eq!(
+            cgroup_limit(root.path(), "4:cpu,memory:/box\n3:cpuset:/box\n0::/\n"),
+            Some(500)
+        );
+        assert_eq!(cgroup_limit(root.path(), "0::/elsewhere\n"), None);
+    }
+}

@@ -1,0 +1,84 @@
+//! Parses the addresses of the HTTP and Redis listeners.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+/// The value of `--redis-listen`, in the form in which it was written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub(crate) enum RedisListen {
+    /// A bare port, which uses the host of `--listen`.
+    Port(u16),
+    /// `:PORT`, which means 127.0.0.1 here but all interfaces in many other programs.
+    ImplicitLoopback(u16),
+    Address(SocketAddr),
+}
+
+impl RedisListen {
+    /// Returns the address to bind if the HTTP listener is at `http`.
+    pub(super) fn address(self, mut http: SocketAddr) -> SocketAddr {
+        match self {
+            Self::Port(port) => {
+                http.set_port(port);
+                http
+            }
+            Self::ImplicitLoopback(port) => (Ipv4Addr::LOCALHOST, port).into(),
+            Self::Address(address) => address,
+        }
+    }
+}
+
+impl From<RedisListen> for String {
+    fn from(listen: RedisListen) -> Self {
+        match listen {
+            RedisListen::Port(port) => port.to_string(),
+            RedisListen::ImplicitLoopback(port) => format!(":{port}"),
+            RedisListen::Address(address) => address.to_string(),
+        }
+    }
+}
+
+impl TryFrom<String> for RedisListen {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        parse_redis_listen(&text)
+    }
+}
+
+pub(super) fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
+    parse_address(text).ok_or(
+        "expected an IP address and a port, such as 127.0.0.1:8000 or [::]:8000; to change only \
+         the port, use --port",
+    )
+}
+
+pub(super) fn parse_redis_listen(text: &str) -> Result<RedisListen, &'static str> {
+    let address = parse_address(&text.replacen("localhost:", "127.0.0.1:", 1));
+    match (text.parse(), address) {
+        (Ok(port), _) => Ok(RedisListen::Port(port)),
+        (_, Some(address)) if text.starts_with(':') => {
+            Ok(RedisListen::ImplicitLoopback(address.port()))
+        }
+        (_, Some(address)) => Ok(RedisListen::Address(address)),
+        (_, None) => Err("expected a port up to 65535, such as 6379, or an IP address and a \
+            port, such as 127.0.0.1:6379 or [::]:6379"),
+    }
+}
+
+/// Returns whether two listeners would need the same port on the same interface.
+pub(super) fn overlap(first: SocketAddr, second: SocketAddr) -> bool {
+    let has_wildcard = first.ip().is_unspecified() || second.ip().is_unspecified();
+    first.port() == second.port()
+        && first.port() != 0
+        && (first.ip() == second.ip() || (has_wildcard && first.is_ipv4() == second.is_ipv4()))
+}
+
+/// Parses a socket address. `:PORT` is short for `127.0.0.1:PORT`.
+fn parse_address(text: &str) -> Option<SocketAddr> {
+    match text.strip_prefix(':') {
+        Some(port) => Some((Ipv4Addr::LOCALHOST, port.parse().ok()?).into()),
+        None => text.parse().ok(),
+    }
+}

@@ -1,0 +1,104 @@
+//! Handles shell syntax in the path arguments of all commands, whether they come from flags,
+//! variables or the settings file. `~` is expanded, and other syntax is rejected.
+//!
+//! A path that exists under its literal name is always used unchanged. It may be the data directory
+//! of an existing installation, and any other choice would serve an empty store.
+
+use std::{
+    any::TypeId,
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, bail};
+use clap::{
+    Command,
+    builder::{PathBufValueParser, TypedValueParser},
+};
+use kvstore_objects::ArchiveLocation;
+use kvstore_text::ShellSyntax;
+
+/// The settings that are stored as strings because they are not always paths.
+const STRING_PATHS: [&str; 2] = ["archive", "postgres_sslrootcert"];
+
+/// Applies these rules to every path and archive location of a command and its subcommands.
+pub(crate) fn with_path_expansion(command: Command) -> Command {
+    command.mut_subcommands(with_path_expansion).mut_args(|argument| {
+        let value_type = argument.get_value_parser().type_id();
+        if value_type == TypeId::of::<PathBuf>() {
+            argument.value_parser(PathBufValueParser::new().try_map(expand))
+        } else if value_type == TypeId::of::<ArchiveLocation>() {
+            argument.value_parser(|text: &str| -> anyhow::Result<ArchiveLocation> {
+                Ok(expand_text(text)?.parse()?)
+            })
+        } else if value_type == TypeId::of::<String>()
+            && STRING_PATHS.contains(&argument.get_id().as_str())
+        {
+            argument.value_parser(expand_text)
+        } else {
+            argument
+        }
+    })
+}
+
+/// Expands `~` but rejects nothing. A client reads the server's settings to find its address, and
+/// may run in a directory from which the server's literal paths do not exist.
+pub(super) fn with_lenient_path_expansion(command: Command) -> Command {
+    let parser = PathBufValueParser::new().map(|path| expand(path.clone()).unwrap_or(path));
+    command.mut_args(|argument| {
+        let is_path = argument.get_value_parser().type_id() == TypeId::of::<PathBuf>();
+        if is_path { argument.value_parser(parser.clone()) } else { argument }
+    })
+}
+
+fn expand_text(text: &str) -> anyhow::Result<String> {
+    let expanded = expand(text.into())?.into_os_string().into_string();
+    expanded.ok().context("HOME is not valid UTF-8; write the full path")
+}
+
+fn expand(literal: PathBuf) -> anyhow::Result<PathBuf> {
+    if ShellSyntax::find_in_path(&literal).is_none() || is_bucket(&literal) {
+        return Ok(literal);
+    }
+    let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
+    let expanded = literal.strip_prefix("~").ok().zip(home).map(|(rest, home)| home.join(rest));
+    // An empty directory may be left over after its content was moved to the home directory.
+    let was_moved = is_empty_dir(&literal) && expanded.as_deref().is_some_and(may_exist);
+    if may_exist(&literal) && !was_moved {
+        return Ok(literal);
+    }
+    if expanded.is_none() && literal.starts_with("~") {
+        bail!("the path starts with ~, but HOME is not set to a directory; write the full path");
+    }
+    let path = expanded.unwrap_or(literal);
+    if let Some(syntax) = ShellSyntax::find_in_path(&missing_part(&path)) {
+        bail!("the path {syntax}; {}, or create the path first if it is correct", syntax.advice());
+    }
+    Ok(path)
+}
+
+/// Returns whether the text is an S3 location. It cannot be rejected here, because only a request
+/// could show whether it exists.
+fn is_bucket(path: &Path) -> bool {
+    let location = path.to_str().and_then(|text| text.parse::<ArchiveLocation>().ok());
+    location.is_some_and(|location| location.directory().is_none())
+}
+
+/// Replaces the directories that already exist with `.`, because their names are evidently correct.
+fn missing_part(path: &Path) -> PathBuf {
+    let existing = path.ancestors().find(|dir| may_exist(dir));
+    let missing = existing.and_then(|dir| path.strip_prefix(dir).ok());
+    missing.map_or_else(|| path.to_owned(), |missing| Path::new(".").join(missing))
+}
+
+/// Returns `false` only if the path certainly does not exist. A directory that this user cannot
+/// enter may contain the store.
+fn may_exist(path: &Path) -> bool {
+    !fs::symlink_metadata(path)
+        .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
+}
+
+fn is_empty_dir(path: &Path) -> bool {
+    fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+}

@@ -1,0 +1,96 @@
+//! Finds settings that are valid but probably do not have the intended effect. `serve`, `config`
+//! and `doctor` all report them.
+
+use std::net::Ipv4Addr;
+
+use kvstore_types::limits::{CONNECTIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
+
+use super::{ServerSettings, StorageBackend, archive::aws_variable_warnings, listen::RedisListen};
+use crate::memory_limit::{MemoryLimit, recommended_budget_max};
+
+impl ServerSettings {
+    /// Returns one message for each doubtful setting. The messages contain no secrets.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.shell_syntax_warnings();
+        if self.archive_location().ok().flatten().is_some_and(|at| at.directory().is_none()) {
+            warnings.extend(aws_variable_warnings());
+        }
+        warnings.extend(self.redis_listen_warning());
+        warnings.extend(self.cache_warning().map(str::to_owned));
+        if self.cache.is_some() {
+            warnings.push(
+                "ignoring the cache mode setting because only one mode exists, which earlier \
+                 versions called `fenced`; remove the setting"
+                    .to_owned(),
+            );
+        }
+        warnings.extend(self.unreachable_limit_warnings());
+        warnings
+    }
+
+    /// Returns a warning if the memory budget does not fit in the machine or the cgroup.
+    pub(crate) fn memory_warning(&self) -> Option<String> {
+        let limit = MemoryLimit::of_this_process()?;
+        let name = if limit.is_cgroup { "the cgroup limit" } else { "this machine's memory" };
+        (self.memory_mb << 20 > recommended_budget_max(limit.bytes)).then(|| {
+            format!(
+                "the memory budget of {} MiB is too large for {name} of {} MiB, so the kernel may \
+                 kill the server; lower --memory-mb, or provide twice as much memory as the budget",
+                self.memory_mb,
+                limit.bytes >> 20
+            )
+        })
+    }
+
+    fn redis_listen_warning(&self) -> Option<String> {
+        let RedisListen::ImplicitLoopback(port) = self.redis_listen? else { return None };
+        let http = self.listen.ip();
+        (http != Ipv4Addr::LOCALHOST).then(|| {
+            format!(
+                "the Redis port listens only on 127.0.0.1 because redis_listen is :{port}, but \
+                 HTTP listens on {http}; use `--redis-listen {port}` to listen on {http} too, or \
+                 `--redis-listen 127.0.0.1:{port}` to keep the port local"
+            )
+        })
+    }
+
+    fn cache_warning(&self) -> Option<&'static str> {
+        let url = self.redis_url.as_deref().unwrap_or_default();
+        match self.storage {
+            StorageBackend::Embedded if !url.is_empty() => Some(
+                "ignoring REDIS_URL, which names a Redis server to use as a cache in front of \
+                 PostgreSQL; to serve the Redis protocol, use --redis-listen, and to copy data \
+                 from Redis, use `kvstore import --from-redis`",
+            ),
+            _ if self.redis_ca_file.is_some() && !url.starts_with("rediss://") => Some(
+                "ignoring redis_ca_file because REDIS_URL does not start with rediss://; to \
+                 enable TLS on this server's own Redis port, use --tls-cert",
+            ),
+            StorageBackend::Embedded | StorageBackend::Postgres => None,
+        }
+    }
+
+    /// Reports limits that the operator changed but that the memory budget overrides.
+    fn unreachable_limit_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let body_bytes_max = (self.memory_mb << 20) / 8;
+        if self.max_value_bytes != VALUE_BYTES_MAX_DEFAULT
+            && self.max_value_bytes as u64 > body_bytes_max
+        {
+            warnings.push(format!(
+                "max_value_bytes is {}, but a request body can use only an eighth of the memory \
+                 budget, which is {body_bytes_max} bytes; raise --memory-mb",
+                self.max_value_bytes
+            ));
+        }
+        let connections_max = self.connections_allowed_by_memory();
+        if self.max_connections > connections_max.max(CONNECTIONS_MAX_DEFAULT) {
+            warnings.push(format!(
+                "max_connections is {}, but the memory budget allows only {connections_max} \
+                 connections; raise --memory-mb",
+                self.max_connections
+            ));
+        }
+        warnings
+    }
+}
