@@ -1,5 +1,6 @@
 # docker build -f packaging/Dockerfile -t kvstore .
 # docker run -p 127.0.0.1:8000:8000 -e KVSTORE_TOKEN=change-me -v kvstore-data:/var/lib/kvstore kvstore
+# To serve the Redis protocol too, add: -p 127.0.0.1:6379:6379 -e KVSTORE_REDIS_LISTEN=6379
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
@@ -22,7 +23,8 @@ COPY --from=build /out/kvstore /usr/local/bin/kvstore
 USER kvstore
 WORKDIR /var/lib/kvstore
 VOLUME /var/lib/kvstore
-EXPOSE 8000
+# Port 6379 serves the Redis protocol, but only if you set KVSTORE_REDIS_LISTEN=6379.
+EXPOSE 8000 6379
 # Off loopback the server wants a token: give KVSTORE_TOKEN, or say --insecure-no-auth where the network is yours.
 ENV KVSTORE_LISTEN=0.0.0.0:8000 KVSTORE_DATA_DIR=/var/lib/kvstore
 # The server drains for up to 10 s; give it longer: docker stop --time 20.

@@ -9,19 +9,21 @@ x-node: &node
     # Change both. The nodes know each other by the first, and your clients need the second.
     KVSTORE_CLUSTER_SECRET: replace-this-example-secret
     KVSTORE_TOKEN: example-token
+    # Each node serves the Redis protocol, with the token as the password.
+    KVSTORE_REDIS_LISTEN: "6379"
 
 services:
   node-1:
     <<: *node
-    ports: ["127.0.0.1:8401:8000"]
+    ports: ["127.0.0.1:8401:8000", "127.0.0.1:6401:6379"]
     volumes: [node-1:/var/lib/kvstore]
   node-2:
     <<: *node
-    ports: ["127.0.0.1:8402:8000"]
+    ports: ["127.0.0.1:8402:8000", "127.0.0.1:6402:6379"]
     volumes: [node-2:/var/lib/kvstore]
   node-3:
     <<: *node
-    ports: ["127.0.0.1:8403:8000"]
+    ports: ["127.0.0.1:8403:8000", "127.0.0.1:6403:6379"]
     volumes: [node-3:/var/lib/kvstore]
 
 volumes:

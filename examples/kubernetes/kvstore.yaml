@@ -26,6 +26,8 @@ spec:
   ports:
     - name: api
       port: 8000
+    - name: redis
+      port: 6379
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -83,6 +85,8 @@ spec:
           ports:
             - name: api
               containerPort: 8000
+            - name: redis
+              containerPort: 6379
           env:
             - name: POD_NAME
               valueFrom:
@@ -94,6 +98,9 @@ spec:
               value: kvstore-0.kvstore-nodes:8000,kvstore-1.kvstore-nodes:8000,kvstore-2.kvstore-nodes:8000
             - name: KVSTORE_LISTEN
               value: 0.0.0.0:8000
+            # Redis clients use the token as their password.
+            - name: KVSTORE_REDIS_LISTEN
+              value: "6379"
             # Below the root of the volume, which belongs to root and has lost+found.
             - name: KVSTORE_DATA_DIR
               value: /var/lib/kvstore/data

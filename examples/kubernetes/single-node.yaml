@@ -10,6 +10,8 @@ spec:
   ports:
     - name: api
       port: 8000
+    - name: redis
+      port: 6379
 ---
 # The restore and the server read the same settings, so they cannot disagree about the archive location.
 apiVersion: v1
@@ -20,6 +22,8 @@ data:
   KVSTORE_ARCHIVE: s3://my-bucket/orders
   KVSTORE_DATA_DIR: /var/lib/kvstore/data
   KVSTORE_LISTEN: 0.0.0.0:8000
+  # Redis clients use the token as their password.
+  KVSTORE_REDIS_LISTEN: "6379"
   # The time that a shutdown may spend on requests, and then again on the last upload.
   KVSTORE_DRAIN_MS: "25000"
 ---
@@ -88,6 +92,8 @@ spec:
           ports:
             - name: api
               containerPort: 8000
+            - name: redis
+              containerPort: 6379
           envFrom: *settings
           startupProbe:
             httpGet: { path: /livez, port: api }

@@ -12,6 +12,8 @@ x-node: &node
     REDIS_URL: redis://redis:6379
     # Change it, and give it to your clients.
     KVSTORE_TOKEN: example-token
+    # Each node serves the Redis protocol, with the token as the password.
+    KVSTORE_REDIS_LISTEN: "6379"
 
 services:
   postgres:
@@ -30,10 +32,10 @@ services:
     command: redis-server --save "" --appendonly no --maxmemory 256mb --maxmemory-policy noeviction
   node-1:
     <<: *node
-    ports: ["127.0.0.1:8101:8000"]
+    ports: ["127.0.0.1:8101:8000", "127.0.0.1:6101:6379"]
   node-2:
     <<: *node
-    ports: ["127.0.0.1:8102:8000"]
+    ports: ["127.0.0.1:8102:8000", "127.0.0.1:6102:6379"]
 
 volumes:
   postgres:

@@ -28,6 +28,7 @@ fn single_node_example_keeps_data_and_tokens_after_volume_loss() {
         let value = value
             .as_str()
             .expect("a string")
+            .replace("6379", "0")
             .replace("$(KVSTORE_ARCHIVE)", &bucket.location)
             .replace("my-bucket", &bucket.name);
         value

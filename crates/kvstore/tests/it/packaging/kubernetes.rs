@@ -10,7 +10,7 @@
 
 use std::{fs, process::Command};
 
-use kvstore_testkit::free_port;
+use kvstore_testkit::free_ports;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -39,7 +39,9 @@ struct Pod {
 
 impl StatefulSet {
     fn apply(manifest: &str) -> Self {
-        let manifest = manifest.replace(":8000", &format!(":{}", free_port().expect("a port")));
+        let port = free_ports(2).expect("two ports");
+        let manifest = manifest.replace("6379", "REDIS_PORT").replace(":8000", &format!(":{port}"));
+        let manifest = manifest.replace("REDIS_PORT", &(port + 1).to_string());
         let objects: Vec<Value> = manifest
             .split("\n---\n")
             .map(|object| yaml_serde::from_str(object).expect("YAML"))
@@ -164,6 +166,13 @@ fn cluster_forms_and_recovers_after_no_pod_was_ready() {
     let mut set = StatefulSet::apply(MANIFEST);
     eventually("all pods are ready", || set.reconcile() == 3);
     eventually("a write", || set.succeeds(0, &["put", "k", "v"]));
+    let redis_port = set.container()["ports"][1]["containerPort"].to_string();
+    let address = &set.pods[0].as_ref().expect("a running pod").address;
+    let mut redis_cli = Command::new("redis-cli");
+    redis_cli.args(["-h", address, "-p", &redis_port, "GET", "k"]).env("REDISCLI_AUTH", SECRET);
+    eventually("a read through the Redis port", || {
+        redis_cli.output().expect("redis-cli runs").stdout == b"v\n"
+    });
     set.pods[1..].fill_with(|| None);
     eventually("the remaining pod is not ready", || {
         !set.pods[0].as_ref().is_some_and(|pod| set.is_ready(pod))
