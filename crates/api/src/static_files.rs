@@ -45,7 +45,7 @@ macro_rules! web_asset {
     };
 }
 
-pub(crate) static ASSETS: [Asset; 75] = [
+pub(crate) static ASSETS: [Asset; 77] = [
     web_asset!("admin/access.js", JAVASCRIPT),
     web_asset!("admin/account.js", JAVASCRIPT),
     web_asset!("admin/admin.css", CSS),
@@ -103,8 +103,10 @@ pub(crate) static ASSETS: [Asset; 75] = [
     web_asset!("admin/transfer/member-cells.js", JAVASCRIPT),
     web_asset!("admin/transfer/numbers.js", JAVASCRIPT),
     web_asset!("admin/transfer/other-stores.js", JAVASCRIPT),
+    web_asset!("admin/transfer/skipped-rows.js", JAVASCRIPT),
     web_asset!("admin/transfer/table-header.js", JAVASCRIPT),
     web_asset!("admin/transfer/table-import.js", JAVASCRIPT),
+    web_asset!("admin/transfer/unknown-format.js", JAVASCRIPT),
     web_asset!("admin/tree.js", JAVASCRIPT),
     web_asset!("admin/unsaved.js", JAVASCRIPT),
     web_asset!("admin/value-actions.js", JAVASCRIPT),

@@ -55,6 +55,34 @@ pub(crate) fn object<'a>(fields: impl IntoIterator<Item = (&'a str, impl AsRef<s
     format!("{{{}}}", fields.join(","))
 }
 
+/// Returns an object with a new JSON-encoded value in one field, or `None` for any other input.
+pub(crate) fn replace_field(json: &[u8], name: &str, value: &str) -> Option<Vec<u8>> {
+    let RawFields(fields) = serde_json::from_slice(json).ok()?;
+    let fields = fields
+        .iter()
+        .map(|(other, json)| (other.as_str(), if other == name { value } else { json.get() }));
+    Some(object(fields).into_bytes())
+}
+
+/// Describes a syntax error that is caused by a number such as `NaN`, which Python writes by
+/// default. `place` converts the preceding text of its line to a position.
+pub(crate) fn non_finite_number(
+    json: &str,
+    error: &serde_json::Error,
+    place: impl FnOnce(&str) -> String,
+) -> Option<String> {
+    let line = json.split('\n').nth(error.line().checked_sub(1)?)?;
+    let is_letter = |character: char| character.is_ascii_alphabetic();
+    let before = line.get(..error.column().checked_sub(1)?)?.trim_end_matches(is_letter);
+    let word = line.get(before.len()..)?.split(|character| !is_letter(character)).next()?;
+    ["nan", "inf", "infinity"].iter().any(|name| word.eq_ignore_ascii_case(name)).then(|| {
+        format!(
+            "{word} at {} is not valid JSON; replace it with null, or put it in quotes",
+            place(before)
+        )
+    })
+}
+
 /// Encodes a string as JSON.
 pub(crate) fn string(text: &str) -> String {
     Value::from(text).to_string()

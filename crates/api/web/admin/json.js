@@ -182,8 +182,10 @@ function split(json, trimmed = (text) => text.trim()) {
   return parts;
 }
 
+/** The `[name, JSON text]` of each member of an object, including those whose name is repeated. */
+export const memberList = (json) => split(json).map(([name, value]) => [JSON.parse(name), value]);
 /** The members of an object: a Map of names and JSON texts. */
-export const members = (json) => new Map(split(json).map(([name, value]) => [JSON.parse(name), value]));
+export const members = (json) => new Map(memberList(json));
 /** The same with the white space around each text: in an answer of the server it is a part of the stored document. */
 export const verbatimMembers = (json) => new Map(split(json, (text) => text).map(([name, value]) => [JSON.parse(name), value]));
 /** The elements of an array, as JSON texts. */

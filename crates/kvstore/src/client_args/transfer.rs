@@ -30,8 +30,8 @@ pub(crate) struct DialectArgs {
 
     /// CSV decimal separator [default: a comma if the delimiter is a semicolon, otherwise a point]
     ///
-    /// An import accepts an ambiguous number such as `1.234` or `1,234` only if it uses this
-    /// separator.
+    /// All numbers of an import must use the same separator. Without this option, the first
+    /// unambiguous number decides, and the default applies only if there is none.
     #[arg(long, value_name = "CHAR", help_heading = "CSV options")]
     pub(crate) decimal: Option<DecimalSeparatorArg>,
 }

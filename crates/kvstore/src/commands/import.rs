@@ -29,9 +29,10 @@ use crate::{
 /// Import entries from JSON, CSV, etcd, Consul or Redis
 ///
 /// Each NDJSON line has a `key` and a `value`, and optionally `"encoding": "base64"` and either
-/// `ttl` in seconds or `expires_at`. If a key appears twice, the later line wins. A CSV file needs
-/// the columns `key` and `value` unless you use `--key`. Input compressed with gzip or zstd is
-/// detected by name or content. Invalid entries are reported and cause exit code 2.
+/// `ttl` in seconds or `expires_at`. If a key appears twice, the later line wins and the command
+/// warns you. A CSV file needs the columns `key` and `value` unless you use `--key`. Input
+/// compressed with gzip or zstd is detected by name or content. Invalid entries are reported and
+/// cause exit code 2.
 ///
 /// A line with `append` instead of `value` adds elements to a collection. `kvstore export` writes
 /// such lines for large collections.
@@ -47,10 +48,11 @@ pub(super) struct ImportCommand {
 
     /// Input format [default: detected from the content]
     ///
-    /// The CSV importer skips empty rows, repeated headers, and up to nine lines that precede the
-    /// header. It always trims spaces around keys. It trims other cells only if the header is also
-    /// padded with spaces. It treats an `expires_at` without a time zone as UTC and warns about it.
-    /// Ambiguous dates such as `01/02/2026` are rejected.
+    /// The CSV importer skips empty rows. With a warning, it also skips repeated headers and up to
+    /// nine titles above the header, but it rejects a row there that looks like data. It always
+    /// trims spaces around keys. It trims other cells only if the header is also padded with
+    /// spaces. It treats an `expires_at` without a time zone as UTC and warns about it. Ambiguous
+    /// dates such as `01/02/2026` are rejected.
     #[arg(long, value_name = "FORMAT", help_heading = "Input options")]
     format: Option<ImportFormatArg>,
 
@@ -126,7 +128,7 @@ enum ImportFormatArg {
     Ndjson,
     /// The output of `etcdctl get --prefix "" -w json`
     Etcd,
-    /// The output of `consul kv export`
+    /// The output of `consul kv export`, or the response to `/v1/kv/?recurse`
     Consul,
     /// One JSON object that maps keys to values
     Map,
@@ -139,7 +141,13 @@ impl ImportCommand {
         let (import, frontend) = (self.options(), TerminalFrontend(self.progress));
         let source = import.open()?;
         if self.dry_run {
-            return report_dry_run(import.dry_run(source, &frontend).await?, &self.output_args);
+            let totals = import.dry_run(source, &frontend).await?;
+            report_dry_run(totals, &self.output_args)?;
+            return Ok(if totals.skipped == 0 || self.skip_invalid {
+                Exit::Ok
+            } else {
+                Exit::Error
+            });
         }
         let client = self.server.client()?;
         check_connection(&client).await?;
@@ -238,11 +246,11 @@ fn summary(totals: &ImportTotals) -> String {
     text
 }
 
-/// Prints the totals of a dry run. The exit code is 2 if any entry was invalid.
+/// Prints the totals of a dry run.
 fn report_dry_run(
     ImportTotals { lines, entries, skipped, expired }: ImportTotals,
     output_args: &OutputArgs,
-) -> anyhow::Result<Exit> {
+) -> anyhow::Result<()> {
     if output_args.is_json() {
         let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired, "dry_run": true});
         output::print_json_line(&document)?;
@@ -253,5 +261,5 @@ fn report_dry_run(
              stored"
         )?;
     }
-    Ok(if skipped == 0 { Exit::Ok } else { Exit::Error })
+    Ok(())
 }

@@ -4,7 +4,7 @@
 //! Batch boundaries depend only on the input, so an import that resumes from the end of a batch
 //! produces the same subsequent batches.
 
-use foldhash::{HashMap, HashMapExt, HashSet};
+use foldhash::{HashMap, HashMapExt};
 use kvstore_client::EncodedItems;
 use kvstore_types::Key;
 use tokio::sync::mpsc::Sender;
@@ -12,10 +12,12 @@ use tokio::sync::mpsc::Sender;
 use super::{
     append::AppendRequest,
     documents::convert_to_document,
-    losses::DataLosses,
+    key_prefix::KeyPrefix,
+    losses::{DataLosses, KEY_REPEATED, KEY_REPLACED},
+    repeated_keys::{RepeatedKeys, hash},
     state::{ImportTotals, InputRange},
 };
-use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, IMPORT_KEYS_COMPARED_MAX};
+use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 
 /// A group of items that is sent in one request.
 #[derive(Debug)]
@@ -58,6 +60,8 @@ pub(super) enum ReaderMessage {
 pub(super) enum OnInvalid {
     Stop,
     Skip,
+    /// Continue, although the real import would stop. A dry run uses this to find all errors.
+    Report,
 }
 
 /// The receiver of the batches was dropped, so the source should stop reading.
@@ -71,8 +75,9 @@ pub(super) struct Batcher {
     unit: &'static str,
     /// The number of title and header rows before the first data row.
     rows_before: u64,
-    /// The hashes of the keys seen so far, if duplicate keys are to be reported.
-    earlier_keys: Option<HashSet<u64>>,
+    /// The keys seen so far, if duplicate keys are to be reported.
+    earlier_keys: Option<RepeatedKeys>,
+    pub(super) prefix: KeyPrefix,
     on_invalid: OnInvalid,
     /// Whether the later item wins if a key occurs twice in a batch. Otherwise, the later item is
     /// invalid.
@@ -196,6 +201,7 @@ impl Batcher {
             unit: "line",
             rows_before: 0,
             earlier_keys: None,
+            prefix: KeyPrefix::default(),
             on_invalid,
             last_duplicate_wins,
             detects_documents: false,
@@ -233,7 +239,7 @@ impl Batcher {
     /// Enables reporting of duplicate keys, which can indicate that the wrong key column was
     /// chosen.
     pub(super) fn report_repeated_keys(&mut self) {
-        self.earlier_keys = Some(HashSet::default());
+        self.earlier_keys = Some(RepeatedKeys::default());
     }
 
     pub(super) const fn unit(&self) -> &'static str {
@@ -255,7 +261,10 @@ impl Batcher {
 
     /// Records an additional warning for the next entry.
     pub(super) fn report_data_loss(&mut self, kind: &'static str, key: &Key) {
-        self.losses.add(kind, key);
+        let mut key = key.clone();
+        if self.prefix.prepend(&mut key).is_ok() {
+            self.losses.add(kind, &key);
+        }
     }
 
     /// Sends a notice to the user.
@@ -265,6 +274,11 @@ impl Batcher {
 
     pub(super) fn stops_on_invalid(&self) -> bool {
         self.on_invalid == OnInvalid::Stop
+    }
+
+    /// Returns whether `--skip-invalid` is set.
+    pub(super) fn skips_invalid(&self) -> bool {
+        self.on_invalid == OnInvalid::Skip
     }
 
     /// Hashes bytes and advances the offset without storing them, for example for a line that is
@@ -282,6 +296,16 @@ impl Batcher {
     /// Adds the next line to the pending batch.
     pub(super) fn push(&mut self, record: SourceRecord<'_>) -> anyhow::Result<()> {
         let mut parsed = record.parsed;
+        let invalid = match &mut parsed {
+            ParsedLine::Item { key, .. } | ParsedLine::Expired { key } => {
+                self.prefix.prepend(key).err().map(ParsedLine::Invalid)
+            }
+            ParsedLine::Append(request) => {
+                self.prefix.prepend(&mut request.key).err().map(ParsedLine::InvalidAppend)
+            }
+            _ => None,
+        };
+        parsed = invalid.unwrap_or(parsed);
         if let ParsedLine::Item { key, .. } = &parsed
             && !self.last_duplicate_wins
             && self.pending.keys.contains_key(key)
@@ -318,6 +342,7 @@ impl Batcher {
             }
             ParsedLine::Expired { key } => {
                 self.totals.expired += 1;
+                self.check_repetition(&key, false);
                 self.pending.record_key(key, None);
             }
             ParsedLine::Blank => {}
@@ -326,20 +351,13 @@ impl Batcher {
                 if let Some(kind) = record.data_loss {
                     self.losses.add(kind, &key);
                 }
-                if let Some(keys) = &mut self.earlier_keys
-                    && if keys.len() < IMPORT_KEYS_COMPARED_MAX {
-                        !keys.insert(hash(&key))
-                    } else {
-                        keys.contains(&hash(&key))
-                    }
-                {
-                    self.losses.add("replaced an earlier row with the same key", &key);
-                }
+                self.check_repetition(&key, self.last_duplicate_wins);
+                let json = self.prefix.rename(json, &key)?;
                 let at = self.pending.items.len();
                 self.pending.record_key(key, Some(at));
                 let document =
-                    if self.detects_documents { convert_to_document(json) } else { None };
-                self.pending.items.push(document.as_deref().unwrap_or(json));
+                    if self.detects_documents { convert_to_document(&json) } else { None };
+                self.pending.items.push(document.as_deref().unwrap_or(&json));
                 self.pending.lines.push(line);
                 self.totals.entries += 1;
             }
@@ -347,6 +365,12 @@ impl Batcher {
         self.totals.lines += 1;
         self.advance(record.raw);
         Ok(())
+    }
+
+    fn check_repetition(&mut self, key: &Key, replaces: bool) {
+        if self.earlier_keys.as_mut().is_some_and(|keys| keys.is_repeated(key)) {
+            self.losses.add(if replaces { KEY_REPLACED } else { KEY_REPEATED }, key);
+        }
     }
 
     /// Stops the import if skipping an invalid line could leave a gap in a collection, or make the
@@ -387,6 +411,9 @@ impl Batcher {
             Some(previous) => previous != request.key,
             None => request.options.replace || self.batch_start == 0,
         };
+        if is_first_line && request.options.replace {
+            self.check_repetition(&request.key, !request.has_expired);
+        }
         self.flush()?;
         if request.has_expired {
             self.totals.expired += u64::from(is_first_line);
@@ -440,17 +467,14 @@ impl Batcher {
     /// Flushes the last batch and reports the result of reading the source.
     pub(super) fn end(mut self, result: anyhow::Result<()>) {
         let result = result.and_then(|()| self.flush()).map(|()| self.totals);
+        let unchecked = self.earlier_keys.as_ref().and_then(RepeatedKeys::warning);
         // Ignore send errors, because the receiver is gone if the import was stopped.
-        let _ = self.losses.warnings().try_for_each(|sentence| self.note(sentence));
+        let _ =
+            self.losses.warnings().chain(unchecked).try_for_each(|sentence| self.note(sentence));
         let _ = self.send(ReaderMessage::End(result));
     }
 
     fn send(&self, message: ReaderMessage) -> anyhow::Result<()> {
         self.sender.blocking_send(message).map_err(|_| ImportStopped.into())
     }
-}
-
-fn hash(key: &Key) -> u64 {
-    use std::hash::BuildHasher;
-    foldhash::fast::FixedState::with_seed(0).hash_one(key.as_bytes())
 }

@@ -16,6 +16,7 @@ use super::{
     outline::ObjectOutline,
     row_options::RowOptions,
     table::CsvHeader,
+    unknown_format::{resembled_format, starts_with_section, unknown_format},
 };
 use crate::{limits::IMPORT_HEADER_BYTES_MAX, text_encoding::strip_bom};
 
@@ -92,7 +93,10 @@ pub(super) fn detect_format(
             input.look_ahead(|reader| detect_from_text(reader, format, args))?
         }
         (_, Some(b'{')) => input.look_ahead(|reader| detect_from_object(reader, file, args))?,
-        (None, Some(byte)) if byte != b'[' => {
+        (None, Some(byte))
+            if byte != b'['
+                || input.look_ahead(|reader| Ok(starts_with_section(reader.fill_buf()?)))? =>
+        {
             input.look_ahead(|reader| detect_from_text(reader, format, args))?
         }
         _ => rows_format(args, None).unwrap_or(DetectedFormat::Lines),
@@ -110,8 +114,10 @@ pub(super) fn detect_format(
         "--key only applies to rows, and this --format has no rows"
     );
     ensure!(
-        has_rows || args.prefix.is_none(),
-        "--prefix only applies to CSV, or to JSON rows with --key"
+        is_csv
+            || args.keeps_key_field != Some(false)
+            || args.key.as_deref().is_none_or(|key| key_path(key).len() == 1),
+        "--key-field drop cannot remove a nested field; omit the option"
     );
     Ok(detected)
 }
@@ -119,7 +125,7 @@ pub(super) fn detect_format(
 fn rows_format(args: &RowOptions, rows_field: Option<&str>) -> Option<DetectedFormat> {
     Some(DetectedFormat::Rows(RowSource {
         key: args.key.clone()?,
-        prefix: args.prefix().to_owned(),
+        keeps_key_field: args.keeps_key_field.unwrap_or(true),
         rows_field: rows_field.map(str::to_owned),
     }))
 }
@@ -211,13 +217,20 @@ fn detect_from_text(
     let is_csv = format == Some(ImportFormat::Csv) || key.is_some() || args.has_csv_options();
     let has_items =
         || strip_bom(&beginning).split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"));
-    if is_csv || !has_items() {
-        CsvHeader::explain_missing(&beginning, key, delimiter)?;
+    if !is_csv && has_items() {
+        return Ok(DetectedFormat::Lines);
     }
+    if let resembled @ Some(_) = resembled_format(&beginning) {
+        return Err(unknown_format(resembled));
+    }
+    if delimiter.is_none() && CsvHeader::find(&beginning, key, Some(b'|')).is_some() {
+        return Err(unknown_format(Some("CSV with the delimiter '|'")));
+    }
+    CsvHeader::explain_missing(&beginning, key, delimiter)?;
     ensure!(
         !is_csv,
         "the input has no header with at least two columns; specify a different separator with \
          --delimiter"
     );
-    Ok(DetectedFormat::Lines)
+    Err(unknown_format(None))
 }

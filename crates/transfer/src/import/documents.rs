@@ -3,27 +3,25 @@
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use crate::json;
+
 #[derive(Deserialize)]
 struct DocumentItem<'a> {
-    #[serde(borrow)]
-    key: &'a RawValue,
     value: String,
+    #[serde(borrow)]
     encoding: Option<&'a RawValue>,
     content_type: Option<&'a RawValue>,
-    ttl: Option<&'a RawValue>,
 }
 
 /// Returns the item with its string value replaced by the JSON that it contains, or `None` if the
 /// value should remain a string.
 pub(super) fn convert_to_document(item: &[u8]) -> Option<Vec<u8>> {
-    let DocumentItem { key, value, encoding, content_type, ttl } =
-        serde_json::from_slice(item).ok()?;
+    let DocumentItem { value, encoding, content_type } = serde_json::from_slice(item).ok()?;
     let document: &RawValue = serde_json::from_str(&value).ok()?;
     if encoding.is_some() || content_type.is_some() || document.get().starts_with('"') {
         return None;
     }
-    let ttl = ttl.map_or(String::new(), |ttl| format!(",\"ttl\":{}", ttl.get()));
-    Some(format!("{{\"key\":{},\"value\":{}{ttl}}}", key.get(), document.get()).into_bytes())
+    json::replace_field(item, "value", document.get())
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Reads the exports of other stores: `etcdctl get --prefix "" -w json` and `consul kv export`. The
-//! JSON is streamed one entry at a time.
+//! Reads the exports of other stores: `etcdctl get --prefix "" -w json` and `consul kv export` or
+//! its HTTP API. The JSON is streamed one entry at a time.
 
 use anyhow::{Context, bail, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -14,7 +14,8 @@ use super::{
 use crate::{limits::IMPORT_BATCH_ITEMS_MAX, wording};
 
 const NOT_ETCD: &str = "the input is not the JSON output of `etcdctl get --prefix \"\" -w json`";
-const NOT_CONSUL: &str = "the input is not the JSON output of `consul kv export`";
+const NOT_CONSUL: &str =
+    "the input is not the JSON output of `consul kv export` or of Consul's `?recurse`";
 const LEASE_DROPPED_WARNING: &str =
     "had a lease, which was dropped because etcdctl does not export its expiry time";
 
@@ -54,8 +55,7 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
             )?;
             // Check for missing values now, because the first batch is full and is about to be
             // sent.
-            if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && batcher.stops_on_invalid()
-            {
+            if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && !batcher.skips_invalid() {
                 handle_missing_values(batcher, entries)?;
             }
         }
@@ -94,7 +94,7 @@ pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> a
 /// omits all values, and importing those as empty would overwrite existing data.
 fn handle_missing_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> {
     let entries = wording::entries(entries);
-    if batcher.stops_on_invalid() {
+    if !batcher.skips_invalid() {
         bail!(
             "the input has {entries} but no values; export again without --keys-only, or use \
              --skip-invalid to store empty values"

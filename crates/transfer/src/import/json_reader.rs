@@ -3,10 +3,11 @@
 
 use std::io::{self, BufRead};
 
+use kvstore_types::json_fault;
 use serde_json::value::RawValue;
 
 use super::array::{ArrayScanner, ScanResult};
-use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
+use crate::{json, limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JsonReadError {
@@ -20,6 +21,8 @@ pub(super) struct JsonReader<'r> {
     reader: &'r mut dyn BufRead,
     value: Vec<u8>,
     line: u64,
+    /// The number of characters that have been consumed in the current line.
+    column: usize,
     /// Whether an object or array was just opened, so that no comma is expected before the next
     /// element.
     is_first: bool,
@@ -30,7 +33,7 @@ impl<'r> JsonReader<'r> {
         let beginning = reader.fill_buf().map_err(JsonReadError::Read)?;
         let bom_len = beginning.len() - strip_bom(beginning).len();
         reader.consume(bom_len);
-        Ok(Self { reader, value: Vec::new(), line: 1, is_first: false })
+        Ok(Self { reader, value: Vec::new(), line: 1, column: 0, is_first: false })
     }
 
     /// Returns the current line number.
@@ -44,8 +47,10 @@ impl<'r> JsonReader<'r> {
         loop {
             match self.reader.fill_buf().map_err(JsonReadError::Read)?.first().copied() {
                 Some(byte) if byte.is_ascii_whitespace() => {
-                    self.line += u64::from(byte == b'\n');
-                    self.reader.consume(1);
+                    self.consume_byte();
+                    if byte == b'\n' {
+                        (self.line, self.column) = (self.line + 1, 0);
+                    }
                 }
                 next => return Ok(next),
             }
@@ -101,14 +106,18 @@ impl<'r> JsonReader<'r> {
                 break;
             }
         }
-        let first_line = self.line;
+        let (first_line, columns_before) = (self.line, self.column);
         self.line += memchr::memchr_iter(b'\n', &self.value).count() as u64;
         let text = str::from_utf8(&self.value)
             .map_err(|_| self.syntax_error("invalid UTF-8; save the file as UTF-8"))?;
+        self.column = match text.rsplit_once('\n') {
+            Some((_, last_line)) => last_line.chars().count(),
+            None => columns_before + text.chars().count(),
+        };
         serde_json::from_str::<&RawValue>(text).map(RawValue::get).map_err(|error| {
             JsonReadError::Syntax {
                 line: first_line + error.line().saturating_sub(1) as u64,
-                reason: error.to_string().split(" at line ").next().unwrap_or_default().to_owned(),
+                reason: describe(text, &error, columns_before),
             }
         })
     }
@@ -125,7 +134,7 @@ impl<'r> JsonReader<'r> {
     fn has_next(&mut self, closing: u8) -> Result<bool, JsonReadError> {
         let is_first = std::mem::take(&mut self.is_first);
         if self.peek()? == Some(closing) {
-            self.reader.consume(1);
+            self.consume_byte();
             return Ok(false);
         }
         if !is_first {
@@ -137,12 +146,20 @@ impl<'r> JsonReader<'r> {
     fn expect(&mut self, expected: u8) -> Result<(), JsonReadError> {
         match self.peek()? {
             Some(byte) if byte == expected => {
-                self.reader.consume(1);
+                self.consume_byte();
                 Ok(())
             }
-            Some(_) => Err(self.syntax_error(&format!("expected `{}`", char::from(expected)))),
+            Some(_) => {
+                let (expected, column) = (char::from(expected), self.column + 1);
+                Err(self.syntax_error(&format!("expected `{expected}` at column {column}")))
+            }
             None => Err(self.syntax_error(TRUNCATED)),
         }
+    }
+
+    fn consume_byte(&mut self) {
+        self.reader.consume(1);
+        self.column += 1;
     }
 
     fn syntax_error(&self, reason: &str) -> JsonReadError {
@@ -151,3 +168,14 @@ impl<'r> JsonReader<'r> {
 }
 
 const TRUNCATED: &str = "unexpected EOF: the input may be truncated";
+
+/// Describes a syntax error in a value that starts after `columns_before` characters of its line.
+fn describe(value: &str, error: &serde_json::Error, columns_before: usize) -> String {
+    let columns_before = if error.line() > 1 { 0 } else { columns_before };
+    let place = |before: &str| format!("column {}", columns_before + before.chars().count() + 1);
+    json::non_finite_number(value, error, place).unwrap_or_else(|| {
+        let line = value.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
+        let before = line.as_bytes().get(..error.column().saturating_sub(1)).unwrap_or_default();
+        format!("{} at {}", json_fault(error), place(&String::from_utf8_lossy(before)))
+    })
+}

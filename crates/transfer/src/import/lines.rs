@@ -3,16 +3,22 @@
 use anyhow::Context;
 use kvstore_client::{ImportLine, Lines};
 use kvstore_storage::{Clock, SystemClock};
+use kvstore_types::MediaType;
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::value::RawValue;
 
 use super::{
     append::{is_append_line, parse_append_line},
     batcher::{Batcher, ParsedLine, SourceRecord},
     input::ImportInput,
     losses::{TTL_CLAMPED, UNKNOWN_FIELDS},
-    other_items::{TranslateError, TranslatedItem, translate},
+    other_items::{ConsulItem, TranslateError, TranslatedItem, translate},
     record_splitter::{RecordSplitter, SplitResult},
 };
-use crate::{json::RawFields, limits::IMPORT_LINE_BYTES_MAX};
+use crate::{
+    json::{self, RawFields},
+    limits::IMPORT_LINE_BYTES_MAX,
+};
 
 /// Passes every line or item to the batcher.
 ///
@@ -25,6 +31,7 @@ pub(super) fn read(
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
     let mut splitter = RecordSplitter::new(input.reader());
+    let mut starts_with_consul = None;
     loop {
         json.clear();
         json.shrink_to(JSON_BUFFER_RETAINED_BYTES);
@@ -56,9 +63,20 @@ pub(super) fn read(
                 return Err(error);
             }
         };
+        if let ParsedLine::Item { key, .. } = &parsed {
+            let is_consul =
+                || str::from_utf8(splitter.text()).ok().and_then(ConsulItem::recognize).is_some();
+            if *starts_with_consul.get_or_insert_with(is_consul) && !is_consul() {
+                batcher.report_data_loss(NOT_CONSUL_WARNING, key);
+            }
+        }
         batcher.push(SourceRecord { raw: splitter.raw(), parsed, data_loss })?;
     }
 }
+
+/// Consul's values are base64, but an entry without its `flags` looks like an item with a string.
+const NOT_CONSUL_WARNING: &str =
+    "did not have the Consul format of the first entry, so the value was not decoded";
 
 /// If a long item grows the buffer beyond this size, the buffer is shrunk afterwards.
 const JSON_BUFFER_RETAINED_BYTES: usize = 1 << 20;
@@ -79,6 +97,9 @@ pub(super) fn parse_line<'a>(
         Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
         Ok(item) => {
             item.write_to(json);
+            if let Err(reason) = check_content_type(json) {
+                return (ParsedLine::Invalid(reason), None);
+            }
             let data_loss = item
                 .expires_earlier
                 .then_some(TTL_CLAMPED)
@@ -110,6 +131,14 @@ pub(super) fn parse_line<'a>(
                     Err(error) => (ParsedLine::Invalid(error.to_string()), None),
                 }
             }
+            Err(TranslateError::UnknownFormat) if resembles_consul(text) => (
+                ParsedLine::Invalid(
+                    "it resembles an entry from Consul, but has an unknown or invalid field; use \
+                     --format consul to ignore unknown fields"
+                        .into(),
+                ),
+                None,
+            ),
             Err(TranslateError::UnknownFormat) if is_row(text) => (
                 ParsedLine::Invalid(format!(
                     "{error}; to store each row as a document, specify the key field, for example \
@@ -117,10 +146,38 @@ pub(super) fn parse_line<'a>(
                 )),
                 None,
             ),
-            Err(TranslateError::UnknownFormat) => (ParsedLine::Invalid(error.to_string()), None),
+            Err(TranslateError::UnknownFormat) => {
+                let reason = syntax_error_cause(text).unwrap_or_else(|| error.to_string());
+                (ParsedLine::Invalid(reason), None)
+            }
             Err(TranslateError::Unsupported(reason)) => (ParsedLine::Unsupported(reason), None),
             Err(TranslateError::Invalid(reason)) => (ParsedLine::Invalid(reason), None),
         },
+    }
+}
+
+/// Checks an item's media type as the server does, so that a dry run finds the same errors.
+fn check_content_type(item: &[u8]) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct TypedItem<'a> {
+        #[serde(borrow)]
+        value: &'a RawValue,
+        content_type: Option<String>,
+    }
+    // Avoid parsing the most common items a second time.
+    if item.ends_with(br#","content_type":"application/json"}"#)
+        || memchr::memmem::find(item, br#""content_type""#).is_none()
+    {
+        return Ok(());
+    }
+    let TypedItem { value, content_type } =
+        serde_json::from_slice(item).map_err(|_| "content_type must be a string")?;
+    match content_type.as_deref().map(MediaType::new) {
+        Some(Err(error)) => Err(format!("invalid content_type: {error}")),
+        Some(Ok(kind)) if !kind.is_json() && !value.get().starts_with('"') => {
+            Err("the value must be a string unless content_type is application/json".into())
+        }
+        _ => Ok(()),
     }
 }
 
@@ -130,6 +187,32 @@ fn is_row(text: &[u8]) -> bool {
         .ok()
         .and_then(RawFields::parse)
         .is_some_and(|fields| fields.get("key").or(fields.get("value")).is_none())
+}
+
+fn resembles_consul(text: &[u8]) -> bool {
+    str::from_utf8(text)
+        .ok()
+        .and_then(RawFields::parse)
+        .is_some_and(|fields| fields.get("Key").and(fields.get("Flags")).is_some())
+}
+
+/// Names a common cause of invalid JSON, for which the parser's message would be unclear.
+fn syntax_error_cause(text: &[u8]) -> Option<String> {
+    let text = str::from_utf8(text).ok()?;
+    let error = serde_json::from_str::<IgnoredAny>(text).err()?;
+    if text.starts_with("```") {
+        return Some("Markdown backticks are not valid JSON".into());
+    }
+    if text.starts_with('#') || text.starts_with("//") {
+        return Some("JSON does not allow comments".into());
+    }
+    if text.contains("}\r{") {
+        return Some("its entries are separated by CR, but NDJSON needs LF or CRLF".into());
+    }
+    json::non_finite_number(text, &error, |before| match error.line() {
+        1 => format!("character {}", before.chars().count() + 1),
+        line => format!("line {line} of the item"),
+    })
 }
 
 fn too_long() -> String {

@@ -17,6 +17,7 @@ mod input;
 mod item;
 mod json_reader;
 mod key_display;
+mod key_prefix;
 mod lines;
 mod losses;
 mod objects;
@@ -25,10 +26,13 @@ mod outline;
 mod record_splitter;
 mod redis;
 mod redis_connection;
+mod repeated_keys;
 mod row_options;
 mod send;
 mod state;
+mod suspect_keys;
 mod table;
+mod unknown_format;
 
 use std::{
     path::PathBuf,
@@ -50,6 +54,7 @@ use self::{
     detect::{DetectedFormat, detect_format},
     input::ImportInput,
     json_reader::{JsonReadError, JsonReader},
+    key_prefix::KeyPrefix,
     state::ImportState,
 };
 pub use self::{
@@ -128,7 +133,8 @@ impl ImportOptions {
     ) -> anyhow::Result<ImportTotals> {
         let (read, total) = (source.bytes_read_counter(), source.total());
         let (sender, receiver) = mpsc::channel(2);
-        let batcher = self.batcher(sender, OnInvalid::Skip, &read);
+        let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Report };
+        let batcher = self.batcher(sender, on_invalid, &read);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
         dry_run::run(receiver, frontend, total).await
     }
@@ -208,6 +214,10 @@ impl ImportOptions {
         if self.detects_documents {
             batcher.detect_documents();
         }
+        if self.file.is_some() {
+            batcher.report_repeated_keys();
+        }
+        batcher.prefix = KeyPrefix(self.rows.prefix().to_owned());
         batcher
     }
 
@@ -252,7 +262,7 @@ impl ImportOptions {
         server: &str,
         file: Option<&ResumeFile>,
     ) -> anyhow::Result<(ImportState, bool)> {
-        let fresh = ImportState::new(server, self.with_metadata)?;
+        let fresh = ImportState::new(server, self.with_metadata, self.rows.prefix())?;
         if !self.resume {
             return Ok((fresh, false));
         }
@@ -263,7 +273,7 @@ impl ImportOptions {
         match ImportState::load(file)? {
             None => Ok((fresh, false)),
             Some(state) => {
-                state.check(server, self.with_metadata)?;
+                state.check(server, self.with_metadata, self.rows.prefix())?;
                 Ok((state, true))
             }
         }
@@ -346,7 +356,7 @@ fn read_input(
     let result = match format {
         DetectedFormat::Lines => return lines::read(input, lines, batcher),
         DetectedFormat::Csv(header) => {
-            return table::read(input.reader(), header, rows, lines, batcher);
+            return table::read(input, header, rows, lines, batcher);
         }
         DetectedFormat::IndentedItems => {
             objects::read_indented(&mut JsonReader::new(input.reader())?, lines, batcher)

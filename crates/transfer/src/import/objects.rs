@@ -7,10 +7,12 @@ use super::{
     batcher::{Batcher, ParsedLine, SourceRecord},
     json_reader::JsonReader,
     lines::parse_line,
+    suspect_keys::key_warning,
 };
 use crate::{
     json::{self, RawFields},
     table::number::is_number,
+    wording,
 };
 
 /// Passes every field of an object such as `{"hero": "batman"}` to the batcher as an entry.
@@ -21,7 +23,7 @@ pub(super) fn read_map(
 ) -> anyhow::Result<()> {
     json.open(b'{')?;
     while let Some(key) = json.next_field()? {
-        push_item(Ok(item(&key, json.value()?)), parse_mode(), batcher)?;
+        push_item(Ok((item(&key, json.value()?), None)), parse_mode(), batcher)?;
     }
     Ok(json.end()?)
 }
@@ -33,7 +35,7 @@ pub(super) fn read_indented(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     while json.peek()?.is_some() {
-        push_item(Ok(json::on_one_line(json.value()?)), parse_mode(), batcher)?;
+        push_item(Ok((json::on_one_line(json.value()?), None)), parse_mode(), batcher)?;
     }
     Ok(())
 }
@@ -42,7 +44,7 @@ pub(super) fn read_indented(
 pub(super) struct RowSource {
     /// The field that contains the key, as a name or a JSON pointer.
     pub(super) key: String,
-    pub(super) prefix: String,
+    pub(super) keeps_key_field: bool,
     /// The field that contains the rows, if the input consists of API response pages.
     pub(super) rows_field: Option<String>,
 }
@@ -55,7 +57,7 @@ pub(super) fn read_rows(
     parse_mode: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
-    batcher.report_repeated_keys();
+    let mut pages_without_rows = 0;
     let mut read_next = |json: &mut JsonReader<'_>| {
         if json.peek()? != Some(b'[') {
             return push_item(source.item(json.value()?), parse_mode(), batcher);
@@ -72,13 +74,20 @@ pub(super) fn read_rows(
             continue;
         };
         json.open(b'{')?;
+        let mut has_rows = false;
         while let Some(name) = json.next_field()? {
             if name == *rows_field {
+                has_rows = true;
                 read_next(json)?;
             } else {
                 json.value()?;
             }
         }
+        pages_without_rows += u64::from(!has_rows);
+    }
+    if let (Some(name), 1..) = (&source.rows_field, pages_without_rows) {
+        let pages = wording::counted(pages_without_rows, "page", "pages");
+        batcher.note(format!("skipped {pages} without the field {name:?}"))?;
     }
     Ok(())
 }
@@ -94,7 +103,7 @@ pub(super) fn key_path(key: &str) -> Vec<String> {
 }
 
 impl RowSource {
-    fn item(&self, row: &str) -> Result<String, String> {
+    fn item(&self, row: &str) -> Result<ItemWithWarning, String> {
         let name = &self.key;
         let key =
             key_path(name).iter().try_fold(row, |json, name| RawFields::parse(json)?.get(name));
@@ -106,27 +115,44 @@ impl RowSource {
         };
         match key {
             Some(key) if key.is_empty() => Err(format!("the field {name:?} is empty")),
-            Some(key) => Ok(item(&format!("{}{key}", self.prefix), &json::on_one_line(row))),
+            Some(key) => Ok((item(&key, &self.document(row)), key_warning(&key))),
             None => Err(format!(
                 "the field {name:?} is not a string or a number; specify a nested field, for \
                  example --key '/_id/$oid'"
             )),
         }
     }
+
+    fn document(&self, row: &str) -> String {
+        let row = json::on_one_line(row);
+        if self.keeps_key_field {
+            return row;
+        }
+        let (RawFields(fields), path) =
+            (RawFields::parse(&row).unwrap_or_default(), key_path(&self.key));
+        let others = fields.iter().filter(|(name, _)| path.first() != Some(name));
+        json::object(others.map(|(name, json)| (name.as_str(), json.get())))
+    }
 }
+
+/// The JSON of an item, and a warning about its key.
+type ItemWithWarning = (String, Option<&'static str>);
 
 fn item(key: &str, value: &str) -> String {
     format!("{{\"key\":{},\"value\":{value}}}", json::string(key))
 }
 
 fn push_item(
-    item: Result<String, String>,
+    item: Result<ItemWithWarning, String>,
     parse_mode: Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
     let (parsed, data_loss) = match item {
-        Ok(item) => parse_line(item.as_bytes(), parse_mode, &mut json),
+        Ok((item, warning)) => {
+            let (parsed, data_loss) = parse_line(item.as_bytes(), parse_mode, &mut json);
+            (parsed, data_loss.or(warning))
+        }
         Err(reason) => (ParsedLine::Invalid(reason), None),
     };
     batcher.push(SourceRecord::from_entry(parsed, data_loss))

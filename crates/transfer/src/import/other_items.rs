@@ -41,8 +41,7 @@ impl<'a> ForeignItem<'a> {
     fn parse(text: &'a str) -> Option<Self> {
         let deno = || serde_json::from_str(text).map(Self::Deno).ok();
         let redis_dump = || serde_json::from_str(text).map(Self::RedisDump).ok();
-        let is_consul = |entry: &ConsulItem| entry.flags.is_some() && entry.others.is_empty();
-        let consul = || serde_json::from_str(text).ok().filter(is_consul).map(Self::Consul);
+        let consul = || ConsulItem::recognize(text).map(Self::Consul);
         let cloudflare = || serde_json::from_str(text).map(Self::Cloudflare).ok();
         deno().or_else(redis_dump).or_else(consul).or_else(cloudflare)
     }
@@ -62,30 +61,49 @@ struct CloudflareItem<'a> {
     metadata: Option<&'a RawValue>,
 }
 
-/// An entry of `consul kv export`.
+/// An entry of `consul kv export`, or of Consul's HTTP API, which capitalizes the field names.
 #[derive(Deserialize)]
 #[serde(expecting = "an entry with a key and a value")]
 pub(super) struct ConsulItem {
+    #[serde(alias = "Key")]
     pub(super) key: String,
     /// The base64-encoded value.
+    #[serde(alias = "Value")]
     pub(super) value: Option<String>,
+    #[serde(alias = "Flags")]
     flags: Option<u64>,
+    #[serde(alias = "Namespace")]
     namespace: Option<String>,
+    #[serde(alias = "Partition")]
     partition: Option<String>,
+    #[serde(rename = "Session")]
+    session: Option<String>,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
 }
 
 impl ConsulItem {
+    /// Parses an entry that has flags and no fields that Consul does not write.
+    pub(super) fn recognize(text: &str) -> Option<Self> {
+        let is_index =
+            |name: &String| ["LockIndex", "CreateIndex", "ModifyIndex"].contains(&&**name);
+        serde_json::from_str(text)
+            .ok()
+            .filter(|entry: &Self| entry.flags.is_some() && entry.others.keys().all(is_index))
+    }
+
     /// Describes any data of this entry that an import cannot preserve.
     pub(super) fn data_loss(&self) -> Option<&'static str> {
         let is_non_default_scope = [&self.namespace, &self.partition]
             .into_iter()
             .flatten()
             .any(|name| !matches!(name.as_str(), "" | "default"));
-        is_non_default_scope.then_some(KEY_COLLISION).or_else(|| {
-            self.flags.is_some_and(|flags| flags != 0).then_some("had flags, which were dropped")
-        })
+        let has_flags = self.flags.is_some_and(|flags| flags != 0);
+        let is_locked = self.session.as_ref().is_some_and(|session| !session.is_empty());
+        is_non_default_scope
+            .then_some(KEY_COLLISION)
+            .or(has_flags.then_some("had flags, which were dropped"))
+            .or(is_locked.then_some("had a session lock, which was dropped"))
     }
 }
 

@@ -27,6 +27,8 @@ const ITEM_FIELDS: [&str; 20] = [
     "versionstamp",
     "namespace",
 ];
+/// The fields that identify an entry from Consul's HTTP API.
+const CONSUL_API_FIELDS: [&str; 3] = ["Key", "Value", "Flags"];
 const ETCD_FIELDS: [&str; 4] = ["header", "kvs", "count", "more"];
 /// Common pagination fields of API responses, in lowercase and without underscores.
 const PAGINATION_FIELDS: [&str; 12] = [
@@ -56,6 +58,8 @@ pub(super) struct ObjectOutline {
     /// Whether the object has the `append` field of a line with elements of a collection.
     has_append: bool,
     first_field_is_key_or_value: bool,
+    /// The number of fields that are among [`CONSUL_API_FIELDS`].
+    consul_api_fields: usize,
     has_items: bool,
     has_etcd_header_or_kvs: bool,
     has_paging: bool,
@@ -96,10 +100,11 @@ impl ObjectOutline {
         Ok(())
     }
 
-    /// Returns whether the object has `key` and either `value` or `append`. It may still be an
-    /// invalid item.
+    /// Returns whether the object has `key` and either `value` or `append`, or comes from Consul's
+    /// HTTP API. It may still be an invalid item.
     pub(super) const fn is_item(&self) -> bool {
-        self.has_key && (self.has_value || self.has_append)
+        (self.has_key && (self.has_value || self.has_append))
+            || self.consul_api_fields == CONSUL_API_FIELDS.len()
     }
 
     /// Returns whether the object could be an item that lacks `key` or `value`. It could also be a
@@ -142,6 +147,7 @@ impl ObjectOutline {
         self.first_field_is_key_or_value |=
             self.field_count == 0 && (self.has_key || self.has_value);
         self.field_count += 1;
+        self.consul_api_fields += usize::from(CONSUL_API_FIELDS.contains(&name));
         self.non_item_fields += u64::from(!ITEM_FIELDS.contains(&name));
         self.non_etcd_fields += u64::from(!ETCD_FIELDS.contains(&name));
         self.has_paging |=

@@ -7,6 +7,9 @@ pub struct RowOptions {
     /// The column, JSON member or JSON pointer that holds the key. If set, each row is stored as a
     /// JSON document.
     pub key: Option<String>,
+    /// Whether each document contains its key field. By default, a JSON row does and a CSV row does
+    /// not.
+    pub keeps_key_field: Option<bool>,
     /// Text that is prepended to every key.
     pub prefix: Option<String>,
     /// The columns whose cells are stored as numbers.

@@ -42,6 +42,9 @@ pub(super) struct ImportState {
     server: String,
     /// Whether entries are restored with their metadata.
     with_metadata: bool,
+    /// The text that is prepended to every key.
+    #[serde(default)]
+    key_prefix: String,
     /// The first stored range of the input. `tail` is the last one.
     head: Option<InputRange>,
     tail: Option<InputRange>,
@@ -73,7 +76,7 @@ pub(super) struct InputRange {
 }
 
 impl ImportState {
-    pub(super) fn new(server: &str, with_metadata: bool) -> anyhow::Result<Self> {
+    pub(super) fn new(server: &str, with_metadata: bool, key_prefix: &str) -> anyhow::Result<Self> {
         let random = getrandom::u64().map_err(|error| {
             anyhow!("cannot get random numbers from the operating system: {error}")
         })?;
@@ -82,6 +85,7 @@ impl ImportState {
             name: format!("import-{random:016x}"),
             server: server.to_owned(),
             with_metadata,
+            key_prefix: key_prefix.to_owned(),
             head: None,
             tail: None,
             applied_revision: 0,
@@ -179,9 +183,19 @@ impl ImportState {
         self.with_metadata
     }
 
-    /// Checks that the import is resumed with the same server and the same `--with-metadata`
-    /// setting.
-    pub(super) fn check(&self, server: &str, with_metadata: bool) -> anyhow::Result<()> {
+    /// Checks that the import is resumed with the same server, `--with-metadata` setting and prefix.
+    pub(super) fn check(
+        &self,
+        server: &str,
+        with_metadata: bool,
+        key_prefix: &str,
+    ) -> anyhow::Result<()> {
+        ensure!(
+            self.key_prefix == key_prefix,
+            "the interrupted import used --prefix {:?}; resume it the same way, or start over \
+             without --resume",
+            self.key_prefix
+        );
         ensure!(
             self.server == server,
             "the interrupted import used the server {}, not {server}; resume with that server, or \

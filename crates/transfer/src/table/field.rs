@@ -6,6 +6,7 @@ use serde_json::value::RawValue;
 use super::{
     csv_escape::{EscapedCell, is_convertible, unescape},
     number::{DecimalSeparator, is_number, is_quantity, is_reformatted, survives_spreadsheet},
+    number_reader::NumberReader,
     parse_boolean,
 };
 use crate::json;
@@ -42,10 +43,11 @@ pub(crate) fn to_cell(value: &str, decimal: DecimalSeparator) -> Option<FieldCel
 pub(crate) fn from_cell(
     cell: &str,
     hint: Option<&str>,
-    decimal: DecimalSeparator,
+    numbers: &NumberReader,
 ) -> Result<Option<String>, String> {
     if let Some(hint) = hint {
-        let is_unchanged = to_cell(hint, decimal).is_some_and(|written| written.text == cell);
+        let is_unchanged =
+            to_cell(hint, numbers.default).is_some_and(|written| written.text == cell);
         if is_unchanged || is_reformatted(cell, hint.trim_matches('"')) {
             return Ok(Some(hint.to_owned()));
         }
@@ -66,7 +68,7 @@ pub(crate) fn from_cell(
         })?;
         return Ok(Some(document.get().to_owned()));
     }
-    if let Some(number) = decimal.parse_number(&text)? {
+    if let Some(number) = numbers.parse(&text)? {
         return Ok(Some(number));
     }
     if is_convertible(&text) && !begins_with_date(&text) {

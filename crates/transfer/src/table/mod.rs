@@ -8,6 +8,7 @@
 pub(crate) mod csv_escape;
 pub(crate) mod field;
 pub(crate) mod number;
+pub(crate) mod number_reader;
 
 use self::number::DecimalSeparator;
 

@@ -29,28 +29,6 @@ impl DecimalSeparator {
     pub(crate) fn format_number(self, number: &str) -> String {
         number.replace('.', self.as_str())
     }
-
-    /// Converts a cell to a JSON number with the same digits. Returns `None` if the cell is not a
-    /// number.
-    ///
-    /// # Errors
-    /// Returns a message if the separator could be a thousands separator.
-    pub(crate) fn parse_number(self, cell: &str) -> Result<Option<String>, String> {
-        let cell = cell.trim();
-        let cell = cell.strip_prefix('+').unwrap_or(cell);
-        if is_ambiguous(cell) && !cell.contains(self.as_str()) {
-            return Err(format!(
-                "{cell} is ambiguous, because the separator could mark thousands or decimals; \
-                 save numbers without thousands separators, or set --decimal"
-            ));
-        }
-        let number = cell.replace(',', ".");
-        let number = match number.split_once('.') {
-            Some((sign @ ("" | "-"), decimals)) => format!("{sign}0.{decimals}"),
-            _ => number,
-        };
-        Ok(is_number(&number).then_some(number))
-    }
 }
 
 /// Returns whether a string is a valid JSON number.
@@ -116,7 +94,7 @@ pub(crate) fn is_rounded_integer(cell: &str) -> bool {
 }
 
 /// Returns whether the separator could mark either thousands or decimals, as in `1,234` or `1.234`.
-fn is_ambiguous(cell: &str) -> bool {
+pub(super) fn is_ambiguous(cell: &str) -> bool {
     let Some((integer_part, rest)) = cell.strip_prefix('-').unwrap_or(cell).split_once(['.', ','])
     else {
         return false;
@@ -128,7 +106,7 @@ fn is_ambiguous(cell: &str) -> bool {
         && rest.len() == 3
 }
 
-fn is_digits(text: &str) -> bool {
+pub(crate) fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|character| character.is_ascii_digit())
 }
 

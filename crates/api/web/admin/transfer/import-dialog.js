@@ -49,31 +49,33 @@ const Select = ({ id, label, value, choices, choose }) => html`<div>
 function KeyChoice({ examined: { isTable, form, keys, mayBeMap }, options, change }) {
   const own = form === "entries" ? [["", "key, with the value column as the value"]] : isTable ? [] : [["", "Choose…"]];
   const choices = [...own, ...(mayBeMap ? [["map", "Each field is an entry"]] : []), ...keys.map((key) => [`=${key}`, isTable && !own.length ? key : `${key}, with the row as a document`])];
-  const choose = (choice) => change({ isMap: choice === "map", key: choice?.startsWith("=") ? choice.slice(1) : undefined, numbers: [] });
+  const choose = (choice) => change({ isMap: choice === "map", ...(choice === "map" && { prefix: "" }), key: choice?.startsWith("=") ? choice.slice(1) : undefined, numbers: [] });
   const value = options.isMap ? "map" : options.key === undefined ? "" : `=${options.key}`;
   return html`<${Select} id="import-key" label="Key" value=${value} choices=${choices} choose=${choose} />`;
 }
 
-function Numbers({ names, options: { key, numbers }, change }) {
+function Numbers({ names, options: { key, keyField, numbers }, change }) {
   const toggle = (name) => change({ numbers: numbers.includes(name) ? numbers.filter((other) => other !== name) : [...numbers, name] });
   return html`<fieldset class="numbers"><legend>Numeric columns <span class="quiet">(other cells stay strings)</span></legend>
-    ${names.filter((name) => name !== key).map((name) => html`
+    ${names.filter((name) => name !== key || keyField === "keep").map((name) => html`
       <label><input type="checkbox" name="numbers" value=${name} checked=${numbers.includes(name)} onChange=${() => toggle(name)} /> ${name}</label>`)}
   </fieldset>`;
 }
 
 function Options({ examined, options, change, changeDelimiter }) {
   const { isTable, form, keys } = examined;
-  if (!isTable && form !== "rows") return null;
+  const keyFields = [["keep", "Keep it in the document"], ["drop", "Leave it out"]];
   const delimiters = [["", "Automatic"], [",", "Comma"], [";", "Semicolon"], ["\t", "Tab"], ["|", "Bar"]];
-  const decimals = [["", "Infer from the delimiter"], [".", "Point, 1.5"], [",", "Comma, 1,5"]];
+  const decimals = [["", "Automatic"], [".", "Point, 1.5"], [",", "Comma, 1,5"]];
   return html`<div class="columns">
-      ${form !== "columns" && html`<${KeyChoice} examined=${examined} options=${options} change=${change} />`}
-      ${!options.isMap && html`<div>
+      ${(form === "rows" || form === "entries") && html`<${KeyChoice} examined=${examined} options=${options} change=${change} />`}
+      <div>
         <label for="import-prefix">Key prefix</label>
         <input id="import-prefix" class="code" value=${options.prefix} onInput=${(event) => change({ prefix: event.target.value })} maxlength="254"
           spellcheck=${false} autocomplete="off" />
-      </div>`}
+      </div>
+      ${options.key !== undefined && html`
+        <${Select} id="import-key-field" label="Key field" value=${options.keyField ?? (isTable ? "drop" : "keep")} choices=${keyFields} choose=${(keyField) => change({ keyField })} />`}
       ${isTable && html`
         <${Select} id="import-delimiter" label="Separator" value=${options.delimiter} choices=${delimiters} choose=${changeDelimiter} />
         <${Select} id="import-decimal" label="Decimal separator" value=${options.decimal} choices=${decimals} choose=${(decimal) => change({ decimal })} />`}

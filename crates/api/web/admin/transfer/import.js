@@ -4,12 +4,13 @@ import { Items, quoted } from "./items.js";
 import { formOfJson, readJson } from "./json-import.js";
 import { findHeader, likelyNames } from "./table-header.js";
 import { readTable } from "./table-import.js";
+import { resembledFormat, startsWithSection, unknownFormat } from "./unknown-format.js";
 
 /** Files that are no text, by their first bytes. */
 const SIGNATURES = [
   [/^PK\x03\x04/u, "a workbook, or another ZIP archive: save the sheet as “CSV UTF-8”, or unpack it"],
   [/^\xd0\xcf\x11\xe0/u, "a workbook: save the sheet as “CSV UTF-8”"],
-  [/^(?:REDIS0|VALKEY0)/u, "a Redis or Valkey dump: load it into a server, and run kvstore import --from-redis URL"],
+  [/^(?:REDIS0|VALKEY0)/u, "a Redis or Valkey dump: use kvstore import on the command line"],
   [/^SQLite format 3\0/u, "a SQLite database: export a table with sqlite3 -csv -header, and import that"],
   [/^(?:\x1f\x8b|\x28\xb5\x2f\xfd)/u, "compressed: unpack it"],
 ];
@@ -35,26 +36,26 @@ export function decode(bytes) {
 export function examine(text, fileName, { delimiter } = {}) {
   if (!text.trim()) throw new Error("The file is empty.");
   const header = findHeader(text, { delimiter });
-  if (/^\s*[{[]/u.test(text) && !(header && /\.[ct]sv$/iu.test(fileName))) return formOfJson(text, fileName);
+  if (/^\s*[{[]/u.test(text) && !startsWithSection(text) && !(header && /\.[ct]sv$/iu.test(fileName))) return formOfJson(text, fileName);
   // Lines of JSON below something else are no table, though they have commas.
   if (!header && /^[{[]\s*["{]/mu.test(text.slice(0, 10_000))) return formOfJson(text, fileName);
-  const keys = header?.names.filter(Boolean) ?? likelyNames(text, { delimiter });
-  const question = keys.length ? "Choose the column that contains the keys." : "The file is neither JSON nor CSV with a header of at least two columns.";
+  // A title may contain a bar too, but then the next row has none.
+  const hasBars = !delimiter && /^[^,;\t\r\n|]*\|[^,;\t\r\n]*(?:\s*$|[\r\n]+[^\r\n|]*\|)/u.test(text.slice(0, 10_000));
+  const resembled = header ? undefined : resembledFormat(text) ?? (hasBars ? "CSV with the delimiter '|'" : undefined);
+  const keys = resembled ? [] : header?.names.filter(Boolean) ?? likelyNames(text, { delimiter });
+  const question = keys.length ? "Choose the column that contains the keys." : unknownFormat(resembled);
   return { isTable: true, form: header?.kind ?? "rows", keys, question };
 }
 
 /**
- * The entries of a text that was examined: `{all, warnings}`. Options are `key`, `prefix`, `isMap` for JSON, and `numbers`, `delimiter`
+ * The entries of a text that was examined: `{all, warnings}`. Options are `key`, `keyField`, `prefix`, `isMap` for JSON, and `numbers`, `delimiter`
  * and `decimal` for tables. It throws at the first fault, with its place.
  */
 export function read(text, examined, options) {
   if (examined.form === "rows" && options.key === undefined && !options.isMap) throw new Error(examined.question);
-  const [items, notes] = [new Items(), []];
-  if (examined.isTable) {
-    const header = findHeader(text, options);
-    if (!header) throw new Error(`The file has no column ${quoted(options.key)}.`);
-    if (header.row > 1) notes.push(`The header is in row ${header.row}, so the rows before it are skipped.`);
-    readTable(text, header, options, items);
-  } else readJson(examined, options, items);
+  const items = new Items(options.prefix);
+  const header = examined.isTable && findHeader(text, options);
+  if (examined.isTable && !header) throw new Error(examined.keys.length ? `The file has no column ${quoted(options.key)}.` : examined.question);
+  const notes = header ? readTable(text, header, options, items) : readJson(examined, options, items);
   return { all: items.all, warnings: [...notes, ...items.warnings] };
 }

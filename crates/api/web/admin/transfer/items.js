@@ -4,6 +4,8 @@ import { isAppendLine, parseAppendLine } from "../collections/append-lines.js";
 import { mistake, object } from "../json.js";
 
 const KEY_CHARS_MAX = 255;
+const EXAMPLES_MAX = 5;
+const EXAMPLE_CHARS_MAX = 60;
 const TTL_SECONDS_MAX = 315_360_000;
 export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", "version", "revision", "created_at", "updated_at"];
 
@@ -32,10 +34,11 @@ function string(entry, name) {
   return JSON.parse(json);
 }
 
-function checkedKey(entry) {
-  const key = string(entry, "key");
-  if (!key) throw new Error("the key is empty");
-  if (key.length > KEY_CHARS_MAX && [...key].length > KEY_CHARS_MAX) throw new Error(`the key has more than ${KEY_CHARS_MAX} characters`);
+function checkedKey(entry, prefix) {
+  const given = string(entry, "key");
+  if (!given) throw new Error("the key is empty");
+  const key = prefix + given;
+  if (key.length > KEY_CHARS_MAX && [...key].length > KEY_CHARS_MAX) throw new Error(`${prefix && "with the prefix, "}the key has more than ${KEY_CHARS_MAX} characters`);
   if (key.includes("\0") || !key.isWellFormed()) throw new Error("the key contains a NUL character or an unpaired surrogate");
   return key;
 }
@@ -46,6 +49,52 @@ function checkEncoding(entry) {
   if (encoding !== "base64") throw new Error(`the encoding is ${quoted(encoding)}, but it must be "base64" or omitted`);
   const digits = string(entry, "value");
   if (digits === null || digits.length % 4 || !/^[A-Za-z\d+/]*={0,2}$/.test(digits)) throw new Error("the value is not base64");
+}
+
+/** @param {Map<string, string>} entry */
+function checkContentType(entry) {
+  const type = string(entry, "content_type");
+  if (type === null) return;
+  if (!/^[ -~]{1,255}$/u.test(type) || type !== type.trim() || !type.includes("/")) throw new Error("invalid content_type; it must be a media type such as text/plain");
+  if (!/^application\/json\s*(?:;|$)/iu.test(type) && !entry.get("value").startsWith('"')) throw new Error("the value must be a string unless content_type is application/json");
+}
+
+/**
+ * Returns a warning if the exporting program has probably changed the key of a row.
+ * @param {string} key
+ * @returns {string | false}
+ */
+export function keyWarning(key) {
+  if (/^(?:null|nan|\\n|#n\/a)$/iu.test(key)) return "had a key that looks like a placeholder for a missing value, which was kept as written";
+  return /^-?\d+(?:[.,]00?|(?:[.,]\d+)?e\+\d+)$/iu.test(key) && "had a key that looks like an integer in floating-point notation, which was kept as written";
+}
+
+/** Counts the occurrences of each warning, and keeps the first few examples. */
+export class Tally {
+  /** @type {Map<string, {count: number, examples: string[]}>} */
+  #counts = new Map();
+
+  /**
+   * @param {string} text
+   * @param {string} [example]
+   */
+  add(text, example) {
+    const found = this.#counts.get(text) ?? { count: 0, examples: [] };
+    this.#counts.set(text, found);
+    found.count += 1;
+    if (example && found.examples.length < EXAMPLES_MAX) found.examples.push(example);
+  }
+
+  /**
+   * @param {(count: string, text: string) => string} describe
+   * @returns {string[]}
+   */
+  sentences(describe) {
+    return [...this.#counts].map(([text, { count, examples }]) => {
+      const more = count > examples.length ? ` and ${(count - examples.length).toLocaleString("en")} more` : "";
+      return `${describe(count.toLocaleString("en"), text)}${examples.length ? `: ${examples.join(", ")}${more}` : ""}.`;
+    });
+  }
 }
 
 /** The seconds of a time to live, in any form that spreadsheets give them: `3600`, `3600.0`, `"3600"`. */
@@ -59,9 +108,17 @@ export class Items {
   /** By key: `{key, place, json, expiresAt}`. Of two with one key the later counts. A collection in lines has `appends`, and may have no `json`. */
   #items = new Map();
   /** How many entries each warning is of. */
-  #warnings = new Map();
+  #warnings = new Tally();
+  #seen = new Set();
+  #lastCollection;
+  #prefix;
   /** The keys of expired collections, so that each is counted once. */
   #expired = new Set();
+
+  /** @param {string} prefix The text that is prepended to every key. */
+  constructor(prefix = "") {
+    this.#prefix = prefix;
+  }
 
   get all() {
     return [...this.#items.values()];
@@ -69,12 +126,23 @@ export class Items {
 
   /** Sentences, each with its count. */
   get warnings() {
-    return [...this.#warnings].map(([text, count]) => `${count.toLocaleString("en")} ${count === 1 ? "entry" : "entries"} ${text}.`);
+    return this.#warnings.sentences((count, text) => `${count} ${count === "1" ? "entry" : "entries"} ${text}`);
   }
 
-  /** Counts one more entry of which this is to be said. */
-  warn(text) {
-    if (text) this.#warnings.set(text, (this.#warnings.get(text) ?? 0) + 1);
+  /** Counts one more entry of which this is to be said. The key has no prefix yet. */
+  warn(text, key) {
+    if (!text) return;
+    const whole = `${this.#prefix}${key}`;
+    this.#warnings.add(text, key && quoted(whole.length > EXAMPLE_CHARS_MAX ? `${whole.slice(0, EXAMPLE_CHARS_MAX)}…` : whole));
+  }
+
+  /**
+   * @param {string} key
+   * @param {boolean} replaces
+   */
+  #checkRepetition(key, replaces) {
+    if (this.#seen.has(key)) this.warn(replaces ? "replaced an earlier row with the same key" : "repeated the key of an earlier row", key.slice(this.#prefix.length));
+    this.#seen.add(key);
   }
 
   /** Adds a key with the JSON of its value. */
@@ -91,25 +159,30 @@ export class Items {
     const missing = ["key", "value"].find((name) => !entry.has(name));
     if (missing) throw new Error(`it has no ${quoted(missing)}`);
     this.#checkMembers(entry);
-    const key = checkedKey(entry);
+    const key = checkedKey(entry, this.#prefix);
     checkEncoding(entry);
+    checkContentType(entry);
     const { ttl, expiresAt } = this.#expiry(entry);
-    if (expiresAt <= Date.now()) {
+    const hasExpired = expiresAt <= Date.now();
+    this.#checkRepetition(key, !hasExpired);
+    if (hasExpired) {
+      this.#items.delete(key);
       this.warn("had expired, and will not be stored");
       return;
     }
-    const kept = ["key", "value"].map((name) => [name, entry.get(name)]);
+    const kept = [["key", quoted(key)], ["value", entry.get("value")]];
     for (const name of ["encoding", "content_type"]) if (string(entry, name) !== null) kept.push([name, entry.get(name)]);
     if (ttl) kept.push(["ttl", String(ttl)]);
-    if (this.#items.has(key)) this.warn("repeated the key of an earlier row, whose value is overwritten");
     this.#items.set(key, { key, place, json: object(kept), expiresAt });
   }
 
   /** Adds a line with elements of a collection. */
   #append(entry, place) {
     const { json, replaces } = parseAppendLine(entry);
-    const key = checkedKey(entry);
+    const key = checkedKey(entry, this.#prefix);
     const { ttl, expiresAt = ttl && Date.now() + 1000 * ttl } = this.#expiry(entry);
+    if (replaces && key !== this.#lastCollection) this.#checkRepetition(key, !(expiresAt <= Date.now()));
+    this.#lastCollection = key;
     if (replaces) this.#items.delete(key);
     if (expiresAt <= Date.now()) {
       if (!this.#expired.has(key)) this.warn("had expired, and will not be stored");

@@ -3,10 +3,11 @@
 // The whole file is read before its form is judged, and no form is guessed from one member: where two are possible, the user chooses.
 
 import { isAppendLine } from "../collections/append-lines.js";
-import { documents, elements, members, withoutLineBreaks } from "../json.js";
-import { at, ITEM_MEMBERS, quoted } from "./items.js";
+import { documents, elements, memberList, members, object, withoutLineBreaks } from "../json.js";
+import { counted } from "../words.js";
+import { at, ITEM_MEMBERS, keyWarning, quoted } from "./items.js";
 import { isNumber } from "./numbers.js";
-import { entriesOfEtcd, fromEtcd, isOfEtcd, OTHER_MEMBERS, translated } from "./other-stores.js";
+import { entriesOfEtcd, fromEtcd, isOfConsulApi, isOfEtcd, isRedisDumpObject, OTHER_MEMBERS, translated } from "./other-stores.js";
 
 /** What APIs put beside the rows of a page, in small letters and without underscores. */
 const OF_PAGES = ["page", "perpage", "count", "total", "totalitems", "totalcount", "totalrows", "offset", "hasmore", "next", "nextcursor", "nextpagetoken"];
@@ -15,7 +16,7 @@ const KEY_CHOICES_MAX = 100;
 const KEY_DEPTH_MAX = 3;
 
 const isObject = (json) => json.startsWith("{");
-const isItem = (entry) => (entry.has("key") && entry.has("value")) || isAppendLine(entry);
+const isItem = (entry) => (entry.has("key") && entry.has("value")) || isAppendLine(entry) || isOfConsulApi(entry);
 const foreignMembers = (entry) => [...entry.keys()].filter((name) => !ITEM_MEMBERS.includes(name) && !OTHER_MEMBERS.includes(name));
 const numbered = (list) => list.map((json, index) => ({ json, place: `Item ${index + 1}` }));
 
@@ -68,41 +69,72 @@ export function formOfJson(text, fileName) {
   const first = isObject(json) ? members(json) : new Map();
   const isBatch = first.size === 1 && first.get("items")?.startsWith("[");
   if (parts.length > 1 || !isObject(json) || isBatch || isItem(first)) {
-    const objects = objectsOf(parts, isBatch ? "items" : isItem(first) ? undefined : rowsOfPage(first));
+    const within = isBatch ? "items" : isItem(first) ? undefined : rowsOfPage(first);
+    const objects = objectsOf(parts, within);
+    const lacking = within === undefined ? 0 : parts.filter((part) => isObject(part.json) && !members(part.json).has(within)).length;
+    const notes = lacking ? [`Skipped ${counted(lacking, "page", "pages")} without the field ${quoted(within)}.`] : [];
     const entry = objects.length && isObject(objects[0].json) ? members(objects[0].json) : null;
-    if (!entry || isItem(entry) || (resemblesItem(entry) && !foreignMembers(entry).length)) return { form: "items", objects };
+    if (!entry || isItem(entry) || (resemblesItem(entry) && !foreignMembers(entry).length)) return { form: "items", objects, notes };
     const mayBeMap = Boolean(isBatch) && parts.length === 1;
-    return { ...ofRows(objects, "The file has rows without “key” and “value”. Choose the field that contains the key.", mayBeMap), whole: first };
+    return { ...ofRows(objects, "The file has rows without “key” and “value”. Choose the field that contains the key.", mayBeMap), whole: json, notes };
   }
   if (isOfEtcd(first)) return { form: "etcd", objects: numbered(entriesOfEtcd(first)) };
+  if (isRedisDumpObject(first)) {
+    const question = "The file looks like a Redis dump, so use kvstore import on the command line. If it is not a dump, choose “Each field is an entry”.";
+    return { form: "rows", question, mayBeMap: true, keys: [], whole: json };
+  }
   const within = rowsOfPage(first);
   const isLines = /\.(?:ndjson|jsonl)$/iu.test(fileName) && !json.includes("\n");
   const other = within !== undefined ? `a page with rows in ${quoted(within)}` : (resemblesItem(first) || isLines) && "a single row";
-  if (!other) return { form: "map", whole: first };
-  return { ...ofRows(objectsOf(parts, within), `The file may be an object of keys and values, or ${other}. Choose where the keys are.`, true), whole: first };
+  if (!other) return { form: "map", whole: json };
+  return { ...ofRows(objectsOf(parts, within), `The file may be an object of keys and values, or ${other}. Choose where the keys are.`, true), whole: json };
 }
 
+const keyPath = (key) => (key.startsWith("/") ? key.slice(1).split("/").map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~")) : [key]);
+
 function keyOfRow(json, key) {
-  const path = key.startsWith("/") ? key.slice(1).split("/").map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~")) : [key];
-  const found = path.reduce((within, name) => (within && isObject(within) ? members(within).get(name) : undefined), json);
+  const found = keyPath(key).reduce((within, name) => (within && isObject(within) ? members(within).get(name) : undefined), json);
   if (!found) throw new Error(`the row has no field ${quoted(key)}`);
   if (found === '""') throw new Error(`the field ${quoted(key)} is empty`);
   if (!isNumber(found) && !found.startsWith('"')) throw new Error(`the field ${quoted(key)} is neither a string nor a number`);
   return isNumber(found) ? found : JSON.parse(found);
 }
 
-/** Adds the entries of a file in this form to `items`. Rows need the option `key`, or `isMap`, and take `prefix`. */
-export function readJson({ form, objects, whole }, { key, prefix = "", isMap }, items) {
-  if (form === "map" || isMap) {
-    for (const [name, json] of whole) at(`Key ${quoted(name)}`, () => items.put(name, json, `Key ${quoted(name)}`));
-    return;
+/** The fields of an item. A repeated field is an error, because one of its values would be lost. */
+function fieldsOfItem(json) {
+  const fields = new Map();
+  for (const [name, value] of memberList(json)) {
+    if (fields.has(name)) throw new Error(`it has the duplicate field ${quoted(name)}`);
+    fields.set(name, value);
   }
+  return fields;
+}
+
+/** Adds the entries of a file in this form to `items`, and returns warnings about the file. Rows need the option `key`, or `isMap`, and take `keyField`. */
+export function readJson({ form, objects, whole, notes = [] }, { key, keyField, isMap }, items) {
+  if (form === "map" || isMap) {
+    for (const [name, json] of memberList(whole)) at(`Key ${quoted(name)}`, () => items.put(name, json, `Key ${quoted(name)}`));
+    return [];
+  }
+  const [dropped, ...nested] = form === "rows" && keyField === "drop" ? keyPath(key) : [];
+  if (nested.length) throw new Error("The import cannot remove a nested field, so keep the key field.");
+  let startsWithConsul;
   const add = (json, place) => {
     if (!isObject(json)) throw new Error("it is not a JSON object");
-    if (form === "rows") return items.put(prefix + keyOfRow(json, key), withoutLineBreaks(json), place);
-    const { entry, loses } = (form === "etcd" ? fromEtcd : translated)(members(place.startsWith("Line") ? withoutLineBreaks(json) : json));
-    items.warn(loses);
-    return items.add(entry, place);
+    if (form === "rows") {
+      const [name, row] = [keyOfRow(json, key), withoutLineBreaks(json)];
+      items.warn(keyWarning(name), name);
+      items.put(name, dropped === undefined ? row : object(memberList(row).filter(([field]) => field !== dropped)), place);
+      return;
+    }
+    const { entry, loses, isConsul = false } = (form === "etcd" ? fromEtcd : translated)(fieldsOfItem(place.startsWith("Line") ? withoutLineBreaks(json) : json));
+    items.add(entry, place);
+    startsWithConsul ??= isConsul;
+    const isUndecoded = startsWithConsul && !isConsul && !isAppendLine(entry);
+    for (const warning of [loses, isUndecoded && "did not have the Consul format of the first entry, so the value was not decoded"]) {
+      if (warning) items.warn(warning, JSON.parse(entry.get("key")));
+    }
   };
   for (const { json, place } of objects) at(place, () => add(json, place));
+  return notes;
 }

@@ -3,7 +3,7 @@
 import { mistake, withoutLineBreaks } from "../json.js";
 import { guardJson, guardLiteral, guardText, isConvertible, unguarded } from "./guards.js";
 import { readTime } from "./items.js";
-import { isAmount, isNumber, isPlain, isRespelling, readBoolean, readNumber } from "./numbers.js";
+import { isAmount, isNumber, isPlain, isRespelling, readBoolean } from "./numbers.js";
 
 const AS_TEXT = "start the cell with an apostrophe to store a string";
 
@@ -19,8 +19,8 @@ export function writeMember(json, decimal) {
 }
 
 /** The JSON of a cell; null where the document has no such member. It throws where the cell has no certain meaning. */
-export function readMember(cell, note, decimal) {
-  if (note !== undefined && (writeMember(note, decimal)?.text === cell || isRespelling(cell, note.replaceAll('"', "")))) return note;
+export function readMember(cell, note, numbers) {
+  if (note !== undefined && (writeMember(note, numbers.default)?.text === cell || isRespelling(cell, note.replaceAll('"', "")))) return note;
   if (!cell) return null;
   const text = unguarded(cell);
   if (cell.startsWith("'") || note?.startsWith('"')) return JSON.stringify(text);
@@ -29,7 +29,7 @@ export function readMember(cell, note, decimal) {
     if (wrong) throw new Error(`it is not JSON: ${wrong.message}; ${AS_TEXT}`);
     return text.trim();
   }
-  const scalar = readBoolean(text) ?? readNumber(text, decimal);
+  const scalar = readBoolean(text) ?? numbers.read(text);
   if (scalar) return scalar;
   if (isConvertible(text) && !readTime(text.slice(0, 10))) {
     throw new Error(`${JSON.stringify(text)} may be a number that a spreadsheet has converted; write the number, or ${AS_TEXT}`);

@@ -21,14 +21,50 @@ export const isPlain = (number) => digits(number) <= PLAIN_DIGITS_MAX && !/^-0$|
 /** The decimal sign of a table, unless one is given. */
 export const decimalOf = (delimiter, given) => given || (delimiter === ";" ? "," : ".");
 
-/** A cell as a JSON number with the same digits; null where it is no number. */
-export function readNumber(cell, decimal) {
-  const text = cell.trim().replace(/^\+/u, "");
-  if (isAmbiguous(text) && !text.includes(decimal)) {
-    throw new Error(`${text} is ambiguous; save numbers without a thousands separator, or choose the decimal separator`);
+const SEPARATOR_NAMES = { ".": "point", ",": "comma" };
+const NUMBER_SHOWN_CHARS = 30;
+
+/** Reads the numbers of a file with one decimal separator, by the rules of `crates/transfer/src/table/number_reader.rs`. */
+export class NumberReader {
+  /** While this is set, an ambiguous number does not decide the separator. */
+  isProbing = true;
+  /** @type {{separator: string, reason: string} | undefined} */
+  decision;
+  /** @type {string | undefined} */
+  warning;
+
+  /**
+   * @param {string} delimiter
+   * @param {"." | "," | undefined} chosen
+   */
+  constructor(delimiter, chosen) {
+    this.default = decimalOf(delimiter, chosen);
+    if (chosen) this.decision = { separator: chosen, reason: `you chose a decimal ${SEPARATOR_NAMES[chosen]}` };
   }
-  const number = text.replaceAll(",", ".").replace(/^(-?)\./u, "$10.");
-  return isNumber(number) ? number : null;
+
+  /**
+   * Returns a cell as a JSON number with the same digits, or null if it is not a number. Throws if it has the wrong separator.
+   * @param {string} cell
+   * @returns {string | null}
+   */
+  read(cell) {
+    const text = cell.trim().replace(/^\+/u, "");
+    const number = text.replaceAll(",", ".").replace(/^(-?)\./u, "$10.");
+    if (!isNumber(number)) return null;
+    const [separator] = /[.,]/u.exec(text) ?? [];
+    if (!separator || separator === this.decision?.separator) return number;
+    const [name, shown] = [SEPARATOR_NAMES[separator], text.length > NUMBER_SHOWN_CHARS ? `${text.slice(0, NUMBER_SHOWN_CHARS)}…` : text];
+    if (this.decision) {
+      throw new Error(`${shown} contains a ${name}, but ${this.decision.reason}; save all numbers with the same decimal separator and without thousands separators`);
+    }
+    if (isAmbiguous(text)) {
+      if (this.isProbing) return number;
+      if (separator !== this.default) throw new Error(`${text} is ambiguous; save numbers without a thousands separator, or choose the decimal separator`);
+      this.warning = `${text} is ambiguous and was read with a decimal ${name}. If the ${name} marks thousands, save numbers without it.`;
+    }
+    this.decision = { separator, reason: `the number ${shown} has a decimal ${name}` };
+    return number;
+  }
 }
 
 /** Whether a cell is what a spreadsheet makes of this number of JSON, and not another number that a person entered. */

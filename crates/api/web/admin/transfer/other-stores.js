@@ -6,6 +6,10 @@ import { quoted } from "./items.js";
 
 const KEYS_MEET = "had a key that can collide with other keys in this store, in which case the last entry wins";
 const BASE64 = ["encoding", '"base64"'];
+const REDIS_TYPES = ["string", "list", "set", "zset", "hash", "stream"];
+/** The names that Consul's HTTP API uses for the fields of an export, and those that it adds. */
+const CONSUL_API_NAMES = ["Key", "Value", "Flags", "Namespace", "Partition", "Session", "LockIndex", "CreateIndex", "ModifyIndex"];
+const REDIS_ADVICE = "use kvstore import on the command line, because the data browser imports only strings of database 0";
 const DENO_SCALARS = ["string", "bigint", "KvU64", "number", "boolean", "null"];
 
 const parsed = (entry, name) => JSON.parse(entry.get(name) ?? "null");
@@ -20,14 +24,19 @@ function cloudflare(entry) {
 function consul(entry) {
   const isElsewhere = ["namespace", "partition"].some((name) => (parsed(entry, name) || "default") !== "default");
   const item = [["key", entry.get("key")], ["value", quoted(parsed(entry, "value") ?? "")], BASE64];
-  return { item, loses: isElsewhere ? KEYS_MEET : parsed(entry, "flags") !== 0 && "had flags, which are not kept" };
+  const lock = Boolean(parsed(entry, "session")) && "had a session lock, which is not kept";
+  return { item, loses: isElsewhere ? KEYS_MEET : parsed(entry, "flags") === 0 ? lock : "had flags, which are not kept", isConsul: true };
 }
 
 function redisDump(entry) {
   const type = parsed(entry, "type");
-  if (type !== "string") throw new Error(`the key ${entry.get("key")} is a Redis ${type}, and only strings are imported`);
-  const item = [["key", entry.get("key")], ["value", entry.get("value")], parsed(entry, "ttl") > 0 && ["ttl", entry.get("ttl")]];
-  return { item, loses: parsed(entry, "db") > 0 && KEYS_MEET };
+  const [database, ttl] = [parsed(entry, "db"), parsed(entry, "ttl")];
+  if (type !== "string" || database !== 0 || !entry.get("value").startsWith('"')) {
+    throw new Error(`the key ${entry.get("key")} is a Redis ${type} of database ${database}; ${REDIS_ADVICE}`);
+  }
+  // Redis reports 0 for a key in its last second, and -2 for one that has expired.
+  const expiry = ttl === -2 ? ["expires_at", quoted(new Date(0).toISOString())] : ttl !== -1 && ["ttl", ttl === 0 ? "1" : entry.get("ttl")];
+  return { item: [["key", entry.get("key")], ["value", entry.get("value")], expiry] };
 }
 
 /** Deno writes each value as its type and its JSON. */
@@ -63,11 +72,32 @@ const PROGRAMS = [
 /** The members that items of other programs have beside a key and a value. */
 export const OTHER_MEMBERS = PROGRAMS.flatMap(([, names]) => names);
 
-/** `{entry, loses}`: another program's item as one of ours, and what it had that is not kept. Any other item stays as it is. */
+/**
+ * Returns whether an object is an entry from Consul's HTTP API.
+ * @param {Map<string, string>} entry
+ */
+export const isOfConsulApi = (entry) => ["Key", "Value", "Flags"].every((name) => entry.has(name));
+
+/**
+ * Returns whether an object maps keys to Redis types and values, as the Python tool redis-dump-load writes it.
+ * @param {Map<string, string>} dump
+ */
+export function isRedisDumpObject(dump) {
+  const isWrapper = (json) => {
+    const fields = json.startsWith("{") && members(json);
+    return fields && fields.has("value") && REDIS_TYPES.includes(parsed(fields, "type")) && [...fields.keys()].every((name) => ["type", "value", "ttl", "expireat"].includes(name));
+  };
+  return dump.size > 0 && [...dump.values()].every(isWrapper);
+}
+
+/** `{entry, loses, isConsul}`: another program's item as one of ours, and what it had that is not kept. Any other item stays as it is. */
 export function translated(entry) {
   const fits = ([, names, isOfIt]) => entry.has("key") && isOfIt(entry) && [...entry.keys()].every((name) => ["key", "value", ...names].includes(name));
-  const { item, loses } = PROGRAMS.find(fits)?.[0](entry) ?? {};
-  return { entry: item ? new Map(item.filter(Boolean)) : entry, loses };
+  const isOfApi = isOfConsulApi(entry) && [...entry.keys()].every((name) => CONSUL_API_NAMES.includes(name));
+  const { item, ...facts } = (isOfApi ? consul(new Map([...entry].map(([name, json]) => [name.toLowerCase(), json]))) : PROGRAMS.find(fits)?.[0](entry)) ?? {};
+  if (!item && isOfConsulApi(entry)) throw new Error("it resembles an entry from Consul, but has an unknown field; use kvstore import --format consul to ignore it");
+  if (!item && entry.has("db") && entry.has("type")) throw new Error(`it is part of a Redis dump; ${REDIS_ADVICE}`);
+  return { entry: item ? new Map(item.filter(Boolean)) : entry, ...facts };
 }
 
 /** Whether an object is the answer of `etcdctl get -w json`. */

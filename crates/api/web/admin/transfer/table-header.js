@@ -14,7 +14,7 @@ const CHARS_MAX = 1 << 20;
 export const position = (names, wanted) =>
   (names.includes(wanted) ? names.indexOf(wanted) : names.findIndex((name) => name.toLowerCase() === wanted.toLowerCase()));
 
-function attemptRow(text, from, dialect) {
+export function attemptRow(text, from, dialect) {
   try {
     return readRow(text, from, dialect);
   } catch {

@@ -5,15 +5,17 @@ import { base64OfText } from "../bytes.js";
 import { isJson, members, mistake, object } from "../json.js";
 import { readRow } from "./csv.js";
 import { unguarded, withoutFirst, withoutInner } from "./guards.js";
-import { at, quoted, readTime } from "./items.js";
+import { at, keyWarning, quoted, readTime } from "./items.js";
 import { readMember } from "./member-cells.js";
-import { decimalOf, isRespelling, isShortened, readBoolean, readNumber } from "./numbers.js";
+import { isNumber, isRespelling, isShortened, NumberReader, readBoolean } from "./numbers.js";
+import { SkippedRows } from "./skipped-rows.js";
 import { position } from "./table-header.js";
 
 const OWN_COLUMNS = ["value", "encoding", "content_type", "ttl", "expires_at", "guard"];
+const SUM_LABELS = ["total", "totals", "subtotal", "grand total", "sum", "summe", "gesamt"];
 
 /** What each column means: `own` has the columns of an entry's parts, `members` those of a document's, and `others` mean nothing. */
-function layoutOf(header, { prefix = "", numbers = [], decimal }) {
+function layoutOf(header, { numbers = [], decimal, keyField }) {
   const { names, kind } = header;
   const lastColumns = new Map(names.map((name, column) => [name, column]));
   const twice = names.find((name, column) => name && lastColumns.get(name) > column);
@@ -22,14 +24,13 @@ function layoutOf(header, { prefix = "", numbers = [], decimal }) {
   if (unknown) throw new Error(`The numeric column ${quoted(unknown)} does not exist in the file.`);
   const columnOf = (name) => (kind === "rows" ? -1 : position(names, kind === "columns" ? `kv:${name}` : name));
   const own = { key: header.key, ...Object.fromEntries(OWN_COLUMNS.map((name) => [name, columnOf(name)])) };
-  const rest = [...names.keys()].filter((column) => !Object.values(own).includes(column));
+  const rest = [...names.keys()].filter((column) => (column === own.key ? kind === "rows" && keyField === "keep" : !Object.values(own).includes(column)));
   const isMember = (column) => kind !== "entries" && names[column] !== "";
   const numeric = numbers.map((name) => position(names, name));
   return {
     ...header,
     own,
-    prefix,
-    decimal: decimalOf(header.delimiter, decimal),
+    numbers: new NumberReader(header.delimiter, decimal),
     members: rest.filter(isMember).map((column) => ({ column, name: kind === "columns" ? unguarded(names[column]) : names[column], isNumeric: numeric.includes(column) })),
     others: rest.filter((column) => !isMember(column)),
     cellsMin: 1 + Math.max(own.key, kind === "entries" ? own.value : names.findLastIndex(Boolean)),
@@ -72,22 +73,22 @@ class Row {
   }
 
   key() {
-    const { own, kind, prefix } = this.layout;
+    const { own, kind } = this.layout;
     // The blanks in an export are a part of the key.
     const key = own.guard >= 0 ? this.text("key") : this.text("key").trim();
     if (!key) this.refuse("key", "the key is empty");
     if (kind === "rows" && isShortened(key)) {
       this.refuse("key", `${key} is a number whose last digits a spreadsheet has dropped; format the column as text, and save again`);
     }
-    return prefix + key;
+    return key;
   }
 
   #member({ column, name, isNumeric }, notes) {
-    const [cell, { kind, decimal }] = [this.cells[column] ?? "", this.layout];
-    if (kind === "columns") return this.inColumn(column, () => readMember(cell, notes.get(name), decimal));
+    const [cell, { kind, numbers }] = [this.cells[column] ?? "", this.layout];
+    if (kind === "columns") return this.inColumn(column, () => readMember(cell, notes.get(name), numbers));
     if (!isNumeric) return quoted(cell);
     return this.inColumn(column, () => {
-      const number = cell.trim() ? readNumber(cell, decimal) : "null";
+      const number = cell.trim() ? numbers.read(cell) : "null";
       if (!number) throw new Error(`${quoted(cell)} is not a number`);
       return number;
     });
@@ -106,7 +107,8 @@ class Row {
   /** `value`, `encoding` and `content_type` of an item, from their cells. */
   wholeValue() {
     const exported = this.words.get("value");
-    const value = exported && isRespelling(this.text("value"), exported) ? exported : this.text("value");
+    const isExact = exported && isRespelling(this.text("value"), exported);
+    const value = isExact ? exported : this.text("value");
     const [encoding, type] = [this.cell("encoding").trim(), this.text("content_type").trim()];
     const more = [["encoding", encoding], ["content_type", type]].filter(([, text]) => text).map(([name, text]) => [name, quoted(text)]);
     if (!/^application\/json\s*(?:;|$)/iu.test(type)) return [["value", quoted(value)], ...more];
@@ -115,14 +117,16 @@ class Row {
     const wrong = mistake(value);
     // An item's JSON can't carry the white space around a document.
     if (!wrong && value !== value.trim() && value.includes("\n")) return [["value", quoted(base64OfText(value))], ["encoding", '"base64"'], ...more];
-    const json = wrong ? readBoolean(value) ?? this.inColumn(this.layout.own.value, () => readNumber(value, this.layout.decimal)) : value.trim();
+    // A cell such as `1.250` is valid JSON even if the point marks thousands.
+    const mayBeNumber = wrong || (!isExact && isNumber(value.trim()));
+    const json = mayBeNumber ? readBoolean(value) ?? this.inColumn(this.layout.own.value, () => this.layout.numbers.read(value)) : value.trim();
     if (!json) this.refuse("value", `the value is not JSON: ${wrong.message}`);
     return [["value", json], ...more];
   }
 }
 
 function addRow(layout, cells, place, items) {
-  const size = `it has ${cells.length} cells, but the header has ${layout.names.length} columns`;
+  const size = `it has ${cells.length} ${cells.length === 1 ? "cell" : "cells"}, but the header has ${layout.names.length} columns`;
   if (cells.slice(layout.names.length).some((cell) => cell.trim())) throw new Error(`${size}; put quotes around cells that contain the delimiter`);
   if (cells.length < layout.cellsMin) throw new Error(`${size}; the file may be truncated, or a cell may need quotes`);
   const row = new Row(layout, cells);
@@ -132,24 +136,59 @@ function addRow(layout, cells, place, items) {
   if (ttl) entry.set("ttl", quoted(ttl));
   if (end) {
     const { time, hasZone } = readTime(end) ?? row.refuse("expires_at", `${quoted(end)} is not a timestamp such as 2026-11-22T21:00:00Z or 2026-11-22 21:00`);
-    if (!hasZone) items.warn("had a time without a time zone, which is read as UTC");
+    if (!hasZone) items.warn("had a time without a time zone, which is read as UTC", key);
     entry.set("expires_at", quoted(new Date(time).toISOString()));
   }
   for (const column of layout.others.filter((other) => cells[other]?.trim())) {
-    items.warn(`had a cell in ${layout.names[column] ? `the unknown column ${quoted(layout.names[column])}` : "a column without a name"}, which is not kept`);
+    items.warn(`had a cell in ${layout.names[column] ? `the unknown column ${quoted(layout.names[column])}` : "a column without a name"}, which is not kept`, key);
   }
+  const label = row.cell("key").trim().replace(/:$/u, "").toLowerCase();
+  for (const warning of [
+    (layout.kind !== "entries" || layout.own.guard < 0) && SUM_LABELS.includes(label) && "came from a row that looks like a totals row",
+    layout.kind === "rows" && label === layout.names[layout.key].toLowerCase() && "came from a row that looks like the header of another table",
+    // The keys of an export are exact.
+    layout.own.guard < 0 && keyWarning(label),
+    cells.length <= layout.names.findLastIndex(Boolean) && "came from a row with fewer cells than the header",
+    cells.length > layout.names.length && "came from a row with empty cells beyond the last column",
+  ]) items.warn(warning, key);
   items.add(entry, place);
 }
 
-/** Adds the rows below a header to `items`. Options are `prefix`, `numbers` (names of columns) and `decimal`. */
-export function readTable(text, header, options, items) {
-  const layout = layoutOf(header, options);
-  const isHeader = (cells) => cells.length === header.names.length && cells.every((cell, column) => cell.trim() === header.names[column]);
+/** Each row below the header, as `{cells, number}`. */
+function* rowsOf(text, header) {
   for (let [from, number] = [header.end, header.row + 1]; from < text.length; number += 1) {
-    const place = `Row ${number}`;
-    const { cells, end } = at(place, () => readRow(text, from, header));
-    if (isHeader(cells)) items.warn("repeated the header, and will not be stored");
-    else if (cells.some((cell) => cell.trim())) at(place, () => addRow(layout, cells, place, items));
+    const { cells, end } = at(`Row ${number}`, () => readRow(text, from, header));
+    yield { cells, number };
     from = end;
   }
+}
+
+/** Converts rows until one of their numbers decides the decimal separator. */
+function probeNumbers(text, layout) {
+  if (layout.own.content_type < 0 && layout.kind !== "columns" && !layout.members.some(({ isNumeric }) => isNumeric)) return;
+  try {
+    for (const { cells } of rowsOf(text, layout)) {
+      if (layout.numbers.decision) return;
+      if (!cells.some((cell) => /^[\d+-]*[.,][\deE+-]*$/u.test(cell.trim()))) continue;
+      const row = new Row(layout, cells);
+      if (!row.document()) row.wholeValue();
+    }
+  } catch {
+    // The error is reported when the row is read again.
+  }
+}
+
+/** Adds the rows below a header to `items`, and returns warnings about the file. Options are `numbers` (names of columns), `decimal` and `keyField`. */
+export function readTable(text, header, options, items) {
+  const layout = layoutOf(header, options);
+  const skipped = new SkippedRows(layout);
+  skipped.checkPreamble(text.slice(0, header.end));
+  probeNumbers(text, layout);
+  layout.numbers.isProbing = false;
+  for (const { cells, number } of rowsOf(text, header)) {
+    const place = `Row ${number}`;
+    at(place, () => skipped.skips(cells, number) || addRow(layout, cells, place, items));
+  }
+  const hasNoHeader = isNumber(header.names[header.key]) && `Row ${header.row} is used as the header, but it looks like data. If it is, add a header.`;
+  return [hasNoHeader, ...skipped.warnings, layout.numbers.warning].filter(Boolean);
 }

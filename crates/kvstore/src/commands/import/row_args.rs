@@ -1,7 +1,7 @@
 //! The options for importing rows as documents, either from CSV or from the JSON export of another
 //! database.
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use kvstore_transfer::RowOptions;
 
 use crate::client_args::transfer::DialectArgs;
@@ -14,7 +14,12 @@ pub(super) struct RowArgs {
     #[arg(long, value_name = "COLUMN", conflicts_with_all = ["from_redis", "with_metadata"], help_heading = "Input options")]
     pub(super) key: Option<String>,
 
-    /// Prefix to add to the key of each row
+    /// Whether each stored row contains the field that `--key` names [default: keep for JSON, drop
+    /// for CSV]
+    #[arg(long, value_name = "ACTION", requires = "key", help_heading = "Input options")]
+    key_field: Option<KeyFieldArg>,
+
+    /// Prefix to add to every key of the file
     #[arg(
         long,
         short,
@@ -38,10 +43,18 @@ pub(super) struct RowArgs {
     pub(super) dialect: DialectArgs,
 }
 
+/// What happens to the field of a row that contains its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum KeyFieldArg {
+    Keep,
+    Drop,
+}
+
 impl From<&RowArgs> for RowOptions {
     fn from(args: &RowArgs) -> Self {
         Self {
             key: args.key.clone(),
+            keeps_key_field: args.key_field.map(|action| action == KeyFieldArg::Keep),
             prefix: args.prefix.clone(),
             numbers: args.numbers.clone(),
             dialect: args.dialect.into(),

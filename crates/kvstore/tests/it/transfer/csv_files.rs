@@ -1,4 +1,4 @@
-//! Tests CSV import and export with the cases in `tests/tables.json`, which the data browser's
+//! Tests file import and CSV export with the cases in `tests/tables.json`, which the data browser's
 //! tests also use.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -22,6 +22,7 @@ fn cases(direction: &str) -> Vec<Value> {
 fn flags(case: &Value) -> Vec<String> {
     let options = case["options"].as_object().into_iter().flatten();
     let flag = |(name, value): (&String, &Value)| match value {
+        Value::String(text) if name == "keyField" => format!("--key-field={text}"),
         Value::String(text) => format!("--{name}={text}"),
         Value::Array(names) => format!(
             "--{name}={}",
@@ -75,32 +76,44 @@ fn sorted(entries: &Value) -> Vec<Value> {
     entries
 }
 
+/// The real import reads a pipe and the dry run reads a file, so that both ways are covered.
 #[test]
-fn each_csv_case_imports_its_entries_or_reports_the_cause() {
-    let (server, _dir) = server();
+fn each_case_imports_its_entries_or_reports_the_cause_like_its_dry_run() {
+    let (server, dir) = server();
     for case in cases("import") {
         let bytes = case["text"].as_str().map_or_else(
             || STANDARD.decode(case["base64"].as_str().expect("bytes")).expect("base64"),
             Vec::from,
         );
-        let output = server.client(&concat_args(&["import", "-"], &flags(&case)), &bytes);
-        let (name, stderr, entries) =
-            (&case["name"], text(&output.stderr).to_lowercase(), take_entries(&server));
-        let parts = case["refused"]
-            .as_array()
+        let file = dir.path().join(case["file"].as_str().unwrap_or("table.csv"));
+        std::fs::write(&file, &bytes).expect("a file");
+        let (name, flags, path) = (&case["name"], flags(&case), file.to_str().expect("UTF-8"));
+        let dry_run = run(kvstore(&concat_args(&["import", "--dry-run", path], &flags)), b"");
+        let output = server.client(&concat_args(&["import", "-"], &flags), &bytes);
+        let entries = take_entries(&server);
+        let parts: Vec<_> = [&case["refused"], &case["warns"]]
             .into_iter()
-            .flatten()
-            .chain([&case["warns"]])
-            .filter_map(Value::as_str);
-        for part in parts {
-            assert!(
-                stderr.contains(&part.to_lowercase()),
-                "{name}: {part:?} is missing from {stderr}"
-            );
+            .flat_map(|parts| parts.as_array().map_or(std::slice::from_ref(parts), Vec::as_slice))
+            .filter_map(Value::as_str)
+            .collect();
+        for output in [&output, &dry_run] {
+            let stderr = text(&output.stderr).to_lowercase();
+            for part in &parts {
+                assert!(
+                    stderr.contains(&part.to_lowercase()),
+                    "{name}: {part:?} is missing from {stderr}"
+                );
+            }
+            assert_eq!(stderr.is_empty(), parts.is_empty(), "{name}: {stderr}");
+            let code = if case.get("entries").is_some() { 0 } else { 2 };
+            assert_eq!(output.status.code(), Some(code), "{name}: {stderr}");
         }
-        let (code, expected) =
-            case.get("entries").map_or((2, Vec::new()), |entries| (0, sorted(entries)));
-        assert_eq!((output.status.code(), entries), (Some(code), expected), "{name}: {stderr}");
+        if let Some(expected) = case.get("entries") {
+            assert_eq!(entries, sorted(expected), "{name}");
+            assert_eq!(text(&dry_run.stderr), text(&output.stderr), "{name}");
+        } else {
+            assert_eq!(entries.len() as u64, case["stored_before"].as_u64().unwrap_or(0), "{name}");
+        }
     }
     server.stop();
 }
@@ -192,14 +205,40 @@ fn compact_export_uses_one_line_and_old_quoted_base64_is_imported() {
 }
 
 #[test]
-fn totals_row_causes_a_warning() {
-    let output =
-        run(kvstore(&["import", "-", "--key", "id", "--dry-run"]), b"id,n\n1,2\nTotal:,2\n");
-    expect_exit(&output, 0);
-    assert_eq!(
-        text(&output.stderr),
-        "1 entry came from a row that looks like a totals row: \"Total:\"\n"
-    );
+fn data_above_the_header_is_counted_and_can_be_skipped() {
+    let (server, _dir) = server();
+    let sorted = b"Settings\na,1\nb,2\nkey,value\nm,3\nz\n";
+    for (options, stdout) in [
+        (&["--dry-run"][..], "4 read: 1 would be stored, 0 had expired, 3 can't be stored\n"),
+        (&[], "1 entry stored, 3 skipped\n"),
+    ] {
+        let output = server.client(&[&["import", "-", "--skip-invalid"], options].concat(), sorted);
+        assert_eq!(expect_exit(&output, 0), stdout);
+        let stderr = text(&output.stderr);
+        let places: Vec<_> = stderr.lines().filter_map(|line| line.split(':').next()).collect();
+        assert_eq!(places, ["row 2", "row 3", "row 6", "skipped 1 row above the header"]);
+    }
+    server.stop();
+}
+
+/// A file is searched to its end for the decimal separator, unlike a pipe.
+#[test]
+fn decimal_comma_at_the_end_of_a_large_file_applies_to_its_first_row() {
+    let (server, dir) = server();
+    let rows: String = (2..30).map(|id| format!("{id}\t1\t{}\n", "x".repeat(100_000))).collect();
+    let (file, csv) =
+        (dir.path().join("a.tsv"), format!("id\tn\ta\n1\t1.250\t\n{rows}30\t12,5\t\n"));
+    std::fs::write(&file, &csv).expect("a file");
+    for (source, error) in [
+        (file.to_str().expect("UTF-8"), "row 2: column \"n\": 1.250 contains a point"),
+        ("-", "row 31: column \"n\": 12,5 contains a comma, but the number 1.250"),
+    ] {
+        let stdin = if source == "-" { csv.as_bytes() } else { b"" };
+        let output = server.client(&["import", source, "--key=id", "--numbers=n"], stdin);
+        expect_exit(&output, 2);
+        assert!(text(&output.stderr).contains(error), "{}", text(&output.stderr));
+    }
+    server.stop();
 }
 
 #[test]

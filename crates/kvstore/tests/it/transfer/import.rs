@@ -19,12 +19,37 @@ fn more_than_one_batch_is_stored_and_later_lines_win() {
     std::fs::write(&file, lines).expect("a file");
     let output = server.client(&["import", file.to_str().expect("UTF-8")], b"");
     assert_eq!(expect_exit(&output, 0), "2502 entries stored\n");
-    assert_eq!(text(&output.stderr), "", "no progress bar may be drawn without a terminal");
+    assert_eq!(
+        text(&output.stderr),
+        "2 entries replaced an earlier row with the same key: \"k0000\", \"k0000\"\n",
+        "no progress bar may be drawn without a terminal"
+    );
     assert_eq!(
         expect_exit(&server.client(&["list", "--keys-only"], b""), 0).lines().count(),
         2_500
     );
     assert_eq!(server.client(&["get", "k0000"], b"").stdout, b"\xff");
+    server.stop();
+}
+
+#[test]
+fn prefix_applies_to_collections_and_must_not_change_on_resume() {
+    let (server, dir) = server();
+    let file = dir.path().join("lines.ndjson");
+    let lines = concat!(
+        r#"{"key":"jobs","append":{"type":"list","replace":true,"elements":["1"]}}"#,
+        "\n{\"key\":\"a\",\"value\":1}\nx\n{\"key\":\"b\",\"value\":2}\n"
+    );
+    std::fs::write(&file, lines).expect("a file");
+    let import = |options: &[&str]| {
+        server.client(&[&["import", file.to_str().expect("UTF-8")], options].concat(), b"")
+    };
+    expect_exit(&import(&["--prefix=p:"]), 2);
+    let output = import(&["--resume", "--skip-invalid"]);
+    expect_exit(&output, 2);
+    assert!(text(&output.stderr).contains("used --prefix \"p:\""), "{}", text(&output.stderr));
+    expect_exit(&import(&["--resume", "--skip-invalid", "--prefix=p:"]), 0);
+    assert_eq!(expect_exit(&server.client(&["list", "--keys-only"], b""), 0), "p:a\np:b\np:jobs\n");
     server.stop();
 }
 

@@ -221,7 +221,8 @@ fn dry_run_warns_about_values_that_a_server_may_reject() {
     let line = format!("{{\"key\":\"large\",\"value\":\"{}\"}}\n", "v".repeat(17_000_000));
     let output = run(
         kvstore(&["import", "--dry-run", "-"]),
-        format!("{VALID_LINES}{line}{VALID_LINES}").as_bytes(),
+        format!("{VALID_LINES}{line}{}", VALID_LINES.replace("\"key\":\"", "\"key\":\"other "))
+            .as_bytes(),
     );
     assert_eq!(
         expect_exit(&output, 0),

@@ -67,6 +67,22 @@ fn row_without_a_revision_gets_its_version_as_its_revision() {
 }
 
 #[test]
+fn json_flag_and_prefix_keep_the_metadata() {
+    let dir = TempDir::new().expect("a directory");
+    let server = ServerProcess::start(dir.path(), &[]);
+    let mut entry = restored_row(1);
+    entry["value"] = json!("{\"a\":1}");
+    entry["expires_at"] = json!("2099-01-02T03:04:05.000008Z");
+    let arguments = ["import", "-", "--with-metadata", "--json", "--prefix=p:"];
+    expect_exit(&server.client(&arguments, format!("{entry}\n").as_bytes()), 0);
+    entry["key"] = json!("p:k00001");
+    entry["value"] = json!({"a": 1});
+    entry["content_type"] = json!("application/json");
+    assert_eq!(exported_entries(&server), [entry]);
+    server.stop();
+}
+
+#[test]
 fn resumed_and_repeated_imports_assign_the_same_revisions() {
     let dir = TempDir::new().expect("a directory");
     let server = ServerProcess::start(&dir.path().join("data"), &[]);

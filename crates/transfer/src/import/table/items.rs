@@ -12,18 +12,24 @@ use super::{
     row::CsvRow,
 };
 use crate::{
+    import::{row_options::RowOptions, suspect_keys::key_warning},
     json::{self, RawFields},
     table::{
         RESERVED_PREFIX,
         csv_escape::unescape,
         field,
-        number::{DecimalSeparator, is_reformatted, is_rounded_integer},
+        number::{is_number, is_reformatted, is_rounded_integer},
+        number_reader::NumberReader,
         parse_boolean,
     },
+    wording,
 };
 
 const IGNORED_COLUMNS_WARNING: &str = "had cells in unrecognized columns, which were not kept";
 const TOTALS_ROW_WARNING: &str = "came from a row that looks like a totals row";
+const OTHER_HEADER_WARNING: &str = "came from a row that looks like the header of another table";
+const SHORT_ROW_WARNING: &str = "came from a row with fewer cells than the header";
+const LONG_ROW_WARNING: &str = "came from a row with empty cells beyond the last column";
 const SUM_LABELS: [&str; 7] =
     ["total", "totals", "subtotal", "grand total", "sum", "summe", "gesamt"];
 const NO_TIME_ZONE_WARNING: &str =
@@ -37,8 +43,7 @@ pub(super) struct RowItem {
 
 pub(super) struct ColumnLayout<'a> {
     header: &'a CsvHeader,
-    prefix: &'a str,
-    decimal: DecimalSeparator,
+    pub(super) numbers: NumberReader,
     value: Option<usize>,
     encoding: Option<usize>,
     content_type: Option<usize>,
@@ -49,7 +54,9 @@ pub(super) struct ColumnLayout<'a> {
     /// The columns that are ignored.
     ignored: Vec<usize>,
     /// The minimum number of cells in a valid row.
-    cells_min: usize,
+    pub(super) cells_min: usize,
+    /// The number of columns up to the last one that has a name.
+    width: usize,
 }
 
 struct FieldColumn {
@@ -62,13 +69,13 @@ struct FieldColumn {
 type ItemFields = Vec<(&'static str, String)>;
 
 impl<'a> ColumnLayout<'a> {
-    pub(super) fn new(
-        header: &'a CsvHeader,
-        prefix: &'a str,
-        numbers: &[String],
-        decimal: DecimalSeparator,
-    ) -> anyhow::Result<Self> {
+    pub(super) fn new(header: &'a CsvHeader, options: &RowOptions) -> anyhow::Result<Self> {
         header.check()?;
+        let (numbers, keeps_key) = (&options.numbers, options.keeps_key_field == Some(true));
+        ensure!(
+            !keeps_key || header.kind == CsvKind::Rows,
+            "--key-field does not apply to an export, whose documents are complete; omit it"
+        );
         ensure!(
             numbers.is_empty() || header.kind == CsvKind::Rows,
             "--numbers is not needed for an export, which already preserves number types; omit it"
@@ -89,11 +96,10 @@ impl<'a> ColumnLayout<'a> {
             });
         let [value, encoding, content_type, ttl, expires_at, guard] = reserved;
         let (mut fields, mut ignored) = (Vec::new(), Vec::new());
-        for (at, name) in header
-            .names
-            .iter()
-            .enumerate()
-            .filter(|(at, _)| *at != header.key && !reserved.contains(&Some(*at)))
+        for (at, name) in
+            header.names.iter().enumerate().filter(|(at, _)| {
+                (keeps_key || *at != header.key) && !reserved.contains(&Some(*at))
+            })
         {
             match header.kind {
                 CsvKind::Rows if !name.is_empty() => {
@@ -109,16 +115,12 @@ impl<'a> ColumnLayout<'a> {
                 _ => ignored.push(at),
             }
         }
-        let last = if header.kind == CsvKind::Entries {
-            value
-        } else {
-            header.names.iter().rposition(|name| !name.is_empty())
-        };
+        let last_named = header.names.iter().rposition(|name| !name.is_empty());
+        let last = if header.kind == CsvKind::Entries { value } else { last_named };
         let cells_min = 1 + last.unwrap_or_default().max(header.key);
         Ok(Self {
             header,
-            prefix,
-            decimal,
+            numbers: NumberReader::new(options.dialect, header.delimiter),
             value,
             encoding,
             content_type,
@@ -128,7 +130,15 @@ impl<'a> ColumnLayout<'a> {
             fields,
             ignored,
             cells_min,
+            width: 1 + last_named.unwrap_or_default(),
         })
+    }
+
+    /// Returns whether any cell can be read as a number.
+    pub(super) fn has_numbers(&self) -> bool {
+        self.content_type.is_some()
+            || self.header.kind == CsvKind::Columns
+            || self.fields.iter().any(|field| field.has_numbers)
     }
 
     /// Converts a non-empty row to an item.
@@ -141,8 +151,9 @@ impl<'a> ColumnLayout<'a> {
             ));
         }
         if count < self.cells_min {
+            let cells = wording::counted(count as u64, "cell", "cells");
             return Err(format!(
-                "the row has {count} cells but the header has {columns} columns; the input may be \
+                "the row has {cells} but the header has {columns} columns; the input may be \
                  truncated, or a cell may need quotes"
             ));
         }
@@ -160,9 +171,17 @@ impl<'a> ColumnLayout<'a> {
                 .then_some(IGNORED_COLUMNS_WARNING),
         );
         let label = row.cell(Some(self.header.key)).trim().trim_end_matches(':');
-        let is_sum = self.header.kind != CsvKind::Entries
+        let is_sum = (self.header.kind != CsvKind::Entries || self.guard.is_none())
             && SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum));
         warnings.extend(is_sum.then_some(TOTALS_ROW_WARNING));
+        let is_key_name = |name: &String| name.eq_ignore_ascii_case(label);
+        let is_header = self.header.kind == CsvKind::Rows
+            && self.header.names.get(self.header.key).is_some_and(is_key_name);
+        warnings.extend(is_header.then_some(OTHER_HEADER_WARNING));
+        // The keys of an export are exact.
+        warnings.extend(key_warning(label).filter(|_| self.guard.is_none()));
+        warnings.extend((count < self.width).then_some(SHORT_ROW_WARNING));
+        warnings.extend((count > columns).then_some(LONG_ROW_WARNING));
         let (ttl, time) = (row.cell(self.ttl).trim(), row.cell(self.expires_at).trim());
         item.extend((!ttl.is_empty()).then(|| ("ttl", json::string(ttl))));
         if let Some(at) = self.expires_at.filter(|_| !time.is_empty()) {
@@ -188,7 +207,7 @@ impl<'a> ColumnLayout<'a> {
                  text and save the file again"
             ));
         }
-        Ok(format!("{}{key}", self.prefix))
+        Ok(key.to_owned())
     }
 
     /// Builds a document from the field columns. Returns `None` if the row has its value in a
@@ -207,11 +226,11 @@ impl<'a> ColumnLayout<'a> {
             let cell = row.cell(Some(*at));
             let field = match self.header.kind {
                 CsvKind::Columns => {
-                    field::from_cell(cell, hints.get(name.as_str()).copied(), self.decimal)
+                    field::from_cell(cell, hints.get(name.as_str()).copied(), &self.numbers)
                 }
                 _ if !has_numbers => Ok(Some(json::string(cell))),
                 _ if cell.trim().is_empty() => Ok(Some("null".to_owned())),
-                _ => self.decimal.parse_number(cell).and_then(|number| {
+                _ => self.numbers.parse(cell).and_then(|number| {
                     number.map(Some).ok_or_else(|| format!("{cell:?} is not a number"))
                 }),
             };
@@ -233,9 +252,9 @@ impl<'a> ColumnLayout<'a> {
 
     fn single_cell_value(&self, row: &CsvRow<'_>) -> Result<ItemFields, String> {
         let mut value = row.text("value", self.value)?;
-        if let Some(number) =
-            row.hint("value").filter(|number| !number.is_empty() && is_reformatted(&value, number))
-        {
+        let exported =
+            row.hint("value").filter(|number| !number.is_empty() && is_reformatted(&value, number));
+        if let Some(number) = exported {
             value = number.to_owned();
         }
         let (mut encoding, content_type) =
@@ -252,10 +271,18 @@ impl<'a> ColumnLayout<'a> {
                 encoding = "base64";
                 json::string(&STANDARD.encode(&value))
             }
-            Ok(document) => document.to_owned(),
+            Ok(document) => {
+                // A cell such as `1.250` is valid JSON even if the point marks thousands.
+                if exported.is_none() && is_number(document) {
+                    self.numbers.parse(document).map_err(|reason| {
+                        self.header.cell_error(self.value.unwrap_or_default(), &reason)
+                    })?;
+                }
+                document.to_owned()
+            }
             Err(error) => {
                 let normalized = parse_boolean(&value).map_or_else(
-                    || self.decimal.parse_number(&value),
+                    || self.numbers.parse(&value),
                     |boolean| Ok(Some(boolean.to_owned())),
                 );
                 let normalized = normalized.and_then(|json| {

@@ -27,6 +27,8 @@ pub(super) struct CsvReader<'r> {
     whitespace: WhitespaceMode,
     /// Whether the last row ended with CR, in which case a following LF must be skipped.
     is_after_cr: bool,
+    /// The total size of the rows that have been read.
+    pub(super) bytes_read: u64,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -55,7 +57,7 @@ impl<'r> CsvReader<'r> {
         delimiter: u8,
         whitespace: WhitespaceMode,
     ) -> Self {
-        Self { reader, delimiter, whitespace, is_after_cr: false }
+        Self { reader, delimiter, whitespace, is_after_cr: false, bytes_read: 0 }
     }
 
     /// Returns the next row, or `None` at the end of the input.
@@ -75,6 +77,7 @@ impl<'r> CsvReader<'r> {
             let consumed = end.map_or(chunk.len(), |at| at + 1);
             self.reader.consume(consumed);
             bytes += consumed;
+            self.bytes_read += consumed as u64;
             if bytes > IMPORT_LINE_BYTES_MAX {
                 return Err(io::Error::other(format!(
                     "a row is longer than {IMPORT_LINE_BYTES_MAX} bytes; check for a missing \

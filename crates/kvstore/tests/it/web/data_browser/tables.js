@@ -13,14 +13,15 @@ async (cases) => {
     if (items.length) await api.batch(items);
   }
 
-  async function checkImport(bytes, options, { entries, warns }) {
+  async function checkImport(bytes, options, { entries, warns = [], file = "table.csv" }) {
     const text = decode(bytes);
-    const { all, warnings } = read(text, examine(text, "table.csv", options), options);
+    const { all, warnings } = read(text, examine(text, file, options), options);
     await replaceAll(all.map(itemOf));
     const { results } = await api.keys({});
     const found = await Promise.all(results.map(async ({ key, content_type: type, expires_at: end }) => [key, base64((await api.read(key)).bytes), type, Boolean(end)]));
     if (JSON.stringify(found) !== JSON.stringify(entries?.map(wanted))) throw new Error(`it stored ${all.map(itemOf)}`);
-    if (warns && !warnings.join().includes(warns)) throw new Error(`its warnings are [${warnings}]`);
+    const parts = [warns].flat().map((part) => part.toLowerCase());
+    if (parts.length ? !parts.every((part) => warnings.join().toLowerCase().includes(part)) : warnings.length) throw new Error(`its warnings are [${warnings}]`);
   }
 
   async function checkExport({ entries, options, text }) {

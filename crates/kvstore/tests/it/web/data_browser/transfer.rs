@@ -38,7 +38,7 @@ fn expect_validation_error(browser: &Browser, error: &str) {
 }
 
 #[test]
-fn csv_import_and_export_match_the_command_line() {
+fn file_import_and_csv_export_match_the_command_line() {
     const CASES: &str = include_str!("../../../tables.json");
     let cases: Value = serde_json::from_str(CASES).expect("JSON");
     let dir = tempfile::tempdir().expect("a directory");
@@ -84,7 +84,11 @@ fn csv_import_uses_the_selected_key_and_numeric_columns() {
     browser.click("[name=numbers][value=name]");
     browser.click("[name=numbers][value=total]");
     wait_for(&browser, "\"total\":-7.50");
+    browser.click("#import-key-field option[value=keep]");
+    wait_for(&browser, "\"id\":\"7\"");
     browser.screenshot("data-import");
+    browser.click("#import-key-field option[value=drop]");
+    wait_for(&browser, "\"Ada\",\"zip\"");
     confirm_import(&browser, "2 entries");
     assert_eq!(
         expect_exit(&server.client(&["get", "customer:7"], b""), 0),
@@ -129,6 +133,21 @@ fn import_format_is_never_guessed_from_a_single_field() {
         ("rows.json", "{\"id\":\"1\"}\n{\"id\":\"2\"}\n", "Choose the field that contains the key"),
         ("page.json", r#"{"page":1,"items":[{"id":"a"}]}"#, "or a page with rows in \"items\""),
         (
+            "hash.json",
+            r#"{"db":0,"key":"a","ttl":-1,"type":"hash","value":{"b":"c"}}"#,
+            "a Redis hash of database 0; use kvstore import",
+        ),
+        (
+            "sessions.json",
+            r#"{"db":1,"key":"a","ttl":-1,"type":"string","value":"b"}"#,
+            "a Redis string of database 1; use kvstore import",
+        ),
+        (
+            "wrappers.json",
+            r#"{"a":{"type":"string","value":"b","ttl":599.786,"expireat":1893456000.0}}"#,
+            "a Redis dump, so use kvstore import",
+        ),
+        (
             "typo.ndjson",
             "{\"key\":\"x\",\"value\":1}\n\n{\"key\":\"y\",\"value\":1,\"tll\":1}\n",
             "Line 3: the field \"tll\" is unknown",
@@ -163,6 +182,13 @@ fn import_format_is_never_guessed_from_a_single_field() {
     wait_for(&browser, "2 entries had the field \"owner\" from a newer version");
     confirm_import(&browser, "2 entries");
     assert_eq!(get("b"), "of b");
+    let session = r#"{"db":0,"key":"session","ttl":600,"type":"string","value":"abc"}"#;
+    open_import_dialog(&browser, "strings.json", session);
+    browser.type_into("#import-prefix", "old:");
+    wait_for(&browser, "old:session");
+    confirm_import(&browser, "1 entry");
+    let entry = expect_exit(&server.client(&["get", "old:session", "--json"], b""), 0);
+    assert!(entry.contains("\"abc\"") && entry.contains("expires_at"), "{entry}");
     drop(browser);
     server.stop();
 }

@@ -1,0 +1,27 @@
+//! Recognizes the keys of rows that the exporting program has probably changed.
+
+use crate::table::number::is_digits;
+
+const FLOAT_WARNING: &str =
+    "had a key that looks like an integer in floating-point notation, which was kept as written";
+const MISSING_WARNING: &str =
+    "had a key that looks like a placeholder for a missing value, which was kept as written";
+const MISSING_VALUES: [&str; 4] = ["null", "nan", "\\n", "#n/a"];
+
+/// Returns a warning if a lookup of the original key would probably miss the entry.
+pub(super) fn key_warning(key: &str) -> Option<&'static str> {
+    if MISSING_VALUES.iter().any(|missing| key.eq_ignore_ascii_case(missing)) {
+        return Some(MISSING_WARNING);
+    }
+    let number = key.strip_prefix('-').unwrap_or(key);
+    let scientific = number.split_once("e+").or_else(|| number.split_once("E+"));
+    let is_float = match scientific {
+        Some((mantissa, exponent)) => {
+            mantissa.splitn(2, ['.', ',']).all(is_digits) && is_digits(exponent)
+        }
+        None => number.split_once(['.', ',']).is_some_and(|(integer, decimals)| {
+            is_digits(integer) && matches!(decimals, "0" | "00")
+        }),
+    };
+    is_float.then_some(FLOAT_WARNING)
+}

@@ -1,0 +1,152 @@
+//! Recognizes and reports the rows of a CSV file that do not contain data: titles, repeated headers
+//! and the line under a header.
+
+use std::collections::BTreeMap;
+
+use anyhow::bail;
+
+use super::{
+    header::{CsvHeader, CsvKind},
+    records::CsvReader,
+};
+use crate::{
+    import::batcher::{Batcher, ParsedLine, SourceRecord},
+    limits::IMPORT_LOSSES_SHOWN_MAX,
+    text_encoding::strip_bom,
+    wording,
+};
+
+/// The number of rows that were skipped for each reason, and the first few row numbers.
+pub(super) struct SkippedRows<'a> {
+    header: &'a CsvHeader,
+    /// The column names in the form of [`comparable`].
+    names: Vec<String>,
+    reasons: BTreeMap<&'static str, (u64, Vec<String>)>,
+}
+
+impl<'a> SkippedRows<'a> {
+    pub(super) fn new(header: &'a CsvHeader) -> Self {
+        Self { header, names: comparable(&header.names), reasons: BTreeMap::new() }
+    }
+
+    /// Checks the text above the header. A row that could be data is invalid, because the header
+    /// may have been sorted along with the rows, or may itself be data.
+    pub(super) fn check_preamble(
+        &mut self,
+        preamble: &[u8],
+        cells_min: usize,
+        batcher: &mut Batcher,
+    ) -> anyhow::Result<()> {
+        let text = String::from_utf8_lossy(strip_bom(preamble)).replace("\r\n", "\n");
+        let (header_row, mut invalid) = (self.header.rows_before + 1, 0);
+        for (line, row) in text.split(['\r', '\n']).zip(1..) {
+            let mut bytes = line.as_bytes();
+            let record =
+                CsvReader::new(&mut bytes, self.header.delimiter, self.header.whitespace).next()?;
+            let cells = record.map(|cells| cells.unwrap_or_else(|_| vec![line.to_owned()]));
+            let cells = cells.unwrap_or_default();
+            if self.looks_like_data(&cells, cells_min) {
+                batcher.count_as_rows(row - 1 - invalid);
+                invalid += 1;
+                let reason =
+                    format!("it looks like data, but it is above the header in row {header_row}");
+                batcher.push(SourceRecord::from_entry(ParsedLine::Invalid(reason), None))?;
+            } else if filled(&cells) > 0 && !is_directive(line) {
+                self.add("above the header", row);
+            }
+        }
+        batcher.count_as_rows(header_row - invalid);
+        Ok(())
+    }
+
+    /// Returns whether a row below the header is to be skipped.
+    ///
+    /// # Errors
+    /// Fails at a header with reordered columns, because all later rows would be misread.
+    pub(super) fn skips(&mut self, cells: &[String], row: u64) -> anyhow::Result<bool> {
+        if filled(cells) == 0 {
+            return Ok(true);
+        }
+        if row == self.header.rows_before + 2 && cells.iter().all(|cell| is_underline(cell)) {
+            self.add("underlining the header", row);
+            return Ok(true);
+        }
+        // Most rows can be ruled out by one cell, without copying them.
+        let key = normalize(cells.get(self.header.key).map_or("", String::as_str));
+        if !self.names.contains(&key) {
+            return Ok(false);
+        }
+        let names = comparable(cells);
+        if names == self.names {
+            self.add("repeating the header", row);
+            return Ok(true);
+        }
+        if sorted(&names) == sorted(&self.names) {
+            bail!(
+                "row {row}: it repeats the header with the columns in a different order; import \
+                 each table from its own file"
+            );
+        }
+        Ok(false)
+    }
+
+    /// Returns one warning for each reason.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.reasons.iter().map(|(reason, (count, rows))| {
+            let more = count - rows.len() as u64;
+            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+            let count = wording::counted(*count, "row", "rows");
+            format!("skipped {count} {reason}: {}{more}", rows.join(", "))
+        })
+    }
+
+    fn looks_like_data(&self, cells: &[String], cells_min: usize) -> bool {
+        let (named, filled) = (filled(&self.header.names), filled(cells));
+        // A spreadsheet pads a title with empty cells, but the optional columns of an export are
+        // usually empty too.
+        let filled_min = if self.header.kind == CsvKind::Rows { named / 2 + 1 } else { 2 };
+        cells.len() >= cells_min && (filled_min..=self.header.names.len()).contains(&filled)
+    }
+
+    fn add(&mut self, reason: &'static str, row: u64) {
+        let (count, rows) = self.reasons.entry(reason).or_default();
+        *count += 1;
+        if rows.len() < IMPORT_LOSSES_SHOWN_MAX {
+            rows.push(format!("row {row}"));
+        }
+    }
+}
+
+fn filled(cells: &[String]) -> usize {
+    cells.iter().filter(|cell| !cell.trim().is_empty()).count()
+}
+
+/// Returns whether a line is Excel's `sep=;` or PowerShell's `#TYPE`, which contain no user data.
+fn is_directive(line: &str) -> bool {
+    line.starts_with("#TYPE ")
+        || line.trim_matches('"').strip_prefix("sep=").is_some_and(|rest| rest.len() == 1)
+}
+
+/// Returns whether a cell is part of the line that `sqlcmd` or Markdown puts under a header.
+fn is_underline(cell: &str) -> bool {
+    let dashes = cell.trim().trim_matches(':');
+    cell.trim().is_empty() || (dashes.len() >= 2 && dashes.bytes().all(|byte| byte == b'-'))
+}
+
+/// Converts cells to column names for a comparison, and drops the empty ones at the end.
+fn comparable(cells: &[String]) -> Vec<String> {
+    let mut names: Vec<_> = cells.iter().map(|cell| normalize(cell)).collect();
+    names.truncate(names.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1));
+    names
+}
+
+/// In concatenated files, a byte order mark can precede a header and hide its first quote.
+fn normalize(cell: &str) -> String {
+    cell.trim_start_matches('\u{feff}').trim().trim_matches('"').to_lowercase()
+}
+
+fn sorted(names: &[String]) -> Vec<&String> {
+    let mut names: Vec<_> = names.iter().collect();
+    names.sort_unstable();
+    names
+}

@@ -1,0 +1,73 @@
+//! Explains why an input that is neither JSON nor CSV with a header cannot be imported.
+
+use anyhow::anyhow;
+
+use crate::{limits::IMPORT_HEADER_LINES_MAX, text_encoding::strip_bom};
+
+/// Returns the error for an input of an unknown format. `resembled` describes a similar format.
+pub(super) fn unknown_format(resembled: Option<&str>) -> anyhow::Error {
+    let resembled = resembled.map_or(String::new(), |name| format!(" and looks like {name}"));
+    anyhow!(
+        "the input has an unknown format{resembled}; convert it to JSON or to CSV with a header, \
+         specify its CSV delimiter with --delimiter, or specify its format with --format"
+    )
+}
+
+/// Names the syntax of the first line and of most lines after it, if it is that of a settings
+/// file, of markup, or of JSON that was pasted with other text.
+pub(super) fn resembled_format(beginning: &[u8]) -> Option<&'static str> {
+    let text = String::from_utf8_lossy(strip_bom(beginning));
+    let lines: Vec<_> = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .take(IMPORT_HEADER_LINES_MAX)
+        .collect();
+    let is_majority = |has_syntax: fn(&str) -> bool| {
+        lines.first().is_some_and(|line| has_syntax(line))
+            && 2 * lines.iter().filter(|line| has_syntax(line)).count() > lines.len()
+    };
+    let is_decoration = |line: &&&str| line.starts_with("//") || line.starts_with("```");
+    let content = lines.iter().find(|line| !is_decoration(line)).copied().unwrap_or_default();
+    if content.starts_with(['[', '{'])
+        && !starts_with_section(content.as_bytes())
+        && !text.trim_start().starts_with(content)
+    {
+        Some("JSON below a comment or Markdown backticks, which JSON does not allow")
+    } else if is_majority(is_assignment) {
+        Some("a .env, TOML or INI file")
+    } else if is_majority(is_yaml) {
+        Some("YAML")
+    } else {
+        is_majority(|line| line.starts_with('<')).then_some("XML or HTML")
+    }
+}
+
+/// Returns whether the input starts with a name in brackets, such as the TOML section `[server]` or
+/// the column `[id]`, and is therefore not a JSON array.
+pub(super) fn starts_with_section(text: &[u8]) -> bool {
+    let Some(rest) = strip_bom(text).trim_ascii_start().strip_prefix(b"[") else { return false };
+    let rest = rest.strip_prefix(b"[").unwrap_or(rest);
+    let end = rest.iter().find(|byte| !is_name_byte(**byte) && !b" \"".contains(byte));
+    rest.first().is_some_and(u8::is_ascii_alphabetic) && end == Some(&b']')
+}
+
+fn is_assignment(line: &str) -> bool {
+    let line = line.strip_prefix("export ").unwrap_or(line);
+    starts_with_section(line.as_bytes())
+        || line.split_once('=').is_some_and(|(name, _)| is_name(name.trim_end()))
+}
+
+fn is_yaml(line: &str) -> bool {
+    let is_mapping =
+        |(name, rest): (&str, &str)| is_name(name) && (rest.is_empty() || rest.starts_with(' '));
+    line == "---" || line.starts_with("- ") || line.split_once(':').is_some_and(is_mapping)
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(is_name_byte)
+}
+
+fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_.-/".contains(&byte)
+}

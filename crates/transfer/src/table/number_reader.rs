@@ -1,0 +1,112 @@
+//! Reads the numbers of a CSV file with one decimal separator for the whole file.
+//!
+//! Unless the separator is configured, the first number that can only be read in one way, such as
+//! `12,5`, decides. A number such as `1.250` could also have a thousands separator, so it decides
+//! only if a probe of the file has found no better one.
+
+use std::cell::{Cell, OnceCell};
+
+use super::{
+    CsvDialect,
+    number::{DecimalSeparator, is_ambiguous, is_number},
+};
+use crate::wording::shorten;
+
+/// The maximum number of characters of a number that a message shows.
+const NUMBER_DISPLAY_CHARS_MAX: usize = 30;
+
+pub(crate) struct NumberReader {
+    /// The configured separator, or the usual one for the file's delimiter.
+    pub(crate) default: DecimalSeparator,
+    /// The separator of the file, and a clause that explains the choice.
+    decision: OnceCell<(DecimalSeparator, String)>,
+    is_probing: Cell<bool>,
+    warning: Cell<Option<String>>,
+}
+
+impl NumberReader {
+    /// Creates a reader that ignores ambiguous numbers until [`Self::end_probe`] is called.
+    pub(crate) fn new(dialect: CsvDialect, delimiter: u8) -> Self {
+        let configured = dialect.decimal.map(|separator| {
+            (separator, format!("--decimal selects a decimal {}", name(separator)))
+        });
+        Self {
+            default: dialect.decimal(delimiter),
+            decision: configured.map_or_else(OnceCell::new, OnceCell::from),
+            is_probing: Cell::new(true),
+            warning: Cell::new(None),
+        }
+    }
+
+    pub(crate) fn is_decided(&self) -> bool {
+        self.decision.get().is_some()
+    }
+
+    pub(crate) fn end_probe(&self) {
+        self.is_probing.set(false);
+    }
+
+    /// Returns a warning once if an ambiguous number has decided the separator.
+    pub(crate) fn take_warning(&self) -> Option<String> {
+        self.warning.take()
+    }
+
+    /// Converts a cell to a JSON number with the same digits. Returns `None` if the cell is not a
+    /// number.
+    ///
+    /// # Errors
+    /// Returns a message if the number does not use the file's decimal separator.
+    pub(crate) fn parse(&self, cell: &str) -> Result<Option<String>, String> {
+        let cell = cell.trim();
+        let cell = cell.strip_prefix('+').unwrap_or(cell);
+        let number = cell.replace(',', ".");
+        let number = match number.split_once('.') {
+            Some((sign @ ("" | "-"), decimals)) => format!("{sign}0.{decimals}"),
+            _ => number,
+        };
+        if !is_number(&number) {
+            return Ok(None);
+        }
+        let separators = [DecimalSeparator::Point, DecimalSeparator::Comma];
+        if let Some(separator) = separators.into_iter().find(|each| cell.contains(each.as_str())) {
+            self.check_separator(cell, separator)?;
+        }
+        Ok(Some(number))
+    }
+
+    fn check_separator(&self, cell: &str, separator: DecimalSeparator) -> Result<(), String> {
+        let (shown, name) = (|| shorten(cell, NUMBER_DISPLAY_CHARS_MAX), name(separator));
+        match self.decision.get() {
+            Some((decided, _)) if *decided == separator => return Ok(()),
+            Some((_, reason)) => {
+                return Err(format!(
+                    "{} contains a {name}, but {reason}; save all numbers with the same decimal \
+                     separator and without thousands separators",
+                    shown()
+                ));
+            }
+            None if !is_ambiguous(cell) => {}
+            None if self.is_probing.get() => return Ok(()),
+            None if separator != self.default => {
+                return Err(format!(
+                    "{cell} is ambiguous, because the separator could mark thousands or decimals; \
+                     save numbers without thousands separators, or set --decimal"
+                ));
+            }
+            None => self.warning.set(Some(format!(
+                "{cell} is ambiguous and was read with a decimal {name}; if the {name} marks \
+                 thousands, save numbers without it, or else confirm it with --decimal"
+            ))),
+        }
+        self.decision
+            .get_or_init(|| (separator, format!("the number {} has a decimal {name}", shown())));
+        Ok(())
+    }
+}
+
+const fn name(separator: DecimalSeparator) -> &'static str {
+    match separator {
+        DecimalSeparator::Point => "point",
+        DecimalSeparator::Comma => "comma",
+    }
+}
