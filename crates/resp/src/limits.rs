@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The number of databases that `SELECT` accepts.
-pub(crate) const DATABASES: u8 = 16;
+pub(crate) const DATABASES: u8 = kvstore_types::limits::REDIS_DATABASES;
 /// The maximum number of arguments in a command, including its name. It allows a `DEL` of about as
 /// many keys as `KEYS` can return.
 pub(crate) const ARGUMENTS_MAX: usize = 250_001;

@@ -3,6 +3,10 @@
 
 /// The maximum number of characters (Unicode scalar values) in a key.
 pub const KEY_CHARS_MAX: usize = 255;
+/// The number of Redis databases.
+pub const REDIS_DATABASES: u8 = 16;
+/// The maximum size of a Redis key name. A name that does not fit into a key is shortened.
+pub const REDIS_NAME_BYTES_MAX: usize = 1 << 20;
 /// The default maximum size of a value, which `max_value_bytes` overrides.
 pub const VALUE_BYTES_MAX_DEFAULT: usize = 16 << 20;
 /// The maximum length of a value's media type.

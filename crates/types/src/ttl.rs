@@ -45,8 +45,7 @@ impl Ttl {
         }
     }
 
-    /// Creates a TTL that ends at `deadline`, which is capped at the year 9999. The HTTP API does
-    /// not accept deadlines.
+    /// Creates a TTL that ends at `deadline`, which is capped at the year 9999.
     #[must_use]
     pub fn until(deadline: Timestamp) -> Self {
         Self(TtlRepr::Until(deadline.clamp(Timestamp::ZERO, DEADLINE_MAX)))
@@ -71,6 +70,15 @@ impl Ttl {
                 Timestamp::from_micros(stamp.as_micros().saturating_add_unsigned(millis * 1_000))
             }
             TtlRepr::Until(deadline) => deadline.max(stamp.next()),
+        }
+    }
+
+    /// Returns the deadline, or `None` if the TTL is a duration.
+    #[must_use]
+    pub const fn deadline(self) -> Option<Timestamp> {
+        match self.0 {
+            TtlRepr::Millis(_) => None,
+            TtlRepr::Until(deadline) => Some(deadline),
         }
     }
 

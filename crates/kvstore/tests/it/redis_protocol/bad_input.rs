@@ -91,9 +91,9 @@ fn non_utf8_keys_round_trip_byte_for_byte() {
 fn oversized_keys_and_values_are_rejected_per_command() {
     let (server, _dir) = start(&["--max-value-bytes", "200000"]);
     let mut wire = RespClient::connect(&server);
-    let (longest, too_long, large) = ("é".repeat(255), "k".repeat(256), "v".repeat(200_000));
-    let rejection = "-ERR the key is 256 bytes long, but keys in this database must have 1 to 255 \
-        characters";
+    let (longest, too_long, large) =
+        ("é".repeat(255), "k".repeat((1 << 20) + 1), "v".repeat(200_000));
+    let rejection = "-ERR the key is 1048577 bytes long, but keys must have 1 to 1048576 bytes";
     assert_eq!(
         wire.query(&format!("SET {longest} 1; SET {too_long} 1; MSET a 1 {too_long} 2")),
         format!("+OK; {rejection}; {rejection}")

@@ -17,8 +17,8 @@ fn del_accepts_every_key_that_keys_returns() {
     let keys = wire.query("KEYS cache:*");
     let keys = keys.trim_matches(['[', ']']);
     assert_starts_with(
-        &wire.query(&format!("DEL {keys} {}", "k".repeat(256))),
-        "-ERR the key is 256 bytes long",
+        &wire.query(&format!("DEL {keys} {}", "k".repeat((1 << 20) + 1))),
+        "-ERR the key is 1048577 bytes long",
     );
     assert_eq!(
         wire.query(&format!("SET other 1; DEL cache:0:0 absent {keys}; KEYS *")),

@@ -1,0 +1,108 @@
+//! Maps the key names of Redis databases to stored keys. The Redis port, imports and exports must
+//! all agree on this mapping.
+//!
+//! Database 0 is the unprefixed key space, and database *n* contains the keys under `db<n>:`.
+//! Binary names are [escaped](crate::escape). A name that does not fit into a key is shortened to
+//! its beginning and a hash of the whole name. The shortened name fits exactly, so it refers to the
+//! same entry as the original name.
+
+use std::borrow::Cow;
+
+use crate::{
+    escape,
+    limits::{KEY_CHARS_MAX, REDIS_DATABASES, REDIS_NAME_BYTES_MAX},
+};
+
+const PREFIXES: [&str; REDIS_DATABASES as usize] = [
+    "", "db1:", "db2:", "db3:", "db4:", "db5:", "db6:", "db7:", "db8:", "db9:", "db10:", "db11:",
+    "db12:", "db13:", "db14:", "db15:",
+];
+/// Separates the beginning of a shortened name from its hash.
+const HASH_MARKER: &str = "~blake3:";
+const HASH_DIGITS: usize = 32;
+
+/// Returns the prefix of the keys in a database, or `None` if there is no such database.
+#[must_use]
+#[inline]
+pub fn database_prefix(database: u8) -> Option<&'static str> {
+    PREFIXES.get(usize::from(database)).copied()
+}
+
+/// Splits a stored key or prefix into its database and the rest.
+#[must_use]
+#[inline]
+pub fn split_database(key: &str) -> (u8, &str) {
+    let strip = |database| Some((database, key.strip_prefix(database_prefix(database)?)?));
+    key.starts_with("db")
+        .then(|| (1..REDIS_DATABASES).find_map(strip))
+        .flatten()
+        .unwrap_or((0, key))
+}
+
+/// Returns the stored key for a name, or `None` if the database does not exist or the name is empty
+/// or longer than [`REDIS_NAME_BYTES_MAX`].
+#[must_use]
+#[inline]
+pub fn stored_key(database: u8, name: &[u8]) -> Option<Cow<'_, str>> {
+    let prefix = database_prefix(database)?;
+    if !(1..=REDIS_NAME_BYTES_MAX).contains(&name.len()) {
+        return None;
+    }
+    let limit = KEY_CHARS_MAX - prefix.len();
+    // A character has at most four bytes, so this much shows whether the name fits.
+    let text = escape::to_text(name.get(..=limit * 4).unwrap_or(name));
+    if text.len() > limit && text.chars().count() > limit {
+        return Some(shorten(prefix, &text, name).into());
+    }
+    Some(if prefix.is_empty() { text } else { [prefix, &text].concat().into() })
+}
+
+#[cold]
+fn shorten(prefix: &str, text: &str, name: &[u8]) -> String {
+    let beginning =
+        prefix.chars().chain(text.chars()).take(KEY_CHARS_MAX - HASH_MARKER.len() - HASH_DIGITS);
+    let hash = blake3::hash(name).to_hex();
+    beginning.chain(HASH_MARKER.chars()).chain(hash.chars().take(HASH_DIGITS)).collect()
+}
+
+/// Returns whether a stored key has the form of a shortened name.
+#[must_use]
+pub fn is_shortened(key: &str) -> bool {
+    key.len() >= KEY_CHARS_MAX
+        && key.rsplit_once(HASH_MARKER).is_some_and(|(_, hash)| hash.len() == HASH_DIGITS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Key;
+
+    /// Stored data depends on this form, so it must never change.
+    #[test]
+    fn long_name_becomes_its_beginning_and_a_hash() {
+        let name = "k".repeat(256);
+        let expected = format!("{}~blake3:HASHVALUE", "k".repeat(215));
+        assert_eq!(stored_key(0, name.as_bytes()).as_deref(), Some(&*expected));
+    }
+
+    #[test]
+    fn shortened_names_are_distinct_and_refer_to_the_same_key() {
+        let units: [&[u8]; 5] =
+            [b"k", "é".as_bytes(), "😀".as_bytes(), b"\xff", "\u{10FE80}".as_bytes()];
+        for (database, unit) in [0, 1, 15].into_iter().flat_map(|d| units.map(|unit| (d, unit))) {
+            let mut keys = std::collections::HashSet::new();
+            for count in (1..300).chain([1_020, 1_021, 100_000]) {
+                let name = unit.repeat(count);
+                let key = stored_key(database, &name).expect("a key").into_owned();
+                Key::new(&key).expect("a valid key");
+                let (found, text) = split_database(&key);
+                let listed = escape::to_bytes(text);
+                assert_eq!(is_shortened(&key), listed != name, "{key}");
+                assert_eq!(stored_key(found, &listed).as_deref(), Some(&*key));
+                assert!(keys.insert(key), "{count} repetitions of {unit:?} collide");
+            }
+        }
+        assert_eq!(stored_key(0, &vec![b'k'; REDIS_NAME_BYTES_MAX + 1]), None);
+        assert_eq!(stored_key(REDIS_DATABASES, b"k"), None);
+    }
+}
