@@ -5,7 +5,7 @@
 //! strings is escaped with [`kvstore_types::escape`].
 
 use bytes::Bytes;
-use kvstore_types::{CollectionKind, Expiry, IdempotencyKey, Key, MediaType, Revision};
+use kvstore_types::{CollectionKind, Expiry, IdempotencyKey, Key, MediaType, Revision, Ttl};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
@@ -205,8 +205,14 @@ fn append_body(kind: CollectionKind, elements: &RawValue, options: &AppendOption
         fields.push_str(&format!(",\"last_id\":{}", serde_json::Value::from(last_id)));
     }
     if let Expiry::Set(ttl) = options.expiry {
-        let seconds = serde_json::Value::from(ttl.map(|ttl| ttl.as_seconds()));
-        fields.push_str(&format!(",\"ttl\":{seconds}"));
+        let deadline = ttl.and_then(Ttl::deadline);
+        match deadline.and_then(|at| jiff::Timestamp::from_microsecond(at.as_micros()).ok()) {
+            Some(deadline) => fields.push_str(&format!(",\"expires_at\":\"{deadline}\"")),
+            None => {
+                let seconds = serde_json::Value::from(ttl.map(Ttl::as_seconds));
+                fields.push_str(&format!(",\"ttl\":{seconds}"));
+            }
+        }
     }
     format!("{{\"type\":\"{}\"{fields},\"elements\":{}}}", kind.name(), elements.get())
 }

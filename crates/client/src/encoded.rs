@@ -37,6 +37,13 @@ impl EncodedItems {
         self.json.len()
     }
 
+    /// Returns the JSON of the item with this index.
+    #[must_use]
+    pub fn get(&self, index: usize) -> Option<&[u8]> {
+        let before = index.checked_sub(1).and_then(|previous| self.ends.get(previous));
+        self.json.get(before.map_or(0, |end| end + 1)..*self.ends.get(index)?)
+    }
+
     /// Returns the items for whose index `keep` returns `true`.
     #[must_use]
     pub fn filter(&self, mut keep: impl FnMut(usize) -> bool) -> Self {

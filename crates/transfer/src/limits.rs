@@ -1,6 +1,6 @@
 //! Size and count limits for import and export.
 
-use kvstore_types::limits::BODY_BYTES_MAX_DEFAULT;
+use kvstore_types::limits::{BODY_BYTES_MAX_DEFAULT, HASH_DOCUMENT_KB_MAX_DEFAULT};
 
 /// The maximum size of one line of an import, because the resulting item must fit in a request
 /// body.
@@ -44,3 +44,17 @@ pub(crate) const SPREADSHEET_CELL_UNITS_MAX: usize = 32_767;
 pub(crate) const EXPORT_PAGE_BYTES: usize = 4 << 20;
 /// How often an export tries to read a collection that keeps changing.
 pub(crate) const EXPORT_COLLECTION_ATTEMPTS_MAX: u32 = 3;
+/// The target size of the values in one reply from Redis. A larger value is fetched separately.
+pub(crate) const REDIS_FETCH_BYTES: usize = 4 << 20;
+/// The maximum number of elements that one request asks Redis for.
+pub(crate) const REDIS_PAGE_ELEMENTS_MAX: usize = 10_000;
+/// How often an import tries to read a Redis list that keeps changing.
+pub(crate) const REDIS_LIST_ATTEMPTS_MAX: u32 = 3;
+/// If the clock of Redis differs from the local one by more than this, an import copies TTLs
+/// instead of expiry times.
+pub(crate) const REDIS_CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;
+/// A Redis collection is imported as one entry up to this size and number of elements. These are
+/// the limits at which the server starts to store a collection in pages.
+pub(crate) const REDIS_INLINE_BYTES_MAX: usize = 4 << 10;
+pub(crate) const REDIS_INLINE_ELEMENTS_MAX: usize = 128;
+pub(crate) const REDIS_INLINE_HASH_BYTES_MAX: usize = HASH_DOCUMENT_KB_MAX_DEFAULT << 10;

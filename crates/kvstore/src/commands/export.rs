@@ -21,7 +21,7 @@ use crate::{
     terminal::{output, progress::ProgressMode},
 };
 
-/// Export entries as NDJSON or CSV
+/// Export entries as NDJSON, CSV or Redis commands
 ///
 /// Each NDJSON line has a `key` and a `value`, plus `"encoding": "base64"` for binary values and
 /// `expires_at` for entries that expire. The export reads the keys in pages. Each page is
@@ -122,6 +122,8 @@ enum ExportFormatArg {
     /// CSV for spreadsheets. Strings that a spreadsheet would evaluate or convert are escaped with
     /// an apostrophe, which `import` removes
     Csv,
+    /// Redis commands for `redis-cli --pipe`, which recreate what Redis clients see
+    Resp,
 }
 
 impl ExportCommand {
@@ -155,6 +157,7 @@ impl ExportCommand {
             format: match self.format {
                 ExportFormatArg::Ndjson => ExportFormat::Ndjson,
                 ExportFormatArg::Csv => ExportFormat::Csv,
+                ExportFormatArg::Resp => ExportFormat::Resp,
             },
             columns: self.columns,
             dialect: self.dialect.into(),

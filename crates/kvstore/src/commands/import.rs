@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-/// Import entries from JSON, CSV, etcd, Consul or Redis
+/// Import entries from JSON, CSV, etcd, Consul, a Redis server or a Redis dump
 ///
 /// Each NDJSON line has a `key` and a `value`, and optionally `"encoding": "base64"` and either
 /// `ttl` in seconds or `expires_at`. If a key appears twice, the later line wins and the command
@@ -63,7 +63,10 @@ pub(super) struct ImportCommand {
     #[arg(long = "json", help_heading = "Input options")]
     finds_documents: bool,
 
-    /// Import strings and their TTLs from this Redis server instead of a file
+    /// Import the keys of this Redis server instead of a file
+    ///
+    /// The import copies all databases, or only one if the URL ends in its number. Every key keeps
+    /// its database, type and expiry time.
     ///
     /// For `rediss://` URLs, the certificates in `--ca-file` are also trusted. If the Redis server
     /// belongs to a cluster with several masters, the command warns you and exits with code 2,
@@ -71,6 +74,10 @@ pub(super) struct ImportCommand {
     /// `--skip-invalid` to avoid that exit code.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "with_metadata"], help_heading = "Input options")]
     from_redis: Option<String>,
+
+    /// Import only the keys of a Redis server or dump that match this glob pattern
+    #[arg(long = "match", value_name = "PATTERN", help_heading = "Input options")]
+    pattern: Option<String>,
 
     /// Restore the metadata from `export --with-metadata` into an empty store
     ///
@@ -167,6 +174,7 @@ impl ImportCommand {
             rows: (&self.rows).into(),
             detects_documents: self.finds_documents,
             from_redis: self.from_redis.clone(),
+            pattern: self.pattern.clone(),
             ca_file: self.server.ca_file().map(Path::to_owned),
             with_metadata: self.with_metadata,
             resume: self.resume,

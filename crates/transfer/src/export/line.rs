@@ -95,4 +95,4 @@ pub(super) fn is_paged_collection(line: &[u8]) -> anyhow::Result<bool> {
     Ok(summary.is_some_and(|summary| summary.is_paged))
 }
 
-const INVALID_ENTRY: &str = "the server returned a page with an invalid entry";
+pub(super) const INVALID_ENTRY: &str = "the server returned a page with an invalid entry";

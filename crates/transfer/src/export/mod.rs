@@ -1,4 +1,5 @@
-//! `kvstore export`: writes a range of keys as NDJSON or CSV, keeping at most two pages in memory.
+//! `kvstore export`: writes a range of keys as NDJSON, CSV or Redis commands, keeping at most
+//! two pages in memory.
 //!
 //! The next page is fetched while a separate thread writes the current one (`sink.rs`). An export
 //! to a file first goes to a partial file (`partial_file.rs`), and its progress is saved in a state
@@ -12,6 +13,7 @@ mod deferred_keys;
 mod line;
 mod paging;
 mod partial_file;
+mod redis_commands;
 mod sink;
 mod state;
 
@@ -80,6 +82,7 @@ pub struct ExportOptions {
 pub enum ExportFormat {
     Ndjson,
     Csv,
+    Resp,
 }
 
 impl ExportOptions {
@@ -94,8 +97,8 @@ impl ExportOptions {
             "--columns, --delimiter, --decimal and --bom require --format csv"
         );
         ensure!(
-            self.format != ExportFormat::Csv || !self.compact,
-            "--compact only applies to NDJSON; CSV output contains documents unchanged"
+            self.format == ExportFormat::Ndjson || !self.compact,
+            "--compact only applies to NDJSON; the other formats contain documents unchanged"
         );
         Ok(())
     }
@@ -168,6 +171,7 @@ impl ExportOptions {
         if end == PassOutcome::Complete {
             (sink, end) = fetcher.write_collections(sink).await?;
         }
+        sink.format().warnings().iter().for_each(|warning| fetcher.warn(warning));
         spawn_blocking(move || sink.finish()).await.context("the writer thread failed")??;
         Ok(end)
     }
@@ -181,6 +185,7 @@ impl ExportOptions {
                 has_bom: self.bom || delimiter == b';',
                 columns: columns.map(ExportColumns::from_names),
             }),
+            ExportFormat::Resp => ExportEntryFormat::Resp(Mutex::default()),
             ExportFormat::Ndjson if self.with_metadata => ExportEntryFormat::WithMetadata,
             ExportFormat::Ndjson if self.compact => ExportEntryFormat::CompactValues,
             ExportFormat::Ndjson => ExportEntryFormat::Values,
@@ -189,8 +194,12 @@ impl ExportOptions {
 
     /// Returns the formatting options, which must be the same when an export is resumed.
     fn layout_flags(&self) -> String {
-        let flags =
-            [(self.columns, " --columns"), (self.bom, " --bom"), (self.compact, " --compact")];
+        let flags = [
+            (self.columns, " --columns"),
+            (self.bom, " --bom"),
+            (self.compact, " --compact"),
+            (self.format == ExportFormat::Resp, " --format resp"),
+        ];
         let mut layout: String =
             flags.into_iter().filter_map(|(is_given, flag)| is_given.then_some(flag)).collect();
         layout.extend(

@@ -78,6 +78,10 @@ impl<'a> PageFetcher<'a> {
         }
     }
 
+    pub(super) fn warn(&self, text: &str) {
+        self.tracker.progress.message_sink().show(text);
+    }
+
     /// Finishes the progress display and returns the final checkpoint.
     pub(super) async fn end(mut self) -> ExportCheckpoint {
         self.tracker.end().await

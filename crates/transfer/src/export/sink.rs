@@ -19,6 +19,7 @@ use super::{
     csv_layout::CsvLayout,
     deferred_keys::DeferredKeys,
     line::{is_paged_collection, write_compact},
+    redis_commands::RedisCommandWriter,
     state::ExportCheckpoint,
 };
 use crate::{compression::Compression, escape::escape_json};
@@ -33,6 +34,8 @@ pub(super) enum ExportEntryFormat {
     WithMetadata,
     /// CSV with the same fields as `Values`.
     Csv(CsvLayout),
+    /// Commands for `redis-cli --pipe`.
+    Resp(Mutex<RedisCommandWriter>),
 }
 
 impl ExportEntryFormat {
@@ -43,18 +46,37 @@ impl ExportEntryFormat {
         start: usize,
         scratch: &mut Vec<u8>,
     ) -> anyhow::Result<()> {
-        if matches!(self, Self::CompactValues | Self::Csv(_)) {
+        if matches!(self, Self::CompactValues | Self::Csv(_) | Self::Resp(_)) {
             scratch.clear();
             scratch.extend_from_slice(lines.get(start..).unwrap_or_default());
             lines.truncate(start);
         }
         match self {
             Self::Csv(table) => return table.write_row(scratch, lines),
+            Self::Resp(writer) => return writer.lock().write_line(scratch, lines),
             Self::CompactValues => write_compact(scratch, lines)?,
             Self::Values | Self::WithMetadata => {}
         }
         lines.push(b'\n');
         Ok(())
+    }
+
+    /// Converts the NDJSON lines of a large collection to this format.
+    fn convert_collection(&self, lines: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+        let Self::Resp(writer) = self else { return Ok(lines) };
+        let mut commands = Vec::with_capacity(lines.len());
+        for line in lines.split_inclusive(|byte| *byte == b'\n') {
+            writer.lock().write_line(line, &mut commands)?;
+        }
+        Ok(commands)
+    }
+
+    /// Returns a warning for each kind of data that this format could not preserve.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        match self {
+            Self::Resp(writer) => writer.lock().losses.warnings().collect(),
+            _ => Vec::new(),
+        }
     }
 }
 
@@ -239,7 +261,7 @@ impl ExportSink {
     /// Writes lines of the current collection as one chunk. The checkpoint covers the collection
     /// only when it is complete, so a resumed export reads it from the start.
     pub(super) fn write_collection(mut self, lines: CollectionLines) -> anyhow::Result<Self> {
-        self.lines = lines.lines;
+        self.lines = self.format.convert_collection(lines.lines)?;
         self.collection.file_bytes += self.write_lines()?;
         let mut checkpoint = self.checkpoint.lock();
         checkpoint.bytes += self.lines.len() as u64;

@@ -10,7 +10,7 @@ use tokio::{sync::mpsc::Receiver, task::JoinSet};
 
 use super::{
     batcher::{ImportBatch, OnInvalid, ReaderMessage},
-    send::{RetryingSender, SendError, SendResult},
+    send::{RetryingSender, SendError, SendResult, with_key},
     state::{ImportState, ImportTotals},
 };
 use crate::{
@@ -213,7 +213,10 @@ impl BatchSender {
     ) -> anyhow::Result<()> {
         if let Ok(sent) = &result {
             for (line, reason) in &sent.rejected {
-                self.report_invalid(&format!("{} {line}", batch.unit), reason);
+                self.report_invalid(
+                    &format!("{} {line}", batch.unit),
+                    &with_key(reason, &batch, *line),
+                );
             }
             if sent.needs_resend {
                 self.state.skip_lines(&batch.range, sent.rejected.iter().map(|(line, _)| *line));

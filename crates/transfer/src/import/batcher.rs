@@ -428,6 +428,11 @@ impl Batcher {
         self.flush()
     }
 
+    /// Marks the current collection as complete, so that an invalid item after it can be skipped.
+    pub(super) fn end_collection(&mut self) {
+        (self.collection, self.previous_line) = (None, PreviousLine::Other);
+    }
+
     /// Sends the pending batch, if there is one.
     pub(super) fn flush(&mut self) -> anyhow::Result<()> {
         if self.offset == self.batch_start {

@@ -49,16 +49,8 @@ const SIGNATURES: [(&[u8], &str); 5] = [
          archive",
     ),
     (b"\xd0\xcf\x11\xe0", "an Excel workbook; save the sheet as \"CSV UTF-8\""),
-    (
-        b"REDIS00",
-        "a Redis dump; load it into a Redis server and import from that server with --from-redis \
-         URL",
-    ),
-    (
-        b"VALKEY0",
-        "a Valkey dump; load it into a Valkey server and import from that server with \
-         --from-redis URL",
-    ),
+    (b"REDIS00", "a Redis dump; omit --format, --key and the CSV options"),
+    (b"VALKEY0", "a Valkey dump; omit --format, --key and the CSV options"),
     (
         b"SQLite format 3\0",
         "an SQLite database; export a table with `sqlite3 -csv -header` and import the result \

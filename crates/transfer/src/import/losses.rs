@@ -1,4 +1,4 @@
-//! Tracks data that an import could not preserve. Each kind of loss is counted and reported once,
+//! Tracks data that a transfer could not preserve. Each kind of loss is counted and reported once,
 //! with the first few affected keys.
 
 use std::collections::BTreeMap;
@@ -20,11 +20,11 @@ pub(super) const KEY_REPEATED: &str = "repeated the key of an earlier row";
 
 /// The number of affected entries and the first few keys, for each kind of loss.
 #[derive(Debug, Default)]
-pub(super) struct DataLosses(BTreeMap<&'static str, (u64, Vec<String>)>);
+pub(crate) struct DataLosses(BTreeMap<&'static str, (u64, Vec<String>)>);
 
 impl DataLosses {
     /// Records a loss for an entry.
-    pub(super) fn add(&mut self, kind: &'static str, key: &Key) {
+    pub(crate) fn add(&mut self, kind: &'static str, key: &Key) {
         let (count, keys) = self.0.entry(kind).or_default();
         *count += 1;
         if keys.len() < IMPORT_LOSSES_SHOWN_MAX {
@@ -33,7 +33,7 @@ impl DataLosses {
     }
 
     /// Returns one warning for each kind of loss.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|(kind, (count, keys))| {
             let more = count - keys.len() as u64;
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };

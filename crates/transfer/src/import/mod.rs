@@ -25,7 +25,6 @@ mod other_items;
 mod outline;
 mod record_splitter;
 mod redis;
-mod redis_connection;
 mod repeated_keys;
 mod row_options;
 mod send;
@@ -48,6 +47,7 @@ use kvstore_client::{Client, Lines};
 use kvstore_storage::{Clock, SystemClock};
 use tokio::sync::mpsc;
 
+pub(crate) use self::losses::DataLosses;
 use self::{
     batch_sender::BatchSender,
     batcher::{Batcher, OnInvalid, ReaderMessage},
@@ -55,6 +55,7 @@ use self::{
     input::ImportInput,
     json_reader::{JsonReadError, JsonReader},
     key_prefix::KeyPrefix,
+    redis::{KeySelection, RedisDumpFormat},
     state::ImportState,
 };
 pub use self::{
@@ -81,6 +82,8 @@ pub struct ImportOptions {
     pub detects_documents: bool,
     /// The URL of a Redis server to read from instead of a file.
     pub from_redis: Option<String>,
+    /// A glob pattern that selects the keys of a Redis server or dump.
+    pub pattern: Option<String>,
     /// Additional certificates to trust when connecting to Redis.
     pub ca_file: Option<PathBuf>,
     /// Restores versions, revisions and timestamps along with the values.
@@ -115,7 +118,16 @@ impl ImportOptions {
     pub fn open(&self) -> anyhow::Result<OpenedSource> {
         let source = self.source()?;
         ensure!(
-            source.is_resumable() || !(self.resume || self.state.is_some() || self.with_metadata),
+            self.pattern.is_none() || !matches!(source, ImportSource::Input(..)),
+            "--match only applies to a Redis server or a Redis dump"
+        );
+        // Earlier versions could resume a JSON dump, so it accepts the options but starts over.
+        let is_json_dump =
+            matches!(source, ImportSource::RedisDump(_, RedisDumpFormat::Json(_), _));
+        ensure!(
+            source.is_resumable()
+                || !(self.with_metadata
+                    || (!is_json_dump && (self.resume || self.state.is_some()))),
             "--resume, --state and --with-metadata are only supported for NDJSON and arrays of \
              items; omit them. It is safe to run the import again"
         );
@@ -131,10 +143,10 @@ impl ImportOptions {
         OpenedSource(source): OpenedSource,
         frontend: &dyn Frontend,
     ) -> anyhow::Result<ImportTotals> {
-        let (read, total) = (source.bytes_read_counter(), source.total());
+        let total = source.total();
         let (sender, receiver) = mpsc::channel(2);
         let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Report };
-        let batcher = self.batcher(sender, on_invalid, &read);
+        let batcher = self.batcher(sender, on_invalid, &source);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
         dry_run::run(receiver, frontend, total).await
     }
@@ -151,9 +163,11 @@ impl ImportOptions {
     ) -> anyhow::Result<ImportReport> {
         let (read, total) = (source.bytes_read_counter(), source.total());
         let (sender, receiver) = mpsc::channel(2);
-        let mut file =
-            self.state_file(source.is_resumable() && matches!(total, ProgressTotal::Bytes(_)));
-        let (state, resumed) = self.initial_state(client.url(), file.as_ref())?;
+        let mut file = self
+            .state_file(matches!(total, ProgressTotal::Bytes(_)))
+            .filter(|_| source.is_resumable());
+        let (state, resumed) =
+            self.initial_state(client.url(), file.as_ref(), source.is_resumable())?;
         if let ImportSource::Input(input, _) = &mut source {
             state.seek_to_offset(input)?;
         }
@@ -183,7 +197,7 @@ impl ImportOptions {
             ));
             file = None;
         }
-        let mut batcher = self.batcher(sender, on_invalid, &read);
+        let mut batcher = self.batcher(sender, on_invalid, &source);
         batcher.resume(state.offset(), state.input_totals());
         let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let mut batch_sender =
@@ -207,17 +221,19 @@ impl ImportOptions {
         &self,
         sender: mpsc::Sender<ReaderMessage>,
         on_invalid: OnInvalid,
-        read: &Arc<AtomicU64>,
+        source: &ImportSource,
     ) -> Batcher {
-        let mut batcher =
-            Batcher::new(sender, on_invalid, !self.with_metadata, bytes_read_getter(read));
+        let read = source.bytes_read_counter();
+        let bytes_read = Box::new(move || read.load(Ordering::Relaxed));
+        let mut batcher = Batcher::new(sender, on_invalid, !self.with_metadata, bytes_read);
         if self.detects_documents {
             batcher.detect_documents();
         }
-        if self.file.is_some() {
+        // Redis keys are distinct, and their prefix comes after that of their database.
+        if matches!(source, ImportSource::Input(..)) {
             batcher.report_repeated_keys();
+            batcher.prefix = KeyPrefix(self.rows.prefix().to_owned());
         }
-        batcher.prefix = KeyPrefix(self.rows.prefix().to_owned());
         batcher
     }
 
@@ -232,6 +248,9 @@ impl ImportOptions {
     }
 
     fn source(&self) -> anyhow::Result<ImportSource> {
+        let selection =
+            KeySelection { pattern: self.pattern.clone(), prefix: self.rows.prefix().to_owned() };
+        let has_row_options = self.rows.key.is_some() || self.rows.has_csv_options();
         match (&self.from_redis, &self.file) {
             (Some(url), _) => {
                 // Connect on a separate thread, because the connection uses blocking I/O.
@@ -242,14 +261,21 @@ impl ImportOptions {
                 let redis = connecting
                     .join()
                     .map_err(|_| anyhow!("the thread that connects to Redis panicked"))??;
-                Ok(ImportSource::Redis(Box::new(redis)))
+                Ok(ImportSource::Redis(Box::new(redis), selection))
             }
             (None, Some(file)) => {
                 let mut input = ImportInput::open(file)?;
-                let format =
-                    detect_format(&mut input, file, self.format, &self.rows).map_err(|error| {
-                        anyhow!("{error:#}; nothing was stored; it is safe to run the import again")
-                    })?;
+                let nothing_stored = |error| {
+                    anyhow!("{error:#}; nothing was stored; it is safe to run the import again")
+                };
+                if matches!(self.format, None | Some(ImportFormat::Ndjson))
+                    && !has_row_options
+                    && let Some(format) = redis::detect_dump(&mut input).map_err(nothing_stored)?
+                {
+                    return Ok(ImportSource::RedisDump(Box::new(input), format, selection));
+                }
+                let format = detect_format(&mut input, file, self.format, &self.rows)
+                    .map_err(nothing_stored)?;
                 Ok(ImportSource::Input(Box::new(input), format))
             }
             (None, None) => Err(anyhow!("specify a file, `-` for stdin, or --from-redis URL")),
@@ -261,9 +287,10 @@ impl ImportOptions {
         &self,
         server: &str,
         file: Option<&ResumeFile>,
+        is_resumable: bool,
     ) -> anyhow::Result<(ImportState, bool)> {
         let fresh = ImportState::new(server, self.with_metadata, self.rows.prefix())?;
-        if !self.resume {
+        if !self.resume || !is_resumable {
             return Ok((fresh, false));
         }
         let file = file.context(
@@ -280,15 +307,11 @@ impl ImportOptions {
     }
 }
 
-fn bytes_read_getter(read: &Arc<AtomicU64>) -> Box<dyn Fn() -> u64 + Send> {
-    let read = Arc::clone(read);
-    Box::new(move || read.load(Ordering::Relaxed))
-}
-
 /// The source of the imported entries.
 enum ImportSource {
     Input(Box<ImportInput>, DetectedFormat),
-    Redis(Box<redis::RedisSource>),
+    RedisDump(Box<ImportInput>, RedisDumpFormat, KeySelection),
+    Redis(Box<redis::RedisSource>, KeySelection),
 }
 
 impl ImportSource {
@@ -300,10 +323,12 @@ impl ImportSource {
     /// Returns the size of the source, if it is known.
     fn total(&self) -> ProgressTotal {
         match self {
-            Self::Input(input, _) => {
+            Self::Input(input, _) | Self::RedisDump(input, ..) => {
                 input.bytes.map_or(ProgressTotal::Unknown, ProgressTotal::Bytes)
             }
-            Self::Redis(redis) => redis.key_count.map_or(ProgressTotal::Unknown, |key_count| {
+            // Redis does not report how many keys match a pattern.
+            Self::Redis(_, KeySelection { pattern: Some(_), .. }) => ProgressTotal::Unknown,
+            Self::Redis(redis, _) => redis.key_count.map_or(ProgressTotal::Unknown, |key_count| {
                 ProgressTotal::Keys { estimate: key_count, seen: Arc::clone(&redis.keys_seen) }
             }),
         }
@@ -311,8 +336,8 @@ impl ImportSource {
 
     fn bytes_read_counter(&self) -> Arc<AtomicU64> {
         match self {
-            Self::Input(input, _) => Arc::clone(&input.bytes_read),
-            Self::Redis(redis) => Arc::clone(&redis.bytes_read),
+            Self::Input(input, _) | Self::RedisDump(input, ..) => Arc::clone(&input.bytes_read),
+            Self::Redis(redis, _) => Arc::clone(&redis.bytes_read),
         }
     }
 
@@ -334,7 +359,10 @@ impl ImportSource {
                 Self::Input(input, format) => {
                     read_input(input, format, &rows, &lines, &mut batcher)
                 }
-                Self::Redis(redis) => redis.read(&mut batcher),
+                Self::RedisDump(input, format, selection) => {
+                    redis::read_dump(input.reader(), *format, selection, &mut batcher)
+                }
+                Self::Redis(redis, selection) => redis.read(selection, &mut batcher),
             };
             batcher.end(result);
         };

@@ -1,5 +1,5 @@
 //! Translates the items of other programs, which are recognized by their fields: Cloudflare's
-//! `kv bulk put`, redis-dump, Consul, and Deno's kv-utils.
+//! `kv bulk put`, Consul, and Deno's kv-utils.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,8 @@ use base64::{
 use kvstore_types::limits::JSON_DEPTH_MAX;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value, json, value::RawValue};
+
+use super::redis::is_dump_item;
 
 /// The result of translating an item.
 pub(super) struct TranslatedItem {
@@ -31,7 +33,6 @@ pub(super) enum TranslateError {
 
 enum ForeignItem<'a> {
     Deno(DenoItem<'a>),
-    RedisDump(RedisDump<'a>),
     Consul(ConsulItem),
     Cloudflare(CloudflareItem<'a>),
 }
@@ -40,10 +41,9 @@ impl<'a> ForeignItem<'a> {
     /// Returns the first format that matches. The formats have distinct sets of fields.
     fn parse(text: &'a str) -> Option<Self> {
         let deno = || serde_json::from_str(text).map(Self::Deno).ok();
-        let redis_dump = || serde_json::from_str(text).map(Self::RedisDump).ok();
         let consul = || ConsulItem::recognize(text).map(Self::Consul);
         let cloudflare = || serde_json::from_str(text).map(Self::Cloudflare).ok();
-        deno().or_else(redis_dump).or_else(consul).or_else(cloudflare)
+        deno().or_else(consul).or_else(cloudflare)
     }
 }
 
@@ -109,20 +109,6 @@ impl ConsulItem {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RedisDump<'a> {
-    db: u64,
-    key: String,
-    /// The TTL in seconds, or -1 if the key does not expire.
-    ttl: i64,
-    r#type: String,
-    #[serde(borrow)]
-    value: &'a RawValue,
-    #[serde(rename = "size")]
-    _size: Option<u64>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct DenoItem<'a> {
     #[serde(borrow)]
     key: Vec<DenoValue<'a>>,
@@ -147,6 +133,13 @@ const KEY_COLLISION: &str = "had a key that may collide with another key after c
 
 /// Translates another program's item to a kvstore item.
 pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
+    if is_dump_item(text) {
+        return Err(TranslateError::Invalid(
+            "it is a key of a Redis dump, but the input begins with other items; import the dump \
+             from a separate file"
+                .into(),
+        ));
+    }
     match ForeignItem::parse(text).ok_or(TranslateError::UnknownFormat)? {
         ForeignItem::Cloudflare(CloudflareItem {
             key,
@@ -178,23 +171,6 @@ pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
         ForeignItem::Consul(entry) => {
             let item = json!({ "key": entry.key, "value": entry.value.as_deref().unwrap_or_default(), "encoding": "base64" });
             Ok(TranslatedItem { item: item.to_string(), data_loss: entry.data_loss() })
-        }
-        ForeignItem::RedisDump(RedisDump { db, key, ttl, r#type, value, .. }) => {
-            if r#type != "string" {
-                return Err(TranslateError::Unsupported(format!(
-                    "the key {key:?} has the Redis type {type}, but only strings can be imported"
-                )));
-            }
-            let text: String = serde_json::from_str(value.get())
-                .map_err(|error| TranslateError::Invalid(format!("invalid value: {error}")))?;
-            let mut item = json!({ "key": key, "value": text });
-            if let (Ok(seconds @ 1..), Some(item)) = (u64::try_from(ttl), item.as_object_mut()) {
-                item.insert("ttl".into(), seconds.into());
-            }
-            Ok(TranslatedItem {
-                item: item.to_string(),
-                data_loss: (db > 0).then_some(KEY_COLLISION),
-            })
         }
         ForeignItem::Deno(DenoItem { key, value, .. }) => {
             let parts = key.iter().map(DenoValue::text).collect::<Result<Vec<_>, _>>()?;
@@ -305,14 +281,6 @@ mod tests {
                 r#"{"expires_at":"2026-11-22T21:00:00Z","key":"a","value":"1"}"#,
             ),
             (
-                r#"{"db":0,"key":"a","ttl":-1,"type":"string","value":"1","size":1}"#,
-                r#"{"key":"a","value":"1"}"#,
-            ),
-            (
-                r#"{"db":0,"key":"a","ttl":5,"type":"string","value":"1"}"#,
-                r#"{"key":"a","ttl":5,"value":"1"}"#,
-            ),
-            (
                 r#"{"key":"app/","flags":0,"value":""}"#,
                 r#"{"encoding":"base64","key":"app/","value":""}"#,
             ),
@@ -334,10 +302,6 @@ mod tests {
             translate(r#"{"key":"a","value":"1","expiration":1,"metadata":{"a":1}}"#)
                 .is_ok_and(|item| item.data_loss.is_some())
         );
-        assert!(matches!(
-            translate(r#"{"db":0,"key":"a","ttl":-1,"type":"hash","value":{"b":"c"}}"#),
-            Err(TranslateError::Unsupported(_))
-        ));
         let undefined = r#"{"key":[{"type":"string","value":"a"}],"value":{"type":"undefined"}}"#;
         assert!(matches!(translate(undefined), Err(TranslateError::Unsupported(_))));
         assert_eq!(

@@ -11,8 +11,9 @@ use tokio_util::sync::CancellationToken;
 use super::{
     append::AppendRequest,
     batcher::{ImportBatch, OnInvalid},
+    key_display::display_key,
 };
-use crate::{frontend::Frontend, retry::OutageTracker};
+use crate::{frontend::Frontend, json::RawFields, retry::OutageTracker};
 
 /// The number of hex digits of a batch's hash that are included in its idempotency key.
 const HASH_DIGITS: usize = 16;
@@ -257,7 +258,7 @@ impl SendError {
             return anyhow!("the import was stopped while the server was unavailable");
         };
         if let (Some(faults), ClientError::Refused { problem }) = (item_errors(&error), &error) {
-            let text = format_item_errors(&faults, batch.unit, &lines, problem);
+            let text = format_item_errors(&faults, batch, &lines, problem);
             return ImportBatchError { error, text }.into();
         }
         let (first, count) = (lines.first().copied().unwrap_or(batch.totals.lines), lines.len());
@@ -275,16 +276,31 @@ impl SendError {
     }
 }
 
+/// Adds the key to the reason for rejecting an item, because a user cannot find an item of a Redis
+/// server or a dump by its number.
+pub(super) fn with_key(reason: &str, batch: &ImportBatch, line: u64) -> String {
+    let key = || {
+        let item = batch.items.get(batch.lines.binary_search(&line).ok()?)?;
+        serde_json::from_str::<String>(RawFields::parse(str::from_utf8(item).ok()?)?.get("key")?)
+            .ok()
+    };
+    match key().filter(|_| batch.unit == "item") {
+        Some(key) => format!("{reason} (key {})", display_key(key.as_bytes())),
+        None => reason.to_owned(),
+    }
+}
+
 /// Formats the first few item errors with their line numbers.
 fn format_item_errors(
     item_errors: &[(usize, String)],
-    unit: &str,
+    batch: &ImportBatch,
     lines: &[u64],
     problem: &Problem,
 ) -> String {
     const ERRORS_SHOWN_MAX: usize = 5;
     let messages = item_errors.iter().take(ERRORS_SHOWN_MAX).map(|(at, reason)| {
-        format!("{unit} {}: {reason}", lines.get(*at).copied().unwrap_or_default())
+        let line = lines.get(*at).copied().unwrap_or_default();
+        format!("{} {line}: {}", batch.unit, with_key(reason, batch, line))
     });
     let mut text = messages.collect::<Vec<_>>().join("\n  ");
     if item_errors.len() > ERRORS_SHOWN_MAX {

@@ -19,14 +19,11 @@ pub(super) struct RowArgs {
     #[arg(long, value_name = "ACTION", requires = "key", help_heading = "Input options")]
     key_field: Option<KeyFieldArg>,
 
-    /// Prefix to add to every key of the file
-    #[arg(
-        long,
-        short,
-        value_name = "PREFIX",
-        conflicts_with = "from_redis",
-        help_heading = "Input options"
-    )]
+    /// Prefix to add to every key
+    ///
+    /// Redis keys stay in their databases, except that a prefix such as `db5:` moves the keys of
+    /// database 0 to that database.
+    #[arg(long, short, value_name = "PREFIX", help_heading = "Input options")]
     pub(super) prefix: Option<String>,
 
     /// Comma-separated columns to store as numbers instead of strings

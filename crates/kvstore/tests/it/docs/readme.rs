@@ -380,6 +380,11 @@ fn django_guide_examples_work() {
 }
 
 #[test]
+fn redis_migration_examples_work() {
+    assert_examples_work("docs/guides/migrate-from-redis.md", true, 1, 1);
+}
+
+#[test]
 fn job_queue_guide_examples_work() {
     assert_examples_work("docs/guides/job-queues.md", true, 1, 6);
 }

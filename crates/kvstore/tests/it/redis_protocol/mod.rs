@@ -17,6 +17,7 @@ mod hashes;
 mod idle;
 mod listings;
 mod messages;
+mod migration;
 mod monitor_command;
 mod monitoring;
 mod postgres_channels;

@@ -62,7 +62,7 @@ pub(crate) fn redis_cli(port: u16, arguments: &[&str], stdin: &[u8]) -> Vec<u8> 
 }
 
 #[test]
-fn redis_strings_are_imported_with_their_ttls() {
+fn redis_import_reports_its_progress_and_connection_errors() {
     let (server, dir) = server();
     let (process, port) = redis(dir.path());
     // Create more keys than one SCAN returns, including text, binary and expiring values.
@@ -78,26 +78,17 @@ fn redis_strings_are_imported_with_their_ttls() {
     let url = format!("redis://127.0.0.1:{port}/0");
     let dry = server.client(&["import", "--from-redis", &url, "--dry-run"], b"");
     assert!(
-        expect_exit(&dry, 2).contains("3503 would be stored, 0 had expired, 3 can't be stored"),
+        expect_exit(&dry, 0).contains("3506 would be stored, 0 had expired, 0 can't be stored"),
         "{}",
         text(&dry.stdout)
     );
     let output = server.client(&["import", "--from-redis", &url, "--progress", "json"], b"");
-    assert_eq!(expect_exit(&output, 2), "3503 entries stored, 3 skipped\n");
+    assert_eq!(expect_exit(&output, 0), "3506 entries stored\n");
     let stderr = text(&output.stderr);
-    // The progress counts keys of every type, because DBSIZE counts them and the import examines
-    // them.
     assert!(stderr.contains("\"keys\":3506,\"keys_total\":3506,"), "{stderr}");
-    let output = server.client(&["import", "--from-redis", &url], b"");
-    assert_eq!(expect_exit(&output, 2), "3503 entries stored, 3 skipped\n");
-    let stderr = text(&output.stderr);
-    assert!(
-        stderr.contains("skipped 2 keys of type hash") && stderr.contains("1 key of type list"),
-        "{stderr}"
-    );
 
     let keys = expect_exit(&server.client(&["list", "--keys-only"], b""), 0);
-    assert_eq!(keys.lines().count(), 3_503, "keys");
+    assert_eq!(keys.lines().count(), 3_506, "keys");
     assert_eq!(expect_exit(&server.client(&["get", "k0042"], b""), 0), "42");
     // `redis-cli -x` stored its input unchanged.
     assert_eq!(server.client(&["get", "bytes"], b"").stdout, b"\xff\x00\x01");
@@ -107,18 +98,6 @@ fn redis_strings_are_imported_with_their_ttls() {
             .expect("JSON");
     assert!(soon["expires_at"].is_string(), "{soon}");
 
-    // A key that is invalid in kvstore stops the import, unless it is skipped and counted with
-    // `--skip-invalid`.
-    redis_cli(port, &["SET", &"x".repeat(256), "v"], b"");
-    let output = server.client(&["import", "--from-redis", &url], b"");
-    expect_exit(&output, 2);
-    assert!(
-        text(&output.stderr).contains("the key has 256 characters"),
-        "{}",
-        text(&output.stderr)
-    );
-    let output = server.client(&["import", "--from-redis", &url, "--skip-invalid"], b"");
-    assert_eq!(expect_exit(&output, 0), "3503 entries stored, 4 skipped\n");
     drop(process);
     let output = server.client(&["import", "--from-redis", &url], b"");
     expect_exit(&output, 2);
@@ -150,12 +129,7 @@ fn a_redis_without_strings_is_imported() {
     );
     redis_cli(port, &["HSET", "hash", "f", "v"], b"");
     let output = server.client(&["import", "--from-redis", &url], b"");
-    assert_eq!(expect_exit(&output, 2), "0 entries stored, 1 skipped\n");
-    assert!(
-        text(&output.stderr).contains("skipped 1 key of type hash"),
-        "{}",
-        text(&output.stderr)
-    );
+    assert_eq!(expect_exit(&output, 0), "1 entry stored\n");
     server.stop();
 }
 
@@ -186,7 +160,12 @@ fn import_from_one_redis_cluster_node_is_reported_as_partial() {
     assert!(text(&output.stderr).contains("import from each master"), "{}", text(&output.stderr));
     // A single master that owns every slot has all keys.
     redis_cli(port, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"], b"");
-    eventually("the node owns all slots", || import().status.success());
+    eventually("the node accepts writes", || {
+        text(&redis_cli(port, &["SET", "a", "1"], b"")) == "OK\n"
+    });
+    // A cluster rejects one MGET for these keys, because they are in different slots.
+    redis_cli(port, &["SET", "b", "2"], b"");
+    assert_eq!(expect_exit(&import(), 0), "2 entries stored\n");
     server.stop();
 }
 

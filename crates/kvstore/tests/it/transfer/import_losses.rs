@@ -5,76 +5,28 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{
-    support::running::{ServerProcess, expect_exit, text},
-    transfer::import_foreign::{redis, redis_cli},
-};
+use crate::support::running::{ServerProcess, expect_exit, text};
 
 fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
     (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
-/// A Redis hash cannot be imported, so it must be counted as skipped.
-#[test]
-fn non_string_redis_keys_are_skipped_and_reported() {
-    let (server, dir) = server();
-    let (_redis, port) = redis(dir.path());
-    let url = format!("redis://127.0.0.1:{port}");
-    redis_cli(port, &["SET", "visits", "100"], b"");
-    redis_cli(port, &["HSET", "user:1", "name", "Ann"], b"");
-    redis_cli(port, &["-n", "3", "SET", "elsewhere", "1"], b"");
-    for (extra_arguments, code) in [(&[][..], 2), (&["--skip-invalid"], 0)] {
-        let output = server.client(
-            &[&["import", "-o", "json", "--from-redis", &url], extra_arguments].concat(),
-            b"",
-        );
-        let counts: Value = serde_json::from_str(&expect_exit(&output, code)).expect("JSON");
-        assert_eq!(counts, json!({"lines": 2, "entries": 1, "skipped": 1, "expired": 0}));
-        let stderr = text(&output.stderr);
-        assert!(stderr.contains("the key \"user:1\" has type hash"), "{stderr}");
-        assert_eq!(stderr.contains("--skip-invalid"), code == 2, "{stderr}");
-        assert!(
-            stderr.contains(
-                "only database 0 was imported, but these databases also contain keys: 3;"
-            ),
-            "{stderr}"
-        );
-    }
-    assert_eq!(expect_exit(&server.client(&["get", "visits"], b""), 0), "100");
-    server.stop();
-}
-
 /// Applications often use a TTL of many years for a key that should never expire. Such a key must
 /// not stop the import, and the warning must name it.
 #[test]
 fn ttl_above_the_maximum_is_capped_with_a_warning() {
-    let (server, dir) = server();
-    let (_redis, port) = redis(dir.path());
-    redis_cli(port, &["SETEX", "remember:1", "999999999", "token"], b"");
+    let (server, _dir) = server();
     let lines = b"{\"key\":\"remember:2\",\"value\":\"v\",\"ttl\":999999999}\n{\"key\":\"remember:3\",\"value\":\"v\",\"expires_at\":\"2199-01-01T00:00:00Z\"}\n";
-    for (source, stdin, key, expected_names) in [
-        (
-            ["--from-redis", &format!("redis://127.0.0.1:{port}")],
-            &b""[..],
-            "remember:1",
-            "\"remember:1\"",
-        ),
-        (["--format=ndjson", "-"], &lines[..], "remember:3", "\"remember:2\", \"remember:3\""),
-    ] {
-        let output = server.client(&[&["import"], &source[..]].concat(), stdin);
-        expect_exit(&output, 0);
-        let stderr = text(&output.stderr);
-        assert!(
-            stderr.contains(expected_names)
-                && stderr.contains("above the maximum of ten years, so the TTL was reduced: "),
-            "{stderr}"
-        );
-        let entry: Value =
-            serde_json::from_str(&expect_exit(&server.client(&["get", key, "--json"], b""), 0))
-                .expect("JSON");
-        assert!(entry["expires_at"].is_string(), "{entry}");
-    }
+    let output = server.client(&["import", "--format=ndjson", "-"], lines);
+    expect_exit(&output, 0);
+    let stderr = text(&output.stderr);
+    let warning =
+        "above the maximum of ten years, so the TTL was reduced: \"remember:2\", \"remember:3\"";
+    assert!(stderr.contains(warning), "{stderr}");
+    let entry = expect_exit(&server.client(&["get", "remember:3", "--json"], b""), 0);
+    let entry: Value = serde_json::from_str(&entry).expect("JSON");
+    assert!(entry["expires_at"].is_string(), "{entry}");
     server.stop();
 }
 

@@ -1,12 +1,15 @@
-//! Connects to the Redis server of an import, optionally over TLS with the CA certificates from
-//! `--ca-file`.
+//! The connection to the Redis server of an import, optionally over TLS with the CA certificates
+//! from `--ca-file`.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use kvstore_tls::{self as tls, TrustSource};
-use redis::{AsyncConnectionConfig, Client, ConnectionAddr, aio::MultiplexedConnection};
-use tokio::{net::TcpStream, time::timeout};
+use redis::{
+    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, FromRedisValue, Pipeline, Value,
+    aio::MultiplexedConnection, pipe,
+};
+use tokio::{net::TcpStream, runtime::Runtime, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -14,9 +17,69 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const UNREACHABLE: &str =
     "cannot connect to Redis; check the URL and the password, and that Redis is running";
 
+/// A blocking connection, which must not be used from async code.
+pub(super) struct RedisConnection {
+    connection: MultiplexedConnection,
+    runtime: Runtime,
+    /// The database that the URL names, if any.
+    pub(super) database: Option<u64>,
+}
+
+impl RedisConnection {
+    pub(super) fn open(url: &str, ca_file: Option<&Path>) -> anyhow::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("failed to start the async runtime")?;
+        let (connection, database) = runtime.block_on(connect(url, ca_file))?;
+        let database = u64::try_from(database).ok().filter(|_| names_database(url));
+        Ok(Self { connection, runtime, database })
+    }
+
+    /// Returns one reply for each command. The error of a single command is one of the replies.
+    pub(super) fn run_all(&mut self, pipeline: &Pipeline) -> anyhow::Result<Vec<Value>> {
+        // The library rejects an empty pipeline.
+        if pipeline.is_empty() {
+            return Ok(Vec::new());
+        }
+        let replies = self.connection.send_packed_commands(pipeline, 0, pipeline.len());
+        self.runtime.block_on(replies).context("the connection to Redis failed")
+    }
+
+    /// Runs one command. The inner error is the message with which Redis rejected it.
+    pub(super) fn run<T: FromRedisValue>(
+        &mut self,
+        command: &Cmd,
+    ) -> anyhow::Result<Result<T, String>> {
+        Ok(parse_reply(self.run_all(pipe().add_command(command.clone()))?.pop()))
+    }
+}
+
+/// Converts a reply, or returns the message of an error reply.
+pub(super) fn parse_reply<T: FromRedisValue>(reply: Option<Value>) -> Result<T, String> {
+    match reply.ok_or("the reply is missing")? {
+        Value::ServerError(error) => {
+            Err(format!("{} {}", error.code(), error.details().unwrap_or_default()))
+        }
+        value => T::from_redis_value(value).map_err(|_| "the reply has an unexpected form".into()),
+    }
+}
+
+/// Returns whether the URL contains a database number. The library treats a missing one as 0.
+fn names_database(url: &str) -> bool {
+    let url = url.split('#').next().unwrap_or_default();
+    let (address, query) = url.split_once('?').unwrap_or((url, ""));
+    match address.split_once("://") {
+        Some((scheme, rest)) if !scheme.contains("unix") => {
+            rest.trim_end_matches('/').contains('/')
+        }
+        _ => query.split('&').any(|parameter| parameter.starts_with("db=")),
+    }
+}
+
 /// Connects to Redis and also returns the database number from the URL. For a `rediss://` URL, the
 /// server certificate is verified against the system CA certificates and `ca_file`.
-pub(super) async fn connect(
+async fn connect(
     url: &str,
     ca_file: Option<&Path>,
 ) -> anyhow::Result<(MultiplexedConnection, i64)> {
@@ -84,6 +147,16 @@ fn check_credentials(url: &str) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn url_without_a_number_names_no_database() {
+        for url in ["redis://host", "redis://u:p@host:1/", "redis+unix:///run/0?pass=db="] {
+            assert!(!names_database(url), "{url}");
+        }
+        for url in ["redis://host/0", "rediss://host:1/2/#insecure", "unix:///run/r.sock?db=0"] {
+            assert!(names_database(url), "{url}");
+        }
+    }
 
     #[test]
     fn special_characters_in_a_password_must_be_percent_encoded() {

@@ -1,0 +1,226 @@
+//! Copies one collection from a running Redis server, a page at a time.
+//!
+//! A scan returns every member that exists throughout, and a stream is read by ID. A list can only
+//! be read by position, so a list that changes between two pages is read again.
+
+use std::collections::HashMap;
+
+use kvstore_types::CollectionKind;
+use redis::{Cmd, Value, cmd, pipe};
+
+use super::{
+    connection::{RedisConnection, parse_reply},
+    elements::format_id,
+    visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor, StreamEntryId},
+    writer::RedisWriter,
+};
+use crate::limits::{REDIS_FETCH_BYTES, REDIS_LIST_ATTEMPTS_MAX, REDIS_PAGE_ELEMENTS_MAX};
+
+/// The number of elements in the first page. Their size determines the length of the next page.
+const FIRST_PAGE_ELEMENTS: usize = 32;
+
+/// A scan cursor or list index in the first number, or the ID of a stream entry.
+type PagePosition = (u64, u64);
+
+/// Returns the command that reads the first page.
+pub(super) fn first_request(key: &RedisKey, kind: CollectionKind) -> Cmd {
+    request(key, kind, (0, 0), FIRST_PAGE_ELEMENTS)
+}
+
+fn request(key: &RedisKey, kind: CollectionKind, from: PagePosition, count: usize) -> Cmd {
+    let mut command = cmd(match kind {
+        CollectionKind::List => "LRANGE",
+        CollectionKind::Stream => "XRANGE",
+        CollectionKind::Hash => "HSCAN",
+        CollectionKind::SortedSet => "ZSCAN",
+        _ => "SSCAN",
+    });
+    command.arg(&key.name);
+    match kind {
+        CollectionKind::List => command.arg(from.0).arg(from.0 + count as u64 - 1),
+        CollectionKind::Stream => command.arg(format_id(from)).arg("+").arg("COUNT").arg(count),
+        _ => command.arg(from.0).arg("COUNT").arg(count),
+    };
+    command
+}
+
+struct RedisPage {
+    elements: Vec<RedisElement>,
+    next: Option<PagePosition>,
+}
+
+impl RedisPage {
+    /// Parses the reply to [`request`].
+    fn parse(
+        kind: CollectionKind,
+        reply: Value,
+        from: PagePosition,
+        count: usize,
+    ) -> Result<Self, String> {
+        if kind == CollectionKind::List {
+            let members: Vec<Vec<u8>> = parse_reply(Some(reply))?;
+            let next = (members.len() >= count).then_some((from.0 + count as u64, 0));
+            return Ok(Self {
+                elements: members.into_iter().map(RedisElement::Member).collect(),
+                next,
+            });
+        }
+        if kind == CollectionKind::Stream {
+            let (mut elements, mut next) = (Vec::new(), None);
+            for entry in parse_reply::<Vec<Value>>(Some(reply))? {
+                let (id, fields): (String, Vec<Vec<u8>>) = parse_reply(Some(entry))?;
+                let id = parse_id(&id).ok_or("an entry has an invalid ID")?;
+                next =
+                    id.1.checked_add(1)
+                        .map(|sequence| (id.0, sequence))
+                        .or(id.0.checked_add(1).map(|ms| (ms, 0)));
+                elements.push(RedisElement::Entry(id, fields));
+            }
+            return Ok(Self { next: next.filter(|_| elements.len() >= count), elements });
+        }
+        let (cursor, texts): (u64, Vec<Vec<u8>>) = parse_reply(Some(reply))?;
+        let (mut elements, mut texts) = (Vec::new(), texts.into_iter());
+        while let Some(member) = texts.next() {
+            elements.push(match kind {
+                CollectionKind::Hash => {
+                    RedisElement::Field(member, texts.next().ok_or("a field has no value")?)
+                }
+                CollectionKind::SortedSet => {
+                    let score =
+                        texts.next().and_then(|text| str::from_utf8(&text).ok()?.parse().ok());
+                    RedisElement::Scored(member, score.ok_or("a member has an invalid score")?)
+                }
+                _ => RedisElement::Member(member),
+            });
+        }
+        Ok(Self { elements, next: (cursor != 0).then_some((cursor, 0)) })
+    }
+
+    fn bytes(&self) -> usize {
+        self.elements.iter().map(RedisElement::bytes).sum()
+    }
+
+    /// Returns how many elements to request next.
+    fn next_count(&self) -> usize {
+        let fitting = REDIS_FETCH_BYTES * self.elements.len().max(1) / self.bytes().max(1);
+        fitting.clamp(1, REDIS_PAGE_ELEMENTS_MAX)
+    }
+}
+
+fn parse_id(text: &str) -> Option<StreamEntryId> {
+    let (milliseconds, sequence) = text.split_once('-')?;
+    Some((milliseconds.parse().ok()?, sequence.parse().ok()?))
+}
+
+/// The result of a step. The inner error explains why Redis did not return the collection.
+type CopyResult<T> = anyhow::Result<Result<T, String>>;
+
+pub(super) struct CollectionCopy<'a, 'w> {
+    pub(super) connection: &'a mut RedisConnection,
+    pub(super) writer: &'a mut RedisWriter<'w>,
+    pub(super) key: &'a RedisKey,
+    pub(super) kind: CollectionKind,
+    /// Whether to ask if the fields of a hash have TTLs.
+    pub(super) checks_field_ttls: bool,
+}
+
+impl CollectionCopy<'_, '_> {
+    /// Copies the collection, given the reply to [`first_request`]. Returns the bytes read.
+    pub(super) fn run(mut self, first_reply: Value) -> anyhow::Result<u64> {
+        self.writer.begin(self.key, self.kind)?;
+        let (mut trailer, mut bytes) = (CollectionTrailer::default(), 0);
+        let copied = match RedisPage::parse(self.kind, first_reply, (0, 0), FIRST_PAGE_ELEMENTS) {
+            Ok(page) if self.kind == CollectionKind::List && page.next.is_some() => {
+                self.copy_long_list(page.next_count(), &mut bytes)?
+            }
+            Ok(page) => self.copy_pages(page, &mut trailer, &mut bytes)?,
+            Err(error) => Err(error),
+        };
+        if let Err(reason) = copied {
+            self.writer.abandon()?;
+            return self
+                .writer
+                .unsupported(self.key, &format!("cannot be read: {reason}"))
+                .map(|()| bytes);
+        }
+        if self.kind == CollectionKind::Stream {
+            self.read_stream_info(&mut trailer)?;
+        }
+        self.writer.end(trailer).map(|()| bytes)
+    }
+
+    fn fetch(&mut self, from: PagePosition, count: usize) -> CopyResult<RedisPage> {
+        let reply = self.connection.run(&request(self.key, self.kind, from, count))?;
+        Ok(reply.and_then(|reply| RedisPage::parse(self.kind, reply, from, count)))
+    }
+
+    fn copy_pages(
+        &mut self,
+        mut page: RedisPage,
+        trailer: &mut CollectionTrailer,
+        bytes: &mut u64,
+    ) -> CopyResult<()> {
+        loop {
+            let count = page.next_count();
+            *bytes += page.bytes() as u64;
+            trailer.has_field_ttls = trailer.has_field_ttls || self.has_field_ttls(&page)?;
+            page.elements.into_iter().try_for_each(|element| self.writer.element(element))?;
+            let Some(next) = page.next else { return Ok(Ok(())) };
+            page = match self.fetch(next, count)? {
+                Ok(page) => page,
+                Err(error) => return Ok(Err(error)),
+            };
+        }
+    }
+
+    /// Copies a list from its start until it fits in one page or has not changed at either end.
+    fn copy_long_list(&mut self, count: usize, bytes: &mut u64) -> CopyResult<()> {
+        let (name, mut ends) = (&self.key.name, pipe());
+        ends.cmd("LLEN").arg(name).cmd("LINDEX").arg(name).arg(0).cmd("LINDEX").arg(name).arg(-1);
+        for _ in 0..REDIS_LIST_ATTEMPTS_MAX {
+            let before = self.connection.run_all(&ends)?;
+            let page = match self.fetch((0, 0), count)? {
+                Ok(page) => page,
+                Err(error) => return Ok(Err(error)),
+            };
+            let is_atomic = page.next.is_none();
+            let copied = self.copy_pages(page, &mut CollectionTrailer::default(), bytes)?;
+            if copied.is_err() || is_atomic || self.connection.run_all(&ends)? == before {
+                return Ok(copied);
+            }
+            self.writer.restart();
+        }
+        Ok(Err(format!(
+            "the list changed during each of {REDIS_LIST_ATTEMPTS_MAX} attempts; stop the programs \
+             that write to it, or import an RDB file"
+        )))
+    }
+
+    fn has_field_ttls(&mut self, page: &RedisPage) -> anyhow::Result<bool> {
+        if self.kind != CollectionKind::Hash || !self.checks_field_ttls || page.elements.is_empty()
+        {
+            return Ok(false);
+        }
+        let mut command = cmd("HPTTL");
+        command.arg(&self.key.name).arg("FIELDS").arg(page.elements.len());
+        for element in &page.elements {
+            if let RedisElement::Field(field, _) = element {
+                command.arg(field);
+            }
+        }
+        // A server that does not know the command has no such TTLs.
+        let ttls: Vec<i64> = self.connection.run(&command)?.unwrap_or_default();
+        Ok(ttls.iter().any(|millis| *millis >= 0))
+    }
+
+    fn read_stream_info(&mut self, trailer: &mut CollectionTrailer) -> anyhow::Result<()> {
+        let info = self.connection.run(cmd("XINFO").arg("STREAM").arg(&self.key.name))?;
+        // Without XINFO, the last ID is that of the last entry.
+        let mut info: HashMap<String, Value> = info.unwrap_or_default();
+        let last_id = parse_reply::<String>(info.remove("last-generated-id"));
+        trailer.last_id = last_id.ok().and_then(|id| parse_id(&id));
+        trailer.has_consumer_groups =
+            parse_reply(info.remove("groups")).is_ok_and(|groups: u64| groups > 0);
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! Converts the elements of Redis collections to the JSON that the server accepts.
+
+use foldhash::HashSet;
+use kvstore_types::{CollectionKind, escape};
+
+use super::visitor::{RedisElement, StreamEntryId};
+
+/// Appends a JSON string with the escaped bytes.
+fn write_string(bytes: &[u8], out: &mut Vec<u8>) {
+    // Writing to memory cannot fail.
+    let _ = serde_json::to_writer(out, &escape::to_text(bytes));
+}
+
+/// Appends the items between brackets, with commas between them.
+fn write_joined<T>(
+    [open, close]: [u8; 2],
+    items: impl IntoIterator<Item = T>,
+    out: &mut Vec<u8>,
+    write: impl Fn(T, &mut Vec<u8>),
+) {
+    out.push(open);
+    for (index, item) in items.into_iter().enumerate() {
+        out.extend((index > 0).then_some(b','));
+        write(item, out);
+    }
+    out.push(close);
+}
+
+pub(super) fn format_id((milliseconds, sequence): StreamEntryId) -> String {
+    format!("{milliseconds}-{sequence}")
+}
+
+impl RedisElement {
+    /// Returns the approximate size of the JSON form, without escapes.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Member(member) => member.len() + 3,
+            Self::Field(field, value) => field.len() + value.len() + 6,
+            Self::Scored(member, _) => member.len() + 16,
+            Self::Entry(_, fields) => {
+                fields.iter().map(|field| field.len() + 3).sum::<usize>() + 20
+            }
+        }
+    }
+
+    fn write_json(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Member(member) => write_string(member, out),
+            Self::Field(field, value) => write_joined(*b"[]", [&**field, value], out, write_string),
+            Self::Scored(member, score) => {
+                // Unlike `Display`, `Debug` uses an exponent for very large and small numbers.
+                let score = format!("{score:?}");
+                let score = score.trim_end_matches(".0").as_bytes();
+                write_joined(*b"[]", [&**member, score], out, write_string);
+            }
+            Self::Entry(id, fields) => {
+                let id = format_id(*id);
+                let texts = [id.as_bytes()].into_iter().chain(fields.iter().map(Vec::as_slice));
+                write_joined(*b"[]", texts, out, write_string);
+            }
+        }
+    }
+}
+
+/// Returns the elements as a JSON array.
+pub(super) fn json_array(elements: &[RedisElement]) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_joined(*b"[]", elements, &mut out, RedisElement::write_json);
+    out
+}
+
+/// Returns the value of the single entry that holds a whole small collection. For a hash, that is a
+/// JSON object.
+pub(super) fn inline_value(
+    kind: CollectionKind,
+    mut elements: Vec<RedisElement>,
+    last_id: Option<StreamEntryId>,
+) -> Vec<u8> {
+    // A scan can return a member more than once.
+    let mut members = HashSet::default();
+    elements.retain(|element| match element {
+        _ if kind == CollectionKind::List => true,
+        RedisElement::Entry(..) => true,
+        RedisElement::Member(member)
+        | RedisElement::Field(member, _)
+        | RedisElement::Scored(member, _) => members.insert(member.clone()),
+    });
+    let mut out = Vec::new();
+    if kind == CollectionKind::Hash {
+        write_joined(*b"{}", &elements, &mut out, |element, out| {
+            if let RedisElement::Field(field, value) = element {
+                write_string(field, out);
+                out.push(b':');
+                write_string(value, out);
+            }
+        });
+        return out;
+    }
+    elements.sort_by(|a, b| match (a, b) {
+        // Adding zero makes the two zeros equal.
+        (RedisElement::Scored(a, x), RedisElement::Scored(b, y)) => {
+            (x + 0.0).total_cmp(&(y + 0.0)).then_with(|| a.cmp(b))
+        }
+        _ => std::cmp::Ordering::Equal,
+    });
+    out.extend(format!("{{\"length\":{},\"elements\":", elements.len()).bytes());
+    out.extend(json_array(&elements));
+    if let Some(last_id) = last_id {
+        out.extend(format!(",\"last_id\":\"{}\"", format_id(last_id)).bytes());
+    }
+    out.push(b'}');
+    out
+}

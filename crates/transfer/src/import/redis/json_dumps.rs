@@ -1,0 +1,184 @@
+//! Reads the JSON files of two dump tools. redis-dump writes one object for each key, and
+//! redis-dump-load writes one object with a field for each key.
+
+use kvstore_types::CollectionKind;
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::value::RawValue;
+
+use super::{
+    visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor},
+    writer::RedisWriter,
+};
+use crate::{
+    import::{batcher::ParsedLine, json_reader::JsonReader},
+    json::RawFields,
+};
+
+/// The fields that a key has in either format.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DumpedKey<'a> {
+    db: Option<u64>,
+    key: Option<String>,
+    r#type: String,
+    #[serde(borrow)]
+    value: &'a RawValue,
+    /// The TTL in seconds. It is negative or missing if the key does not expire.
+    ttl: Option<f64>,
+    /// The expiry time as a Unix timestamp in seconds.
+    expireat: Option<f64>,
+    #[serde(rename = "size")]
+    _size: Option<IgnoredAny>,
+}
+
+fn parse_item(text: &str) -> Option<DumpedKey<'_>> {
+    let key: DumpedKey<'_> = serde_json::from_str(text).ok()?;
+    (key.db.is_some() && key.key.is_some()).then_some(key)
+}
+
+/// Returns whether the JSON is a key as redis-dump writes it.
+pub(crate) fn is_dump_item(text: &str) -> bool {
+    parse_item(text).is_some()
+}
+
+fn parse_wrapper(text: &str) -> Option<DumpedKey<'_>> {
+    let key: DumpedKey<'_> = serde_json::from_str(text).ok().filter(|_| text.starts_with('{'))?;
+    let is_redis_type = match key.r#type.as_str() {
+        "string" => key.value.get().starts_with('"'),
+        other => CollectionKind::from_name(other).is_some(),
+    };
+    (is_redis_type && key.key.is_none()).then_some(key)
+}
+
+/// The two layouts of a JSON dump.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JsonDumpLayout {
+    /// One object for each key, in a sequence or an array.
+    Items,
+    /// One object with a field for each key.
+    Map,
+}
+
+/// Returns the layout if the input is a dump. A map is read to its end, because an ordinary map may
+/// have some values that look the same.
+pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<JsonDumpLayout> {
+    if json.peek().ok()? == Some(b'[') {
+        json.open(b'[').ok()?;
+        return is_dump_item(json.next_element().ok()??).then_some(JsonDumpLayout::Items);
+    }
+    json.open(b'{').ok()?;
+    let (mut wrappers, mut item_fields) = (0_u64, Vec::new());
+    while let Some(name) = json.next_field().ok()? {
+        let is_item_field = ["db", "key", "ttl", "type", "value", "size"].contains(&name.as_str());
+        // Stop before an array that could contain all the rows of another format.
+        if !is_item_field && json.peek().ok()? != Some(b'{') {
+            return None;
+        }
+        let value = json.value().ok()?;
+        if item_fields.is_empty() && parse_wrapper(value).is_some() {
+            wrappers += 1;
+        } else if is_item_field && wrappers == 0 && !item_fields.contains(&name) {
+            item_fields.push(name);
+        } else {
+            return None;
+        }
+    }
+    if wrappers > 0 {
+        return json.end().ok().map(|()| JsonDumpLayout::Map);
+    }
+    let has = |name: &&str| item_fields.iter().any(|field| field == name);
+    ["db", "key", "type", "value"].iter().all(has).then_some(JsonDumpLayout::Items)
+}
+
+pub(super) fn read(
+    json: &mut JsonReader<'_>,
+    layout: JsonDumpLayout,
+    writer: &mut RedisWriter<'_>,
+) -> anyhow::Result<()> {
+    if layout == JsonDumpLayout::Map {
+        writer.batcher().note(
+            "reading the input as a Redis dump, because every value has a Redis type; to store \
+             these objects unchanged, use --format map"
+                .into(),
+        )?;
+        json.open(b'{')?;
+        while let Some(name) = json.next_field()? {
+            let dumped = parse_wrapper(json.value()?);
+            write_key(dumped.map(|dumped| DumpedKey { key: Some(name), ..dumped }), writer)?;
+        }
+        return Ok(());
+    }
+    while let Some(first) = json.peek()? {
+        if first != b'[' {
+            write_key(parse_item(json.value()?), writer)?;
+            continue;
+        }
+        json.open(b'[')?;
+        while let Some(item) = json.next_element()? {
+            write_key(parse_item(item), writer)?;
+        }
+    }
+    Ok(())
+}
+
+fn write_key(dumped: Option<DumpedKey<'_>>, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
+    let Some(DumpedKey { db, key: Some(name), r#type, value, ttl, expireat, .. }) = dumped else {
+        return writer.push(ParsedLine::Invalid(
+            "the input is a Redis dump, but this item is not a key with db, key, type and value"
+                .into(),
+        ));
+    };
+    let millis = |seconds: f64| (seconds * 1_000.0).round() as i64;
+    // redis-dump writes 0 for a key that has less than a second left.
+    let after_ttl = ttl
+        .filter(|seconds| *seconds >= 0.0)
+        .map(|seconds| writer.now_millis().saturating_add(millis(seconds)));
+    let key = RedisKey {
+        database: db.unwrap_or(0),
+        name: name.into_bytes(),
+        expires_at_millis: expireat.map(millis).or(after_ttl),
+    };
+    let unfit = format!("has a value that does not fit its type {type}");
+    match CollectionKind::from_name(&r#type).filter(|kind| *kind != CollectionKind::Stream) {
+        None if r#type == "string" => match serde_json::from_str::<String>(value.get()) {
+            Ok(text) => writer.string(&key, text.as_bytes()),
+            Err(_) => writer.invalid(&key, &unfit),
+        },
+        None => {
+            let reason = format!("has the type {type:?}, which this format cannot hold");
+            writer.unsupported(&key, &reason)
+        }
+        Some(kind) => {
+            let Some(elements) = parse_elements(kind, value.get()) else {
+                return writer.invalid(&key, &unfit);
+            };
+            writer.begin(&key, kind)?;
+            elements.into_iter().try_for_each(|element| writer.element(element))?;
+            writer.end(CollectionTrailer::default())
+        }
+    }
+}
+
+fn parse_elements(kind: CollectionKind, json: &str) -> Option<Vec<RedisElement>> {
+    match kind {
+        CollectionKind::Hash => {
+            let field = |(name, value): (String, &RawValue)| {
+                let value: String = serde_json::from_str(value.get()).ok()?;
+                Some(RedisElement::Field(name.into(), value.into()))
+            };
+            RawFields::parse(json)?.0.into_iter().map(field).collect()
+        }
+        CollectionKind::SortedSet => {
+            // The standard library parses every digit exactly, which serde_json does not.
+            let member = |(member, score): (String, &RawValue)| {
+                let score = score.get().trim_matches('"').parse::<f64>().ok()?;
+                (!score.is_nan()).then(|| RedisElement::Scored(member.into(), score))
+            };
+            serde_json::from_str::<Vec<_>>(json).ok()?.into_iter().map(member).collect()
+        }
+        _ => {
+            let members: Vec<String> = serde_json::from_str(json).ok()?;
+            Some(members.into_iter().map(|member| RedisElement::Member(member.into())).collect())
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Imports the keys of a Redis server or of a dump file, so that Redis clients see the same data
+//! through kvstore's Redis port. Every source passes its keys to `writer.rs`, which decides how
+//! they are stored.
+
+mod collections;
+mod connection;
+mod elements;
+mod json_dumps;
+mod rdb;
+mod server;
+mod visitor;
+mod writer;
+
+use std::io::{BufRead, Read};
+
+use anyhow::{Context, bail};
+use kvstore_types::CollectionKind;
+
+use self::{
+    json_dumps::JsonDumpLayout,
+    visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor},
+    writer::RedisWriter,
+};
+pub(super) use self::{json_dumps::is_dump_item, server::RedisSource, writer::KeySelection};
+use super::{batcher::Batcher, input::ImportInput, json_reader::JsonReader};
+
+/// The format of a file with the contents of a Redis server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RedisDumpFormat {
+    /// The snapshot format of Redis and Valkey.
+    Rdb,
+    Json(JsonDumpLayout),
+}
+
+/// Returns the format of a dump file, or `None` for any other input. It does not consume the input.
+pub(super) fn detect_dump(input: &mut ImportInput) -> anyhow::Result<Option<RedisDumpFormat>> {
+    let format = input.look_ahead(detect_from_beginning)?;
+    if format == Some(RedisDumpFormat::Rdb) {
+        // The checksum is at the end, and nothing from a corrupt file may be stored.
+        input.look_ahead(|reader| rdb::read_rdb(reader, &mut IgnoredKeys))?;
+    }
+    Ok(format)
+}
+
+fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<RedisDumpFormat>> {
+    let first = reader.fill_buf().context("cannot read the input")?.first().copied();
+    if !matches!(first, Some(b'R' | b'V' | b'*')) {
+        let layout =
+            JsonReader::new(reader).ok().and_then(|mut json| json_dumps::detect(&mut json));
+        return Ok(layout.map(RedisDumpFormat::Json));
+    }
+    let mut beginning = Vec::new();
+    reader.take(9).read_to_end(&mut beginning).context("cannot read the input")?;
+    if let [b'*', b'1'..=b'9', b'\r', b'\n', b'$', ..] = *beginning {
+        bail!(
+            "the input consists of Redis commands; start the server with --redis-listen, and send \
+             them to that port with `redis-cli --pipe`"
+        );
+    }
+    let version = beginning.strip_prefix(b"REDIS").or(beginning.strip_prefix(b"VALKEY"));
+    let is_rdb = beginning.len() == 9 && version.is_some_and(|v| v.iter().all(u8::is_ascii_digit));
+    Ok(is_rdb.then_some(RedisDumpFormat::Rdb))
+}
+
+/// Passes the selected keys of a dump file to the batcher.
+pub(super) fn read_dump(
+    reader: &mut dyn BufRead,
+    format: RedisDumpFormat,
+    selection: &KeySelection,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
+    let mut writer = RedisWriter::new(batcher, selection);
+    let result = match format {
+        RedisDumpFormat::Rdb => rdb::read_rdb(reader, &mut writer),
+        RedisDumpFormat::Json(layout) => {
+            json_dumps::read(&mut JsonReader::new(reader)?, layout, &mut writer)
+        }
+    };
+    writer.finish(result)
+}
+
+/// A visitor for a pass that only validates a file.
+struct IgnoredKeys;
+
+impl RedisVisitor for IgnoredKeys {
+    fn string(&mut self, _: &RedisKey, _: &[u8]) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn begin(&mut self, _: &RedisKey, _: CollectionKind) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn element(&mut self, _: RedisElement) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn end(&mut self, _: CollectionTrailer) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn unsupported(&mut self, _: &RedisKey, _: &str) -> anyhow::Result<()> {
+        Ok(())
+    }
+}

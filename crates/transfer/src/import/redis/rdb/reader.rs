@@ -1,0 +1,195 @@
+//! Reads the numbers and strings of an RDB file, and tracks the byte offset and the checksum.
+
+use std::io::{BufRead, ErrorKind};
+
+use anyhow::{Context, Result, anyhow, bail};
+
+use super::lzf;
+use crate::limits::IMPORT_LINE_BYTES_MAX;
+
+/// The lookup table for CRC-64/REDIS.
+#[expect(clippy::indexing_slicing, reason = "the compiler evaluates the indexes")]
+static CRC_TABLE: [u64; 256] = {
+    const POLYNOMIAL: u64 = 0xad93_d235_94c9_35a9_u64.reverse_bits();
+    let mut table = [0; 256];
+    let mut byte = 0;
+    while byte < table.len() {
+        let (mut crc, mut bit) = (byte as u64, 0);
+        while bit < 8 {
+            crc = (crc >> 1) ^ ((crc & 1) * POLYNOMIAL);
+            bit += 1;
+        }
+        table[byte] = crc;
+        byte += 1;
+    }
+    table
+};
+
+pub(super) fn corrupt(offset: u64, cause: &str) -> anyhow::Error {
+    anyhow!(
+        "the RDB file is corrupt at byte {offset}: {cause}. Copy the file again, or use a backup"
+    )
+}
+
+pub(super) struct RdbReader<'a> {
+    input: &'a mut dyn BufRead,
+    offset: u64,
+    checksum: u64,
+}
+
+/// The way in which a string is stored, as given by its first bytes.
+enum RdbStringHeader {
+    Integer(i32),
+    Plain { size: u64 },
+    Compressed { stored: u64, size: u64 },
+}
+
+impl<'a> RdbReader<'a> {
+    pub(super) fn new(input: &'a mut dyn BufRead) -> Self {
+        Self { input, offset: 0, checksum: 0 }
+    }
+
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Returns the checksum of all bytes before the offset.
+    pub(super) fn checksum(&self) -> u64 {
+        self.checksum
+    }
+
+    pub(super) fn is_at_end(&mut self) -> Result<bool> {
+        loop {
+            match self.input.fill_buf().map(<[u8]>::is_empty) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                result => {
+                    let offset = self.offset;
+                    return result
+                        .with_context(|| format!("cannot read the RDB file at byte {offset}"));
+                }
+            }
+        }
+    }
+
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        let mut array = [0; N];
+        let mut slots = array.iter_mut();
+        self.consume(N as u64, |chunk| {
+            chunk.iter().zip(&mut slots).for_each(|(byte, slot)| *slot = *byte);
+        })?;
+        Ok(array)
+    }
+
+    pub(super) fn byte(&mut self) -> Result<u8> {
+        self.array().map(u8::from_le_bytes)
+    }
+
+    /// Reads bytes that have no header. The caller must limit the count.
+    pub(super) fn bytes(&mut self, count: u64) -> Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(usize::try_from(count)?);
+        self.consume(count, |chunk| bytes.extend_from_slice(chunk))?;
+        Ok(bytes)
+    }
+
+    /// Reads an unsigned integer in the variable-length encoding.
+    pub(super) fn number(&mut self) -> Result<u64> {
+        let first = self.byte()?;
+        self.finish_number(first)
+    }
+
+    pub(super) fn string(&mut self) -> Result<Vec<u8>> {
+        let offset = self.offset;
+        self.string_within_limit()?.map_err(|size| {
+            anyhow!(
+                "the RDB file has a key name or collection data of {size} bytes at byte {offset}, \
+                 which exceeds the limit of {IMPORT_LINE_BYTES_MAX} bytes. Remove that data in \
+                 Redis, and save the file again"
+            )
+        })
+    }
+
+    /// Reads a string. If the string exceeds the limit, skips it and returns its size instead.
+    pub(super) fn string_within_limit(&mut self) -> Result<Result<Vec<u8>, u64>> {
+        const LIMIT: u64 = IMPORT_LINE_BYTES_MAX as u64;
+        let offset = self.offset;
+        Ok(match self.string_header()? {
+            RdbStringHeader::Integer(value) => Ok(value.to_string().into_bytes()),
+            RdbStringHeader::Plain { size: size @ ..=LIMIT } => Ok(self.bytes(size)?),
+            RdbStringHeader::Plain { size } => Err(self.skip(size).map(|()| size)?),
+            RdbStringHeader::Compressed { stored: stored @ ..=LIMIT, size: size @ ..=LIMIT } => {
+                let string = lzf::decompress(&self.bytes(stored)?, usize::try_from(size)?);
+                Ok(string.ok_or_else(|| corrupt(offset, "a compressed string is invalid"))?)
+            }
+            RdbStringHeader::Compressed { stored, size } => {
+                Err(self.skip(stored).map(|()| size.max(stored))?)
+            }
+        })
+    }
+
+    pub(super) fn skip(&mut self, count: u64) -> Result<()> {
+        self.consume(count, |_| {})
+    }
+
+    pub(super) fn skip_numbers(&mut self, count: u8) -> Result<()> {
+        (0..count).try_for_each(|_| self.number().map(drop))
+    }
+
+    pub(super) fn skip_string(&mut self) -> Result<()> {
+        match self.string_header()? {
+            RdbStringHeader::Integer(_) => Ok(()),
+            RdbStringHeader::Plain { size: stored }
+            | RdbStringHeader::Compressed { stored, .. } => self.skip(stored),
+        }
+    }
+
+    /// Reads a count, and calls `item` that many times. Each call must consume input, so that a
+    /// corrupt count ends with the file.
+    pub(super) fn repeat(&mut self, mut item: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
+        (0..self.number()?).try_for_each(|_| item(self))
+    }
+
+    fn string_header(&mut self) -> Result<RdbStringHeader> {
+        Ok(match self.byte()? {
+            0xc0 => RdbStringHeader::Integer(i8::from_le_bytes(self.array()?).into()),
+            0xc1 => RdbStringHeader::Integer(i16::from_le_bytes(self.array()?).into()),
+            0xc2 => RdbStringHeader::Integer(i32::from_le_bytes(self.array()?)),
+            0xc3 => RdbStringHeader::Compressed { stored: self.number()?, size: self.number()? },
+            first => RdbStringHeader::Plain { size: self.finish_number(first)? },
+        })
+    }
+
+    fn finish_number(&mut self, first: u8) -> Result<u64> {
+        Ok(match first {
+            0x00..=0x3f => first.into(),
+            0x40..=0x7f => u16::from_be_bytes([first & 0x3f, self.byte()?]).into(),
+            0x80 => u32::from_be_bytes(self.array()?).into(),
+            0x81 => u64::from_be_bytes(self.array()?),
+            _ => return Err(corrupt(self.offset - 1, "a length is invalid")),
+        })
+    }
+
+    /// Passes the next `count` bytes to `receive` in one or more chunks.
+    #[expect(clippy::indexing_slicing, reason = "the table has an entry for every byte")]
+    fn consume(&mut self, mut count: u64, mut receive: impl FnMut(&[u8])) -> Result<()> {
+        while count > 0 {
+            if self.is_at_end()? {
+                bail!(
+                    "the RDB file ends unexpectedly at byte {}, so it is truncated or corrupt. \
+                     Copy the file again, or use a backup",
+                    self.offset
+                );
+            }
+            let buffer = self.input.fill_buf()?;
+            let chunk = buffer.get(..count.try_into().unwrap_or(usize::MAX)).unwrap_or(buffer);
+            self.checksum = chunk.iter().fold(self.checksum, |crc, byte| {
+                CRC_TABLE[usize::from(crc as u8 ^ byte)] ^ (crc >> 8)
+            });
+            receive(chunk);
+            let size = chunk.len();
+            self.input.consume(size);
+            self.offset += size as u64;
+            count -= size as u64;
+        }
+        Ok(())
+    }
+}

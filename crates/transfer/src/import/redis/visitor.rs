@@ -1,0 +1,56 @@
+//! The interface through which a Redis server or a dump file passes its keys to an import.
+//! Collections arrive one element at a time, so their size does not affect memory use.
+
+use kvstore_types::CollectionKind;
+
+/// A key of a Redis database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct RedisKey {
+    pub(super) database: u64,
+    pub(super) name: Vec<u8>,
+    /// The expiry time as a Unix timestamp in milliseconds.
+    pub(super) expires_at_millis: Option<i64>,
+}
+
+/// The ID of a stream entry: its milliseconds and its sequence number.
+pub(super) type StreamEntryId = (u64, u64);
+
+/// An element of a collection.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum RedisElement {
+    /// An element of a list or set.
+    Member(Vec<u8>),
+    /// A field of a hash and its value.
+    Field(Vec<u8>, Vec<u8>),
+    /// A member of a sorted set and its score.
+    Scored(Vec<u8>, f64),
+    /// An entry of a stream, with alternating fields and values.
+    Entry(StreamEntryId, Vec<Vec<u8>>),
+}
+
+/// The properties of a collection other than its elements.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct CollectionTrailer {
+    /// The highest ID that a stream has ever had.
+    pub(super) last_id: Option<StreamEntryId>,
+    pub(super) has_consumer_groups: bool,
+    /// Whether any field of a hash has its own expiry time.
+    pub(super) has_field_ttls: bool,
+}
+
+/// Receives the keys of a source. An error stops the source.
+pub(super) trait RedisVisitor {
+    fn string(&mut self, key: &RedisKey, value: &[u8]) -> anyhow::Result<()>;
+
+    /// Starts a collection. Calls to [`Self::element`] and one call to [`Self::end`] follow.
+    fn begin(&mut self, key: &RedisKey, kind: CollectionKind) -> anyhow::Result<()>;
+
+    /// Adds an element. The elements of lists and streams must arrive in order.
+    fn element(&mut self, element: RedisElement) -> anyhow::Result<()>;
+
+    fn end(&mut self, trailer: CollectionTrailer) -> anyhow::Result<()>;
+
+    /// Reports a key that cannot be imported. `reason` continues the sentence "the key K ...", for
+    /// example "has the type ReJSON-RL, which kvstore does not support".
+    fn unsupported(&mut self, key: &RedisKey, reason: &str) -> anyhow::Result<()>;
+}

@@ -1,0 +1,334 @@
+//! Stores Redis keys in the form that the Redis port uses. Strings and small collections become
+//! batch items, and a larger collection becomes a series of appends.
+
+use std::io::Write as _;
+
+use anyhow::Context;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use kvstore_client::AppendOptions;
+use kvstore_storage::{Clock, SystemClock};
+use kvstore_types::{
+    CollectionKind, Expiry, Key, Timestamp, Ttl, glob,
+    limits::{REDIS_DATABASES, REDIS_NAME_BYTES_MAX},
+    redis_names,
+};
+use serde_json::value::RawValue;
+
+use super::{
+    elements::{format_id, inline_value, json_array},
+    visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor, StreamEntryId},
+};
+use crate::{
+    import::{
+        append::AppendRequest,
+        batcher::{Batcher, ParsedLine, SourceRecord},
+        key_display::display_key,
+    },
+    limits::{
+        IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, REDIS_INLINE_BYTES_MAX,
+        REDIS_INLINE_ELEMENTS_MAX, REDIS_INLINE_HASH_BYTES_MAX,
+    },
+};
+
+const NAME_SHORTENED: &str =
+    "had a long name, which still works for Redis clients but is shortened in listings";
+const GROUPS_DROPPED: &str =
+    "had consumer groups, which were dropped because kvstore does not support them";
+const FIELD_TTLS_DROPPED: &str =
+    "had fields with their own TTLs, which were dropped, so these fields no longer expire";
+const HYPERLOGLOG_UNUSABLE: &str =
+    "held a HyperLogLog, which was copied as a string because kvstore has no PFCOUNT";
+
+/// Which keys to import, and how to name them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct KeySelection {
+    /// A glob pattern that the original name must match.
+    pub(crate) pattern: Option<String>,
+    /// The text to put before each name. If it begins with the prefix of a database, the keys of
+    /// database 0 move to that database.
+    pub(crate) prefix: String,
+}
+
+/// A key in the form in which it is stored.
+struct TargetKey {
+    key: Key,
+    expiry: Option<Ttl>,
+}
+
+/// The collection whose elements are arriving.
+struct OpenCollection {
+    target: TargetKey,
+    kind: CollectionKind,
+    /// The elements that have not been sent, and their total size.
+    elements: Vec<RedisElement>,
+    bytes: usize,
+    last_id: StreamEntryId,
+    /// Whether the next append replaces the key.
+    replaces: bool,
+    /// Whether any elements have been sent, possibly before a restart.
+    has_sent: bool,
+}
+
+pub(super) struct RedisWriter<'a> {
+    batcher: &'a mut Batcher,
+    selection: &'a KeySelection,
+    clock: SystemClock,
+    /// `None` outside a collection, and while the elements of a skipped collection arrive.
+    collection: Option<OpenCollection>,
+    json: Vec<u8>,
+}
+
+impl<'a> RedisWriter<'a> {
+    pub(super) fn new(batcher: &'a mut Batcher, selection: &'a KeySelection) -> Self {
+        let clock = SystemClock::default();
+        Self { batcher, selection, clock, collection: None, json: Vec::new() }
+    }
+
+    pub(super) const fn batcher(&mut self) -> &mut Batcher {
+        self.batcher
+    }
+
+    pub(super) fn now_millis(&self) -> i64 {
+        self.clock.now().as_micros() / 1_000
+    }
+
+    /// Stores the keys that were read before an error, and returns the result. If the error
+    /// interrupted a collection, the message names it.
+    pub(super) fn finish(self, result: anyhow::Result<()>) -> anyhow::Result<()> {
+        if result.is_err() {
+            self.batcher.flush()?;
+        }
+        match self.collection.filter(|collection| collection.has_sent) {
+            Some(OpenCollection { target, .. }) => result.with_context(|| {
+                format!("only part of the collection {:?} was copied", target.key)
+            }),
+            None => result,
+        }
+    }
+
+    /// Reports a key that cannot be read. The import stops unless `--skip-invalid` is set.
+    pub(super) fn invalid(&mut self, key: &RedisKey, reason: &str) -> anyhow::Result<()> {
+        self.push(ParsedLine::Invalid(describe(key, reason)))
+    }
+
+    /// Discards the elements of the current collection, so that it can be read again.
+    pub(super) fn restart(&mut self) {
+        if let Some(collection) = &mut self.collection {
+            collection.elements.clear();
+            (collection.bytes, collection.replaces) = (0, true);
+        }
+    }
+
+    /// Ends a collection that cannot be read, and deletes the part of it that was sent.
+    pub(super) fn abandon(&mut self) -> anyhow::Result<()> {
+        self.restart();
+        if let Some(mut collection) =
+            self.collection.take().filter(|collection| collection.has_sent)
+        {
+            collection.append(None, self.batcher)?;
+            self.batcher.end_collection();
+        }
+        Ok(())
+    }
+
+    pub(super) fn push(&mut self, parsed: ParsedLine<'_>) -> anyhow::Result<()> {
+        self.batcher.push(SourceRecord::from_entry(parsed, None))
+    }
+
+    fn is_selected(&self, key: &RedisKey) -> bool {
+        let pattern = self.selection.pattern.as_ref();
+        pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), &key.name))
+    }
+
+    /// Returns the stored form of a key. If the key is not to be stored, this reports why.
+    fn target(&mut self, source: &RedisKey) -> anyhow::Result<Option<TargetKey>> {
+        if !self.is_selected(source) {
+            return Ok(None);
+        }
+        let key = match stored_key(source, &self.selection.prefix) {
+            Ok(key) => key,
+            Err(reason) => return self.unsupported(source, &reason).map(|()| None),
+        };
+        if source.expires_at_millis.is_some_and(|at| at <= self.now_millis()) {
+            return self.push(ParsedLine::Expired { key }).map(|()| None);
+        }
+        if redis_names::is_shortened(key.as_str()) {
+            self.batcher.report_data_loss(NAME_SHORTENED, &key);
+        }
+        let until = |at: i64| Ttl::until(Timestamp::from_micros(at.saturating_mul(1_000)));
+        Ok(Some(TargetKey { key, expiry: source.expires_at_millis.map(until) }))
+    }
+
+    /// Pushes a batch item. `write_value` appends its `value` and any fields that describe it.
+    fn push_item(
+        &mut self,
+        TargetKey { key, expiry }: TargetKey,
+        write_value: impl FnOnce(&mut Vec<u8>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let json = &mut self.json;
+        json.clear();
+        json.shrink_to(IMPORT_BATCH_BYTES_MAX);
+        json.extend_from_slice(b"{\"key\":");
+        serde_json::to_writer(&mut *json, key.as_str())?;
+        json.extend_from_slice(b",\"value\":");
+        write_value(json)?;
+        if let Some(deadline) = expiry.and_then(Ttl::deadline) {
+            let deadline = jiff::Timestamp::from_microsecond(deadline.as_micros())?;
+            write!(json, ",\"expires_at\":\"{deadline}\"")?;
+        }
+        json.push(b'}');
+        self.batcher.push(SourceRecord::from_entry(ParsedLine::Item { key, json }, None))
+    }
+
+    fn push_inline(
+        &mut self,
+        OpenCollection { target, kind, elements, .. }: OpenCollection,
+        last_id: Option<StreamEntryId>,
+    ) -> anyhow::Result<()> {
+        let value = inline_value(kind, elements, last_id);
+        self.push_item(target, |json| {
+            if kind == CollectionKind::Hash {
+                json.extend_from_slice(&value);
+                return Ok(());
+            }
+            serde_json::to_writer(&mut *json, str::from_utf8(&value)?)?;
+            Ok(write!(json, ",\"content_type\":\"{}\"", kind.media_type().as_str())?)
+        })
+    }
+}
+
+impl OpenCollection {
+    fn fits_in_one_entry(&self) -> bool {
+        !self.has_sent
+            && match self.kind {
+                CollectionKind::Hash => self.bytes <= REDIS_INLINE_HASH_BYTES_MAX,
+                _ => {
+                    self.bytes <= REDIS_INLINE_BYTES_MAX
+                        && self.elements.len() <= REDIS_INLINE_ELEMENTS_MAX
+                }
+            }
+    }
+
+    /// Sends the elements that have arrived since the last append.
+    fn append(
+        &mut self,
+        last_id: Option<StreamEntryId>,
+        batcher: &mut Batcher,
+    ) -> anyhow::Result<()> {
+        let elements = RawValue::from_string(String::from_utf8(json_array(&self.elements))?)?;
+        self.elements.clear();
+        (self.bytes, self.has_sent) = (0, true);
+        let mut options = AppendOptions::default();
+        options.replace = std::mem::take(&mut self.replaces);
+        options.last_id = last_id.map(format_id);
+        options.expiry = Expiry::Set(self.target.expiry);
+        let (key, kind) = (self.target.key.clone(), self.kind);
+        let request = AppendRequest { key, kind, elements, options, has_expired: false };
+        batcher.push(SourceRecord::from_entry(ParsedLine::Append(Box::new(request)), None))
+    }
+}
+
+impl RedisVisitor for RedisWriter<'_> {
+    fn string(&mut self, key: &RedisKey, value: &[u8]) -> anyhow::Result<()> {
+        let Some(target) = self.target(key)? else { return Ok(()) };
+        if let [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..] = value {
+            self.batcher.report_data_loss(HYPERLOGLOG_UNUSABLE, &target.key);
+        }
+        // Control characters take six bytes each in JSON, so base64 is smaller for binary data.
+        let text = str::from_utf8(value).ok().filter(|_| memchr::memchr(0, value).is_none());
+        self.push_item(target, |json| match text {
+            Some(text) => Ok(serde_json::to_writer(json, text)?),
+            None => Ok(write!(json, "\"{}\",\"encoding\":\"base64\"", STANDARD.encode(value))?),
+        })
+    }
+
+    fn begin(&mut self, key: &RedisKey, kind: CollectionKind) -> anyhow::Result<()> {
+        self.collection = self.target(key)?.map(|target| OpenCollection {
+            target,
+            kind,
+            elements: Vec::new(),
+            bytes: 0,
+            last_id: (0, 0),
+            replaces: true,
+            has_sent: false,
+        });
+        Ok(())
+    }
+
+    fn element(&mut self, element: RedisElement) -> anyhow::Result<()> {
+        let Some(collection) = &mut self.collection else { return Ok(()) };
+        let is_full = collection.elements.len() >= IMPORT_BATCH_ITEMS_MAX
+            || collection.bytes + element.bytes() > IMPORT_BATCH_BYTES_MAX;
+        if is_full && !collection.elements.is_empty() {
+            collection.append(None, self.batcher)?;
+        }
+        if let RedisElement::Entry(id, _) = &element {
+            collection.last_id = *id;
+        }
+        collection.bytes += element.bytes();
+        collection.elements.push(element);
+        Ok(())
+    }
+
+    fn end(&mut self, trailer: CollectionTrailer) -> anyhow::Result<()> {
+        let Some(mut collection) = self.collection.take() else { return Ok(()) };
+        let losses = [
+            (trailer.has_consumer_groups, GROUPS_DROPPED),
+            (trailer.has_field_ttls, FIELD_TTLS_DROPPED),
+        ];
+        for (_, loss) in losses.into_iter().filter(|(is_lost, _)| *is_lost) {
+            self.batcher.report_data_loss(loss, &collection.target.key);
+        }
+        let last_id = (collection.kind == CollectionKind::Stream)
+            .then(|| collection.last_id.max(trailer.last_id.unwrap_or_default()));
+        if !collection.fits_in_one_entry() {
+            collection.append(last_id, self.batcher)?;
+            self.batcher.end_collection();
+            Ok(())
+        } else if collection.elements.is_empty() && last_id.is_none() {
+            // Only a stream can be empty, so the key was deleted while it was being read.
+            self.push(ParsedLine::Blank)
+        } else {
+            self.push_inline(collection, last_id)
+        }
+    }
+
+    fn unsupported(&mut self, key: &RedisKey, reason: &str) -> anyhow::Result<()> {
+        if !self.is_selected(key) {
+            return Ok(());
+        }
+        self.push(ParsedLine::Unsupported(describe(key, reason)))
+    }
+}
+
+fn describe(key: &RedisKey, reason: &str) -> String {
+    match (display_key(&key.name), key.database) {
+        (name, 0) => format!("the key {name} {reason}"),
+        (name, database) => format!("the key {name} in database {database} {reason}"),
+    }
+}
+
+/// Returns the stored key, or the reason why there is none.
+fn stored_key(source: &RedisKey, prefix: &str) -> Result<Key, String> {
+    let (database, prefix) = match u8::try_from(source.database) {
+        Ok(0) => redis_names::split_database(prefix),
+        Ok(database @ ..REDIS_DATABASES) => (database, prefix),
+        _ => {
+            return Err(format!(
+                "cannot be stored, because kvstore has {REDIS_DATABASES} databases"
+            ));
+        }
+    };
+    let prefixed = (!prefix.is_empty()).then(|| [prefix.as_bytes(), &source.name].concat());
+    let key = redis_names::stored_key(database, prefixed.as_ref().unwrap_or(&source.name))
+        .ok_or_else(|| format!("must have a name of 1 to {REDIS_NAME_BYTES_MAX} bytes"))?;
+    match redis_names::split_database(&key) {
+        (found, _) if found == database => {
+            Key::new(&key).map_err(|error| format!("is not valid: {error}"))
+        }
+        (found, _) => Err(format!(
+            "would become a key of database {found}, which kvstore stores under \"db{found}:\"; \
+             rename the key, or import it with --prefix"
+        )),
+    }
+}
