@@ -17,6 +17,7 @@ import { RateLimiterRedis } from "rate-limiter-flexible";
 import { createClient } from "redis";
 import Redlock from "redlock";
 import { Server as SocketServer } from "socket.io";
+import { DataSource, EntitySchema } from "typeorm";
 import { createStorage } from "unstorage";
 import redisDriver from "unstorage/drivers/redis";
 
@@ -119,4 +120,20 @@ test("Unstorage", async (t) => {
   assert.deepEqual([await storage.getKeys(), await storage.getItem("user:1")], [["user:1"], { name: "Ada" }]);
   await storage.clear();
   assert.equal(await storage.hasItem("user:1"), false);
+});
+
+// The cache key is the SQL text, which is far longer than a stored key can be.
+test("TypeORM's query cache", async (t) => {
+  const columns = Object.fromEntries(Array.from({ length: 20 }, (_, at) => [`column${at}`, { type: "text", default: "" }]));
+  const User = new EntitySchema({ name: "User", columns: { id: { type: "int", primary: true }, ...columns } });
+  const cache = { type: "ioredis", options: url(11), duration: 600_000 };
+  const source = await new DataSource({ type: "sqljs", entities: [User], synchronize: true, cache }).initialize();
+  t.after(() => source.destroy());
+  const users = source.getRepository(User);
+  await users.insert({ id: 1 });
+  assert.equal((await users.find({ cache: true })).length, 1);
+  await users.insert({ id: 2 });
+  assert.equal((await users.find({ cache: true })).length, 1, "the second result comes from the cache");
+  await source.queryResultCache.clear();
+  assert.equal((await users.find({ cache: true })).length, 2);
 });
