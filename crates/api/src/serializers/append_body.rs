@@ -1,13 +1,13 @@
 //! Parses and validates the body of a request that appends to a collection. The service validates
 //! the individual elements, because their form depends on the collection's type.
 
-use kvstore_types::{CollectionKind, Expiry, limits::ELEMENTS_MAX};
+use kvstore_types::{CollectionKind, Expiry, Ttl, limits::ELEMENTS_MAX};
 use serde_json::value::RawValue;
 
-use super::{json, ttl_input::TtlInput};
+use super::{entry_metadata::read_expires_at, json, ttl_input::TtlInput};
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
-const FIELDS: [&str; 6] = ["type", "elements", "front", "replace", "last_id", "ttl"];
+const FIELDS: [&str; 7] = ["type", "elements", "front", "replace", "last_id", "ttl", "expires_at"];
 
 /// The elements and options of an append.
 pub(crate) struct ParsedAppendBody {
@@ -36,7 +36,8 @@ pub(crate) fn parse_append(body: &[u8]) -> Result<ParsedAppendBody, ApiProblem> 
 }
 
 fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppendBody> {
-    let [kind, elements, front, replace, last_id, ttl] = json::fields(text, "", &FIELDS, errors)?;
+    let [kind, elements, front, replace, last_id, ttl, expires_at] =
+        json::fields(text, "", &FIELDS, errors)?;
     let at = |name: &'static str| move || json::pointer("", name);
     if kind.is_none() {
         errors.push("/type", "the field is missing");
@@ -55,7 +56,9 @@ fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppend
     });
     let last_id: Option<String> =
         last_id.and_then(|raw| json::field(raw, at("last_id"), "a string such as \"1-0\"", errors));
+    let deadline = read_expires_at(expires_at, "", errors).map(Ttl::until);
     let expiry = match ttl.and_then(|raw| TtlInput::read(raw, "", errors)) {
+        None if deadline.is_some() => Expiry::Set(deadline),
         Some(TtlInput::Keep) => Expiry::Keep,
         ttl => TtlInput::expiry_for_patch(ttl, String::new, errors),
     };

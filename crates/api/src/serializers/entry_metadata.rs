@@ -53,15 +53,7 @@ impl EntryMetadata {
         }
         read_time(created_at, at, "created_at", errors);
         read_time(updated_at, at, "updated_at", errors);
-        let expires_at =
-            read_time(expires_at.filter(|raw| raw.get() != "null"), at, "expires_at", errors);
-        // Some languages serialize an unset time as the year 1 or 1970, which would delete the key.
-        if expires_at.is_some_and(|time| time <= Timestamp::ZERO) {
-            errors.push(
-                json::pointer(at, "expires_at"),
-                "must be later than 1970-01-01; omit it or send null if the value should not expire",
-            );
-        }
+        let expires_at = read_expires_at(expires_at, at, errors);
         let first_field =
             Self::FIELDS.into_iter().zip(fields).find_map(|(name, raw)| raw.map(|_| name));
         Self { first_field, expires_at }
@@ -80,6 +72,23 @@ impl EntryMetadata {
             (ttl, _) => TtlInput::expiry_for_put(ttl, at, errors),
         }
     }
+}
+
+/// Reads an `expires_at` field. Null is the same as a missing field.
+pub(super) fn read_expires_at(
+    raw: Option<&RawValue>,
+    at: &str,
+    errors: &mut ValidationErrors,
+) -> Option<Timestamp> {
+    let expires_at = read_time(raw.filter(|raw| raw.get() != "null"), at, "expires_at", errors);
+    // Some languages serialize an unset time as the year 1 or 1970, which would delete the key.
+    if expires_at.is_some_and(|time| time <= Timestamp::ZERO) {
+        errors.push(
+            json::pointer(at, "expires_at"),
+            "must be later than 1970-01-01; omit it or send null if the value should not expire",
+        );
+    }
+    expires_at
 }
 
 fn read_time(

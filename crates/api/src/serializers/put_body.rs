@@ -145,6 +145,16 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
     }
 }
 
+/// Returns whether a form is really the JSON body of a PUT request. A document that also has a key or
+/// metadata does not count, because clients may rely on storing it as it is.
+pub(crate) fn is_put_body(body: &[u8], key: &Key) -> bool {
+    let mut errors = ValidationErrors::default();
+    let known = ["value", "encoding", "content_type", "ttl"];
+    parse_put(body, key).is_ok()
+        && json::text(body).is_ok_and(|text| json::fields(text, "", &known, &mut errors).is_some())
+        && errors.count() == 0
+}
+
 /// Validates a value and its media type, and returns the value if there are no errors. A missing
 /// value has already been reported.
 pub(crate) fn validate_value(

@@ -21,7 +21,7 @@ use crate::{
     serializers::{
         entry::entry_body,
         json,
-        put_body::{ParsedPutBody, parse_put},
+        put_body::{ParsedPutBody, is_put_body, parse_put},
         ttl_input::KEEP,
     },
     state::RequestContext,
@@ -183,7 +183,7 @@ fn raw_value(key: &Key, media: BodyType, body: Vec<u8>) -> Result<Value, ApiProb
     };
     let media_type = match media {
         BodyType::Json => return Value::json(json::text(&body)?).map_err(invalid_json),
-        BodyType::Form if parse_put(&body, key).is_ok() => {
+        BodyType::Form if is_put_body(&body, key) => {
             return Err(ApiProblem::new(
                 ProblemKind::BadRequest,
                 "The body is JSON but was sent as a form. Send Content-Type: application/json, or \

@@ -128,10 +128,11 @@ async fn typos_and_misused_metadata_are_rejected() {
         response.problem(400, "bad-body");
         assert_eq!(response.pointers(), [format!("/{field}")], "{value}");
     }
-    // Without `-H`, curl sends a form, and the whole entry would become the value.
-    let form = [("Content-Type", "application/x-www-form-urlencoded")];
-    server.call("PUT", A, &form, &server.get(A).await.body).await.problem(400, "bad-request");
     assert_eq!(server.list_all().await, before);
+    // A form is stored as it is, as it was before a PUT request accepted whole entries.
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    let entry = server.get(A).await;
+    assert_eq!(server.call("PUT", A, &form, &entry.body).await.json()["value"], entry.text());
 }
 
 #[tokio::test]

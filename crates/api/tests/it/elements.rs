@@ -121,6 +121,7 @@ async fn append_keeps_the_expiry_by_default() {
         (json!({ "ttl": "keep" }), at("21:01:00")),
         (json!({ "ttl": null }), Value::Null),
         (json!({ "ttl": 120 }), at("21:02:00")),
+        (json!({ "expires_at": at("21:03:00") }), at("21:03:00")),
         (json!({ "replace": true }), Value::Null),
         (json!({ "replace": true, "ttl": 60 }), at("21:01:00")),
     ] {

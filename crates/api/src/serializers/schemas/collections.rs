@@ -65,6 +65,9 @@ pub(crate) struct AppendBody {
     /// expiry is unchanged.
     #[schema(required = false)]
     ttl: Option<TtlOrKeep>,
+    /// When the collection expires, unless `ttl` is present.
+    #[schema(format = DateTime, required = false, nullable = false)]
+    expires_at: Option<String>,
 }
 
 /// The result of an append.
