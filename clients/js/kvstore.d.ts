@@ -236,7 +236,7 @@ export class KvStore {
     key: string,
     value: T,
     options?: CallOptions & Condition & { ttl?: number | "keep"; contentType?: string },
-  ): Promise<Entry<T extends Blob | ArrayBuffer | ArrayBufferView ? Bytes : T extends Date ? string : T>>;
+  ): Promise<Entry<T extends Blob | ArrayBuffer | ArrayBufferView ? Bytes : T>>;
   /** Stores any number of values, in batches that each have the call's time; not atomic. Gives their number. */
   putMany(
     pairs: Iterable<readonly [string | number, Value]> | Record<string, Value>,

@@ -79,9 +79,7 @@ export class KvStore {
         : { body: toJson({ ...wireValue(value), content_type: contentType, ttl }) };
     // The value is here already.
     const answer = await this.#write("PUT", key, { ...request, headers: { Prefer: "return=minimal" } }, options);
-    if (value instanceof Uint8Array) return Object.assign(entryAt(key, answer), { value });
-    // Return the value as a read would, so that a Date, for example, is already a string.
-    return entryAt(key, { ...answer, value: JSON.parse(request.body).value }, this.#transport.asBytes);
+    return Object.assign(entryAt(key, answer), { value });
   }
 
   async putMany(pairs, options = {}) {

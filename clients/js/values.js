@@ -27,17 +27,15 @@ export class Entry {
 export const entryOf = (wire, asBytes) => wire && new Entry(wire, asBytes);
 
 /**
- * Returns the value that a read returns for the entry of a put. The two differ only for bytes.
- * @param {Entry} entry
+ * Returns what a read returns for a value that was put without a content type.
+ * @param {unknown} value
  * @param {boolean} [asBytes]
  * @returns {unknown}
  */
-export function valueAsRead({ value, contentType }, asBytes) {
-  const isJson = contentType === JSON_TYPE;
-  if (!(value instanceof Uint8Array) || (asBytes && !isJson)) return value;
+export function valueAsRead(value, asBytes) {
+  if (!(value instanceof Uint8Array)) return new Entry(JSON.parse(toJson(wireValue(value))), asBytes).value;
   try {
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);
-    return isJson ? JSON.parse(text) : text;
+    return asBytes ? value : new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);
   } catch {
     return value;
   }

@@ -84,17 +84,18 @@ def put(
         body = {"value": value, "content_type": content_type, "ttl": wire_ttl(ttl)}
         request = json_request("PUT", path_of(key), _given(body, "value"), headers=headers)
     wire = yield from _write(options, key, request)
-    if isinstance(wire, dict) and not isinstance(value, bytes):
-        # Return the value as a read would, so that a date, for example, is already a string.
-        wire["value"] = json.loads(request.body or b"")["value"]
     entry = _entry_at(options, key, wire)
     assert entry is not None, "a put leaves an entry"
-    return replace(entry, value=value) if isinstance(value, bytes) else entry
+    return replace(entry, value=value)
 
 
 def fill_cache(options: Options, key: str, value: Value, ttl: Duration | None) -> Flow[Value]:
     """Stores a computed value, and returns it in the form that later reads return."""
+    if not isinstance(value, BYTES):
+        value = json.loads(json_request("PUT", path_of(key), {"value": value}).body or b"")["value"]
     stored = (yield from put(options, key, value, ttl, None, {})).value
+    if isinstance(stored, str) and options.as_bytes:
+        return stored.encode()
     if isinstance(stored, bytes) and not options.as_bytes:
         with suppress(UnicodeDecodeError):
             return stored.decode()

@@ -75,18 +75,19 @@ class RoundTrips(WithServer):
             found += [await self.async_kv.cached(f"async/{number}", compute) for _ in range(2)]
             self.assertEqual(repr(found), repr([form] * 4))
 
-    def test_every_write_returns_the_form_that_a_read_returns(self) -> None:
+    def test_every_read_returns_the_same_form(self) -> None:
         queue = self.kv.queue("forms")
         for value, form in FORMS:
             self.kv.put("merged", {})
             self.kv.put_many({"many": value})
             queue.add(value)
-            found = [self.kv.put("put", value).value, self.kv.get("put", "missing"), self.kv.get("many", "missing")]
+            self.assertIs(self.kv.put("put", value).value, value)
+            found = [self.kv.get("put", "missing"), self.kv.get("many", "missing")]
             found += [entry and entry.value for entry in self.kv.batch([{"key": "item", "value": value}])]
             merged = self.kv.merge("merged", {"field": [value]})
             found += merged.value["field"] if merged else []
             queue.work(found.append, until_empty=True)
-            self.assertEqual(repr(found), repr([form] * 6))
+            self.assertEqual(repr(found), repr([form] * 5))
 
     def test_a_retried_batch_returns_its_values(self) -> None:
         self.kv.put("retried/merged", {"a": 1})

@@ -16,7 +16,7 @@ export async function use(kv = new KvStore("/", { fetch })) {
   const count: number = await kv.cached("count", { ttl: 1 }, () => kv.putMany(new Map([["a", 1]])));
   const { entries, nextCursor } = await KvStore.fromEnv({ asBytes: true }).page<number>({ prefix: "a", cursor: null });
   const theme: string = await kv.get("theme", { default: "light" });
-  const day: string = (await kv.put("day", new Date())).value;
+  const day: Date = (await kv.put("day", new Date())).value;
   await kv.put("facts", [entries[0].value + (await queue.length()), nextCursor?.length, theme, day, await kv.exists("a"), (await kv.get("a"))?.version]);
   // @ts-expect-error: the prefix is an option
   kv.list("user:");
