@@ -68,7 +68,9 @@ impl RespConnection<'_> {
         for request in requests {
             let Some(call) = request.call() else { continue };
             // As in Redis, the commands of a transaction appear when it runs.
-            if let Some(queue) = self.queue.as_ref().filter(|_| call.spec.name == "exec") {
+            if let Some(queue) =
+                self.queue.as_ref().filter(|queue| call.spec.name == "exec" && !queue.is_aborted)
+            {
                 for queued in &queue.calls {
                     show(queued.spec.name.to_ascii_uppercase().as_bytes(), queued);
                 }

@@ -25,6 +25,9 @@ pub(crate) struct Monitors {
     /// Whether `list` has elements, so that commands take no lock if there is no monitor.
     is_active: AtomicBool,
     list: Mutex<Vec<Arc<MonitorSender>>>,
+    /// Each receiver has a clone. A monitor that has missed a line still holds its queue, so it
+    /// counts toward the limit until its connection ends.
+    slots: Arc<()>,
 }
 
 /// The end of a monitor's queue that other connections write to.
@@ -42,6 +45,7 @@ pub(crate) struct MonitorReceiver {
     pub(crate) caller: Arc<Caller>,
     /// The channel is closed if the monitor has missed a line.
     pub(crate) lines: UnboundedReceiver<Bytes>,
+    _slot: Arc<()>,
 }
 
 impl Monitors {
@@ -60,7 +64,7 @@ impl Monitors {
         let reads_all_keys = caller.prefixes(Permission::Read)?.contains(&"");
         let mut list = self.list.lock();
         list.retain(|monitor| monitor.is_open());
-        if list.len() >= MONITORS_MAX {
+        if Arc::strong_count(&self.slots) > MONITORS_MAX {
             return Err(format!(
                 "ERR this node already has {MONITORS_MAX} monitors; close one of them first"
             )
@@ -76,7 +80,7 @@ impl Monitors {
             lines: Mutex::new(Some(sender)),
         }));
         self.is_active.store(true, Ordering::Relaxed);
-        Ok(MonitorReceiver { caller: Arc::clone(caller), lines })
+        Ok(MonitorReceiver { caller: Arc::clone(caller), lines, _slot: Arc::clone(&self.slots) })
     }
 
     /// Forgets the monitors that have ended, and returns the others.
