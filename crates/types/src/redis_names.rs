@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn long_name_becomes_its_beginning_and_a_hash() {
         let name = "k".repeat(256);
-        let expected = format!("{}~blake3:HASHVALUE", "k".repeat(215));
+        let expected = format!("{}~blake3:f16e14ecefc07070615b7e7fac102d98", "k".repeat(215));
         assert_eq!(stored_key(0, name.as_bytes()).as_deref(), Some(&*expected));
     }
 

@@ -63,6 +63,7 @@ impl RedisCommandWriter {
         if let Some(RawFields(fields)) = fields {
             if fields.is_empty() {
                 self.losses.add(EMPTY_HASH, &Key::new(&key)?);
+                return Ok(());
             }
             let elements = fields.into_iter().map(hash_element).collect();
             let kind = CollectionKind::Hash;

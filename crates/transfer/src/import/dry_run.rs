@@ -4,7 +4,7 @@
 use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
 use tokio::sync::mpsc::Receiver;
 
-use super::{batcher::ReaderMessage, state::ImportTotals};
+use super::{batcher::ReaderMessage, send::with_key, state::ImportTotals};
 use crate::{
     amount::{ProgressAmount, ProgressTotal},
     frontend::Frontend,
@@ -28,15 +28,17 @@ pub(super) async fn run(
                     ProgressAmount { entries: batch.totals.entries, bytes: batch.bytes_read };
                 progress.update(processed);
                 // A batch only gets this large if it consists of a single large item.
-                if batch.items.bytes() > VALUE_BYTES_MAX_DEFAULT {
-                    let (line, bytes) =
-                        (batch.lines.last().copied().unwrap_or_default(), batch.items.bytes());
-                    progress.message_sink().show(&format!(
-                        "{} {line}: the item has {bytes} bytes, and the server rejects values \
-                         larger than {VALUE_BYTES_MAX_DEFAULT} bytes unless --max-value-bytes is \
-                         raised",
-                        batch.unit
-                    ));
+                let appended = batch.append.as_ref();
+                let bytes =
+                    appended.map_or(batch.items.bytes(), |append| append.elements.get().len());
+                if bytes > VALUE_BYTES_MAX_DEFAULT {
+                    let line = batch.lines.last().copied().unwrap_or_default();
+                    let reason = format!(
+                        "the item has {bytes} bytes, and the server rejects values larger than \
+                         {VALUE_BYTES_MAX_DEFAULT} bytes unless --max-value-bytes is raised"
+                    );
+                    let reason = with_key(&reason, &batch, line);
+                    progress.message_sink().show(&format!("{} {line}: {reason}", batch.unit));
                 }
             }
             ReaderMessage::Invalid { location: place, reason }

@@ -248,8 +248,11 @@ impl ImportOptions {
     }
 
     fn source(&self) -> anyhow::Result<ImportSource> {
-        let selection =
-            KeySelection { pattern: self.pattern.clone(), prefix: self.rows.prefix().to_owned() };
+        let selection = KeySelection {
+            pattern: self.pattern.clone(),
+            prefix: self.rows.prefix().to_owned(),
+            moved_database: 0,
+        };
         let has_row_options = self.rows.key.is_some() || self.rows.has_csv_options();
         match (&self.from_redis, &self.file) {
             (Some(url), _) => {

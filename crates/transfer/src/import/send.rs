@@ -280,6 +280,9 @@ impl SendError {
 /// server or a dump by its number.
 pub(super) fn with_key(reason: &str, batch: &ImportBatch, line: u64) -> String {
     let key = || {
+        if let Some(append) = &batch.append {
+            return Some(append.key.as_str().to_owned());
+        }
         let item = batch.items.get(batch.lines.binary_search(&line).ok()?)?;
         serde_json::from_str::<String>(RawFields::parse(str::from_utf8(item).ok()?)?.get("key")?)
             .ok()

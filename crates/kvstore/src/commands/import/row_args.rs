@@ -21,8 +21,8 @@ pub(super) struct RowArgs {
 
     /// Prefix to add to every key
     ///
-    /// Redis keys stay in their databases, except that a prefix such as `db5:` moves the keys of
-    /// database 0 to that database.
+    /// Redis keys stay in their databases, except that a prefix such as `db5:` moves them to that
+    /// database. This applies to the database in the Redis URL, or otherwise to database 0.
     #[arg(long, short, value_name = "PREFIX", help_heading = "Input options")]
     pub(super) prefix: Option<String>,
 

@@ -199,6 +199,7 @@ fn database_pattern_and_prefix_select_and_rename_keys() {
         (&[&path, "--match", "app:*"], "app:b\ndb1:app:c\n"),
         (&[&path, "--match", "?", "--prefix", "old:"], "db1:old:a\nold:a\n"),
         (&["--from-redis", &first, "--prefix", "db7:"], "db7:a\ndb7:app:b\n"),
+        (&["--from-redis", &second, "--prefix", "db0:"], "a\napp:c\n"),
     ] {
         let (_, stderr) = import(&server, arguments, b"", 0);
         assert_eq!(expect_exit(&server.client(&["list", "--keys-only"], b""), 0), keys);
@@ -267,6 +268,17 @@ fn restricted_user_imports_the_keys_that_it_may_read() {
     let mut wire = RespClient::connect(&server);
     assert_eq!(wire.query("GET app:a; PERSIST app:a; SELECT 3; SMEMBERS app:b"), "1; :1; +OK; [3]");
 
+    // Converting a string to a JSON value must not drop its expiry.
+    import(&server, &["--from-redis", &url, "--match", "app:a", "--json"], b"", 0);
+    assert_eq!(wire.query("SELECT 0; PERSIST app:a"), "+OK; :1");
+    let (_, stderr) = import(&server, &["--from-redis", &url, "--resume"], b"", 2);
+    assert!(stderr.contains("only supported for NDJSON"), "{stderr}");
+    let (_, stderr) = import(&server, &["--from-redis", "$REDIS_URL"], b"", 2);
+    assert!(stderr.contains("variable"), "{stderr}");
+
+    source.wire.query("ACL SETUSER mover -select");
+    let (_, stderr) = import(&server, &["--from-redis", &url, "--match", "app:*"], b"", 2);
+    assert!(stderr.contains("may not look into other databases"), "{stderr}");
     source.wire.query("CONFIG SET requirepass other");
     let (_, stderr) = import(&server, &["--from-redis", &source.url()], b"", 2);
     assert!(stderr.contains("Redis requires a password"), "{stderr}");

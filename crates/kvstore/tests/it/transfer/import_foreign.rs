@@ -158,6 +158,12 @@ fn import_from_one_redis_cluster_node_is_reported_as_partial() {
     let output = import();
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("import from each master"), "{}", text(&output.stderr));
+    // This user may run neither INFO nor CLUSTER NODES.
+    redis_cli(port, &[], b"ACL SETUSER mover on >pw ~* +@read +@connection -@dangerous\n");
+    let url = format!("redis://mover:pw@127.0.0.1:{port}/0");
+    let output = server.client(&["import", "--from-redis", &url], b"");
+    expect_exit(&output, 2);
+    assert!(text(&output.stderr).contains("import from each master"), "{}", text(&output.stderr));
     // A single master that owns every slot has all keys.
     redis_cli(port, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"], b"");
     eventually("the node accepts writes", || {

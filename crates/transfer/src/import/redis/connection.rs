@@ -4,6 +4,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
+use kvstore_text::ShellSyntax;
 use kvstore_tls::{self as tls, TrustSource};
 use redis::{
     AsyncConnectionConfig, Client, Cmd, ConnectionAddr, FromRedisValue, Pipeline, Value,
@@ -20,7 +21,8 @@ const UNREACHABLE: &str =
 /// A blocking connection, which must not be used from async code.
 pub(super) struct RedisConnection {
     connection: MultiplexedConnection,
-    runtime: Runtime,
+    /// This is `None` only while the connection is dropped.
+    runtime: Option<Runtime>,
     /// The database that the URL names, if any.
     pub(super) database: Option<u64>,
 }
@@ -33,7 +35,7 @@ impl RedisConnection {
             .context("failed to start the async runtime")?;
         let (connection, database) = runtime.block_on(connect(url, ca_file))?;
         let database = u64::try_from(database).ok().filter(|_| names_database(url));
-        Ok(Self { connection, runtime, database })
+        Ok(Self { connection, runtime: Some(runtime), database })
     }
 
     /// Returns one reply for each command. The error of a single command is one of the replies.
@@ -43,7 +45,8 @@ impl RedisConnection {
             return Ok(Vec::new());
         }
         let replies = self.connection.send_packed_commands(pipeline, 0, pipeline.len());
-        self.runtime.block_on(replies).context("the connection to Redis failed")
+        let runtime = self.runtime.as_ref().context("the connection to Redis is closed")?;
+        runtime.block_on(replies).context("the connection to Redis failed")
     }
 
     /// Runs one command. The inner error is the message with which Redis rejected it.
@@ -52,6 +55,16 @@ impl RedisConnection {
         command: &Cmd,
     ) -> anyhow::Result<Result<T, String>> {
         Ok(parse_reply(self.run_all(pipe().add_command(command.clone()))?.pop()))
+    }
+}
+
+impl Drop for RedisConnection {
+    /// An import that fails before it starts drops the connection in async code, where a runtime
+    /// must not wait for its shutdown.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
@@ -84,8 +97,10 @@ async fn connect(
     ca_file: Option<&Path>,
 ) -> anyhow::Result<(MultiplexedConnection, i64)> {
     check_credentials(url)?;
-    let client =
-        Client::open(url).context("invalid Redis URL; use the format redis://host:6379/0")?;
+    let client = Client::open(url).with_context(|| match ShellSyntax::find(url) {
+        Some(syntax) => format!("the Redis URL {syntax}; {}", syntax.advice()),
+        None => "invalid Redis URL; use the format redis://host:6379/0".to_owned(),
+    })?;
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(Some(RESPONSE_TIMEOUT));

@@ -45,7 +45,10 @@ fn parse_wrapper(text: &str) -> Option<DumpedKey<'_>> {
     let key: DumpedKey<'_> = serde_json::from_str(text).ok().filter(|_| text.starts_with('{'))?;
     let is_redis_type = match key.r#type.as_str() {
         "string" => key.value.get().starts_with('"'),
-        other => CollectionKind::from_name(other).is_some(),
+        "stream" => false,
+        other => CollectionKind::from_name(other)
+            .and_then(|kind| parse_elements(kind, key.value.get()))
+            .is_some(),
     };
     (is_redis_type && key.key.is_none()).then_some(key)
 }

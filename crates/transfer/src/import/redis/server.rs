@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use kvstore_storage::{Clock, SystemClock};
 use kvstore_types::{CollectionKind, limits::REDIS_DATABASES};
 use redis::{Pipeline, Value, cmd, pipe};
@@ -35,6 +35,8 @@ pub(crate) struct RedisSource {
     connection: RedisConnection,
     /// The reply to INFO, which is empty if the user is not allowed to run it.
     info: String,
+    /// The error that ended the search for databases, if they had to be found without INFO.
+    select_error: String,
     /// The databases to import.
     databases: Vec<u64>,
     /// Whether expiry times are copied as they are. Otherwise, the remaining TTLs are copied.
@@ -52,15 +54,20 @@ impl RedisSource {
     /// blocks, so it must not be called from async code.
     pub(crate) fn connect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<Self> {
         let mut connection = RedisConnection::open(url, ca_file)?;
-        if let Err(error) = connection.run::<Value>(&cmd("PING"))?
-            && error.starts_with("NOAUTH")
-        {
-            return Err(anyhow!(
-                "Redis requires a password; use the URL redis://:PASSWORD@HOST:PORT"
-            ));
-        }
+        let (ping, info) = (connection.run::<Value>(&cmd("PING"))?, connection.run(&cmd("INFO"))?);
+        let (error, info): (String, String) =
+            (ping.err().unwrap_or_default(), info.unwrap_or_default());
+        ensure!(
+            !error.starts_with("NOAUTH"),
+            "Redis requires a password; use the URL redis://:PASSWORD@HOST:PORT"
+        );
+        ensure!(
+            !error.starts_with("LOADING") && !has_field(&info, "loading:1"),
+            "Redis is still loading its data; wait, and run the import again"
+        );
         let mut source = Self {
-            info: connection.run(&cmd("INFO"))?.unwrap_or_default(),
+            info,
+            select_error: String::new(),
             copies_expiry_times: has_expiry_times(&mut connection)?,
             connection,
             databases: Vec::new(),
@@ -80,12 +87,15 @@ impl RedisSource {
             // Without INFO, the first database that cannot be selected is the end.
             None => {
                 let mut count = 1;
-                while count < 16 * u64::from(REDIS_DATABASES) && self.select(count)?.is_ok() {
+                while count < 16 * u64::from(REDIS_DATABASES) {
+                    if let Err(error) = self.select(count)? {
+                        self.select_error = error;
+                        break;
+                    }
                     count += 1;
                 }
                 if count > 1 {
-                    self.select(0)?
-                        .map_err(|error| anyhow!("cannot select database 0: {error}"))?;
+                    self.return_to_database_0()?;
                 }
                 (0..count).collect()
             }
@@ -124,13 +134,9 @@ impl RedisSource {
         selection: &KeySelection,
         batcher: &mut Batcher,
     ) -> anyhow::Result<()> {
-        if self.is_part_of_cluster()? {
-            batcher.report_missing(
-                1,
-                "this Redis Cluster node has only some of the keys; import from each master"
-                    .to_owned(),
-            )?;
-        }
+        self.report_incomplete_source(batcher)?;
+        let moved_database = self.connection.database.unwrap_or(0);
+        let selection = &KeySelection { moved_database, ..selection.clone() };
         let mut writer = RedisWriter::new(batcher, selection);
         let result = self.databases.clone().into_iter().try_for_each(|database| {
             self.read_database(database, selection.pattern.as_deref(), &mut writer)
@@ -334,16 +340,49 @@ impl RedisSource {
         )
     }
 
-    /// Returns whether the server is a cluster node that does not own all slots. It asks for the
-    /// nodes even without INFO, because a server that is not a cluster node says so in its error.
+    /// Reports every reason why this server or user may not see all keys.
+    fn report_incomplete_source(&mut self, batcher: &mut Batcher) -> anyhow::Result<()> {
+        if self.is_part_of_cluster()? {
+            let reason =
+                "this Redis Cluster node has only some of the keys; import from each master";
+            batcher.report_missing(1, reason.to_owned())?;
+        }
+        if self.select_error.starts_with("NOPERM") {
+            let reason = "the Redis user may not look into other databases; allow it to use \
+                          SELECT, or end the URL in /0 to import only database 0";
+            batcher.report_missing(1, reason.to_owned())?;
+        }
+        if has_field(&self.info, "master_link_status:down") {
+            let reason = "this replica is not connected to its master, so it may lack keys";
+            batcher.report_missing(1, reason.to_owned())?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the server is a cluster node that is not known to own all slots.
     fn is_part_of_cluster(&mut self) -> anyhow::Result<bool> {
-        let is_cluster = self.info.lines().any(|line| line.trim() == "cluster_enabled:1");
-        if !is_cluster && !self.info.is_empty() {
+        // Without INFO, a cluster node can be recognized by how it rejects SELECT.
+        let is_cluster = has_field(&self.info, "cluster_enabled:1")
+            || (self.info.is_empty()
+                && self.connection.database.unwrap_or(0) == 0
+                && self.rejects_select_as_cluster()?);
+        if !is_cluster {
             return Ok(false);
         }
         let owns_all = |node: &str| node.contains("myself") && node.ends_with(" 0-16383");
         let nodes = self.connection.run::<String>(cmd("CLUSTER").arg("NODES"))?;
-        Ok(nodes.map_or(is_cluster, |nodes| !nodes.lines().any(owns_all)))
+        Ok(!nodes.is_ok_and(|nodes| nodes.lines().any(owns_all)))
+    }
+
+    fn rejects_select_as_cluster(&mut self) -> anyhow::Result<bool> {
+        match self.select(1)? {
+            Ok(_) => self.return_to_database_0().map(|()| false),
+            Err(error) => Ok(error.contains("cluster mode")),
+        }
+    }
+
+    fn return_to_database_0(&mut self) -> anyhow::Result<()> {
+        self.select(0)?.map(drop).map_err(|error| anyhow!("cannot select database 0: {error}"))
     }
 
     /// Returns a notice that lists the other databases that contain keys, if any.
@@ -358,6 +397,10 @@ impl RedisSource {
             )
         })
     }
+}
+
+fn has_field(info: &str, field: &str) -> bool {
+    info.lines().any(|line| line.trim() == field)
 }
 
 /// Returns whether Redis reports expiry times, which it does since version 7, and whether its clock

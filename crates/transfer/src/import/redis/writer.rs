@@ -44,9 +44,10 @@ const HYPERLOGLOG_UNUSABLE: &str =
 pub(crate) struct KeySelection {
     /// A glob pattern that the original name must match.
     pub(crate) pattern: Option<String>,
-    /// The text to put before each name. If it begins with the prefix of a database, the keys of
-    /// database 0 move to that database.
+    /// The text to put before each name. If it begins with `db<n>:`, the keys of `moved_database`
+    /// move to that database instead.
     pub(crate) prefix: String,
+    pub(crate) moved_database: u64,
 }
 
 /// A key in the form in which it is stored.
@@ -145,7 +146,7 @@ impl<'a> RedisWriter<'a> {
         if !self.is_selected(source) {
             return Ok(None);
         }
-        let key = match stored_key(source, &self.selection.prefix) {
+        let key = match stored_key(source, self.selection) {
             Ok(key) => key,
             Err(reason) => return self.unsupported(source, &reason).map(|()| None),
         };
@@ -309,10 +310,16 @@ fn describe(key: &RedisKey, reason: &str) -> String {
 }
 
 /// Returns the stored key, or the reason why there is none.
-fn stored_key(source: &RedisKey, prefix: &str) -> Result<Key, String> {
-    let (database, prefix) = match u8::try_from(source.database) {
-        Ok(0) => redis_names::split_database(prefix),
-        Ok(database @ ..REDIS_DATABASES) => (database, prefix),
+fn stored_key(source: &RedisKey, selection: &KeySelection) -> Result<Key, String> {
+    let prefix = selection.prefix.as_str();
+    let destination = match redis_names::split_database(prefix) {
+        (0, _) => prefix.strip_prefix("db0:").map(|rest| (0, rest)),
+        destination => Some(destination),
+    };
+    let destination = destination.filter(|_| source.database == selection.moved_database);
+    let (database, prefix) = match (destination, u8::try_from(source.database)) {
+        (Some(destination), _) => destination,
+        (None, Ok(database @ ..REDIS_DATABASES)) => (database, prefix),
         _ => {
             return Err(format!(
                 "cannot be stored, because kvstore has {REDIS_DATABASES} databases"
