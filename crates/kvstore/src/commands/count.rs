@@ -39,7 +39,7 @@ impl CountCommand {
         } else {
             writeln!(io::stdout(), "{total}")?;
         }
-        if total == 0 {
+        if total == 0 && !self.output_args.is_json() {
             self.range.explain_no_match()?;
         }
         Ok(Exit::Ok)

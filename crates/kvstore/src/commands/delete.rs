@@ -140,7 +140,7 @@ impl DeleteCommand {
         } else {
             writeln!(io::stdout(), "deleted {}", counted(done.entries, "key", "keys"))?;
         }
-        if done.entries == 0 {
+        if done.entries == 0 && !self.output_args.is_json() {
             self.syntax.explain_no_match(argument)?;
         }
         Ok(Exit::Ok)

@@ -94,7 +94,7 @@ impl ListCommand {
             }
             OutputFormat::Json => print_lines(pages, limit, json_line).await?,
         };
-        if shown == 0 {
+        if shown == 0 && format != OutputFormat::Json {
             self.range.explain_no_match()?;
         }
         Ok(Exit::Ok)

@@ -4,6 +4,7 @@ import * as api from "../api.js";
 import { saveFile } from "../bytes.js";
 import { exportLines } from "../collections/append-lines.js";
 import { open, tell } from "../dialogs.js";
+import { escapeName } from "../redis/escapes.js";
 import { parseEntry } from "../stored.js";
 import { counted } from "../words.js";
 import { html, useState } from "../preact.js";
@@ -75,5 +76,5 @@ async function exportEntries(title, found) {
   tell(`${counted(entries.length + collections.length, "entry", "entries")} exported.`);
 }
 
-export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that start with “${prefix}”` : "Export all keys", api.entriesBelow(prefix));
+export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that start with “${escapeName(prefix)}”` : "Export all keys", api.entriesBelow(prefix));
 export const exportKeys = (keys) => exportEntries(`Export ${counted(keys.length, "key")}`, api.entriesOf(keys));

@@ -8,6 +8,7 @@ import { importLines } from "../collections/append-lines.js";
 import { open, tell } from "../dialogs.js";
 import { reloadAll } from "../feed.js";
 import { members } from "../json.js";
+import { escapeJson } from "../redis/escapes.js";
 import { counted, size, visible } from "../words.js";
 import { html, useEffect, useMemo, useState } from "../preact.js";
 import { decode, examine, read } from "./import.js";
@@ -29,7 +30,7 @@ function outcome(text, examined, options) {
     if (denied) return { fault: `${denied.place}: the token has no permission to write the key ${JSON.stringify(denied.key)}.` };
     return found.all.length ? found : { fault: ["The file has no entries to store.", ...found.warnings].join(" ") };
   } catch (error) {
-    return { fault: error.message.replace(/(?<!\.)$/u, ".") };
+    return { fault: escapeJson(error.message).replace(/(?<!\.)$/u, ".") };
   }
 }
 
@@ -85,8 +86,8 @@ function Options({ examined, options, change, changeDelimiter }) {
 
 const Sample = ({ all, warnings }) => html`
   <dl class="sample" id="import-sample">${all.slice(0, SHOWN_ENTRIES).map(({ key, json, appends }) => html`
-    <dt>${visible(key)}</dt><dd>${(json ? members(json).get("value") : members(appends[0].json).get("elements")).slice(0, SHOWN_CHARS)}</dd>`)}</dl>
-  ${warnings.slice(0, SHOWN_WARNINGS).map((warning) => html`<p class="warning">${warning}</p>`)}
+    <dt>${visible(key)}</dt><dd>${escapeJson(json ? members(json).get("value") : members(appends[0].json).get("elements")).slice(0, SHOWN_CHARS)}</dd>`)}</dl>
+  ${warnings.slice(0, SHOWN_WARNINGS).map((warning) => html`<p class="warning">${escapeJson(warning)}</p>`)}
   ${warnings.length > SHOWN_WARNINGS && html`<p class="warning">And ${warnings.length - SHOWN_WARNINGS} more warnings.</p>`}
   <p class="quiet">${all.length > SHOWN_ENTRIES && `And ${(all.length - SHOWN_ENTRIES).toLocaleString("en")} more. `}Existing keys are overwritten.</p>`;
 

@@ -62,7 +62,7 @@ fn pattern_that_matches_nothing_gets_a_hint() {
     succeeds(&server, "put user:1 Ada");
     for (line, hint, stdout) in [
         ("list user:*", "hint: 'user:*' is matched literally", ""),
-        ("list --prefix user:* -o json", "omit the *", ""),
+        ("list --prefix user:*", "omit the *", ""),
         ("list *:1", "--contains", ""),
         ("count user:?", "patterns are not supported", "0\n"),
         ("delete --prefix user:*", "omit the *", "deleted 0 keys\n"),
@@ -70,6 +70,7 @@ fn pattern_that_matches_nothing_gets_a_hint() {
         assert_eq!(reports(&server, line, 0, hint), stdout, "{line}");
     }
     assert!(on_a_terminal(&server, "list 'user:*'").contains("omit the *"));
+    assert_eq!(text(&server.client(&["list", "user:*", "-o", "json"], b"").stderr), "");
     succeeds(&server, "put user:* literal");
     for prefix in ["user:*", "nothing"] {
         assert_eq!(text(&server.client(&["list", prefix], b"").stderr), "", "{prefix}");
