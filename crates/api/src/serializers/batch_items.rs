@@ -48,6 +48,8 @@ struct BatchItemInput<'a> {
     if_match: Option<IfMatch>,
     #[serde(default, deserialize_with = "json::present")]
     if_none_match: Option<String>,
+    #[serde(rename = "expires_at", default, deserialize_with = "EntryMetadata::from_expires_at")]
+    metadata: EntryMetadata,
 }
 
 #[derive(Deserialize)]
@@ -262,7 +264,7 @@ impl<'a> From<BatchItemInput<'a>> for DraftItem<'a> {
             check: item.check,
             if_match: item.if_match,
             if_none_match: item.if_none_match,
-            metadata: EntryMetadata::default(),
+            metadata: item.metadata,
         }
     }
 }

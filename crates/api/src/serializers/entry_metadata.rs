@@ -3,6 +3,7 @@
 //! an effect.
 
 use kvstore_types::{Expiry, Timestamp, Ttl};
+use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::value::RawValue;
 
 use super::{
@@ -57,6 +58,17 @@ impl EntryMetadata {
         let first_field =
             Self::FIELDS.into_iter().zip(fields).find_map(|(name, raw)| raw.map(|_| name));
         Self { first_field, expires_at }
+    }
+
+    /// Deserializes a valid `expires_at`, so that a batch of expiring values is parsed in one pass.
+    /// After an error, [`Self::read`] describes what is wrong.
+    pub(crate) fn from_expires_at<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Self, D::Error> {
+        let Text(text) = Text::deserialize(deserializer)?;
+        let time = parse_time(&text).filter(|time| *time > Timestamp::ZERO);
+        let time = time.ok_or_else(|| D::Error::custom("invalid expiry time"))?;
+        Ok(Self { first_field: Some("expires_at"), expires_at: Some(time) })
     }
 
     /// Returns the expiry for a put. `ttl` takes precedence, because responses never contain it, so
