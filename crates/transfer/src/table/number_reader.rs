@@ -22,6 +22,7 @@ pub(crate) struct NumberReader {
     decision: OnceCell<(DecimalSeparator, String)>,
     is_probing: Cell<bool>,
     warning: Cell<Option<String>>,
+    has_warned: Cell<bool>,
 }
 
 impl NumberReader {
@@ -35,6 +36,7 @@ impl NumberReader {
             decision: configured.map_or_else(OnceCell::new, OnceCell::from),
             is_probing: Cell::new(true),
             warning: Cell::new(None),
+            has_warned: Cell::new(false),
         }
     }
 
@@ -46,7 +48,7 @@ impl NumberReader {
         self.is_probing.set(false);
     }
 
-    /// Returns a warning once if an ambiguous number has decided the separator.
+    /// Returns a warning once if an ambiguous number may have been misread.
     pub(crate) fn take_warning(&self) -> Option<String> {
         self.warning.take()
     }
@@ -77,7 +79,18 @@ impl NumberReader {
     fn check_separator(&self, cell: &str, separator: DecimalSeparator) -> Result<(), String> {
         let (shown, name) = (|| shorten(cell, NUMBER_DISPLAY_CHARS_MAX), name(separator));
         match self.decision.get() {
-            Some((decided, _)) if *decided == separator => return Ok(()),
+            Some((decided, reason)) if *decided == separator => {
+                // One stray `1.5` must not silently turn a German 1.250 into 1.25.
+                if separator != self.default && is_ambiguous(cell) && !self.has_warned.replace(true)
+                {
+                    self.warning.set(Some(format!(
+                        "{cell} is ambiguous and was read with a decimal {name}, because {reason}; \
+                         if the {name} marks thousands, save numbers without it, or else confirm \
+                         it with --decimal"
+                    )));
+                }
+                return Ok(());
+            }
             Some((_, reason)) => {
                 return Err(format!(
                     "{} contains a {name}, but {reason}; save all numbers with the same decimal \

@@ -52,8 +52,14 @@ export class NumberReader {
     const number = text.replaceAll(",", ".").replace(/^(-?)\./u, "$10.");
     if (!isNumber(number)) return null;
     const [separator] = /[.,]/u.exec(text) ?? [];
-    if (!separator || separator === this.decision?.separator) return number;
+    if (!separator) return number;
     const [name, shown] = [SEPARATOR_NAMES[separator], text.length > NUMBER_SHOWN_CHARS ? `${text.slice(0, NUMBER_SHOWN_CHARS)}…` : text];
+    if (separator === this.decision?.separator) {
+      if (separator !== this.default && isAmbiguous(text)) {
+        this.warning ??= `${text} is ambiguous and was read with a decimal ${name}, because ${this.decision.reason}. If the ${name} marks thousands, save numbers without it.`;
+      }
+      return number;
+    }
     if (this.decision) {
       throw new Error(`${shown} contains a ${name}, but ${this.decision.reason}; save all numbers with the same decimal separator and without thousands separators`);
     }

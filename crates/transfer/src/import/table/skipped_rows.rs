@@ -45,7 +45,7 @@ impl<'a> SkippedRows<'a> {
                 CsvReader::new(&mut bytes, self.header.delimiter, self.header.whitespace).next()?;
             let cells = record.map(|cells| cells.unwrap_or_else(|_| vec![line.to_owned()]));
             let cells = cells.unwrap_or_default();
-            if self.looks_like_data(&cells, cells_min) {
+            if self.looks_like_data(&cells, cells_min) && !line.starts_with("# ") {
                 batcher.count_as_rows(row - 1 - invalid);
                 invalid += 1;
                 let reason =
