@@ -72,6 +72,11 @@ impl FromStr for ArchiveLocation {
             Some((scheme, None)) if scheme == "s3" => {
                 Err(LocationError(format!("`s3:` needs two slashes; {SYNTAX_HINT}")))
             }
+            _ if text.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) => {
+                Err(LocationError(format!(
+                    "remove the credentials and any quotes from the location; {SYNTAX_HINT}"
+                )))
+            }
             _ => Ok(Path::new(text).into()),
         }
     }

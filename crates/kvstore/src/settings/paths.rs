@@ -53,6 +53,10 @@ pub(super) fn with_lenient_path_expansion(command: Command) -> Command {
 }
 
 fn expand_text(text: &str) -> anyhow::Result<String> {
+    // An error here would quote the text, and this text may contain a password.
+    if text.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) {
+        return Ok(text.to_owned());
+    }
     let expanded = expand(text.into())?.into_os_string().into_string();
     expanded.ok().context("HOME is not valid UTF-8; write the full path")
 }

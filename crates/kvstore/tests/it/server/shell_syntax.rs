@@ -184,4 +184,9 @@ fn secrets_are_never_changed_or_shown() {
         assert!(stderr.contains(&format!("warning: {name} ")), "{stderr}");
     }
     assert!(!stderr.contains("s3cret"), "{stderr}");
+    for location in ["s3://id:s3cret$PART@bucket/x", "\"s3://id:s3cret@bucket/x\""] {
+        let output = dirs.run(&["config"], &[("KVSTORE_ARCHIVE", location)]);
+        assert!(!expect_exit(&output, 2).contains("s3cret"));
+        assert!(!text(&output.stderr).contains("s3cret"), "{}", text(&output.stderr));
+    }
 }
