@@ -9,3 +9,8 @@ pub fn read_error_message(path: &Path) -> String {
 pub fn write_error_message(path: &Path) -> String {
     format!("cannot write {}; check that its directory exists and is writable", path.display())
 }
+
+/// Returns whether a Redis URL was given where a file is expected.
+pub(crate) fn is_redis_url(file: &Path) -> bool {
+    file.starts_with("redis:") || file.starts_with("rediss:")
+}

@@ -42,8 +42,8 @@ use self::{
     state::{ExportCheckpoint, ExportPlan},
 };
 use crate::{
-    amount::ProgressTotal, compression::Compression, frontend::Frontend, retry::OutageTracker,
-    table::CsvDialect, wording,
+    amount::ProgressTotal, compression::Compression, files::is_redis_url, frontend::Frontend,
+    retry::OutageTracker, table::CsvDialect, wording,
 };
 
 /// The options of an export. Call [`ExportOptions::validate`], [`ExportOptions::open_destination`]
@@ -91,6 +91,11 @@ impl ExportOptions {
     /// # Errors
     /// Fails if an option does not apply to the format.
     pub fn validate(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.file.as_deref().is_some_and(is_redis_url),
+            "the output is a Redis URL instead of a file; export with --format resp, and load the \
+             result with `redis-cli --pipe`"
+        );
         let has_csv_option = self.columns || self.bom || self.dialect != CsvDialect::default();
         ensure!(
             self.format == ExportFormat::Csv || !has_csv_option,

@@ -64,6 +64,7 @@ pub use self::{
 };
 use crate::{
     amount::{ProgressAmount, ProgressTotal},
+    files::is_redis_url,
     frontend::Frontend,
     resume_file::ResumeFile,
     retry::OutageTracker,
@@ -267,6 +268,10 @@ impl ImportOptions {
                 Ok(ImportSource::Redis(Box::new(redis), selection))
             }
             (None, Some(file)) => {
+                ensure!(
+                    !is_redis_url(file),
+                    "the input is a Redis URL instead of a file; use --from-redis URL"
+                );
                 let mut input = ImportInput::open(file)?;
                 let nothing_stored = |error| {
                     anyhow!("{error:#}; nothing was stored; it is safe to run the import again")

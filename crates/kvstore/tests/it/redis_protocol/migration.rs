@@ -209,6 +209,10 @@ fn database_pattern_and_prefix_select_and_rename_keys() {
     }
     let (_, stderr) = import(&server, &["-", "--match", "*"], br#"{"key":"a","value":"1"}"#, 2);
     assert!(stderr.contains("--match only applies"), "{stderr}");
+    for (command, advice) in [("import", "--from-redis"), ("export", "--format resp")] {
+        let stderr = text(&server.client(&[command, &url], b"").stderr);
+        assert!(stderr.contains(advice), "{stderr}");
+    }
 }
 
 #[test]

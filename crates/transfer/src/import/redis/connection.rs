@@ -99,7 +99,7 @@ async fn connect(
     check_credentials(url)?;
     let client = Client::open(url).with_context(|| match ShellSyntax::find(url) {
         Some(syntax) => format!("the Redis URL {syntax}; {}", syntax.advice()),
-        None => "invalid Redis URL; use the format redis://host:6379/0".to_owned(),
+        None => "invalid Redis URL; use the format redis://host:6379, or redis://host:6379/0 for one database".to_owned(),
     })?;
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
@@ -109,7 +109,7 @@ async fn connect(
         let connection = client
             .get_multiplexed_async_connection_with_config(&config)
             .await
-            .context(UNREACHABLE)?;
+            .map_err(|error| anyhow!("{UNREACHABLE} at {}: {error}", info.addr()))?;
         return Ok((connection, info.redis_settings().db()));
     };
     let stream = timeout(CONNECT_TIMEOUT, connect_tls(host, *port, ca_file))
