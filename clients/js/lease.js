@@ -31,7 +31,7 @@ export async function lease(kv, key, { ttl = 30, waitMs = 0, value = "held", sig
 /** The value of a key; where it is absent, one caller computes it while the others wait. */
 export async function cached(kv, key, { ttl, waitMs = 60_000, signal }, compute, asBytes) {
   const get = () => kv.get(key, { signal });
-  const fill = async () => (await get()) ?? { value: valueAsRead((await kv.put(key, await compute(), { ttl, signal })).value, asBytes) };
+  const fill = async () => (await get()) ?? { value: valueAsRead(await kv.put(key, await compute(), { ttl, signal }), asBytes) };
   return ((await get()) ?? (await lease(kv, fitKey(key, LEASE_SUFFIX.length) + LEASE_SUFFIX, { waitMs, signal }, fill))).value;
 }
 

@@ -27,15 +27,18 @@ export class Entry {
 export const entryOf = (wire, asBytes) => wire && new Entry(wire, asBytes);
 
 /**
- * Returns what a read returns for a value that was put without a content type.
- * @param {unknown} value
+ * Returns the value that a read returns for the entry of a put.
+ * @param {Entry} entry
  * @param {boolean} [asBytes]
  * @returns {unknown}
  */
-export function valueAsRead(value, asBytes) {
+export function valueAsRead({ value, contentType }, asBytes) {
   if (!(value instanceof Uint8Array)) return new Entry(JSON.parse(toJson(wireValue(value))), asBytes).value;
+  const isJson = contentType === JSON_TYPE;
+  if (asBytes && !isJson) return value;
   try {
-    return asBytes ? value : new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);
+    return isJson ? JSON.parse(text) : text;
   } catch {
     return value;
   }
