@@ -198,10 +198,10 @@ fn import_and_edit_preserve_digits_line_endings_and_unsaved_text() {
     transfer::open_import_dialog(
         &browser,
         "type.ndjson",
-        "{\"key\":\"x\",\"value\":\"1\"}\n\n{\"key\":\"y\",\"value\":\"1\",\"content_type\":\"png\"}\n",
+        "{\"key\":\"x\",\"value\":\"1\"}\n\n{\"key\":\"y\",\"value\":\"1\",\"content_type\":\"application/vnd.kvstore.list+json\"}\n",
     );
     browser.click("#import-ok");
-    wait_for(&browser, "Line 3/content_type");
+    wait_for(&browser, "Line 3/value");
     wait_for(&browser, "Nothing is stored.");
 
     click_row(&browser, "lines");
