@@ -11,8 +11,6 @@ use kvstore_types::limits::JSON_DEPTH_MAX;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value, json, value::RawValue};
 
-use super::redis::is_dump_item;
-
 /// The result of translating an item.
 pub(super) struct TranslatedItem {
     /// The equivalent kvstore item, as JSON.
@@ -33,6 +31,7 @@ pub(super) enum TranslateError {
 
 enum ForeignItem<'a> {
     Deno(DenoItem<'a>),
+    RedisDump(RedisDumpItem<'a>),
     Consul(ConsulItem),
     Cloudflare(CloudflareItem<'a>),
 }
@@ -41,9 +40,10 @@ impl<'a> ForeignItem<'a> {
     /// Returns the first format that matches. The formats have distinct sets of fields.
     fn parse(text: &'a str) -> Option<Self> {
         let deno = || serde_json::from_str(text).map(Self::Deno).ok();
+        let redis_dump = || serde_json::from_str(text).map(Self::RedisDump).ok();
         let consul = || ConsulItem::recognize(text).map(Self::Consul);
         let cloudflare = || serde_json::from_str(text).map(Self::Cloudflare).ok();
-        deno().or_else(consul).or_else(cloudflare)
+        deno().or_else(redis_dump).or_else(consul).or_else(cloudflare)
     }
 }
 
@@ -107,6 +107,22 @@ impl ConsulItem {
     }
 }
 
+/// A line of redis-dump among other items. A file that begins with such a line is read by
+/// `redis/json_dumps.rs` instead.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RedisDumpItem<'a> {
+    db: u64,
+    key: String,
+    /// The TTL in seconds, or -1 if the key does not expire.
+    ttl: i64,
+    r#type: String,
+    #[serde(borrow)]
+    value: &'a RawValue,
+    #[serde(rename = "size")]
+    _size: Option<u64>,
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct DenoItem<'a> {
@@ -133,13 +149,6 @@ const KEY_COLLISION: &str = "had a key that may collide with another key after c
 
 /// Translates another program's item to a kvstore item.
 pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
-    if is_dump_item(text) {
-        return Err(TranslateError::Invalid(
-            "it is a key of a Redis dump, but the input begins with other items; import the dump \
-             from a separate file"
-                .into(),
-        ));
-    }
     match ForeignItem::parse(text).ok_or(TranslateError::UnknownFormat)? {
         ForeignItem::Cloudflare(CloudflareItem {
             key,
@@ -171,6 +180,19 @@ pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
         ForeignItem::Consul(entry) => {
             let item = json!({ "key": entry.key, "value": entry.value.as_deref().unwrap_or_default(), "encoding": "base64" });
             Ok(TranslatedItem { item: item.to_string(), data_loss: entry.data_loss() })
+        }
+        ForeignItem::RedisDump(RedisDumpItem { db, key, ttl, r#type, value, .. }) => {
+            if db != 0 || r#type != "string" {
+                return Err(TranslateError::Unsupported(format!(
+                    "the key {key:?} is not a string in database 0; import the Redis dump from a \
+                     file that contains nothing else"
+                )));
+            }
+            let text: String = serde_json::from_str(value.get())
+                .map_err(|error| TranslateError::Invalid(format!("invalid value: {error}")))?;
+            let item =
+                json!({ "key": key, "value": text, "ttl": (ttl >= 0).then_some(ttl.max(1)) });
+            Ok(TranslatedItem { item: item.to_string(), data_loss: None })
         }
         ForeignItem::Deno(DenoItem { key, value, .. }) => {
             let parts = key.iter().map(DenoValue::text).collect::<Result<Vec<_>, _>>()?;

@@ -315,6 +315,9 @@ fn json_dumps_keep_databases_types_and_expiry_times() {
         wire.query("SELECT 0; GET visits; LRANGE session:1 0 -1; PEXPIRETIME session:1"),
         "+OK; 5; [a a]; :4102444800123"
     );
+    let appended =
+        br#"{"db":1,"key":"a","ttl":-1,"type":"string","value":"1"} {"key":"b","value":"2"}"#;
+    assert_eq!(import(&server, &["-"], appended, 0).0, "2 entries stored\n");
     // These objects are the values of an ordinary map.
     import(&server, &["-", "--format", "map"], map, 0);
     let mixed = br#"{"title":{"type":"string","value":"x"},"size":{"type":"int","value":3}}"#;

@@ -1,7 +1,8 @@
 //! Reads the JSON files of two dump tools. redis-dump writes one object for each key, and
 //! redis-dump-load writes one object with a field for each key.
 
-use kvstore_types::CollectionKind;
+use kvstore_client::Lines;
+use kvstore_types::{CollectionKind, Timestamp};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
@@ -10,8 +11,12 @@ use super::{
     writer::RedisWriter,
 };
 use crate::{
-    import::{batcher::ParsedLine, json_reader::JsonReader},
-    json::RawFields,
+    import::{
+        batcher::{ParsedLine, SourceRecord},
+        json_reader::JsonReader,
+        lines::parse_line,
+    },
+    json::{RawFields, on_one_line},
 };
 
 /// The fields that a key has in either format.
@@ -34,11 +39,6 @@ struct DumpedKey<'a> {
 fn parse_item(text: &str) -> Option<DumpedKey<'_>> {
     let key: DumpedKey<'_> = serde_json::from_str(text).ok()?;
     (key.db.is_some() && key.key.is_some()).then_some(key)
-}
-
-/// Returns whether the JSON is a key as redis-dump writes it.
-pub(crate) fn is_dump_item(text: &str) -> bool {
-    parse_item(text).is_some()
 }
 
 fn parse_wrapper(text: &str) -> Option<DumpedKey<'_>> {
@@ -67,7 +67,7 @@ pub(crate) enum JsonDumpLayout {
 pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<JsonDumpLayout> {
     if json.peek().ok()? == Some(b'[') {
         json.open(b'[').ok()?;
-        return is_dump_item(json.next_element().ok()??).then_some(JsonDumpLayout::Items);
+        return parse_item(json.next_element().ok()??).map(|_| JsonDumpLayout::Items);
     }
     json.open(b'{').ok()?;
     let (mut wrappers, mut item_fields) = (0_u64, Vec::new());
@@ -113,15 +113,26 @@ pub(super) fn read(
     }
     while let Some(first) = json.peek()? {
         if first != b'[' {
-            write_key(parse_item(json.value()?), writer)?;
+            write_item(json.value()?, writer)?;
             continue;
         }
         json.open(b'[')?;
         while let Some(item) = json.next_element()? {
-            write_key(parse_item(item), writer)?;
+            write_item(item, writer)?;
         }
     }
     Ok(())
+}
+
+/// Writes a key of the dump, or an item in any other format that was appended to the dump.
+fn write_item(text: &str, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
+    let dumped = parse_item(text);
+    if dumped.is_some() || writer.has_selection() {
+        return write_key(dumped, writer);
+    }
+    let (now, mut item) = (Timestamp::from_micros(writer.now_millis() * 1_000), Vec::new());
+    let (parsed, data_loss) = parse_line(on_one_line(text).as_bytes(), Lines::Puts(now), &mut item);
+    writer.batcher().push(SourceRecord::from_entry(parsed, data_loss))
 }
 
 fn write_key(dumped: Option<DumpedKey<'_>>, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {

@@ -21,7 +21,7 @@ use self::{
     visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor},
     writer::RedisWriter,
 };
-pub(super) use self::{json_dumps::is_dump_item, server::RedisSource, writer::KeySelection};
+pub(super) use self::{server::RedisSource, writer::KeySelection};
 use super::{batcher::Batcher, input::ImportInput, json_reader::JsonReader};
 
 /// The format of a file with the contents of a Redis server.

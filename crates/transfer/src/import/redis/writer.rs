@@ -136,6 +136,11 @@ impl<'a> RedisWriter<'a> {
         self.batcher.push(SourceRecord::from_entry(parsed, None))
     }
 
+    /// Returns whether the user has asked to filter or rename the keys.
+    pub(super) fn has_selection(&self) -> bool {
+        self.selection.pattern.is_some() || !self.selection.prefix.is_empty()
+    }
+
     fn is_selected(&self, key: &RedisKey) -> bool {
         let pattern = self.selection.pattern.as_ref();
         pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), &key.name))
