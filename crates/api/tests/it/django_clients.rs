@@ -129,7 +129,7 @@ async fn typos_and_misused_metadata_are_rejected() {
         assert_eq!(response.pointers(), [format!("/{field}")], "{value}");
     }
     assert_eq!(server.list_all().await, before);
-    // A form is stored as it is, as it was before a PUT request accepted whole entries.
+    // A form is stored as it is, even if it contains a whole entry.
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let entry = server.get(A).await;
     assert_eq!(server.call("PUT", A, &form, &entry.body).await.json()["value"], entry.text());

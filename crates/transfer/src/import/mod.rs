@@ -122,7 +122,7 @@ impl ImportOptions {
             self.pattern.is_none() || !matches!(source, ImportSource::Input(..)),
             "--match only applies to a Redis server or a Redis dump"
         );
-        // Earlier versions could resume a JSON dump, so it accepts the options but starts over.
+        // Scripts may pass --resume for a JSON dump, so the import accepts it and starts over.
         let is_json_dump =
             matches!(source, ImportSource::RedisDump(_, RedisDumpFormat::Json(_), _));
         ensure!(
