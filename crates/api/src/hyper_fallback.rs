@@ -81,17 +81,26 @@ impl HyperFallback<'_> {
                 request.extensions_mut().insert(ProbesOnly);
             }
             // Avoid an allocation if the body is empty.
-            let wrap_body = move |body: Incoming| match body.is_end_stream() {
+            let request = request.map(|body| match body.is_end_stream() {
                 true => Body::empty(),
                 false => Body::new(WatchedRequestBody::new(body, Arc::clone(tracker), keeps_alive)),
-            };
+            });
             let pending_response =
                 pending_response.lock().unwrap_or_else(PoisonError::into_inner).take();
             async move {
                 let mut response = match pending_response {
-                    Some(response) => response,
-                    None => app.handle(request.map(wrap_body)).await,
+                    Some(response) => {
+                        drop(request);
+                        response
+                    }
+                    None => app.handle(request).await,
                 };
+                // hyper skips the rest of a dropped body if it has already arrived, and otherwise
+                // closes the connection. Let hyper decide before it writes the response, so that it
+                // can send `Connection: close` and the client does not reuse the connection.
+                if tracker.take_body_unread() {
+                    tokio::task::yield_now().await;
+                }
                 if let Some(requested) = response.extensions().get::<PeerUpgrade>() {
                     // This is set at most once, because the connection no longer uses HTTP after an
                     // upgrade.

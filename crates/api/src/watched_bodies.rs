@@ -23,6 +23,7 @@ pub(crate) struct WatchedRequestBody {
 
 impl WatchedRequestBody {
     pub(crate) fn new(body: Incoming, tracker: Arc<RequestTracker>, keeps_alive: bool) -> Self {
+        tracker.set_body_unread(true);
         Self { body, tracker, keeps_alive }
     }
 }
@@ -42,6 +43,7 @@ impl http_body::Body for WatchedRequestBody {
             self.tracker.state.clear_stalled();
         }
         if matches!(frame, Poll::Ready(None)) {
+            self.tracker.set_body_unread(false);
             self.tracker.set_between_requests(self.keeps_alive);
         }
         frame

@@ -19,6 +19,8 @@ pub struct RequestTracker {
     /// Whether a request is being handled, in which case any bytes that are read belong to its
     /// body.
     pub(crate) handling_request: AtomicBool,
+    /// Whether the current request has a body that has not been read to its end.
+    pub(crate) body_unread: AtomicBool,
     /// Whether the peer has closed its sending side.
     pub(crate) read_closed: AtomicBool,
     /// Whether request headers exceeded the memory available for buffers.
@@ -42,6 +44,7 @@ impl RequestTracker {
             header_bytes,
             [
                 handling_request,
+                body_unread,
                 read_closed,
                 out_of_memory,
                 streaming,
@@ -54,6 +57,7 @@ impl RequestTracker {
             state: Arc::clone(&permit.state),
             header_bytes,
             handling_request,
+            body_unread,
             read_closed,
             out_of_memory,
             streaming,
@@ -74,6 +78,16 @@ impl RequestTracker {
     pub fn start_response(&self, is_streaming: bool) {
         self.handling_request.store(false, Ordering::Relaxed);
         self.streaming.store(is_streaming, Ordering::Relaxed);
+    }
+
+    /// Sets whether the current request has a body that has not been read to its end.
+    pub fn set_body_unread(&self, is_unread: bool) {
+        self.body_unread.store(is_unread, Ordering::Relaxed);
+    }
+
+    /// Returns whether a body was left unread, and resets that state for the next request.
+    pub fn take_body_unread(&self) -> bool {
+        self.body_unread.swap(false, Ordering::Relaxed)
     }
 
     /// Sets whether the next byte that is read after the response starts a new request.

@@ -278,6 +278,20 @@ async fn rejected_body_does_not_affect_the_next_request() {
     assert_eq!(connection.response("GET").await.text(), "ok\n");
 }
 
+/// Without the header, a client would send its next request on a connection that is being closed.
+#[tokio::test]
+async fn response_announces_the_close_if_the_body_is_left_unread() {
+    let server = ApiTestServer::start().await;
+    for (method, path, status) in [("PUT", "/kv-store/v1/kv/%zz/", 400), ("GET", "/livez", 200)] {
+        let mut connection = server.connect().await;
+        let whole = request(method, path, &[], &vec![b'x'; 1 << 20]);
+        connection.send(&whole[..1_000]).await;
+        let response = connection.response(method).await;
+        assert_eq!((response.status, response.header("connection")), (status, Some("close")));
+        assert_eq!(connection.closed().await, b"");
+    }
+}
+
 #[tokio::test]
 async fn problem_detail_ends_with_a_single_period() {
     let server = ApiTestServer::start().await;
