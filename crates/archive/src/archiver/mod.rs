@@ -232,6 +232,7 @@ async fn session(context: &Arc<ArchiverContext>, store: Arc<str>) -> SessionEnd 
     *context.status.lock() = ArchiverStatus::for_new_session();
     let cancel = context.abort.child_token();
     let work = async {
+        let scanned_at = context.options.clock.now();
         let cursor = cancel.run_until_cancelled(resume(context, &store)).await?;
         let log = async {
             let finished = cancel
@@ -247,7 +248,7 @@ async fn session(context: &Arc<ArchiverContext>, store: Arc<str>) -> SessionEnd 
         // a reference to the store.
         tokio::join!(
             log,
-            run_snapshot_schedule(context, &store, &cancel),
+            run_snapshot_schedule(context, &store, scanned_at, &cancel),
             cancel.run_until_cancelled(verify_periodically(context, &store))
         )
         .0

@@ -39,19 +39,17 @@ enum SnapshotTrigger {
 }
 
 /// Takes snapshots and runs retention until it is canceled. Releases any checkpoint before it
-/// returns.
+/// returns. `scanned_at` is the time at which the session's first scan began.
 pub(super) async fn run_snapshot_schedule(
     context: &Arc<ArchiverContext>,
     store: &Arc<str>,
+    scanned_at: Timestamp,
     cancel: &CancellationToken,
 ) {
     let (mut backoff, mut seen_counters, mut is_confirmed) =
         (ArchiverBackoff::default(), (0, 0), true);
-    let mut scans = PeriodicScans {
-        last: context.options.clock.now(),
-        retry_wait: SCAN_RETRY_WAIT_MIN,
-        has_failed: false,
-    };
+    let mut scans =
+        PeriodicScans { last: scanned_at, retry_wait: SCAN_RETRY_WAIT_MIN, has_failed: false };
     let mut size_triggered_at = Timestamp::ZERO;
     while !cancel.is_cancelled() {
         let latest_counters = {

@@ -94,6 +94,27 @@ async fn shorter_retention_period_frees_space_in_a_full_object_store() {
     assert_eq!(harness.restored().await, node.state().await);
 }
 
+/// Retention first runs an hour after startup, even if that hour passes before uploads can begin.
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_first_listing_does_not_postpone_retention() {
+    let mut harness = ArchiveHarness::new();
+    let node = harness.start("data").await;
+    for _ in 0..3 {
+        simulate_day(&harness, &node).await;
+    }
+    assert!(node.stop(DEADLINE).await);
+    harness.keep = Some(DAY);
+    let (clock, is_first) = (harness.clock.clone(), AtomicBool::new(true));
+    harness.storage.set_policy(move |_, _| {
+        if is_first.swap(false, Ordering::Relaxed) {
+            clock.advance(HOUR);
+        }
+        RequestBehavior::Served
+    });
+    let _node = harness.start("data").await;
+    wait_until("two snapshots remain", || harness.storage.paths("/snapshots/").len() == 2).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn clock_years_ahead_deletes_nothing_and_all_states_stay_restorable() {
     let harness = ArchiveHarness::new();
