@@ -18,7 +18,7 @@ say() { printf '== %s\n' "$*" >&2; }
 
 version=$(grep -A1 '^name = "librocksdb-sys"$' Cargo.lock | sed -n 's/^version = ".*+\(.*\)"$/\1/p')
 # What the library is made of. Another set of features or flags is another name, so that no build links a library of before.
-name=rocksdb-$version-lz4-zstd-O2-crc
+name=rocksdb-$version-lz4-zstd-O2-crc-nodtors
 named=$(sed -n 's|^ROCKSDB_LIB_DIR = .*value = "\.cargo/made-by-make-deps/\([^"]*\)".*|\1|p' .cargo/config.toml)
 if [ "$named" != "$name" ]; then
     say "Cargo.lock and scripts/build-rocksdb.sh require $name, but .cargo/config.toml has $named; update .cargo/config.toml"
@@ -54,6 +54,8 @@ flags=(-c -O2 -std=c++20 -fPIC -ffunction-sections -fdata-sections -w -include c
     -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
     -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
     "-I$rocksdb" "-I$rocksdb/rocksdb" "-I$rocksdb/rocksdb/include" "-I$lz4/liblz4/lib")
+# A thread that is still closing a database when the process exits would abort it if RocksDB's static objects were destroyed.
+flags+=(-fno-c++-static-destructors)
 # The processor computes RocksDB's checksums.
 case $arch in
     x86_64) flags+=(-msse4.2 -mpclmul) ;;
