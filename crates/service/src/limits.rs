@@ -74,7 +74,7 @@ pub(crate) const INLINE_HEAD_BYTES_DEFAULT: usize = 4 << 10;
 pub(crate) const INLINE_HEAD_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of elements in an inline head, which every command parses.
 pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
-/// The maximum number of parts that are read ahead from a database with one query.
+/// The maximum number of parts that are read ahead at once.
 pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
 /// Larger parts are neither read ahead nor cached.
 pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;

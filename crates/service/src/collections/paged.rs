@@ -18,10 +18,16 @@ use super::{
     part_keys::hash,
     tree::{CountedTree, PageStore},
 };
-use crate::{TransactionView, ViewError, limits::PREFETCHED_PART_BYTES_MAX};
+use crate::{
+    TransactionView, ViewError,
+    limits::{PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX},
+};
 
 const IN_PAGE: u8 = 0;
 const IN_OVERFLOW: u8 = 1;
+/// A queue's overflow values have consecutive numbers. Removing one whose number is a multiple of
+/// this starts a read-ahead, so each read-ahead overlaps the previous one by half.
+const READ_AHEAD_INTERVAL: u64 = PREFETCHED_PARTS_MAX as u64 / 2;
 
 /// A paged collection within a transaction.
 pub(super) struct PagedElements<'a> {
@@ -35,6 +41,16 @@ pub(super) struct PagedElements<'a> {
 pub(super) enum LeafCell {
     InPage(Element),
     Overflow { sort_key: u128, member_hash: u128, part: u64, size: u64 },
+}
+
+impl LeafCell {
+    /// Returns the number of the overflow value, if there is one that is small enough to prefetch.
+    const fn prefetchable_part(&self) -> Option<u64> {
+        match self {
+            Self::Overflow { part, size: ..=PREFETCHED_PART_BYTES_MAX, .. } => Some(*part),
+            _ => None,
+        }
+    }
 }
 
 impl PagedElements<'_> {
@@ -56,10 +72,7 @@ impl PagedElements<'_> {
 
     /// Reads the small overflow values of several cells at once, where that saves round trips.
     pub(super) fn prefetch_payloads(&mut self, cells: &[LeafCell]) {
-        self.prefetch(cells.iter().filter_map(|cell| match cell {
-            LeafCell::Overflow { part, size: ..=PREFETCHED_PART_BYTES_MAX, .. } => Some(*part),
-            _ => None,
-        }));
+        self.prefetch(cells.iter().filter_map(LeafCell::prefetchable_part));
     }
 
     pub(super) fn load(&mut self, cell: LeafCell) -> Result<Element, ViewError> {
@@ -90,15 +103,37 @@ impl PagedElements<'_> {
         range: Range<u64>,
         element: Option<Element>,
     ) -> Result<(), ViewError> {
-        let mut remaining = range.clone();
+        let (at_front, at_back) = (range.start == 0, range.end == self.head.length);
+        let (mut remaining, mut is_read_ahead_due) = (range.clone(), false);
         while !remaining.is_empty() {
             let cells = self.next_cells(&mut remaining, false)?;
+            let mut parts = cells.iter().filter_map(LeafCell::prefetchable_part);
+            is_read_ahead_due |= parts.any(|part| part.is_multiple_of(READ_AHEAD_INTERVAL));
             cells.into_iter().try_for_each(|cell| self.release(cell))?;
         }
         let cell = element.map(|element| self.store(element)).transpose()?;
         let mut tree = self.tree();
         tree.splice(self, range, cell.as_deref())?;
         self.head.length = tree.length;
+        let is_pop = cell.is_none() && (at_front || at_back);
+        if is_pop && is_read_ahead_due && self.view.reads_locally() {
+            self.read_ahead(at_back)?;
+        }
+        Ok(())
+    }
+
+    /// Starts loading the overflow values at one end into the store's cache. The pops of one key
+    /// run one after another, so each of them would otherwise wait for its own disk read.
+    fn read_ahead(&mut self, at_back: bool) -> Result<(), ViewError> {
+        let (length, mut keys) = (self.head.length, Vec::new());
+        let count = length.min(PREFETCHED_PARTS_MAX as u64);
+        let mut range = if at_back { length - count..length } else { 0..count };
+        while !range.is_empty() {
+            let cells = self.next_cells(&mut range, at_back)?;
+            let parts = cells.iter().filter_map(LeafCell::prefetchable_part);
+            keys.extend(parts.map(|part| self.head.tree.part_key(part)));
+        }
+        self.view.warm_cache(keys);
         Ok(())
     }
 

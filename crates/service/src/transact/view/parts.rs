@@ -9,7 +9,8 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{RejectionReason, StoreError};
-use kvstore_types::{Header, Key, Projection, Ttl, limits::ITEM_OVERHEAD_BYTES};
+use kvstore_types::{Consistency, Header, Key, Projection, Ttl, limits::ITEM_OVERHEAD_BYTES};
+use tokio::runtime::Handle;
 
 use super::{TransactionView, is_paged_entry};
 use crate::{
@@ -113,6 +114,19 @@ impl TransactionView {
             for (key, entry) in keys.into_iter().zip(read.value) {
                 self.cache_part(key, entry.and_then(|entry| entry.value));
             }
+        }
+    }
+
+    /// Reads parts in the background so that the store caches them. The values and any error are
+    /// discarded, because the transaction that needs a part reads it again.
+    pub(crate) fn warm_cache(&self, keys: Vec<Key>) {
+        let runtime = self.runtime.clone().or_else(|| Handle::try_current().ok());
+        if let Some(runtime) = runtime.filter(|_| !keys.is_empty()) {
+            let store = Arc::clone(&self.resources.store);
+            runtime.spawn(async move {
+                let keys: Vec<&str> = keys.iter().map(Key::as_str).collect();
+                let _ = store.read_each(&keys, Consistency::Stale, &mut |_| true).await;
+            });
         }
     }
 

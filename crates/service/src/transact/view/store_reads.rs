@@ -67,7 +67,7 @@ impl TransactionView {
         }
     }
 
-    pub(in crate::transact) const fn reads_locally(&self) -> bool {
+    pub(crate) const fn reads_locally(&self) -> bool {
         self.reads_locally
     }
 

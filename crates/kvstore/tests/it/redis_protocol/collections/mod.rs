@@ -7,6 +7,7 @@ mod collector;
 mod fixtures;
 mod limits;
 mod nodes;
+mod read_ahead;
 mod recovery;
 mod replies;
 mod rollback;
