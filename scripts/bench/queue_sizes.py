@@ -20,8 +20,6 @@ from workloads import Workload, send_commands
 POSITIONS = 500
 ELEMENTS_PER_COMMAND = 1000
 JOBS_PER_COMMAND = 100
-# The smallest budget that the server accepts.
-MEMORY_MB = 64
 RPOP = Workload("RPOP", "RPOP queue")
 
 
@@ -122,11 +120,13 @@ def time_requests(server: Server, requests: list[bytes], seconds: float) -> tupl
     return elapsed / count * 1e6, cpu_seconds / count * 1e6
 
 
-def compare_drains(binary: Path, small_jobs: int, mib: int, job_bytes: int, rounds: int) -> None:
+def compare_drains(
+    binary: Path, memory_mb: int, small_jobs: int, mib: int, job_bytes: int, rounds: int
+) -> None:
     """Drains a large queue in `rounds` parts, and a small queue next to each part."""
     large_jobs = max((mib << 20) // job_bytes // rounds, 1) * rounds
     programs = {"small": str(binary), "large": str(binary)}
-    with started(programs, f"--memory-mb={MEMORY_MB}") as servers:
+    with started(programs, f"--memory-mb={memory_mb}") as servers:
         fill_queue(servers[1], large_jobs, job_bytes)
         counts, seconds = (small_jobs, large_jobs // rounds), [0.0, 0.0]
         for number in range(rounds):
@@ -136,7 +136,7 @@ def compare_drains(binary: Path, small_jobs: int, mib: int, job_bytes: int, roun
                     rate = send_commands(servers[side], RPOP, 1, counts[side])
                 seconds[side] += counts[side] / rate
         rates = [count * rounds / total for count, total in zip(counts, seconds, strict=True)]
-        memory = f"Peak memory, MiB (budget {MEMORY_MB})", "Without mapped files, MiB"
+        memory = f"Peak memory, MiB (budget {memory_mb})", "Without mapped files, MiB"
         print_header("Drained queue", "Jobs per second", "Ratio", "Target", *memory)
         for server, jobs, rate in zip(servers, (small_jobs, large_jobs), rates, strict=True):
             with server.turn():

@@ -17,7 +17,7 @@ large-*         The time of single commands on --large elements, relative to --s
                 commands repeat at 500 positions, so their pages are cached. large-set, large-hash
                 and large-stream run only if you select them, because loading takes minutes.
 drain           The rate of RPOP with 50 connections on a queue of --drain-mb, relative to a queue
-                of --small jobs. Both servers have the smallest memory budget, which is 64 MiB.
+                of --small jobs. Both servers have a memory budget of --memory-mb.
 """
 
 from __future__ import annotations
@@ -75,6 +75,7 @@ class Benchmark:
     members: int
     small: int
     large: int
+    memory_mb: int
     drain_mb: int
     job_bytes: int
 
@@ -87,7 +88,7 @@ class Benchmark:
                 queue_sizes.compare_operations(self.binary, name, sizes, self.rounds, seconds)
         if "drain" in names:
             queue_sizes.compare_drains(
-                self.binary, self.small, self.drain_mb, self.job_bytes, self.rounds
+                self.binary, self.memory_mb, self.small, self.drain_mb, self.job_bytes, self.rounds
             )
 
     def compare_with_redis(self, rows: list[RateRow]) -> None:
@@ -149,7 +150,8 @@ def main() -> None:
         ("--members", int, 100_000, "the initial members for `zadd`"),
         ("--small", int, 10_000, "the elements of a small collection"),
         ("--large", int, 10_000_000, "the elements of a large collection"),
-        ("--drain-mb", int, 10 * queue_sizes.MEMORY_MB, "the MiB of the large queue for `drain`"),
+        ("--memory-mb", int, 256, "the memory budget for `drain`"),
+        ("--drain-mb", int, 2560, "the MiB of the large queue for `drain`"),
         ("--job-bytes", int, 1000, "the size of a job for `drain`"),
     ]:
         option(name, type=kind, default=default, help=f"{meaning} (default: {default:,})")
