@@ -79,6 +79,7 @@ impl PagedElements<'_> {
         match cell {
             LeafCell::InPage(element) => Ok(element),
             LeafCell::Overflow { sort_key, part, .. } => {
+                self.view.has_read_large_element = true;
                 Ok(Element::new(sort_key, self.read(part)?.ok_or_else(|| self.inconsistency())?))
             }
         }
@@ -115,7 +116,9 @@ impl PagedElements<'_> {
         let mut tree = self.tree();
         tree.splice(self, range, cell.as_deref())?;
         self.head.length = tree.length;
-        let is_pop = cell.is_none() && (at_front || at_back);
+        // A trim also removes from an end, but it does not read the elements.
+        let has_read = std::mem::take(&mut self.view.has_read_large_element);
+        let is_pop = has_read && cell.is_none() && (at_front || at_back);
         if is_pop && is_read_ahead_due && self.view.reads_locally() {
             self.read_ahead(at_back)?;
         }

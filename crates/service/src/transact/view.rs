@@ -63,6 +63,8 @@ pub struct TransactionView {
     has_paged_heads: bool,
     /// Whether parts were read without a condition, so that their heads must be validated.
     has_read_parts: bool,
+    /// Whether a large element has been read since the last change to a paged collection.
+    pub(crate) has_read_large_element: bool,
     /// Recently read parts, if the store is remote, and their total size.
     part_cache: (HashMap<Key, Option<Bytes>>, usize),
     part_accesses: u32,
@@ -109,6 +111,7 @@ impl TransactionView {
             consistency: Consistency::Linearizable,
             has_paged_heads: false,
             has_read_parts: false,
+            has_read_large_element: false,
             part_cache: Default::default(),
             part_accesses: 0,
             started: None,
