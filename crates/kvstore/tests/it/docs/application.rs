@@ -70,12 +70,16 @@ fn example_app_supports_login_live_updates_and_picture_jobs(backend: Backend) {
         text(&server.client(&["get", "digest:picture:ada"], b"").stdout).starts_with(digest)
     });
 
+    // The guesses are sequential, because the limiter may reject too many concurrent ones when one
+    // of its intervals ends.
     browser.run(
         "const guess = { method: 'POST', body: JSON.stringify({ name: 'ada', password: 'guess' }) };
          window.answers = [];
-         for (let guesses = 0; guesses < 6; guesses++) fetch('/login', guess).then(({ status }) => answers.push(status));",
+         (async () => {
+             while (answers.length < 6) answers.push((await fetch('/login', guess)).status);
+         })();",
     );
-    browser.wait("the login rate limit", "answers.toSorted().join() === '403,403,403,403,429,429'");
+    browser.wait("the login rate limit", "answers.join() === '403,403,403,403,429,429'");
     drop(browser);
     server.stop();
 }
