@@ -33,6 +33,18 @@ async fn simulate_day(harness: &ArchiveHarness, node: &ArchivedNode) -> (Timesta
     day
 }
 
+/// Archives three days, stops the node, and shortens the retention period for its next startup.
+async fn three_days_with_one_day_of_retention() -> ArchiveHarness {
+    let mut harness = ArchiveHarness::new();
+    let node = harness.start("data").await;
+    for _ in 0..3 {
+        simulate_day(&harness, &node).await;
+    }
+    assert!(node.stop(DEADLINE).await);
+    harness.keep = Some(DAY);
+    harness
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_outside_the_retention_period_are_deleted() {
     let harness = ArchiveHarness::new();
@@ -70,13 +82,7 @@ async fn objects_outside_the_retention_period_are_deleted() {
 /// Retention must not wait for a new snapshot, because a full object store cannot accept one.
 #[tokio::test(flavor = "multi_thread")]
 async fn shorter_retention_period_frees_space_in_a_full_object_store() {
-    let mut harness = ArchiveHarness::new();
-    let node = harness.start("data").await;
-    for _ in 0..3 {
-        simulate_day(&harness, &node).await;
-    }
-    assert!(node.stop(DEADLINE).await);
-    harness.keep = Some(DAY);
+    let harness = three_days_with_one_day_of_retention().await;
     let storage = harness.storage.clone();
     let is_full = move || storage.paths("/snapshots/").len() > 2;
     harness.storage.set_policy(move |operation, _| {
@@ -97,13 +103,7 @@ async fn shorter_retention_period_frees_space_in_a_full_object_store() {
 /// Retention first runs an hour after startup, even if that hour passes before uploads can begin.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_first_listing_does_not_postpone_retention() {
-    let mut harness = ArchiveHarness::new();
-    let node = harness.start("data").await;
-    for _ in 0..3 {
-        simulate_day(&harness, &node).await;
-    }
-    assert!(node.stop(DEADLINE).await);
-    harness.keep = Some(DAY);
+    let harness = three_days_with_one_day_of_retention().await;
     let (clock, is_first) = (harness.clock.clone(), AtomicBool::new(true));
     harness.storage.set_policy(move |_, _| {
         if is_first.swap(false, Ordering::Relaxed) {

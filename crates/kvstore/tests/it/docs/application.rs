@@ -74,12 +74,12 @@ fn example_app_supports_login_live_updates_and_picture_jobs(backend: Backend) {
     // of its intervals ends.
     browser.run(
         "const guess = { method: 'POST', body: JSON.stringify({ name: 'ada', password: 'guess' }) };
-         window.answers = [];
+         window.statuses = [];
          (async () => {
-             while (answers.length < 6) answers.push((await fetch('/login', guess)).status);
+             while (statuses.length < 6) statuses.push((await fetch('/login', guess)).status);
          })();",
     );
-    browser.wait("the login rate limit", "answers.join() === '403,403,403,403,429,429'");
+    browser.wait("the login rate limit", "statuses.join() === '403,403,403,403,429,429'");
     drop(browser);
     server.stop();
 }
