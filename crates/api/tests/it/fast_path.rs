@@ -207,6 +207,16 @@ fn normalize(response: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
+/// Returns whether `responses` match the start of `others`, except that the last one announces the
+/// end of a connection that the other server kept open.
+fn closed_earlier(responses: &[String], others: &[String]) -> bool {
+    let Some((last, earlier)) = responses.split_last() else { return false };
+    let Some([other, ..]) = others.strip_prefix(earlier) else { return false };
+    // HTTP/1.1 announces a close with a header, and HTTP/1.0 by omitting one.
+    last != other
+        && last.replace("\nconnection: close", "") == other.replace("\nconnection: keep-alive", "")
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -220,16 +230,10 @@ proptest! {
         let (fast, hyper) = RUNTIME.block_on(async {
             tokio::join!(run_requests(&requests, "", &chunk_sizes, mode.as_ref()), run_requests(&requests, FORCE_HYPER_HEADER, &chunk_sizes, mode.as_ref()))
         });
-        // If hyper rejects a request before its whole body has arrived, it closes the connection.
-        // Whether that happens depends on packet timing, so one server may send fewer responses,
-        // the last of which must be a 4xx. The responses were split at "HTTP/1.", so such a
-        // response starts with "1 4".
+        // If hyper responds before the whole request body has arrived, it closes the connection.
+        // Whether that happens depends on packet timing, so one server may send fewer responses.
         let is_in_pieces = chunk_sizes[0] < usize::MAX || requests.iter().any(|sent| sent.body.len() > 1_000);
-        let (shorter, longer) = if fast.0.len() < hyper.0.len() { (&fast.0, &hyper.0) } else { (&hyper.0, &fast.0) };
-        if is_in_pieces && shorter.len() < longer.len() {
-            prop_assert!(longer.starts_with(shorter), "{:?} and {:?}", shorter, longer);
-            prop_assert!(shorter.last().is_some_and(|last| last.starts_with("1 4")), "{:?}", shorter);
-        } else {
+        if !(is_in_pieces && (closed_earlier(&fast.0, &hyper.0) || closed_earlier(&hyper.0, &fast.0))) {
             prop_assert_eq!(fast, hyper);
         }
     }
