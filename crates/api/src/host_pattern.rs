@@ -76,7 +76,7 @@ impl HostPattern {
         port_matches && self.matches_name(name)
     }
 
-    /// Returns whether an `SettingOrigin` header matches. A pattern without a scheme matches `http`
+    /// Returns whether an `Origin` header matches. A pattern without a scheme matches `http`
     /// and `https`, and a pattern without a port matches only the default port.
     pub(crate) fn matches_origin(&self, origin: &str) -> bool {
         let Some((scheme, authority)) = origin.split_once("://") else { return false };

@@ -1,4 +1,4 @@
-//! Uses the `PeerAcceptor` header to choose between JSON and the raw value (RFC 9110, 12.5.1).
+//! Uses the `Accept` header to choose between JSON and the raw value (RFC 9110, 12.5.1).
 
 use http::{HeaderMap, header};
 use kvstore_types::MediaType;
@@ -16,7 +16,7 @@ pub(crate) enum ResponseFormat {
 /// `type/*`, and 1 for `*/*`.
 type RangeMatch = (u8, u16);
 
-/// Returns the format that `PeerAcceptor` prefers for a value with the media type `stored`.
+/// Returns the format that `Accept` prefers for a value with the media type `stored`.
 ///
 /// The result is JSON unless the raw value has a higher weight, or the same weight and a more
 /// specific match. A client that accepts neither format also gets JSON, which is more useful than a 406.
@@ -37,7 +37,7 @@ pub(crate) fn negotiate_format(headers: &HeaderMap, stored: Option<&MediaType>) 
     if is_raw { ResponseFormat::Raw } else { ResponseFormat::Json }
 }
 
-/// Returns whether `PeerAcceptor` prefers the given media type to `application/json`.
+/// Returns whether `Accept` prefers the given media type to `application/json`.
 pub(crate) fn prefers(headers: &HeaderMap, kind: &str, subtype: &str) -> bool {
     let (candidate, json) =
         (best_match(headers, kind, subtype), best_match(headers, "application", "json"));

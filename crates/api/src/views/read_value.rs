@@ -32,7 +32,7 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
 ///
 /// Returns the entry as JSON by default. With `?raw=true` or `Accept: application/octet-stream`,
 /// the response is the raw value with its stored media type. The raw value is also returned if it
-/// is an image, audio or video whose type `PeerAcceptor` prefers to JSON.
+/// is an image, audio or video whose type `Accept` prefers to JSON.
 ///
 /// Raw values support `Range` requests, which return status 206. That status is not listed below
 /// because a second success status would change the return types of generated clients.

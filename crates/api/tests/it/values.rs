@@ -373,7 +373,7 @@ async fn range_request_returns_part_of_an_unchanged_value() {
             (Some(&*etag), Some("audio/ogg"))
         );
     }
-    // A media player sends both `PeerAcceptor` and `Range`.
+    // A media player sends both `Accept` and `Range`.
     let played = server.call("GET", A, &[("Accept", "audio/*"), ("Range", "bytes=0-")], b"").await;
     assert_eq!((played.status, played.header("content-range")), (206, Some("bytes 0-9/10")));
     let past_end = server.call("GET", &raw, &[("Range", "bytes=10-")], b"").await;
