@@ -44,7 +44,7 @@ pub(crate) fn operation(method: &Method, uri: &Uri) -> Result<Operation, NoRoute
     }
 }
 
-/// Returns a sentence that names the path that the client probably meant by an unknown one.
+/// Returns a hint for an unknown path. The hint names the path that the client probably meant.
 pub(crate) fn hint(path: &str) -> &'static str {
     match path.trim_matches('/').trim_start_matches("kv-store/").trim_start_matches("v1/") {
         "health" | "healthz" | "healthcheck" | "live" | "livez" | "ping" | "ready" | "readyz"

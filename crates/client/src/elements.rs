@@ -34,9 +34,10 @@ pub struct ElementsResponse {
 }
 
 impl ElementsResponse {
-    /// Returns whether this page is certain to continue the previous one, which had the given type
-    /// and revision. The cursors of lists and sorted sets depend on positions, so a write between
-    /// two pages can cause elements to be skipped or repeated.
+    /// Returns whether this page is certain to follow the previous page without a gap or overlap.
+    /// `kind` and `revision` are those of the previous page. The cursors of lists and sorted sets
+    /// depend on positions, so a write between two pages can cause elements to be skipped or
+    /// repeated.
     #[must_use]
     pub fn continues(&self, kind: CollectionKind, revision: Revision) -> bool {
         let has_positions = matches!(kind, CollectionKind::List | CollectionKind::SortedSet);

@@ -142,8 +142,9 @@ impl<'a> ImportLine<'a> {
                 Err(line_error("it has a ttl, but a restored entry must use expires_at".into()))
             }
             Lines::Entries => {
-                // Other programs have no revisions. The version depends only on the line, so a
-                // resumed or repeated import restores the same entry.
+                // Other programs have no revisions, so the version is used instead. The version
+                // comes from the line itself, so a resumed or repeated import restores the same
+                // entry.
                 let entry = WireEntry { revision: parsed.revision.or(parsed.version), ..parsed };
                 check_metadata(&entry)?;
                 Ok(Self {

@@ -283,7 +283,8 @@ impl BufferedResponse {
         let mut problem = serde_json::from_slice::<Problem>(&self.body)
             .ok()
             .filter(|problem| problem.status == self.status)?;
-        // A new field in `Problem` would break programs that construct it.
+        // The reason code is appended to `detail`, because adding a field to `Problem` would break
+        // programs that construct that struct.
         if let Ok(WireReason { reason }) = serde_json::from_slice(&self.body) {
             problem.detail = format!("{} The reason code is {reason}.", problem.detail);
         }

@@ -59,7 +59,8 @@ impl<E: Replica> LocalMember<E> {
         let unknown = |cause: &str| RejectionReason::LeaderUnreachable.outcome_unknown(cause);
         let reply = match timeout(REPLY_WAIT_MAX, connection.call(kind(topic), body)).await {
             Ok(Ok(reply)) => reply,
-            // A node only rejects the message before it has passed the request on.
+            // Nothing was applied, because a node can reject a message only before it passes the
+            // request to its service tier.
             Ok(Err(CallError::NotSent(_) | CallError::Rejected(_))) => return Ok(None),
             Ok(Err(error @ CallError::Lost)) => return Err(unknown(&error.to_string())),
             Err(_) => return Err(unknown("the leader did not reply in time")),

@@ -132,7 +132,7 @@ impl<E: Engine> EngineReader<E> {
         now: impl Fn() -> Timestamp,
         visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
-        // The number of keys at the end that no batched lookup has covered.
+        // The last `cold` keys have not been part of a batched lookup yet.
         let mut cold = keys.len();
         while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
             let Some(unvisited @ [key, rest @ ..]) = keys.get(visited..) else { break };
@@ -166,7 +166,8 @@ impl<E: Engine> EngineReader<E> {
         let keys: Vec<Key> =
             keys.iter().take(LOOKUP_KEYS_MAX).filter_map(|key| Key::new(key).ok()).collect();
         let warm = move |engine: &E| {
-            // An error may concern any of the keys, so the read of that key reports it instead.
+            // Ignore an error here, because it could belong to any of the keys. It is reported when
+            // the affected key is read on its own.
             let _ = engine.warm_cache(&keys);
             Ok(())
         };

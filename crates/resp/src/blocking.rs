@@ -25,7 +25,8 @@ use crate::{
     wait_queues::QueuedClient,
 };
 
-/// A command with more keys reserves memory for its places in their queues.
+/// A blocking command can wait on this many keys without reserving memory. Each further key needs a
+/// reservation for its entry in the wait queue.
 const UNRESERVED_KEYS_MAX: usize = 8;
 
 /// A blocking command with the kind of collection that it waits for.
@@ -74,7 +75,7 @@ impl RespConnection<'_> {
         let Some(_reservation) = node.reply_budget.reserve(bytes as u64) else {
             return self.send_result(request, Err(RejectionReason::MemoryFull.into())).await;
         };
-        // A move only waits for its source.
+        // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
         let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };
         let keys = call.keys(self.client.database).take(awaited).map(|(key, _)| key);
         let mut queued = node.waiters.join(keys, kind);
@@ -86,7 +87,8 @@ impl RespConnection<'_> {
             drop(permit);
             let found_nothing = match attempt {
                 Ok(results) if is_empty(&results) => true,
-                // Workers of several libraries exit when they receive such an error.
+                // Keep waiting after a retryable error, because the workers of several job queue
+                // libraries exit when they receive one.
                 Err(error) if error.is_retryable() => false,
                 // Redis clients learn of an unknown outcome by losing their connection.
                 Err(error) if error.is_outcome_unknown() => {
@@ -111,7 +113,8 @@ impl RespConnection<'_> {
         self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
     }
 
-    /// Makes one attempt. Only the first one that is admitted counts toward the rate limit.
+    /// Makes one attempt. The command counts toward the rate limit only once, the first time that
+    /// an attempt passes admission control.
     async fn attempt(
         &mut self,
         caller: &Arc<Caller>,
@@ -151,7 +154,7 @@ impl RespConnection<'_> {
         for (key, id) in unresolved {
             match Collection::open(&mut view, key, CollectionKind::Stream) {
                 Ok(stream) => *id = format_stream_id(stream.last_id()).into(),
-                // The attempt reports the errors in the order of the arguments.
+                // Leave this error to the `XREAD` handler, which reports errors in argument order.
                 Err(ViewError::WrongType) => {}
                 Err(error) => return Err(error.into()),
             }

@@ -94,9 +94,10 @@ pub(crate) struct Channels {
     registry: Mutex<SubscriptionRegistry>,
     budget: Budget,
     last_id: AtomicU64,
-    /// The number of the last log record whose messages have been put in the mailboxes. `awaited`
-    /// is the highest record number that any connection is waiting for `delivered` to reach. While
-    /// no delivery task is running, `delivered` is `u64::MAX`, so that no connection waits.
+    /// The number of the last log record whose messages have been put in the mailboxes. Connections
+    /// wait for `delivered` to reach a record number, and `awaited` is the highest of those
+    /// numbers. While no delivery task is running, `delivered` is `u64::MAX`, so that no connection
+    /// waits.
     delivered: watch::Sender<u64>,
     awaited: watch::Sender<u64>,
 }

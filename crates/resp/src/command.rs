@@ -278,8 +278,8 @@ pub(crate) struct RemovalBatch {
     pub(crate) elements_left: u64,
     /// Whether the command must be repeated.
     pub(crate) is_incomplete: bool,
-    /// The indexes with which it must be repeated, if it has any. They keep their signs, so that
-    /// concurrent commands that each keep the last N elements still leave N.
+    /// The start and stop indexes for the next batch, if the command takes indexes. They keep their
+    /// signs, so that concurrent commands that each keep the last N elements still leave N.
     pub(crate) indexes: Option<[i64; 2]>,
 }
 

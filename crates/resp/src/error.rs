@@ -42,7 +42,8 @@ pub(crate) enum CommandError {
     Remote(Box<RemoteError>),
 }
 
-/// An error message together with the results of the `CommandError` methods of the same names.
+/// An error message from the leader. Each flag holds the result that the `CommandError` method of
+/// the same name returned on the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct RemoteError {
     pub(crate) text: String,

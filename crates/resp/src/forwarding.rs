@@ -28,7 +28,8 @@ use crate::{
 
 type TransactionResult = Result<Option<CommandResults>, CommandError>;
 
-/// The node on which a follower runs a transaction. The most local placement of any command wins.
+/// The node on which a follower runs a transaction. If its commands have different placements, the
+/// variant that is declared last takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Placement {
     Leader,
@@ -104,7 +105,8 @@ impl RespConnection<'_> {
             kvstore_service::ServiceError::from(RejectionReason::Unspecified.outcome_unknown(error))
         })?;
         if let LeaderResponse::Finished(Ok(Some(results))) = &mut response {
-            // The transaction has been applied, so its replies are sent even without memory.
+            // The transaction has been applied, so its replies are sent even if the memory budget
+            // is exhausted.
             let _ = results.meter.add(&self.node.reply_budget, body.len());
         }
         Ok(Some(response))

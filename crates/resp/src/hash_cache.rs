@@ -81,7 +81,8 @@ impl HashCache {
         command: impl FnOnce(&mut RedisHash) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
         let mut open = self.open(view, budget, &key)?;
-        // A long pipeline must not take a hash past the number of fields that can be converted.
+        // Convert a growing hash to a paged hash early. Otherwise a long pipeline could add more
+        // fields than one transaction can convert.
         let is_conversion_due = !open.was_large
             && (PAGED_FIELDS_MAX / 3..PAGED_FIELDS_MAX).contains(&open.hash.len())
             && is_large(view, open.hash.len(), open.stored_bytes + open.hash.memory_bytes())

@@ -105,8 +105,8 @@ pub(crate) const LOADED_SCRIPTS_BYTES_MAX: usize = 96 << 10;
 /// The heap sizes with which a script is attempted, in order, until it fits. All but the first are
 /// reserved from the memory budget.
 pub(crate) const SCRIPT_HEAPS_BYTES: [usize; 3] = [2 << 20, 16 << 20, 64 << 20];
-/// If a script cannot finish on an async worker, this many of its next runs go directly to a
-/// blocking thread.
+/// The number of times that a script runs directly on a blocking thread after it has failed to
+/// finish on an async worker.
 pub(crate) const SCRIPT_RUNS_ON_THREAD: u8 = 32;
 /// The maximum nesting depth of a table that a script returns, encodes or decodes. This is the
 /// default of `cjson` in Redis.

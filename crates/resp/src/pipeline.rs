@@ -92,7 +92,8 @@ impl RespConnection<'_> {
             CommandKind::Read => next_group(requests, |other| {
                 matches!(other.kind, CommandKind::Get | CommandKind::Read)
             }),
-            // A worker sends the scripts of all its jobs over one connection.
+            // Group consecutive scripts, because a job queue worker sends the scripts of all its
+            // jobs over one connection.
             CommandKind::Script => next_group(requests, |other| other.name.starts_with("eval")),
             _ => next_group(requests, |_| false),
         };

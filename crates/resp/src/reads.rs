@@ -116,7 +116,8 @@ impl RespConnection<'_> {
                 Err(error) => Err(error),
             };
             match view {
-                // Parts are read one at a time, and only a transaction validates them.
+                // The parts of a paged collection are read one at a time, so a transaction must
+                // check that the collection did not change between those reads.
                 Ok(view)
                     if view.has_paged_heads()
                         && calls.iter().any(|call| call.spec.reads_elements()) =>

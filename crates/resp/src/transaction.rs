@@ -72,8 +72,9 @@ pub(crate) enum TransactionMode {
     Pipeline,
     /// The commands of an `EXEC`, with the watched keys and their revisions. There is one result.
     Exec(Vec<(Key, Option<Revision>)>),
-    /// One command that removes part of a range. If it must be repeated, a second result is an
-    /// array with its new indexes, if it has any.
+    /// One command that removes part of a range. If the command must be repeated, its reply is
+    /// followed by a second result. That result is an array with the indexes for the next batch, if
+    /// the command takes indexes.
     RemovalBatch,
 }
 

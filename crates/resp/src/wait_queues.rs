@@ -53,7 +53,8 @@ pub(crate) struct QueuedClient<'a> {
     id: u64,
     keys: Vec<(Key, CollectionKind)>,
     signal: Arc<WakeSignal>,
-    /// Whether the client has been woken and has not found its keys empty since.
+    /// Whether the client must pass a wake-up on when it leaves. This is set once the client has
+    /// been woken, and cleared when an attempt finds its keys empty.
     holds_wake_up: bool,
     is_blocked: bool,
 }
@@ -84,8 +85,8 @@ impl WaitQueues {
         self.table.lock().blocked
     }
 
-    /// Watches the change feed while clients are blocked. After any gap in it, and constantly if
-    /// the store has no feed, the oldest client of every key tries again.
+    /// Watches the change feed while clients are blocked. After a gap in the feed, this wakes the
+    /// oldest client of every key. If the store has no feed, it wakes those clients periodically.
     async fn watch(self: Arc<Self>, service: Service) {
         let mut watcher = None;
         while self.table.lock().keep_watching(service.stopping().is_cancelled()) {

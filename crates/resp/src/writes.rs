@@ -110,7 +110,8 @@ impl RespConnection<'_> {
         Ok(())
     }
 
-    /// Runs one command as a transaction, and returns at least its reply.
+    /// Runs one command as a transaction. The first result is the command's reply, and a removal
+    /// batch may add a second result.
     pub(crate) async fn transact_one(
         &mut self,
         session: &Session<'_>,

@@ -272,8 +272,8 @@ impl Watcher {
             page.reservations.push(reservation);
         }
         self.service.store.check_change_feed()?;
-        // Finding the end costs a database query on PostgreSQL, so skip it if this page cannot make
-        // the client current.
+        // Finding the end of the feed costs a database query on PostgreSQL, so skip it if this page
+        // cannot bring the client up to date.
         let may_be_current =
             page.next.known == KnownKeys::All && (is_listing || self.query.from_beginning);
         let end = if may_be_current { Some(self.service.store.changes_end().await) } else { None };
@@ -386,7 +386,8 @@ impl Watcher {
                     if bytes >= PAGE_BYTES_MAX && can_shrink {
                         return Ok(None);
                     }
-                    // A batch is never split, so it shows the heads that do not fit.
+                    // A batch is never split across pages. Once the page is full, each remaining
+                    // hash is returned as its head instead of its JSON object.
                     let (projection, consistency) =
                         (self.query.projection, Consistency::Linearizable);
                     let document = self.service.document_at(head.clone(), projection, consistency);

@@ -47,8 +47,8 @@ pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
 /// The time limit for a group of several transactions. Once it has passed, the group postpones
 /// those of its remaining transactions that may block.
 pub(crate) const GROUP_TIME_MS_MAX: u64 = 100;
-/// The time limit for a transaction that may block while it runs on an async worker. Its group
-/// starts no more such transactions once it has run for twice this long.
+/// How long a transaction with `may_block` set can run on an async worker. Once a group has run
+/// there for twice this long, its remaining `may_block` transactions move to a blocking thread.
 pub(crate) const INLINE_TIME_MS_MAX: u64 = 1;
 /// The maximum number of value bytes that commands may parse on an async worker thread.
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
@@ -84,7 +84,8 @@ pub(crate) const PART_CACHE_BYTES_MAX: usize = 2 << 20;
 pub(crate) const ELEMENTS_PAGE_BYTES_MAX: usize = 1 << 20;
 /// A page of a listing ends once assembling its paged hashes has taken this long.
 pub(crate) const DOCUMENT_PAGE_MS_MAX: u64 = 1_000;
-/// How often a multi-key read is attempted to get its paged hashes from the same snapshot.
+/// The maximum number of attempts that a multi-key read makes to get all of its paged hashes from
+/// the same snapshot.
 pub(crate) const DOCUMENT_ATTEMPTS_MAX: usize = 3;
 /// The time between two rounds of the garbage collector.
 pub(crate) const COLLECT_INTERVAL_MS_DEFAULT: u64 = 60_000;

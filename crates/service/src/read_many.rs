@@ -53,7 +53,8 @@ impl Session<'_> {
             }
             for entry in &mut entries {
                 let Some(head) = entry.take_if(|entry| is_hash_head(entry)) else { continue };
-                // A paged hash that keeps changing is finally returned in a later state.
+                // If a paged hash changes during the last attempt too, it is returned in a newer
+                // state than the other entries.
                 let revision = head.header.revision;
                 *entry = Box::pin(self.document_of(head, Projection::Full, consistency)).await?;
                 if attempts_left > 0 && entry.as_ref().is_none_or(|e| e.header.revision != revision)

@@ -31,7 +31,7 @@ pub(crate) async fn read_page(
         (Some(range), None) | (None, Some(range)) => {
             return read_without_messages(store, &side(range), consistency).await;
         }
-        // The range contains only parts, so read one that contains nothing.
+        // The range contains only parts, which are hidden, so read an empty range instead.
         (None, None) => {
             let nothing = KeyRange::new(Some(before.clone()), Some(before.clone()), None);
             let query = RangeQuery::of(nothing.map_err(|e| StoreError::Read(e.to_string()))?);

@@ -19,8 +19,8 @@ pub enum ForwardTopic {
 #[non_exhaustive]
 pub struct ForwardedRequest {
     pub body: Bytes,
-    /// Takes the response, or `None` to decline the request without having applied anything. If it
-    /// is dropped instead, the other node reports an unknown outcome.
+    /// The channel for the response. Send `None` to decline the request if nothing has been
+    /// applied. If the sender is dropped instead, the other node reports an unknown outcome.
     pub response: oneshot::Sender<Option<Bytes>>,
 }
 

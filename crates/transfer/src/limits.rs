@@ -42,13 +42,13 @@ pub(crate) const EXPORT_COLUMN_NAME_BYTES_MAX: usize = 255;
 pub(crate) const SPREADSHEET_CELL_UNITS_MAX: usize = 32_767;
 /// The target size of each page that an export requests.
 pub(crate) const EXPORT_PAGE_BYTES: usize = 4 << 20;
-/// How often an export tries to read a collection that keeps changing.
+/// The maximum number of attempts to export a collection that keeps changing.
 pub(crate) const EXPORT_COLLECTION_ATTEMPTS_MAX: u32 = 3;
 /// The target size of the values in one reply from Redis. A larger value is fetched separately.
 pub(crate) const REDIS_FETCH_BYTES: usize = 4 << 20;
 /// The maximum number of elements that one request asks Redis for.
 pub(crate) const REDIS_PAGE_ELEMENTS_MAX: usize = 10_000;
-/// How often an import tries to read a Redis list that keeps changing.
+/// The maximum number of attempts to import a Redis list that keeps changing.
 pub(crate) const REDIS_LIST_ATTEMPTS_MAX: u32 = 3;
 /// If the clock of Redis differs from the local one by more than this, an import copies TTLs
 /// instead of expiry times.

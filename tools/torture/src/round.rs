@@ -23,7 +23,7 @@ pub(crate) struct RoundRunner {
     baseline: Baseline,
     /// Reads the change feed during the load, if the store has a change feed.
     watcher: Option<FeedWatcher>,
-    /// Read the change feed of several nodes that share a database.
+    /// The watchers that read the change feed of several nodes that share a database.
     pub(crate) node_watchers: Option<NodeWatchers>,
     /// The counts from the final check of `node_watchers`.
     feed_summary: Option<String>,

@@ -43,8 +43,9 @@ impl EntryMetadata {
                 );
             }
         }
-        // Every entry has a version, so a revision without one was meant as a precondition.
-        // Ignoring it would lose another client's update.
+        // An entry that is written back always has a version. If a client sends only a revision, it
+        // must have meant that revision as a precondition. Ignoring the revision would lose another
+        // client's update.
         if revision.is_some() && version.is_none() {
             errors.push(
                 json::pointer(at, "revision"),

@@ -145,8 +145,8 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
     }
 }
 
-/// Returns whether a form is really the JSON body of a PUT request. A document that also has a key or
-/// metadata does not count, because clients may rely on storing it as it is.
+/// Returns whether a form is really the JSON body of a PUT request. Returns `false` if the JSON
+/// also has a key or metadata, because clients may rely on such a document being stored unchanged.
 pub(crate) fn is_put_body(body: &[u8], key: &Key) -> bool {
     let mut errors = ValidationErrors::default();
     let known = ["value", "encoding", "content_type", "ttl"];

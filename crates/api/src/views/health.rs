@@ -101,7 +101,8 @@ impl Cluster {
             has_quorum: healthy > 0,
             can_accept_writes: health.can_accept_writes(),
             automatic_failover_enabled: !is_single_node,
-            // Unlisted nodes may share a PostgreSQL database, so no node leads there.
+            // With PostgreSQL, no leader is reported, because nodes that are not listed here may
+            // write to the same database.
             leader: (is_single_node && health.status.backend != "postgres")
                 .then(|| node_url.to_owned()),
             role: is_single_node.then_some("alone"),

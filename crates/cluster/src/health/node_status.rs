@@ -149,7 +149,8 @@ impl NodeStatus {
             members: (0..body.take_varint()?)
                 .map(|_| body.take_varint())
                 .collect::<Result<_, _>>()?,
-            // The message version precedes the state. The handshake has already stated it.
+            // Skip the message version that precedes the state, because the version is already
+            // known from the handshake.
             state: body
                 .take_varint()
                 .and_then(|_| take_text(body))?

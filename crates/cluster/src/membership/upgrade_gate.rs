@@ -3,8 +3,9 @@
 //!
 //! The leader commits a metadata record, which older versions store without interpreting it. A node
 //! that applies the record raises the format of its data directory (`state_machine.rs`) and rejects
-//! connections with older nodes from then on (`peer_connection.rs`). The second measure covers an
-//! older binary that starts on an empty directory or on one that has not received the record.
+//! connections with older nodes from then on (`peer_connection.rs`). Rejecting connections is
+//! necessary because an older binary can still start on an empty directory, or on one that has not
+//! received the record.
 
 use std::sync::atomic::Ordering;
 

@@ -21,7 +21,7 @@ use super::{
 
 const GREETING: &[u8; 14] = b"kvstore link 1";
 const VERSION_LABEL: &[u8; 7] = b"version";
-/// The newest message version that does not state itself in the handshake.
+/// Nodes up to this message version do not send their version in the handshake.
 const UNSTATED_VERSION: u8 = 3;
 
 /// The handshake keys. While the secret is being rotated, the initiator also accepts a proof based

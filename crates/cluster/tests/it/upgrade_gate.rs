@@ -36,7 +36,8 @@ async fn new_cluster_supports_collections_when_ready_and_after_a_restart() {
     let batch = Arc::new(batch.expect("a batch"));
     until("the empty store accepts a restore", async || {
         let outcome = harness.node(0).restore(Arc::clone(&batch)).await;
-        // An attempt with an unknown outcome may have been applied, and cannot be repeated then.
+        // An earlier attempt with an unknown outcome may have been applied. The store then rejects
+        // the retry, so also check whether the key exists.
         matches!(outcome, Ok(RestoreOutcome::Restored { .. }))
             || harness.read(0, "k").await.is_some()
     })

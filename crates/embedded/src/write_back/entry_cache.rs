@@ -53,8 +53,8 @@ pub(crate) struct CachedKeyState {
     record: u64,
     /// `None` if the key does not exist.
     pub(crate) entry: Option<CachedEntry>,
-    /// Whether the state is in the part of a large record that exceeds its share of the cache. Such
-    /// a state has no weight, so evictions do not have to skip over it while it is pinned.
+    /// Whether this state was added after its log record had used up its share of the cache. Such a
+    /// state has no weight, so evictions do not have to skip over it while it is pinned.
     is_excess: bool,
 }
 
@@ -66,8 +66,8 @@ impl CachedKeyState {
         Self { record: 0, entry, is_excess: false }
     }
 
-    /// Returns whether to evict this state once it has been written back, which applies to deletes,
-    /// large values and the excess of a large record.
+    /// Returns whether to evict this state once it has been written back. That is the case for
+    /// deletes, large values and states with `is_excess` set.
     pub(crate) fn is_transient(&self) -> bool {
         self.is_excess
             || self.entry.as_ref().is_none_or(|cached| cached.value.len() > VALUE_BYTES_MAX)
@@ -112,7 +112,8 @@ pub(crate) struct EntryCache {
     entries: Cache<Key, Arc<CachedKeyState>, ByteWeighter, RandomState, PinPolicy>,
     gate: FillGate<Mutex<u64>>,
     hasher: RandomState,
-    /// The weight beyond which the changes of a record with many keys are excess.
+    /// The cache weight that one log record may use. Once a record exceeds both this weight and
+    /// `BATCH_ITEMS_MAX` keys, its remaining changes are marked with `is_excess`.
     record_weight_max: u64,
     /// Held by a write until all of its changes are visible.
     write_lock: Mutex<()>,
@@ -265,7 +266,7 @@ impl EntryCache {
 pub(crate) struct CacheWrite<'a> {
     cache: &'a EntryCache,
     record: u64,
-    /// The number of keys that have been stored, and their weight.
+    /// The number of keys that this write has added to the cache, and their total weight.
     added: Cell<(usize, u64)>,
     _guard: MutexGuard<'a, ()>,
 }

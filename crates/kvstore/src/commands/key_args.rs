@@ -65,8 +65,8 @@ impl KeySyntaxArgs {
         }
     }
 
-    /// Prints a hint to stderr if a prefix or search string that matched no key was probably not
-    /// meant literally.
+    /// Prints a hint to stderr if the argument looks like a pattern or contains escapes. Call this
+    /// after a prefix or search string has matched no key.
     pub(super) fn explain_no_match(&self, argument: &str) -> io::Result<()> {
         let Some(hint) = self.literal_hint(argument) else { return Ok(()) };
         writeln!(io::stderr(), "hint: {hint}")

@@ -40,7 +40,8 @@ pub(super) struct PutCommand {
     file: Option<PathBuf>,
 
     /// Store the value as a JSON document instead of a string, so that `merge` can change it
-    // The ID must not be `json`, which would also request errors as JSON.
+    // The field must not be named `json`, because an argument with that clap ID also makes the
+    // command print its errors as JSON.
     #[arg(long = "json", conflicts_with = "content_type")]
     is_json: bool,
 

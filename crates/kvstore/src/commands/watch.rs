@@ -54,7 +54,8 @@ enum WatchFormat {
 impl WatchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let prefix = self.prefix.as_deref().map(|prefix| self.syntax.text(prefix)).transpose()?;
-        // A watch on a pattern would stay silent forever, so the hint cannot wait for a result.
+        // Print the hint before the watch starts. A pattern is matched literally, so the watch
+        // would otherwise wait forever without any output.
         if let Some(hint) = self.prefix.and_then(|prefix| self.syntax.literal_hint(&prefix))
             && self.output == WatchFormat::Plain
         {

@@ -42,8 +42,9 @@ pub(crate) fn with_path_expansion(command: Command) -> Command {
     })
 }
 
-/// Expands `~` but rejects nothing. A client reads the server's settings to find its address, and
-/// may run in a directory from which the server's literal paths do not exist.
+/// Expands `~` but rejects nothing. A client reads the server's settings to find the server's
+/// address. The client may run in another directory, where the server's relative paths do not
+/// exist.
 pub(super) fn with_lenient_path_expansion(command: Command) -> Command {
     let parser = PathBufValueParser::new().map(|path| expand(path.clone()).unwrap_or(path));
     command.mut_args(|argument| {
@@ -82,8 +83,9 @@ fn expand(literal: PathBuf) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-/// Returns whether the text is an S3 location. It cannot be rejected here, because only a request
-/// could show whether it exists.
+/// Returns whether the text is an S3 location. Shell syntax in such a location is not rejected
+/// here, because only a request to S3 could show whether the location exists under that literal
+/// name.
 fn is_bucket(path: &Path) -> bool {
     let location = path.to_str().and_then(|text| text.parse::<ArchiveLocation>().ok());
     location.is_some_and(|location| location.directory().is_none())

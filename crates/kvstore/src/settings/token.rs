@@ -23,7 +23,8 @@ fn check(token: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Names a character that a token gets from the file it was copied from and that is hard to see.
+/// Returns the name of an invisible character in the token, if there is one. Such characters
+/// usually come from the file that the token was copied from.
 pub(crate) fn invisible_character(token: &str) -> Option<&'static str> {
     token.chars().find_map(|character| match character {
         '\u{feff}' => Some("a byte order mark"),

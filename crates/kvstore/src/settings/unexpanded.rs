@@ -33,7 +33,8 @@ pub(crate) fn secret_warning(name: &str, secret: &str) -> Option<String> {
 
 impl ServerSettings {
     pub(super) fn check_shell_syntax(&self) -> anyhow::Result<()> {
-        // The password in a URL may contain any character, but the URL cannot start with one.
+        // Check the URL only if it starts with shell syntax, because its password may contain any
+        // character.
         let database_url = self.database_url.as_deref();
         let unusable_url = database_url.filter(|url| url.starts_with(['"', '\'', '$', '%', '`']));
         for (name, value) in [

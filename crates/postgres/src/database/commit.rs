@@ -66,7 +66,8 @@ impl PostgresState {
                     return Ok(());
                 }
                 let begin = connection.begin_transaction(TransactionKind::Write);
-                // If an operator lets sessions cache revisions, this session's may be too low.
+                // If an operator has enabled caching for the revision sequence, the revisions that
+                // this session has cached may be too low.
                 let discard_cache = connection.client.batch_execute("DISCARD SEQUENCES");
                 tokio::try_join!(biased; begin, discard_cache, lock_rows(connection, &keys))
                     .map(drop)
@@ -205,7 +206,8 @@ impl PostgresState {
             let upserts = join_all(chunks.iter().map(|chunk| async {
                 connection.query_one(&statements.upsert, &chunk.parameters()).await
             }));
-            // These come after the upserts, so that they draw their steps under the row locks.
+            // These inserts run after the upserts, so that the transaction already holds its row
+            // locks when they take their step numbers from the sequence (see `feed/mod.rs`).
             let logged = join_all(hidden.iter().map(|chunk| async {
                 connection.execute(&statements.feed_insert, &chunk.parameters()).await
             }));

@@ -63,8 +63,8 @@ impl DatabaseFacts {
     }
 }
 
-/// Returns one GRANT for each table or sequence, given privileges such as `INSERT on kv` in which
-/// those of one object are adjacent.
+/// Returns one GRANT for each table or sequence. `missing` lists privileges such as `INSERT on kv`.
+/// Privileges on the same object must be adjacent in that list.
 pub(super) fn grant_statements(role: &str, missing: &[String]) -> String {
     let missing: Vec<_> = missing.iter().filter_map(|text| text.split_once(" on ")).collect();
     let statements = missing.chunk_by(|left, right| left.1 == right.1).map(|of_object| {

@@ -282,8 +282,9 @@ impl<'a> CommitPlan<'a> {
         written.map(|(key, state)| self.final_row(key, state)).collect()
     }
 
-    /// Returns the changes that the triggers cannot see: those that the group has overwritten, and
-    /// the deletion of a key that had no row, whose tombstone looks like that of a checked key.
+    /// Returns the changes that the triggers cannot see. These are the changes that the group has
+    /// overwritten, and the deletions of keys that had no row. The tombstone of such a deletion
+    /// looks the same as the tombstone of a key that was only checked.
     pub(super) fn hidden_changes(&self) -> Vec<FinalRow<'_>> {
         let overwritten = self.overwritten.iter().map(|(key, header, value)| FinalRow {
             key,

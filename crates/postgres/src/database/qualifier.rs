@@ -18,8 +18,8 @@ impl SchemaQualifier {
     }
 
     /// Qualifies `kv` and every name that starts with `kv_`, also at the start of a string literal.
-    /// A name that is followed by a column refers to a table of the same statement, so it stays as
-    /// it is.
+    /// A column reference such as `kv.key` is left unchanged, because it refers to a table that the
+    /// statement already names.
     pub(super) fn qualify(&self, sql: &'static str) -> Cow<'static, str> {
         let Some(schema) = &self.0 else { return sql.into() };
         let is_separator = |character: char| !character.is_alphanumeric() && character != '_';

@@ -6,8 +6,9 @@
 //! locked during the restore, so a write that allocated its revision before the table was locked is
 //! detected by the check of the last revision, and any other write is ordered after the restore.
 //!
-//! The exception is a store that has never held a row. It accepts a restore that expects a new
-//! store, because no client has seen any of the revisions that rejected writes have used up.
+//! The exception is a store that has never held a row. Rejected writes may have used up some of its
+//! revisions, but no client has seen those revisions. It therefore accepts a restore that expects a
+//! new store.
 
 use std::sync::LazyLock;
 

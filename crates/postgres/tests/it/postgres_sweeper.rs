@@ -1,4 +1,4 @@
-//! Tests that the sweeper handles any backlog, and what it means for later restores.
+//! Tests that the sweeper handles any backlog, and how sweeping affects later restores.
 
 use std::{sync::Arc, time::Duration};
 

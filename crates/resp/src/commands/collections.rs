@@ -112,8 +112,9 @@ pub(super) fn take(range: Range<u64>, count: u64, from_end: bool) -> Range<u64> 
     if from_end { range.end - count..range.end } else { range.start..range.start + count }
 }
 
-/// Removes a range of ranks. If the command runs in batches, this removes only the end of the range
-/// that fits into the batch, or its start unless `from_end` is set. Returns the number removed.
+/// Removes a range of ranks. If the command runs in batches, this removes only as many elements as
+/// fit into the batch. They are taken from the end of the range if `from_end` is set, and otherwise
+/// from its start. Returns the number removed.
 pub(super) fn remove_range(
     context: &mut CommandContext<'_>,
     collection: &mut Collection,
@@ -147,7 +148,8 @@ pub(super) fn parse_count(argument: &[u8]) -> Result<u64, CommandError> {
     parse_at_least(argument, 0, "ERR value is out of range, must be positive")
 }
 
-/// Parses a number whose sign selects a behavior, and whose magnitude must therefore fit as well.
+/// Parses a number whose sign selects a behavior. Rejects `i64::MIN`, because its absolute value
+/// does not fit in an `i64`.
 pub(super) fn parse_signed(argument: &[u8]) -> Result<i64, CommandError> {
     let out_of_range = CommandError::text(
         "ERR value is out of range, value must between -9223372036854775807 and \

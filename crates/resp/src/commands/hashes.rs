@@ -128,7 +128,8 @@ fn paged_value(context: &mut CommandContext<'_>, hash: &Collection, field: &[u8]
     Ok(value.map(|value| Bytes::copy_from_slice(&value)).into())
 }
 
-/// Returns the names (0), the values (1) or both from all fields of a paged hash.
+/// Returns the selected columns of every field of a paged hash. Column 0 is the field's name, and
+/// column 1 is its value.
 fn paged_columns(
     context: &mut CommandContext<'_>,
     hash: &Collection,

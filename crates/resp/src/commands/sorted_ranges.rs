@@ -111,8 +111,8 @@ impl<'a> SortedRange<'a> {
     }
 }
 
-/// Implements `ZRANGE`, or one of its older forms if `fixed` has the kind of range and whether it
-/// is reversed.
+/// Implements `ZRANGE` and its older forms, such as `ZREVRANGEBYSCORE`. For an older form, `fixed`
+/// specifies the kind of range and whether the order is reversed.
 pub(super) fn zrange(
     context: &mut CommandContext<'_>,
     fixed: Option<(RangeBy, bool)>,

@@ -156,7 +156,7 @@ impl StreamOptions {
         let limit = self.limit.or(self.is_approximate.then_some(APPROXIMATE_TRIM_LIMIT));
         let count = limit.filter(|limit| *limit > 0).map_or(excess, |limit| limit.min(excess));
         let removed = remove_range(context, stream, 0..count, false)?;
-        // Repeating a command with a limit would exceed it.
+        // Do not run another batch, because the batches together would exceed the trim limit.
         if let Some(batch) = context.state.removal.as_mut().filter(|_| count < excess) {
             batch.is_incomplete = false;
         }

@@ -248,7 +248,7 @@ pub(super) fn mget(context: &mut CommandContext<'_>, names: &[Bytes]) -> Command
     names
         .iter()
         .map(|name| match value(context, &context.key(name)?) {
-            // The only such error is a wrong type, for which `MGET` returns null.
+            // The only possible `Text` error here is `WRONGTYPE`, for which `MGET` returns null.
             Err(CommandError::Text(_)) => Ok(Reply::Null),
             bytes => bytes.map(Reply::from),
         })

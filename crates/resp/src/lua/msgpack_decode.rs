@@ -24,7 +24,7 @@ pub(super) fn unpack(
 ) -> Result<Value, LuaCodecError> {
     let length = input.len();
     let (Ok(start), 0..) = (usize::try_from(offset), limit) else {
-        // Redis prints the length of the input where its message announces the limit.
+        // The message says "limit" but shows the length of the input, as it does in Redis.
         return Err(LuaCodecError::Invalid(format!(
             "Invalid request to unpack with offset of {offset} and limit of {length}."
         )));

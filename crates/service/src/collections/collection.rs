@@ -305,7 +305,8 @@ impl Collection {
             return Err(ServiceError::from(RejectionReason::UpgradeIncomplete).into());
         }
         let mut bytes = self.head.encode(self.kind);
-        // A single element, such as a job's result, may be larger, so that it needs no tree.
+        // A collection with a single element, such as a job's result, has a higher inline limit so
+        // that it does not need a tree.
         let limit =
             if self.len() == 1 { INLINE_HEAD_BYTES_MAX } else { view.collections().inline_bytes() };
         let fits = bytes.len() <= limit && view.check_value_size(bytes.len()).is_ok();
@@ -317,7 +318,8 @@ impl Collection {
         view.put(&self.key, TransactionValue { bytes, media_type, ttl: self.ttl })
     }
 
-    /// Hands the tree to the key `to`, under which the caller stores the same head.
+    /// Makes the key `to` the owner of the tree. The caller must store the same head under that
+    /// key.
     ///
     /// # Errors
     /// See [`ViewError`].

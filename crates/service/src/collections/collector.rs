@@ -124,7 +124,9 @@ impl Service {
             return Ok(true);
         }
         // A database can be sharded at any time, and an owner record can then become visible before
-        // its head. Only a write waits for that commit, so mark the record for the next round.
+        // its head. Only a write waits for such a partly visible commit to finish. So check the
+        // head again in a transaction that empties the owner record. The next round then deletes
+        // the tree.
         let caller = Arc::clone(Caller::unrestricted());
         self.transact_on_key((caller, key.clone()), (1, false), move |view| {
             let head = view.get(&key, Projection::Full)?;
@@ -184,7 +186,8 @@ impl Service {
     }
 }
 
-/// Returns whether a value is a head that names `tree`. A corrupt head may do so.
+/// Returns whether a value is a head that names `tree`. Also returns `true` for a corrupt head,
+/// because that head might refer to the tree.
 fn may_name(tree: TreeId, media_type: Option<&MediaType>, bytes: &[u8]) -> bool {
     CollectionKind::of(media_type).is_some_and(|kind| match CollectionHead::decode(kind, bytes) {
         Ok(head) => head.paged().is_some_and(|paged| paged.tree == tree),

@@ -213,8 +213,9 @@ impl Service {
         })
     }
 
-    /// Replaces the heads that patches of the expiry have returned. The write has been applied, so
-    /// a hash that cannot be assembled keeps its head.
+    /// Replaces the heads of paged hashes in a write's results with their JSON objects. A patch
+    /// returns such a head if it changes only the expiry. The write has been applied, so a hash
+    /// that cannot be assembled keeps its head.
     async fn assemble_patched(&self, batch: &WriteBatch, applied: &mut Applied) {
         for (index, value) in &mut applied.values {
             let stored = applied.items.get_mut(*index).and_then(|item| item.header.as_mut());
@@ -248,7 +249,8 @@ fn has_hash_head(applied: &Applied) -> bool {
     applied.values.iter().any(|(_, value)| kind(value) == Some(CollectionKind::Hash))
 }
 
-/// Returns a batch with other items that counts as a retry of the same request.
+/// Returns a batch that contains `items` and keeps the idempotency key and request hash of `batch`.
+/// The store therefore treats both batches as the same request.
 fn with_items(batch: &WriteBatch, items: Vec<Item>) -> Result<WriteBatch, ServiceError> {
     let (key, hash) = batch.idempotency().cloned().unzip();
     let batch = WriteBatch::new(items, key).map_err(|_| ServiceError::unexpected_outcome())?;

@@ -81,7 +81,8 @@ impl Element {
         json_size(&self.payload) + self.payload.len() as u64 / 8 + 64
     }
 
-    /// Parses the JSON form. The sort key of a counter, and of the stream ID `*`, is left at 0.
+    /// Parses the JSON form. The sort key is left at 0 if it is assigned later, which is the case
+    /// for sets, hashes and the stream ID `*`.
     pub(super) fn from_json(kind: CollectionKind, json: &RawValue) -> Result<Self, &'static str> {
         let bytes = |text: &JsonText<'_>| escape::to_bytes(&text.0);
         if matches!(kind, CollectionKind::List | CollectionKind::Set) {

@@ -127,7 +127,8 @@ pub(super) fn read_page(
     };
     let collection = Collection::open(view, key.clone(), kind)?;
     let length = collection.len();
-    // The head of a set does not store its counters, so a cursor could not stay in place.
+    // An inline set is returned whole. Its head does not store the insertion counters, so removing
+    // a member would shift the position of a cursor.
     let is_whole = kind == CollectionKind::Set && collection.paged_bytes().is_none();
     let limit = if is_whole { ELEMENTS_MAX } else { limit };
     let start = match kind {
@@ -166,8 +167,9 @@ pub(super) fn read_page(
 }
 
 impl AppendStep {
-    /// Appends the elements unless the idempotency key has been used. Its record is a part, because
-    /// the batch of a transaction is shared with other requests.
+    /// Appends the elements unless the idempotency key has been used. The idempotency record is
+    /// stored as a part. It cannot be attached to the batch, because a transaction shares its batch
+    /// with other requests.
     pub(super) fn run(
         &self,
         view: &mut TransactionView,

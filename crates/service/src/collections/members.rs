@@ -53,8 +53,8 @@ impl Collection {
         self.partition_point(view, start..end, |other| other < member)
     }
 
-    /// Returns the first rank in a range for whose member `is_before` is false. The search starts
-    /// with the last member, because new members with equal scores usually sort last.
+    /// Returns the rank of the first member in a range for which `is_before` returns `false`. The
+    /// search starts with the last member, because new members with equal scores usually sort last.
     ///
     /// # Errors
     /// See [`ViewError`].

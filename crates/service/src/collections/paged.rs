@@ -25,8 +25,9 @@ use crate::{
 
 const IN_PAGE: u8 = 0;
 const IN_OVERFLOW: u8 = 1;
-/// A queue's overflow values have consecutive numbers. Removing one whose number is a multiple of
-/// this starts a read-ahead, so each read-ahead overlaps the previous one by half.
+/// A queue's overflow values have consecutive numbers. A read-ahead starts whenever the number of a
+/// removed value is a multiple of this interval. Each read-ahead therefore overlaps the previous
+/// one by half.
 const READ_AHEAD_INTERVAL: u64 = PREFETCHED_PARTS_MAX as u64 / 2;
 
 /// A paged collection within a transaction.

@@ -1,8 +1,9 @@
 //! Runs HTTP's operations on collections.
 //!
 //! A read first runs without a lock and is validated afterward. If the collection changed in the
-//! meantime, the read is repeated under the key's lock, like a write. A follower hands both to the
-//! leader, because only the leader's lock keeps a busy collection still.
+//! meantime, the read is repeated under the key's lock, like a write. A follower forwards writes
+//! and repeated reads to the leader, because only the leader's lock prevents a busy collection from
+//! changing.
 
 use std::sync::Arc;
 
@@ -100,8 +101,8 @@ impl Session<'_> {
 }
 
 impl Service {
-    /// Returns the number of elements that this node last knew a collection to have, if any. It
-    /// checks no permissions.
+    /// Returns the length of a collection from a stale read, or `None` if the key holds no
+    /// collection or cannot be read. It checks no permissions.
     pub async fn collection_length(&self, key: &Key) -> Option<u64> {
         let entry = self.store.read(key, Projection::Full, Consistency::Stale).await.ok()??;
         let kind = CollectionKind::of(entry.media_type.as_ref())?;
@@ -154,8 +155,9 @@ impl Service {
         key: Key,
         request: CollectionRequest,
     ) -> Result<Bytes, ServiceError> {
-        // A read gets its own group, so that it sees a committed header. Its steps keep it from being
-        // combined with other arrivals.
+        // A read gets its own group, so that it sees a committed header. It declares the maximum
+        // number of steps, so that it is not combined with transactions that arrive at the same
+        // time.
         let (steps, is_alone) = match &request {
             CollectionRequest::Append(append) => (1 + append.elements.get().len() / 64, false),
             _ => (COMBINED_STEPS_MAX, true),

@@ -55,7 +55,7 @@ struct PageEdit<'a> {
     range: Range<u64>,
     cell: Option<&'a [u8]>,
     split: SplitPoint,
-    /// Whether the page is the first and the last one of its level.
+    /// Whether the page is the first one of its level. `is_last` says whether it is the last one.
     is_first: bool,
     is_last: bool,
 }

@@ -92,8 +92,9 @@ impl TransactionGroup {
         if self.is_combined
             && let Err(error) = &result
         {
-            // A job shares an error only if it would also get it in a group of one. A store
-            // error, such as corruption, may concern a single key.
+            // A job fails with the group's error only if it would also get that error when running
+            // alone. The other jobs are retried separately. A store error, such as corruption, may
+            // concern a single key.
             let is_shared = !is_divisible(error) && !matches!(error, ServiceError::Store(_));
             let (failed, retried) =
                 jobs.into_iter().partition(|job| is_shared && job.usage.has_written);

@@ -151,7 +151,8 @@ impl GroupAttempt {
             }
             let group_deadline = group_deadline.filter(|_| job.transaction.may_block);
             if index > 0 && group_deadline.is_some_and(|deadline| now >= deadline) {
-                // A thread has time for a larger group, which saves commits on a busy key.
+                // Move the job to a blocking thread, where groups have a longer time limit. More
+                // jobs can then share each commit on a busy key.
                 postponed.push(TransactionJob { needs_thread: true, ..job });
                 continue;
             }

@@ -252,8 +252,8 @@ impl TransactionManager {
 }
 
 impl Service {
-    /// Runs the service's own transaction on one key. If `is_alone` is set, it sees no uncommitted
-    /// write to that key.
+    /// Runs the service's own transaction on one key. If `is_alone` is set, the transaction does
+    /// not share a group with others on that key, so it cannot see their uncommitted writes.
     pub(crate) async fn transact_on_key<T: Send + 'static>(
         &self,
         (caller, key): (Arc<Caller>, Key),

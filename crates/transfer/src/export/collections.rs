@@ -121,8 +121,8 @@ impl<'a> CollectionReader<'a> {
         self.outage.retry(|| self.client.read_elements(&self.key, cursor, ELEMENTS_MAX)).await
     }
 
-    /// Returns the line for a key that no longer holds a collection, or `None` if `entry` was read
-    /// before the collection was replaced.
+    /// Returns the line for a key whose collection has been replaced by an ordinary value. Returns
+    /// `None` if `entry` is outdated and still holds the collection.
     fn ordinary_line(&self, entry: Entry) -> anyhow::Result<Option<CollectionLines>> {
         if matches!(*self.format, ExportEntryFormat::WithMetadata) {
             // The server restores metadata only until it receives the first append.
@@ -156,7 +156,8 @@ impl<'a> CollectionReader<'a> {
         loop {
             let (elements, after) = rest.split_at(line_length(rest));
             rest = after;
-            // An earlier `last_id` would make the server reject the IDs of the following lines.
+            // Only the last line has `last_id`. On an earlier line, it would make the server reject
+            // the IDs in the lines that follow.
             let last_id = page.last_id.clone().filter(|_| is_last_page && rest.is_empty());
             let replace = std::mem::take(&mut replace);
             let line = AppendLine {

@@ -169,7 +169,8 @@ impl ExportOptions {
         let mut sink =
             ExportSink::new(target, self.compression(), output_format, checkpoint, deferred_keys);
         let mut end = PassOutcome::Complete;
-        // If the file already has collections, a key that was created since must not follow them.
+        // Ordinary entries must precede the collections. If a resumed export has already written a
+        // collection, do not list the range again, because it may contain new keys.
         if !has_collections {
             (sink, end) = fetcher.for_each_page(sink, ExportSink::write).await?;
         }

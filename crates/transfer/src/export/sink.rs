@@ -39,7 +39,7 @@ pub(super) enum ExportEntryFormat {
 }
 
 impl ExportEntryFormat {
-    /// Converts the NDJSON line that begins at `start` and ends `lines` to this format.
+    /// Converts the last NDJSON line in `lines` to this format. That line begins at `start`.
     fn finish_line(
         &self,
         lines: &mut Vec<u8>,
@@ -88,7 +88,8 @@ pub(super) struct ExportImpossible(pub(super) String);
 /// Some of the lines of a large collection.
 pub(super) struct CollectionLines {
     pub(super) lines: Vec<u8>,
-    /// Set for the last lines. It is false if the key was deleted before it could be exported.
+    /// This is `None` unless these are the collection's last lines. It is `Some(false)` if the key
+    /// was deleted before it could be exported.
     pub(super) end: Option<bool>,
 }
 

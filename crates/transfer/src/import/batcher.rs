@@ -373,8 +373,8 @@ impl Batcher {
         }
     }
 
-    /// Stops the import if skipping an invalid line could leave a gap in a collection, or make the
-    /// following lines extend the value that it should have replaced.
+    /// Stops the import if an invalid line may belong to a collection. Skipping such a line could
+    /// leave a gap. If it is the first line, the others would be appended to the key's old value.
     fn check_collection_has_no_gap(&mut self, parsed: &ParsedLine<'_>) -> anyhow::Result<()> {
         let reason = match (parsed, self.previous_line) {
             (ParsedLine::Blank, _) => return Ok(()),

@@ -74,7 +74,8 @@ pub(super) fn read(
     }
 }
 
-/// Consul's values are base64, but an entry without its `flags` looks like an item with a string.
+/// The warning for an ordinary item in an input that starts with a Consul entry. The item may be a
+/// Consul entry that lacks `flags`, in which case its value is still encoded as base64.
 const NOT_CONSUL_WARNING: &str =
     "did not have the Consul format of the first entry, so the value was not decoded";
 

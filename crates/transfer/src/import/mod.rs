@@ -230,7 +230,8 @@ impl ImportOptions {
         if self.detects_documents {
             batcher.detect_documents();
         }
-        // Redis keys are distinct, and their prefix comes after that of their database.
+        // A Redis source needs neither step. Its keys are distinct, and `RedisWriter` inserts
+        // `--prefix` after the database prefix.
         if matches!(source, ImportSource::Input(..)) {
             batcher.report_repeated_keys();
             batcher.prefix = KeyPrefix(self.rows.prefix().to_owned());

@@ -1,4 +1,4 @@
-//! Recognizes the keys of rows that the exporting program has probably changed.
+//! Recognizes keys that were probably altered by the program that exported the rows.
 
 use crate::table::number::is_digits;
 

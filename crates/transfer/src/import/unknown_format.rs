@@ -13,8 +13,8 @@ pub(super) fn unknown_format(resembled: Option<&str>) -> anyhow::Error {
     )
 }
 
-/// Names the syntax of the first line and of most lines after it, if it is that of a settings
-/// file, of markup, or of JSON that was pasted with other text.
+/// Returns the name of the format that the input resembles, judging by its first lines. It
+/// recognizes settings files, markup, and JSON that was pasted with other text.
 pub(super) fn resembled_format(beginning: &[u8]) -> Option<&'static str> {
     let text = String::from_utf8_lossy(strip_bom(beginning));
     let lines: Vec<_> = text

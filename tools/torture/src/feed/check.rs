@@ -126,8 +126,8 @@ fn check_puts(
     }
 }
 
-/// Checks that no put follows a put that began after its acknowledgment. Returns the positions of
-/// those that do.
+/// Checks that put A precedes put B in the feed if A was acknowledged before B began. Returns the
+/// positions of the puts that arrived too late.
 fn check_real_time_order(changes: &[UniqueChange<'_>], findings: &mut Findings) -> HashSet<usize> {
     let mut late = HashSet::new();
     // The invocation time and the ID of the request that began last.
@@ -179,7 +179,8 @@ fn check_key_histories(
         }
         latest.insert(key, unique);
     }
-    // Any other fault in a key's history also breaks it, and must not be counted twice.
+    // Skip the keys that already have a finding. Any fault also breaks its key's history, so it
+    // would otherwise be counted twice.
     breaks.retain(|(key, _)| !findings.has_key(key));
     for (key, detail) in breaks {
         findings.add(FindingKind::Missed, key, &detail);

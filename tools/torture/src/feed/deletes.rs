@@ -1,10 +1,10 @@
 //! Matches the deletes in a transcript with the delete requests in the journal.
 //!
 //! A delete has no value that names its request, and its response has no revision. A request can
-//! therefore stand for any delete of its key whose place among the puts agrees with the request's
-//! timing. The check looks for an assignment that uses every delete and every acknowledged request.
-//! Giving each delete the request that was acknowledged first finds such an assignment if one
-//! exists (earliest deadline first).
+//! therefore match any delete of the same key, as long as the request's timing is consistent with
+//! the puts before and after that delete. The check looks for an assignment that uses every delete
+//! and every acknowledged request. Giving each delete the request that was acknowledged first finds
+//! such an assignment if one exists (earliest deadline first).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -64,8 +64,8 @@ pub(super) fn expected_writes<'a>(
 }
 
 /// Makes the writes that may be in a gap optional. A write precedes the gap if it was acknowledged
-/// before a write began that the watcher received before the gap. It follows the gap if it began
-/// after the watcher had resynchronized.
+/// before another write began, and the watcher received that other write before the gap. A write
+/// follows the gap if it began after the watcher had resynchronized.
 fn excuse_gaps(writes: &mut ExpectedWrites<'_>, transcript: &Transcript) {
     for gap in &transcript.gaps {
         let invocations =

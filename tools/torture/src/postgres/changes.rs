@@ -21,7 +21,7 @@ const KEYS: u32 = 1_000;
 /// Small values let the database retain the whole feed, so that its commits can be counted.
 const VALUE_BYTES_MAX: usize = 100;
 
-/// For each node, the percentage of the changes at which it is killed and at which it is restarted.
+/// When each node is killed and restarted, as percentages of the total number of changes.
 const OUTAGES: [(u64, u64); 2] = [(20, 30), (60, 70)];
 
 pub(super) async fn run(

@@ -90,7 +90,8 @@ pub(super) async fn recreate(
 }
 
 impl ChurnedCollection {
-    /// Checks that the collection is complete, unless it may be gone and is.
+    /// Checks that the collection is complete. If `may_be_gone` is set, the key may instead be
+    /// missing or hold a string.
     pub(super) async fn verify_if_expected(
         &self,
         connection: &mut QueueConnection,

@@ -31,7 +31,7 @@ impl QueueConnection {
         Self { nodes, current: None }
     }
 
-    /// Sends a request that is safe to repeat until it gets a reply.
+    /// Retries a request until it gets a reply. The request must be safe to repeat.
     pub(super) async fn send<T: FromRedisValue>(&mut self, request: Pipeline) -> anyhow::Result<T> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {

@@ -36,7 +36,8 @@ const LONG_ELEMENT: usize = 300;
 /// Compares a stored element with bytes that are not valid UTF-8.
 const BINARY_CHECK: &str = r"EVAL return(redis.call('LINDEX','binary',0)=='\255\0') 0";
 
-/// Returns a stored element. This must never change, because the data sets contain its results.
+/// Returns a stored element. This function must never change, because the stored data sets contain
+/// its output.
 fn element(number: usize) -> String {
     format!("é{number:04}{}", "x".repeat(if number == LONG_ELEMENT { 3_000 } else { 30 }))
 }

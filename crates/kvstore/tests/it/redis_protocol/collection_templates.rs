@@ -109,7 +109,8 @@ pub(super) fn choices(placeholder: &str) -> Option<(&'static str, &'static str)>
             "RANK|x|RANK x|RANK 9223372036854775807|!RANK -9223372036854775808",
         ),
 
-        // Redis 7.0 prints 17 digits, so it gets only scores for which that is the shortest form.
+        // Redis 7.0 prints scores with 17 significant digits instead of in their shortest form. It
+        // is therefore tested only with scores that look the same in both formats.
         "%number" => (
             "%near|%near|%far|0|1|0.5|-1.25|1e2|1700000000123",
             "inf|-inf|+inf|+3|.5|!0.1|!-1e-7|!1e21|!1700000000123456|!1.7976931348623157e308",

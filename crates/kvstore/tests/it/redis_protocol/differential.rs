@@ -117,7 +117,8 @@ fn pair_replies(
 }
 
 /// Sends `commands` random commands in pipelines of varying lengths, and asserts that every reply
-/// matches Redis's reply. Returns a length that collections of all five types have reached.
+/// matches Redis's reply. Tracks the greatest length seen for each of the five collection types,
+/// and returns the smallest of those lengths.
 pub(super) fn compare(
     our_port: u16,
     version: &str,

@@ -114,7 +114,8 @@ fn cmsgpack_unpacks_like_redis() {
         inputs.push(input);
     }
     inputs.extend([b"\x81\xC0\x01".into(), b"\x81\xCA\x7F\xC0\x00\x00\x01".into()]);
-    // Redis reports an invalid table key without a position, as `pcall` does here for any error.
+    // Redis reports an invalid table key without a position in the script. Use `pcall`, because
+    // kvstore then omits the position too.
     let mut expressions: Vec<String> =
         inputs.iter().map(|input| format!("pcall(cmsgpack.unpack, {})", literal(input))).collect();
     let stream = literal(b"\x01\xC0\x92\x02\x03\xA1x");

@@ -17,7 +17,8 @@ use crate::{
     support::running::{ServerProcess, expect_exit, text},
 };
 
-/// The keys directly before and after the reserved range, and the percent-encoded start of both.
+/// The keys directly before and after the reserved range. `HIGH` is the percent-encoded form of
+/// their first two characters.
 const BEFORE_PARTS: &str = "\u{10ffff}\u{10ffff}kv-part9";
 const AFTER_PARTS: &str = "\u{10ffff}\u{10ffff}kv-part;";
 const HIGH: &str = "%F4%8F%BF%BF%F4%8F%BF%BF";

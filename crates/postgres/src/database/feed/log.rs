@@ -51,7 +51,7 @@ impl PostgresState {
     }
 
     /// Numbers the transactions that have committed, and returns the end of the log. A read-only
-    /// database returns the last commit that was numbered before.
+    /// database cannot number commits, so it returns the last commit that already has a number.
     ///
     /// A backlog can only be numbered in one statement, so the caller may allow more time than
     /// other statements get.

@@ -3,8 +3,8 @@
 //! # The log
 //!
 //! Triggers on `kv` append every change to the table `kv_changes`, together with the ID of its
-//! transaction. A commit group writes only the final state of each key, so it inserts the changes
-//! that it has overwritten itself (`plan.rs`).
+//! transaction. A commit group writes only the final state of each key, so the triggers miss its
+//! intermediate changes. The group inserts those changes into the log directly (`plan.rs`).
 //!
 //! A sequence cannot serve as the cursor, because transactions commit in a different order than
 //! they draw their numbers. Instead, the SQL function `kv_advance()` numbers transactions after

@@ -101,7 +101,7 @@ impl ChangeFeed {
             }
             let deadline = started_at + wait;
             if Instant::now() >= deadline || timeout_at(deadline, recent.changed()).await.is_err() {
-                // After a very short wait, the call may not have finished yet.
+                // If `wait` was very short, the call of `kv_advance()` may not have finished yet.
                 let end = timeout(Duration::from_millis(DATABASE_LOCK_MS_MAX), self.tail.end(call));
                 numbered = Some(end.await.map_or(Ok(()), |end| end.map(drop)));
             }

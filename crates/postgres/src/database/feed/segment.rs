@@ -21,14 +21,15 @@ impl CommitId {
         FeedCursor { record: self.position, run: self.stamp, ..FeedCursor::default() }
     }
 
-    /// Returns the cursor that follows the changes of this commit up to `revision`, given a cursor
-    /// that has read the previous commit. It includes this commit's timestamp, because a failover
-    /// can lose this commit and keep the previous one.
+    /// Returns a cursor that points into this commit, just after the changes up to `revision`.
+    /// `previous` must have read the whole previous commit. The new cursor includes this commit's
+    /// timestamp, because a failover can lose this commit and keep the previous one.
     pub(super) const fn within(self, previous: &FeedCursor, revision: Revision) -> FeedCursor {
         FeedCursor { changes: revision.0, place: (self.stamp, 0), ..*previous }
     }
 
-    /// Returns whether this commit can be the next one for a cursor that has read the previous one.
+    /// Returns whether a cursor that has read the previous commit can continue with this commit. If
+    /// the cursor points into the middle of a commit, the timestamps must match.
     pub(super) const fn continues(self, cursor: &FeedCursor) -> bool {
         cursor.changes == 0 || cursor.place.0 == self.stamp
     }

@@ -35,7 +35,8 @@ use crate::database::{
     shared::PostgresState,
 };
 
-/// The commits that one poll found, with all their changes. Large polls lack the values.
+/// The commits that one poll found, with all their changes. The values are omitted if their total
+/// size is too large.
 pub(super) struct RecentSegment {
     pub(super) segment: Segment,
     sorted_keys: Vec<Key>,
@@ -126,8 +127,8 @@ impl FeedTail {
         CallNumber(self.started_calls.load(Ordering::SeqCst) + 1)
     }
 
-    /// Returns the end of the log according to `call` or a later call. A call times out on
-    /// its lock if another node is slow to number commits, so it is then repeated.
+    /// Returns the end of the log according to `call` or a later call. If another node is slow to
+    /// number commits, the call can time out while it waits for the lock. The call is then retried.
     pub(super) async fn end(&self, call: CallNumber) -> Result<LogEnd, StoreError> {
         let until = Instant::now() + Duration::from_millis(DATABASE_LOCK_RETRY_MS_MAX);
         let mut result = self.result_of(call).await;

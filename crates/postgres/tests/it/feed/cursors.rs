@@ -69,7 +69,8 @@ fn restored_dump_rejects_old_cursors_and_delivers_no_old_rows() {
         assert_succeeds(psql.arg(dump.path()));
 
         let node = restored.node().await;
-        // A read that waits goes to the tables before the node has numbered any commit.
+        // A waiting read queries the tables before the node has numbered any commit. The old cursor
+        // must be rejected even then.
         let first = node.read_changes(after(start), DEADLINE).await;
         assert!(matches!(first, Err(StoreError::Purged)), "{first:?}");
         let mut cursor = end(&*node).await;

@@ -107,7 +107,8 @@ impl TransactionView {
         let is_unknown =
             |key: &Key| !self.part_cache.0.contains_key(key) && self.find_slot(key).is_none();
         let keys: Vec<Key> = keys.take(PREFETCHED_PARTS_MAX).take_while(is_unknown).collect();
-        // After an error, the parts are read one at a time, which reports it.
+        // An error can be ignored here. The parts are then read one at a time, and the read of the
+        // affected part reports the error.
         if let ([_, _, ..], Some(runtime)) = (&*keys, &self.runtime)
             && let Ok(read) = runtime.block_on(Arc::clone(store).read_many(&keys, self.consistency))
         {
@@ -137,7 +138,8 @@ impl TransactionView {
         let error = if self.resources.store.capabilities().common_snapshot {
             StoreError::Corrupt(problem)
         } else {
-            // Even the validation can see part of a commit here.
+            // This store has no common snapshot, so even the validation can see an incomplete
+            // commit. Report contention, because the data is not necessarily corrupt.
             RejectionReason::Contention.caused_by(problem)
         };
         ServiceError::from(error).into()

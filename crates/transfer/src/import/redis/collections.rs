@@ -19,7 +19,8 @@ use crate::limits::{REDIS_FETCH_BYTES, REDIS_LIST_ATTEMPTS_MAX, REDIS_PAGE_ELEME
 /// The number of elements in the first page. Their size determines the length of the next page.
 const FIRST_PAGE_ELEMENTS: usize = 32;
 
-/// A scan cursor or list index in the first number, or the ID of a stream entry.
+/// The position of a page. For a stream, the two numbers are an entry ID. For other types, the
+/// first number is a scan cursor or a list index.
 type PagePosition = (u64, u64);
 
 /// Returns the command that reads the first page.
@@ -173,7 +174,8 @@ impl CollectionCopy<'_, '_> {
         }
     }
 
-    /// Copies a list from its start until it fits in one page or has not changed at either end.
+    /// Copies a list. A copy that takes several pages starts over if the length, the first element
+    /// or the last element has changed in the meantime.
     fn copy_long_list(&mut self, count: usize, bytes: &mut u64) -> CopyResult<()> {
         let (name, mut ends) = (&self.key.name, pipe());
         ends.cmd("LLEN").arg(name).cmd("LINDEX").arg(name).arg(0).cmd("LINDEX").arg(name).arg(-1);

@@ -84,7 +84,7 @@ impl RedisSource {
         let candidates = match self.connection.database {
             Some(database) => vec![database],
             None if self.info.contains("# Keyspace") => self.databases_with_keys().collect(),
-            // Without INFO, the first database that cannot be selected is the end.
+            // Without INFO, try the databases in order until SELECT fails.
             None => {
                 let mut count = 1;
                 while count < 16 * u64::from(REDIS_DATABASES) {

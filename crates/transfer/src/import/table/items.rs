@@ -178,7 +178,7 @@ impl<'a> ColumnLayout<'a> {
         let is_header = self.header.kind == CsvKind::Rows
             && self.header.names.get(self.header.key).is_some_and(is_key_name);
         warnings.extend(is_header.then_some(OTHER_HEADER_WARNING));
-        // The keys of an export are exact.
+        // A file with a `guard` column comes from a kvstore export, which does not alter keys.
         warnings.extend(key_warning(label).filter(|_| self.guard.is_none()));
         warnings.extend((count < self.width).then_some(SHORT_ROW_WARNING));
         warnings.extend((count > columns).then_some(LONG_ROW_WARNING));

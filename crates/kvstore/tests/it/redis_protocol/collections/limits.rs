@@ -30,7 +30,8 @@ fn remove_in_batches(wire: &mut RespClient, kind: &str, length: usize) {
     assert_eq!(wire.query(count), format!(":{length}"));
     let first_reply = wire.query(&removal);
     assert!(!first_reply.starts_with(TOO_MANY_ENTRIES), "{first_reply}");
-    // If a slow machine interrupts the removal, the repetition removes only the rest.
+    // A slow machine can interrupt the removal. A retry then counts only the remaining elements, so
+    // the count is checked only if the first attempt succeeded.
     if first_reply.starts_with(':') {
         assert_eq!(first_reply, format!(":{removed}"));
     }

@@ -76,8 +76,8 @@ fn every_node_matches_redis(nodes: &[&ServerProcess]) {
     nodes.iter().for_each(|node| assert_all_intact(&mut RespClient::connect(node), "all:"));
 }
 
-/// One node rotates a list and a sorted set. Every state of them is a rotation of the first state,
-/// whereas pages from different states would repeat or omit an element.
+/// One node rotates a list and a sorted set. Every consistent read returns a rotation of the
+/// original order. A read that mixed pages from different states would repeat or omit an element.
 fn ranges_are_never_torn(nodes: &[&ServerProcess]) {
     let mut writer = RespClient::connect(nodes.first().expect("a node"));
     let elements: Vec<_> = (0..PAGED_LENGTH).map(element).collect();
