@@ -92,8 +92,8 @@ impl TransactionGroup {
         if self.is_combined
             && let Err(error) = &result
         {
-            // A job fails with the group's error only if it would also get that error when running
-            // alone. The other jobs are retried separately. A store error, such as corruption, may
+            // A job fails with the group's error only if it would get the same error outside the
+            // group. The other jobs are retried separately. A store error, such as corruption, may
             // concern a single key.
             let is_shared = !is_divisible(error) && !matches!(error, ServiceError::Store(_));
             let (failed, retried) =
