@@ -248,9 +248,9 @@ impl ConnectionSlots {
             return None;
         }
         if table.by_id.len() >= self.max {
-            // The pool is still at or over its limit, because connections that were asked to close
-            // earlier became busy and kept their slots. Evict a second connection to make up for
-            // them.
+            // The pool is still at or over its limit, because some earlier victims became busy
+            // before they could close and therefore kept their slots. Evict a second connection to
+            // make up for them.
             table.evict();
         }
         table.last_id += 1;

@@ -3,6 +3,10 @@
 //! It only assumes that the protocol has requests, made of headers and an optional body, and that
 //! each request is followed by a response. The protocol records these boundaries in the
 //! `RequestTracker`.
+//!
+//! Two protocol handlers can take turns on one connection, such as a fast path for simple HTTP
+//! requests and a complete HTTP server. `GuardedIo::with_handoff` decides which requests the
+//! current handler leaves for the other one.
 
 use std::{
     future::poll_fn,

@@ -1,6 +1,6 @@
 //! Performs a listener's TLS handshakes, each on the task of its connection.
 //!
-//! This module does not load certificates. `Tls` supplies the configuration for each new
+//! This module does not load certificates. `ListenerTls` supplies the configuration for each new
 //! connection.
 
 use std::{io, pin::pin, sync::Arc, time::Duration};

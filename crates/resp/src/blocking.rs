@@ -68,7 +68,8 @@ impl RespConnection<'_> {
         request: &RespRequest<'_>,
         BlockingCall { mut call, kind, timeout }: BlockingCall,
     ) -> io::Result<()> {
-        // A client that does not read its earlier replies must not hold up a queue.
+        // Send the earlier replies before joining the wait queues. Otherwise a client that does not
+        // read its replies could stall at the front of a queue and delay the clients behind it.
         self.socket.flush().await?;
         let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
         let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;

@@ -25,8 +25,9 @@ use crate::{
 };
 
 /// The maximum time that one read of the change feed waits for changes. When a connection needs the
-/// delivery task to catch up, that read is canceled and restarted, so this also limits how much of
-/// the log is read twice.
+/// delivery task to catch up, the task cancels that read and starts again from the cursor that the
+/// previous read returned. A short timeout keeps that cursor recent, so little of the log is read
+/// twice.
 const WATCH_TIMEOUT: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a message waits for memory before the slowest subscriber is disconnected.

@@ -45,7 +45,7 @@ pub(crate) enum CommandKind {
     /// Writes its keys.
     Write,
     /// Writes its keys, possibly in another database.
-    Transfer,
+    CrossDb,
     /// Waits for elements, unless it is part of a transaction. The handler makes one attempt.
     Blocking,
     /// May list keys.
@@ -100,7 +100,7 @@ impl CommandSpec {
     }
 
     pub(crate) fn writes(&self) -> bool {
-        matches!(self.kind, CommandKind::Write | CommandKind::Transfer | CommandKind::Flush)
+        matches!(self.kind, CommandKind::Write | CommandKind::CrossDb | CommandKind::Flush)
             || (self.kind == CommandKind::Blocking && self.keys != KeyPositions::Streams)
     }
 
@@ -109,7 +109,7 @@ impl CommandSpec {
     pub(crate) fn may_block(&self) -> bool {
         matches!(
             self.kind,
-            CommandKind::Transfer | CommandKind::Listing | CommandKind::Flush | CommandKind::Script
+            CommandKind::CrossDb | CommandKind::Listing | CommandKind::Flush | CommandKind::Script
         ) || self.name == "select"
     }
 
@@ -278,8 +278,9 @@ pub(crate) struct RemovalBatch {
     pub(crate) elements_left: u64,
     /// Whether the command must be repeated.
     pub(crate) is_incomplete: bool,
-    /// The start and stop indexes for the next batch, if the command takes indexes. They keep their
-    /// signs, so that concurrent commands that each keep the last N elements still leave N.
+    /// The start and stop indexes for the next batch, if the command takes indexes. A negative
+    /// index stays negative, so that it still counts from the end. Two concurrent commands that
+    /// each trim a list to its last N elements therefore still leave N elements.
     pub(crate) indexes: Option<[i64; 2]>,
 }
 
@@ -353,7 +354,7 @@ impl CommandContext<'_> {
         match spec.kind {
             _ if hashes.is_empty() || spec.ignores_value() => Ok(()),
             CommandKind::Script => hashes.write_all(self.view),
-            CommandKind::Transfer | CommandKind::Flush => hashes.evict_all(self.view),
+            CommandKind::CrossDb | CommandKind::Flush => hashes.evict_all(self.view),
             _ => spec
                 .key_names(arguments)
                 .filter_map(|name| database.key(name).ok())

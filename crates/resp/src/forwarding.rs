@@ -1,8 +1,8 @@
 //! Chooses the node that runs a transaction, and runs the transactions of other nodes.
 //!
 //! A follower hands its write transactions to the leader. There they wait for the same key locks as
-//! the leader's own clients and share their commits. On the follower, they would nearly always
-//! conflict if their keys are busy.
+//! the leader's own clients and share their commits. A transaction that ran on the follower would
+//! nearly always conflict if other nodes write its keys frequently.
 
 use std::{sync::Arc, time::Instant};
 
@@ -35,7 +35,7 @@ enum Placement {
     Leader,
     /// On this node, and on the leader only after a conflict.
     LocalFirst,
-    /// On this node, because the command depends on its state.
+    /// On this node, because the command depends on this node's state.
     Local,
 }
 

@@ -3,8 +3,10 @@
 //!
 //! The `TransactionView` is always up to date on whether a hash exists and when it expires, but the
 //! value in the view may be older than the cached one. The caller must write the changes back to
-//! the view before any other command uses the value and before the commit. A hash becomes paged
-//! when such a write first takes it past the limits for a JSON object.
+//! the view before any other command uses the value and before the commit.
+//!
+//! A small hash is stored as one JSON object. When a write-back first makes it large (see
+//! `is_large`), it is converted to a *paged* hash, whose fields are spread over several entries.
 
 use foldhash::HashMap;
 use kvstore_service::{
@@ -15,7 +17,7 @@ use kvstore_types::{CollectionKind, Key, MediaType, Projection, Ttl};
 use crate::{
     error::CommandError,
     hash::RedisHash,
-    limits::{DOCUMENT_FIELDS_MIN, PAGED_FIELDS_MAX},
+    limits::{ALWAYS_JSON_FIELDS_MAX, PAGED_FIELDS_MAX},
 };
 
 /// Smaller hashes are parsed and written by each command, which is cheaper than caching them.
@@ -33,7 +35,8 @@ pub(crate) struct OpenHash {
     /// An upper bound on the number of bytes that the unwritten changes add to `stored_bytes`.
     growth_bytes: usize,
     reservation: Option<Reservation>,
-    /// Whether the hash was already past the limits when it was parsed, so that it stays JSON.
+    /// Whether `is_large` was already true when the hash was parsed. Such a hash stays a JSON
+    /// object, because a hash is only converted by the write that makes it large.
     was_large: bool,
     has_tried_conversion: bool,
 }
@@ -213,10 +216,10 @@ impl OpenHash {
     }
 }
 
-/// Returns whether a hash is past the limits for a JSON object.
+/// Returns whether a hash has enough bytes and enough fields to be converted to a paged hash.
 const fn is_large(view: &TransactionView, fields: usize, bytes: usize) -> bool {
     let limit = view.collections().hash_document_bytes_max;
-    limit > 0 && bytes > limit && fields > DOCUMENT_FIELDS_MIN
+    limit > 0 && bytes > limit && fields > ALWAYS_JSON_FIELDS_MAX
 }
 
 /// Reserves memory for a hash. The reservation is capped at a third of the budget even if the hash

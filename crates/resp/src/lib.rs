@@ -1,5 +1,5 @@
-//! A Redis protocol (RESP2 and RESP3) frontend for the store. It implements the `Protocol` trait of
-//! `kvstore-net` on top of the service layer.
+//! A Redis protocol (RESP2 and RESP3) frontend for the store. It implements the `ListenerProtocol`
+//! trait of `kvstore-net` on top of the service layer.
 //!
 //! This crate does not depend on HTTP or on a specific backend. `pipeline.rs` splits the commands
 //! that a connection receives into command groups, and `commands/` contains the command table.

@@ -70,7 +70,7 @@ pub(crate) const BIT_OFFSET_MAX: usize = u32::MAX as usize;
 pub(crate) const INLINE_PADDING_BYTES_MAX: usize = 64 << 10;
 
 /// A hash with at most this many fields stays a JSON object, however large it is.
-pub(crate) const DOCUMENT_FIELDS_MIN: usize = 8;
+pub(crate) const ALWAYS_JSON_FIELDS_MAX: usize = 8;
 /// A JSON object with more fields cannot become a paged hash in one transaction.
 pub(crate) const PAGED_FIELDS_MAX: usize = 30_000;
 /// The number of elements that one scan of a paged collection examines, unless `COUNT` asks for
@@ -116,8 +116,8 @@ pub(crate) const PACK_DEPTH_MAX: usize = 16;
 
 /// The maximum number of channels and patterns that one connection can subscribe to.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 10_000;
-/// A subscriber is disconnected if its unread messages reach this size, or if it reads no message
-/// while half this size arrives.
+/// A subscriber is disconnected if its unread messages reach this size. It is also disconnected if
+/// the messages that have arrived since it last read one reach half this size.
 pub(crate) const MAILBOX_BYTES_MAX: u64 = 32 << 20;
 /// How long a subscriber's command waits for earlier messages before the subscriber is
 /// disconnected.

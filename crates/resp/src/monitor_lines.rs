@@ -92,7 +92,7 @@ fn may_see(monitor: &MonitorSender, call: &CommandCall, database: DatabaseNumber
         (_, "publish" | "spublish") => arguments.first().is_some_and(may_read_channel),
         (_, "subscribe" | "ssubscribe") => arguments.iter().all(may_read_channel),
         // These commands can use keys that they do not declare, or keys of another database.
-        (CommandKind::Script | CommandKind::Transfer, _) => false,
+        (CommandKind::Script | CommandKind::CrossDb, _) => false,
         _ => {
             let mut names = spec.key_names(arguments).peekable();
             names.peek().is_some()

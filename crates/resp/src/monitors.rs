@@ -25,8 +25,9 @@ pub(crate) struct Monitors {
     /// Whether `list` has elements, so that commands take no lock if there is no monitor.
     is_active: AtomicBool,
     list: Mutex<Vec<Arc<MonitorSender>>>,
-    /// Each receiver has a clone. A monitor that has missed a line still holds its queue, so it
-    /// counts toward the limit until its connection ends.
+    /// Each `MonitorReceiver` holds a clone, so the reference count tracks the number of monitors.
+    /// A monitor that has missed a line still holds its queue, so it counts toward `MONITORS_MAX`
+    /// until its connection ends.
     slots: Arc<()>,
 }
 

@@ -36,9 +36,10 @@ pub struct RespSettings {
 pub(crate) struct CompiledScript {
     /// The source code, which a follower sends to a leader that does not know the script.
     pub(crate) source: Bytes,
-    /// Whether the source mentions `PUBLISH`, and whether it mentions `SCAN` or `ZSCAN`. These
-    /// commands depend on the node that runs them.
+    /// Whether the source mentions `PUBLISH`, which counts the subscribers of the node that runs
+    /// it.
     pub(crate) may_publish: bool,
+    /// Whether the source mentions `SCAN` or `ZSCAN`, whose cursors are only valid on one node.
     pub(crate) may_scan: bool,
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.

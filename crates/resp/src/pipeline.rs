@@ -250,7 +250,7 @@ impl RespConnection<'_> {
             ) => return self.read_all(session, caller, group).await,
             (
                 CommandKind::Write
-                | CommandKind::Transfer
+                | CommandKind::CrossDb
                 | CommandKind::Script
                 | CommandKind::Blocking,
                 _,

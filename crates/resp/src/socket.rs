@@ -53,9 +53,10 @@ pub(crate) struct RespSocket {
     reply_budget: Budget,
 }
 
-/// Replies that the client has not read because it is still sending. The backlog never exceeds the
-/// size of the pending input. The replies to a long pipeline of writes are short enough to fit, so
-/// the server can process such a pipeline as it arrives.
+/// Buffers replies for a client that is still sending a pipeline and is not reading yet, so that
+/// the server can process the pipeline as it arrives. Replies are only added while the backlog is
+/// no larger than the unparsed input. That is enough for a long pipeline of writes, whose replies
+/// are short.
 struct ReplyBacklog {
     bytes: BytesMut,
     reservation: Reservation,

@@ -353,8 +353,8 @@ impl Watcher {
                 }
                 Err(error) => return Err(error),
             }
-            // Hidden changes must neither end a long poll nor make the client think that it has
-            // caught up.
+            // If every change was filtered out above, keep reading. Returning an empty page would
+            // end a long poll early, or make the client think that it has caught up.
             if !page.value.events.is_empty() || Instant::now() >= skip_deadline {
                 return Ok(page);
             }
@@ -362,9 +362,11 @@ impl Watcher {
         }
     }
 
-    /// Replaces the heads of paged hashes with their JSON objects. A change that a later one has
-    /// superseded is omitted, because its object no longer exists. Returns `None` if the page
-    /// becomes too large and `can_shrink` is set.
+    /// Gives each change to a paged hash the hash's JSON object as its value. The feed itself
+    /// contains only the head, which refers to the fields (see the `collections` module). If the
+    /// hash has changed again since, the earlier change is omitted, because that version of the
+    /// hash can no longer be read. Returns `None` if the page becomes too large and `can_shrink` is
+    /// set.
     async fn with_documents(
         &self,
         events: Vec<ChangeEvent>,

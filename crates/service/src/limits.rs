@@ -1,4 +1,6 @@
 //! Limits and timeouts of the service tier.
+//!
+//! The `collections` module defines the terms *head*, *inline*, *paged* and *part*.
 
 /// The default maximum number of clients that wait for changes at the same time.
 pub(crate) const WATCHERS_MAX_DEFAULT: usize = 1_000;
@@ -34,8 +36,9 @@ pub(crate) const TRANSACTION_WAIT_MS_MAX: u64 = 10_000;
 /// The maximum number of declared keys in a group of transactions that commit together. A single
 /// transaction may exceed it.
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
-/// The maximum size, in steps or keys, of a group of transactions that share no keys. Such a group
-/// is small enough to run on an async worker if its values are small.
+/// The maximum total cost of a group of transactions that share no keys. The cost of a transaction
+/// is its estimated work (`TransactionSpec::steps`) or its number of keys, whichever is greater.
+/// Such a group is small enough to run on an async worker if its values are small.
 pub(crate) const COMBINED_STEPS_MAX: usize = 128;
 /// The maximum number of concurrent reads for a group of transactions.
 pub(crate) const TRANSACTION_READS_MAX: usize = 64;
@@ -59,16 +62,18 @@ pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;
 pub(crate) const PARTS_TIME_MS_MAX: u64 = 5_000;
 /// The maximum number of messages in one commit. Their keys have space for four digits.
 pub(crate) const MESSAGES_MAX: usize = 10_000;
-/// A transaction reserves memory for its undeclared keys and its parts in steps of this size.
+/// A transaction reserves memory for undeclared keys and for the parts of collections each time
+/// their unreserved total reaches this size.
 pub(crate) const UNRESERVED_BYTES_MAX: usize = 1 << 20;
 /// The maximum delay before a transaction that keeps conflicting is retried.
 pub(crate) const RETRY_DELAY_MS_MAX: u32 = 32;
 
-/// The size at which a page of a collection splits. PostgreSQL stores such a page in its row.
+/// The size at which a page of a collection splits. A page of this size is small enough for
+/// PostgreSQL to store it in the table row instead of out of line (TOAST).
 pub(crate) const COLLECTION_PAGE_BYTES_DEFAULT: usize = 1_800;
-/// A larger element is stored outside its page.
+/// An element that exceeds this size is stored outside its page.
 pub(crate) const PAYLOAD_IN_PAGE_BYTES_DEFAULT: usize = 400;
-/// A collection with several elements becomes paged if its head would be larger.
+/// A collection with several elements becomes paged if its inline head would exceed this size.
 pub(crate) const INLINE_HEAD_BYTES_DEFAULT: usize = 4 << 10;
 /// The maximum size of any inline head.
 pub(crate) const INLINE_HEAD_BYTES_MAX: usize = 64 << 10;
@@ -76,7 +81,7 @@ pub(crate) const INLINE_HEAD_BYTES_MAX: usize = 64 << 10;
 pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
 /// The maximum number of parts that are read ahead at once.
 pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
-/// Larger parts are neither read ahead nor cached.
+/// Parts that exceed this size are neither read ahead nor cached.
 pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
 /// The size of a transaction's cache of the parts that it has read from a database.
 pub(crate) const PART_CACHE_BYTES_MAX: usize = 2 << 20;

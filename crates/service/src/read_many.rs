@@ -43,7 +43,8 @@ impl Session<'_> {
             let ReservedRead { value: mut entries, reservation } =
                 self.store.read_many(keys, consistency).await?;
             if entries.iter().flatten().any(is_hash_head) {
-                // The store has only counted the heads. A single value may exceed the limit.
+                // The store's size check counted only the head of each paged hash, so repeat the
+                // check with the sizes of the full JSON objects. A read of a single key is exempt.
                 let size =
                     |entry: &Entry| self.document_size(entry).unwrap_or(entry.header.value_len);
                 let limit = PAGE_BYTES_MAX as u64;

@@ -11,8 +11,9 @@ use crate::{
     messages,
 };
 
-/// Reads the range on either side of the parts, so that their number does not matter. There are
-/// hardly ever keys after the parts, so nearly every page comes from one side and one snapshot.
+/// Reads one page. The parts of all collections occupy one contiguous key range. This function
+/// reads the keys before and after that range separately, so it never scans the parts. Ordinary
+/// keys rarely sort after the parts, so nearly every page comes from one side and one snapshot.
 pub(crate) async fn read_page(
     store: &dyn Store,
     query: &RangeQuery,
@@ -42,7 +43,8 @@ pub(crate) async fn read_page(
     if read.value.next.is_some() {
         return Ok(read);
     }
-    // A cluster node has passed its read barrier by now.
+    // On a cluster node, the first read has already waited for any read barrier that `consistency`
+    // requires, so the remaining reads can use the node's local data.
     let consistency =
         if store.capabilities().store_wide_order { Consistency::Stale } else { consistency };
     let Some(last) = read.value.entries.last().map(|entry| entry.key.clone()) else {

@@ -155,8 +155,8 @@ impl Service {
         self.clock.wall()
     }
 
-    /// Returns the store clock, which determines when entries expire. This node's clock stands in
-    /// for it until the store has read its own.
+    /// Returns the store clock, which determines when entries expire. If the store clock has not
+    /// been read yet, returns this node's wall clock instead.
     #[must_use]
     pub fn store_clock(&self) -> Timestamp {
         self.store.time().unwrap_or_else(|| self.now())
@@ -253,8 +253,8 @@ impl Service {
         if keys.len() < 2 || error.reason() != Some(RejectionReason::MemoryFull) {
             return error;
         }
-        // Reads may use three quarters of the budget. The limit is five eighths, because each value
-        // needs some extra memory.
+        // Reads may use three quarters of the budget. Compare against only five eighths, because
+        // each value needs some memory in addition to the bytes that are counted below.
         let limit = self.budget.limit() / 8 * 5;
         let (mut total, mut largest) = (0, 0);
         for key in keys {

@@ -23,8 +23,9 @@ pub const MANIFEST: &str = "kvstore-backup.json";
 pub const SUMS: &str = "kvstore-backup.b3";
 /// The directory that contains the data files of a backup.
 pub const FOLDER: &str = "db";
-/// The backup format that this version writes, and the newest that it can read. It equals the data
-/// format of a standalone node, except that backups of data format 2 have backup format 1.
+/// The backup format that this version writes, and the newest that it can read. This number must
+/// equal the current version of a standalone node's data format. Old backups do not all follow that
+/// rule: backup format 1 is also used for data format 2.
 pub const FORMAT: u32 = 4;
 const KIND: &str = "kvstore-backup";
 

@@ -45,9 +45,10 @@ pub struct FeedCursor {
     pub store: u32,
     /// The number of the last log record that was read completely.
     pub record: u64,
-    /// Identifies the history that contains the last record that was read, completely or partially.
-    /// Two histories of a store can contain different records with the same number, and this value
-    /// tells them apart.
+    /// Distinguishes the last record that was read, completely or partially, from other records
+    /// with the same number. Record numbers can be reused if the store's history forks, for example
+    /// after a restore. The embedded store uses the record's incarnation, and PostgreSQL uses its
+    /// timestamp.
     pub run: u64,
     /// The number of changes already read from the record after `record`.
     pub changes: u64,

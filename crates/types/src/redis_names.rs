@@ -3,8 +3,9 @@
 //!
 //! Database 0 is the unprefixed key space, and database *n* contains the keys under `db<n>:`.
 //! Binary names are [escaped](crate::escape). A name that does not fit into a key is shortened to
-//! its beginning and a hash of the whole name. The shortened name fits exactly, so it refers to the
-//! same entry as the original name.
+//! its beginning and a hash of the whole name. A shortened name has exactly the maximum length, so
+//! it is not shortened again. A client can therefore use either the original name or the shortened
+//! one to access the entry.
 
 use std::borrow::Cow;
 

@@ -199,8 +199,10 @@ pub(super) fn scan_by_counter(
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
 }
 
-/// Returns one page of a scan, and its last element if more follow. `to_strings` returns the member
-/// and what follows it in the reply. An inline collection is returned whole, as in Redis.
+/// Returns one page of a scan. If the scan is incomplete, also returns the last element that was
+/// examined. `to_strings` converts an element to its strings in the reply: first the member or
+/// field name, and then its score or value if it has one. An inline collection is returned whole,
+/// as in Redis.
 pub(super) fn scan_page(
     context: &mut CommandContext<'_>,
     collection: &Collection,

@@ -92,8 +92,8 @@ const SPECS: &[CommandSpec] = commands! {
     "type"          2 Read     First    Value   keys::type_of;
     "rename"        3 Write    FirstTwo Value   keys::rename;
     "renamenx"      3 Write    FirstTwo Value   keys::renamenx;
-    "copy"         -3 Transfer FirstTwo Header  keys::copy;
-    "move"          3 Transfer First    Value   keys::move_key;
+    "copy"         -3 CrossDb  FirstTwo Header  keys::copy;
+    "move"          3 CrossDb  First    Value   keys::move_key;
     "randomkey"     1 Listing  None     Nothing scan::randomkey;
     "keys"          2 Listing  None     Nothing scan::keys;
     "scan"         -2 Listing  None     Nothing scan::scan;

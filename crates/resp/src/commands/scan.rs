@@ -25,7 +25,8 @@ pub(super) const UNKNOWN_CURSOR: CommandError = CommandError::text(
     "ERR invalid cursor; it has expired or belongs to another node, so restart the scan with \
      cursor 0",
 );
-/// This is not a `Text` error, so that it rolls back a transaction as a missing permission does.
+/// This error uses the `Limit` variant so that it rolls back the whole transaction, just like a
+/// permission error. A `Text` error would fail only this command.
 const DB0_PROTECTED: CommandError = CommandError::Limit(
     "FLUSHALL, and FLUSHDB in database 0, are disabled by --redis-protect-db0 because they would \
      delete the keys of the REST API; select another database and use FLUSHDB there",

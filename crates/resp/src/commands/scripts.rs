@@ -131,7 +131,8 @@ pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             if modes.len() < 2
                 && modes.iter().all(|mode| matches!(keyword(mode).as_str(), "sync" | "async")) =>
         {
-            // This cannot be rolled back, so the transaction must not move to a thread afterward.
+            // Clearing the cache cannot be undone. Move to a blocking thread first, because a later
+            // move would roll back the transaction and run it again.
             context.view.require_thread()?;
             context.node.scripts.lock().clear();
             Ok(Reply::OK)

@@ -141,8 +141,9 @@ impl StreamOptions {
         Err(CommandError::text(problem))
     }
 
-    /// Removes the oldest entries and returns their number. Approximate trimming is exact here,
-    /// apart from its limit.
+    /// Removes the oldest entries and returns their number. With `~`, this trims to the exact
+    /// threshold too, but it removes at most `LIMIT` entries, or `APPROXIMATE_TRIM_LIMIT` by
+    /// default.
     fn trim(
         &self,
         context: &mut CommandContext<'_>,

@@ -30,7 +30,7 @@ pub(super) fn read_string(
 }
 
 /// Reads a string, or the JSON text of a hash. Fails with `WRONGTYPE` for any other type, and for a
-/// hash whose text would exceed the limit for values.
+/// hash whose text would exceed `max_value_bytes`.
 pub(super) fn read_text(
     context: &mut CommandContext<'_>,
     key: &Key,

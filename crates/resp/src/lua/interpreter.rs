@@ -65,7 +65,7 @@ pub(super) enum ScriptInterruption {
 pub(super) struct Interpreter {
     environment: Table,
     runner: Function,
-    /// Recently run scripts, keyed by their SHA-1 digests, and the size of their bytecode.
+    /// The recently run scripts, keyed by SHA-1 digest. The number is their total bytecode size.
     loaded: RefCell<(HashMap<String, Function>, usize)>,
     quota: Rc<Cell<ScriptQuota>>,
     lua: Lua,

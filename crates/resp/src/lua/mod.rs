@@ -170,7 +170,9 @@ pub(crate) fn run(
             context.settings_mut().database = database;
         }
         match result {
-            // On an async worker, a slow pattern match also ends the attempt this way.
+            // Retry with the next heap size. A pattern match that may be too slow for an async
+            // worker is also reported as `OutOfMemory`, so that the retry moves the script to a
+            // blocking thread.
             Err(ScriptInterruption::OutOfMemory) => {}
             Err(ScriptInterruption::Failed(failure)) => return Err(failure),
             Ok(reply) => {

@@ -1,14 +1,15 @@
 //! The garbage collector, which deletes the trees that no head names anymore.
 //!
-//! It lists the owner records and reads the head that each one points to. A tree whose head is gone
-//! can never come back, because heads are only derived from current heads. The one race is with a
-//! rename between the two reads. A rename rewrites the owner record, so every delete is conditional
-//! on that record's revision. The head's revision is not a condition, because its key may already
-//! hold a new, busy collection.
+//! Each tree has an *owner record*, which contains the key of the tree's head. The collector lists
+//! these records and reads the head that each one points to. A tree that has lost its head can
+//! never be used again, because a write can only copy a tree's ID from a head that still exists.
+//! The only race is a rename between reading the owner record and reading the head. A rename
+//! rewrites the owner record, so every delete is conditional on that record's revision. The head's
+//! revision is not a condition, because its key may already hold a new, busy collection.
 //!
 //! The owner record is deleted last and nothing else is stored, so the collector survives crashes
-//! and works on a full disk. It rests for as long as it has worked, instead of having a fixed rate
-//! that a fast writer could exceed.
+//! and works on a full disk. To limit its load, the collector sleeps for as long as it has worked.
+//! It has no fixed rate limit, because a fast writer could create garbage at a higher rate.
 
 use std::sync::Arc;
 
@@ -123,10 +124,11 @@ impl Service {
         if self.store.capabilities().store_wide_order {
             return Ok(true);
         }
-        // A database can be sharded at any time, and an owner record can then become visible before
-        // its head. Only a write waits for such a partly visible commit to finish. So check the
-        // head again in a transaction that empties the owner record. The next round then deletes
-        // the tree.
+        // A PostgreSQL database can be sharded at any time. A commit that spans shards can then
+        // make an owner record visible before its head, so a live tree looks dead. Only a write
+        // waits for such a commit to finish, so check the head again in a write transaction. If the
+        // head is still missing, the transaction marks the tree as dead by storing an empty owner
+        // record, and the next round deletes the tree.
         let caller = Arc::clone(Caller::unrestricted());
         self.transact_on_key((caller, key.clone()), (1, false), move |view| {
             let head = view.get(&key, Projection::Full)?;

@@ -1,5 +1,6 @@
 //! Makes a paged hash look like the JSON object that it was before it grew, because programs
-//! already read and patch hashes over HTTP. A hash that exceeds the limit for values shows its head.
+//! already read and patch hashes over HTTP. If the object would exceed `max_value_bytes`, a read
+//! returns the hash's head instead.
 
 use std::{
     sync::Arc,
@@ -30,8 +31,9 @@ pub(crate) fn is_hash_head(entry: &Entry) -> bool {
     CollectionKind::of(entry.media_type.as_ref()) == Some(CollectionKind::Hash)
 }
 
-/// Returns whether retrying to assemble a paged hash is futile, because it is too large, too slow
-/// to read or too busy. Such a hash shows its head, so that it blocks neither listings nor the feed.
+/// Returns whether retrying to assemble a paged hash is futile, because it is too large, takes too
+/// long to read or changes too often. Listings and the change feed then return the head instead of
+/// the JSON object, so that one hash cannot block them.
 pub(crate) fn cannot_be_assembled(error: &ServiceError) -> bool {
     error.is_too_large_to_read()
         || matches!(

@@ -104,8 +104,9 @@ impl From<AppendElements> for AppendStep {
     }
 }
 
-/// Reads the elements from a cursor on. A cursor is a sort key and the number of elements with that
-/// sort key to skip, so it stays in place when other sort keys are added or removed.
+/// Reads one page of elements, starting at a cursor. A cursor consists of a sort key and the number
+/// of elements with that sort key to skip. Adding or removing elements with other sort keys
+/// therefore does not change the element that the cursor points to.
 pub(super) fn read_page(
     view: &mut TransactionView,
     key: &Key,

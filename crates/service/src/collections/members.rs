@@ -171,7 +171,7 @@ impl Collection {
         self.insert(view, self.len(), Element::packed(self.head.last_key + 1, &[field, value]))
     }
 
-    /// Returns a paged hash as a JSON object, or `None` if that would exceed the limit for values.
+    /// Returns a paged hash as a JSON object, or `None` if that would exceed `max_value_bytes`.
     ///
     /// # Errors
     /// See [`ViewError`].

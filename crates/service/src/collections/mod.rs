@@ -4,8 +4,8 @@
 //! the kind of collection. A small collection is stored *inline*, as JSON in its head. A large one
 //! is *paged*: its head names a counted B+tree whose *parts* are entries under a reserved prefix.
 //! Commands use only point reads and commit one batch, so no store needs to know about collections.
-//! One entry per element would write less, but a queue would then scan exactly where it has just
-//! deleted, and ranks would take linear time.
+//! Storing one entry per element would write less data. However, each pop from a queue would then
+//! scan over the tombstones of earlier pops, and finding an element by rank would take linear time.
 //!
 //! Every change rewrites the head, so the head's revision guards all parts. A transaction reads
 //! parts without conditions and validates only the head. It may therefore see parts of different

@@ -117,7 +117,8 @@ impl PagedElements<'_> {
         let mut tree = self.tree();
         tree.splice(self, range, cell.as_deref())?;
         self.head.length = tree.length;
-        // A trim also removes from an end, but it does not read the elements.
+        // Only pops benefit from reading ahead. Pops and trims both remove elements from one end,
+        // but only a pop has read them first.
         let has_read = std::mem::take(&mut self.view.has_read_large_element);
         let is_pop = has_read && cell.is_none() && (at_front || at_back);
         if is_pop && is_read_ahead_due && self.view.reads_locally() {

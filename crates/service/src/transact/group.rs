@@ -129,7 +129,8 @@ impl TransactionGroup {
             let GroupAttempt { jobs: ran, postponed, batch, torn, has_reached_limit: is_full } =
                 match self.pool_for(&view, jobs) {
                     None => GroupAttempt::run(view, std::mem::take(jobs)),
-                    // A small job must not wait for a thread because of the others.
+                    // These jobs are unrelated, so split the group. Otherwise a job that could run
+                    // on an async worker would wait for a thread that only the other jobs need.
                     Some(_) if self.is_combined => {
                         drop(view);
                         self.split(std::mem::take(jobs));
@@ -232,7 +233,8 @@ impl TransactionGroup {
             return Ok(None);
         }
         let keys = Vec::from_iter(keys);
-        // A cluster node has passed its read barrier in the attempt that is being validated.
+        // On a cluster node, the attempt that is being validated has already waited for a read
+        // barrier, so the node's local data is recent enough for this read.
         let is_local = service.store.capabilities().store_wide_order;
         match service
             .store

@@ -62,8 +62,8 @@ pub(super) struct TransactionJob {
     /// The keys that the latest attempt used.
     pub(super) usage: KeyUsage,
     pub(super) conflicts: u32,
-    /// Whether the job shares its keys with no other job of its group, for example because it has
-    /// exceeded a group's time limit.
+    /// Whether the job must not be grouped with other jobs that use its keys. This is set if the
+    /// job has exceeded a group's time limit, or if it must not see uncommitted writes.
     pub(super) is_slow: bool,
     /// Whether the job could not finish on an async worker.
     pub(super) needs_thread: bool,
@@ -134,8 +134,8 @@ impl GroupAttempt {
     /// Runs the jobs in order. A job that fails in the store, has waited too long or only reads one
     /// key gets its response immediately.
     pub(super) fn run(mut view: TransactionView, all: Vec<TransactionJob>) -> Self {
-        // The group holds the locks of all its jobs, so one slow job would delay keys that it does
-        // not use.
+        // Limit the time of a group with several jobs. The group holds the locks of all its jobs,
+        // so one slow job would also delay the clients that wait for the other jobs' keys.
         let (is_on_thread, inline_limit) =
             (view.is_on_thread(), Duration::from_millis(INLINE_TIME_MS_MAX));
         let group_limit =

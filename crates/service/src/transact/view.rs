@@ -405,10 +405,10 @@ impl TransactionView {
         self.change(key, Some(content))
     }
 
-    /// Checks that a value or an element of a collection is within the limit for values.
+    /// Checks that a value or an element of a collection does not exceed `max_value_bytes`.
     ///
     /// # Errors
-    /// Fails if it is not.
+    /// Fails if it is too large.
     pub const fn check_value_size(&self, bytes: usize) -> Result<(), ServiceError> {
         let limit = self.resources.value_bytes_max;
         if bytes > limit {
@@ -429,8 +429,9 @@ impl TransactionView {
         Ok(if bytes > INLINE_VALUE_BYTES_MAX { self.reserve(bytes)?.attach(value) } else { value })
     }
 
-    /// Accounts for a slot that admission control does not know about. A large value has its own
-    /// reservation.
+    /// Charges the memory budget for a slot that admission control has not reserved memory for,
+    /// such as an undeclared key or a part. A large value is not counted here, because it has its
+    /// own reservation.
     fn charge_slot(&mut self, value: Option<&Bytes>) -> Result<(), ServiceError> {
         let value_bytes = value.map(Bytes::len).filter(|bytes| *bytes <= INLINE_VALUE_BYTES_MAX);
         self.unreserved_bytes += ITEM_OVERHEAD_BYTES + value_bytes.unwrap_or(0);

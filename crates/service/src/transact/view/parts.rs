@@ -31,7 +31,8 @@ impl TransactionView {
         &self.resources.collections
     }
 
-    /// Returns whether collections may be created. See [`kvstore_storage::Store`].
+    /// Returns whether collections may be created. They may not while any node runs an older
+    /// version that would expose or delete their parts.
     #[must_use]
     pub fn supports_collections(&self) -> bool {
         self.resources.store.supports_collections()
@@ -66,7 +67,8 @@ impl TransactionView {
             return Ok(self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value));
         }
         if !self.resources.store.capabilities().common_snapshot {
-            // A new head may become visible before its parts, so each part needs a condition.
+            // A store without a common snapshot can make a new head visible before its parts.
+            // Validating the head is then not enough, so each part needs its own condition.
             return self.read_validated_part(key);
         }
         if let Some(cached) = self.part_cache.0.get(key) {
@@ -98,7 +100,8 @@ impl TransactionView {
         self.change(key, bytes.map(|bytes| TransactionValue { bytes, media_type: None, ttl }))
     }
 
-    /// Reads several parts from a remote store with one query, unless the first one is known.
+    /// Reads several parts from a remote store into the cache with one query. It stops before the
+    /// first part that the transaction has already cached or written.
     pub(crate) fn prefetch_parts(&mut self, keys: impl Iterator<Item = Key>) {
         let store = &self.resources.store;
         if self.reads_locally || !store.capabilities().common_snapshot {
