@@ -112,9 +112,9 @@ impl Ancestry<'_> {
 /// Checks whether the data directory of a stopped store is stale, and returns the archived writes
 /// that follow the store's last record, `end`.
 ///
-/// If the store was restored and has not archived anything since, the comparison starts from its
-/// restore point, `restored`, instead. However, if that restore deliberately abandoned the later
-/// writes, the comparison still starts from `end`.
+/// For a restored store that has not archived anything yet, this returns the writes that follow its
+/// restore point, `restored`. That does not apply if the restore deliberately abandoned those
+/// writes.
 ///
 /// # Errors
 /// Returns an error if the archive cannot be listed.

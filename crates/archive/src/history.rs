@@ -336,6 +336,7 @@ impl<'a> ArchivedHistory<'a> {
     }
 }
 
+/// Returns the time that is `duration` before `time`. The subtraction saturates.
 pub(crate) fn minus(time: Timestamp, duration: Duration) -> Timestamp {
     Timestamp::from_micros(
         time.as_micros().saturating_sub(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)),

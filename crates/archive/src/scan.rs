@@ -80,9 +80,10 @@ impl ArchiveScan {
     }
 
     /// Deletes the given snapshots, then the other given objects, and then the files that only
-    /// those snapshots used. Also deletes the leftover files of interrupted operations, which are
-    /// the unused files in claims written before `claimed_before`. Returns the number of deleted
-    /// objects.
+    /// those snapshots used. Returns the number of deleted objects.
+    ///
+    /// This also cleans up after interrupted operations. If a claim was written before
+    /// `claimed_before`, the files that it lists are deleted unless a manifest uses them.
     pub(crate) async fn delete(
         &self,
         archive: &ArchiveHandle,

@@ -115,9 +115,10 @@ pub(crate) enum SelectionError<'a> {
     AmbiguousPointInTime(HistoryId, HistoryId),
     BeforeFirstSnapshot,
     AfterLastRevision,
-    /// The requested revision is probably a Unix time that was passed by mistake. It looks like a
-    /// recent Unix time, and it falls in a range of revisions that an earlier restore skipped, more
-    /// than `REVISIONS_PER_SYNC_MAX` after the preceding write.
+    /// The requested revision is probably a Unix time that was passed by mistake. A restored store
+    /// skips a large range of revisions, and this revision is in such a range, because it exceeds
+    /// the preceding write's revision by more than `REVISIONS_PER_SYNC_MAX`. It also looks like a
+    /// recent Unix time.
     SkippedRevision,
     /// The requested point is in a marked gap, or after a gap but before the next snapshot.
     InGap,
@@ -188,9 +189,9 @@ pub(crate) fn select<'a>(
         }
     }
     let target = require_reachable(*target, Some(at))?;
-    // An older history can yield the same target record merely because the records that follow it
-    // in that history are missing. The requested point may be among those missing records, so the
-    // request is ambiguous.
+    // Two histories that yield the same target record do not necessarily agree. If records are
+    // missing directly after the target in the older history, the requested point may be among
+    // them, so the request is ambiguous.
     let ends_at_hole = |other: &&RestoreEndRecord<'_>| {
         matches!(
             require_reachable(**other, Some(at)),

@@ -93,8 +93,9 @@ pub(crate) fn catch_up(
     }
 }
 
-/// Returns this node's URL from its stored membership. After a failed `recover`, the membership
-/// lists the node under a different ID.
+/// Returns this node's URL from its stored membership. A failed `recover` can leave a single-node
+/// membership that lists this node under a different ID. Such a membership has no log ID, and its
+/// only node is used regardless of `id`.
 pub(crate) fn own_url(state: &StateMachine, id: u64) -> Option<String> {
     let members = state.membership();
     let own = members.nodes().find(|(member, _)| **member == id || members.log_id().is_none());
@@ -122,7 +123,8 @@ pub(crate) fn convert_to_single_node_cluster(
     let RecordId { number, incarnation } = replica.applied();
     let mut record = replica.noop_record();
     record.meta.extend(meta);
-    // Skip ahead, because the lost nodes may have issued later revisions that clients still hold.
+    // Skip a large range of revisions, because the lost nodes may have issued later revisions that
+    // clients still hold.
     if !mutant::is_enabled("recovers-without-a-skip") {
         record.position.revision.0 =
             record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);

@@ -1,5 +1,8 @@
 //! Carries opaque requests from a follower to the leader's service tier, and their responses back.
 //!
+//! A request's topic selects the part of the service tier that handles it, such as Redis commands.
+//! The service tier produces the response, and the leader wraps that response in a reply:
+//!
 //! ```text
 //! request   the body; the message kind is `FORWARD` plus the topic
 //! reply     `DECLINED`, `UNANSWERED` or `HANDLED`
@@ -30,8 +33,8 @@ const DECLINED: u8 = 0;
 const HANDLED: u8 = 1;
 const UNANSWERED: u8 = 2;
 
-/// How long the leader waits for a response. A transaction may wait for 10 seconds and run for 5
-/// seconds before its commit starts.
+/// How long the leader waits for its service tier to respond. A transaction may wait for 10 seconds
+/// and run for 5 seconds before its commit starts.
 const RESPONSE_WAIT_MAX: Duration =
     Duration::from_millis(20_000 + QUEUE_WAIT_MS_MAX + COMMIT_WAIT_MS_MAX);
 /// How long a follower waits for the leader's reply, which includes the transfer of both messages.

@@ -1,10 +1,13 @@
 //! A cluster of nodes that each run an engine, agree on one log through Raft, and apply that log.
 //!
-//! The leader evaluates a commit group in the same way as a single node, and replicates the
-//! resulting `CommitRecord` unchanged. Only one record is in flight at a time, and no in-memory
-//! state changes until it is applied, so a rejected record needs no rollback. Any node can serve
-//! any client. It forwards writes to the leader, and a read waits until the node has applied
-//! everything that was committed before the read began.
+//! The leader processes writes in the same way as a single node. It collects them into a commit
+//! group and evaluates the group, which means that it checks the preconditions and computes the
+//! changes. It then replicates the resulting `CommitRecord` unchanged. Only one record is in flight
+//! at a time, and no in-memory state changes until it is applied, so a rejected record needs no
+//! rollback.
+//!
+//! Any node can serve any client. It forwards writes to the leader, and a read waits until the node
+//! has applied everything that was committed before the read began.
 //!
 //! This crate builds on the engine of `kvstore-embedded` through [`kvstore_embedded::replication`].
 //! `open.rs` starts a node.

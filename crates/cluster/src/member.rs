@@ -71,7 +71,8 @@ pub(crate) struct LocalMember<E: Replica> {
     pub(crate) changing_voters: tokio::sync::Mutex<()>,
     /// The last leader whose log was checked for a fork (`divergence.rs`).
     pub(crate) checked_leader: Mutex<Option<RaftVote>>,
-    /// Set while no responding majority has enough disk space. Only deletes are accepted then.
+    /// Set while low disk space leaves too few responding voters to form a majority. Only deletes
+    /// are accepted then.
     pub(crate) quorum_shortage: Mutex<Option<DiskShortage>>,
     /// The memory budget for in-flight data.
     pub(crate) budget: Budget,
@@ -191,8 +192,9 @@ impl<E: Replica> LocalMember<E> {
         let _ = timeout(CATCH_UP_MAX, applied.wait_for(|applied| *applied >= count)).await;
     }
 
-    /// Changes the reason of `error` to `NoMajority` if no quorum has replied recently. The
-    /// committer cannot distinguish a lost quorum from a slow disk.
+    /// Changes the reason of `error` to `NoMajority` if no quorum has replied recently. The engine
+    /// only sees that its commit is taking long, so it cannot distinguish a lost quorum from a slow
+    /// disk.
     fn attribute_to_quorum_loss(&self, error: StoreError) -> StoreError {
         let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;
         match error.rejection_reason() {

@@ -320,7 +320,9 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn may_collect_garbage(&self) -> bool {
-        // The expiry sweeper runs as long as the writer, and a cluster's clock never moves back.
+        // Only the leader collects garbage, just as only the leader deletes expired keys. Unlike a
+        // standalone node, it needs no check of the clock. A cluster's clock never moves back, so
+        // an expired key stays expired.
         self.member.local_writer().is_some()
     }
 

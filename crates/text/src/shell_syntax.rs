@@ -3,8 +3,9 @@
 
 use std::{fmt, path::Path};
 
-/// Syntax that a shell would have expanded or removed. It is displayed as a predicate, such as "is
-/// enclosed in quotes", and never includes the text, which may be a secret.
+/// Syntax that a shell would have expanded or removed. Its `Display` output completes a sentence
+/// about a setting, as in "is enclosed in quotes". The output never includes the setting's value,
+/// which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShellSyntax {
     /// `~` or `~/path`.

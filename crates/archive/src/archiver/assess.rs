@@ -253,9 +253,10 @@ async fn delete_expired(
 /// This function therefore only returns the current time once the archiver has run for
 /// `CLOCK_TRUST_DELAY`.
 ///
-/// Before then, it takes a time from the archive: the latest upload time in `own` that is at least
-/// `CLOCK_TRUST_DELAY` before the newest upload. This fallback lets a server that never runs for
-/// `CLOCK_TRUST_DELAY` still delete the objects that had expired during its previous run.
+/// Before then, it takes an upload time from this store's history, `own`. The uploads of the last
+/// `CLOCK_TRUST_DELAY` in that history may also have a wrong time, so it uses the latest upload
+/// before them. This fallback lets a server that never runs for `CLOCK_TRUST_DELAY` still delete
+/// the objects that had expired during its previous run.
 fn trusted_now(context: &ArchiverContext, own: &ArchivedHistory<'_>) -> Option<Timestamp> {
     let clock = &context.options.clock;
     let now = clock.now().min(clock.wall());

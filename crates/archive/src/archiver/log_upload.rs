@@ -61,10 +61,10 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
                     return;
                 }
             }
-            // If there is no snapshot yet, delay the first log upload by one period, which gives a
-            // small store time to upload its snapshot first. Otherwise, a crash could leave a
-            // location that contains only log objects. Such a location looks used, but nothing can
-            // be restored from it.
+            // If there is no snapshot yet, delay the first log upload by the usual time between
+            // uploads, which gives a small store time to upload its snapshot first. Otherwise, a
+            // crash could leave a location that contains only log objects. Such a location looks
+            // used, but nothing can be restored from it.
             let last = last_upload.or(status.base.is_none().then_some(started));
             let has_full_object =
                 written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;

@@ -190,12 +190,13 @@ fn find_cursor(
             *latest = object;
         }
     }
-    // The store also suggests records from which to resume, called resume points. A cursor needs a
-    // position as well as a record, so take the position from the name of the object that contains
-    // the resume point. That is the position of the object's last record, so it is only approximate
-    // if the resume point is in the middle of the object. In a cluster, a record in the middle of
-    // an object may have no position at all, but a cluster only resumes from the last record of an
-    // object.
+    // The store's resume points are candidates too. A resume point is only a record ID, but a
+    // cursor also needs a position. Use the position in the name of the object that contains the
+    // resume point.
+    //
+    // That position belongs to the object's last record, so it is approximate for a resume point in
+    // the middle of the object. In a cluster, such a record may have no position at all, but a
+    // cluster's resume point is always the last record of an object.
     let object_containing = |point: RecordId| {
         objects.iter().filter(|object| object.covers(point)).min_by_key(|object| object.last.number)
     };

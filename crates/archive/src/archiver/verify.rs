@@ -170,9 +170,10 @@ async fn compare(
 }
 
 /// Checks the log objects that were uploaded under this store's name since the last verification.
-/// They must form an unbroken chain from the last archived record back to the last verified object.
-/// A new object outside that chain comes from another server, unless this store contains the
-/// object's last record.
+///
+/// This follows the chain of objects backward, from the last archived record to the last verified
+/// object. If the chain is broken, an object is missing. If a new object is not part of the chain
+/// and this store lacks its last record, another server uploaded it.
 async fn compare_own_log(
     context: &ArchiverContext,
     store: &Arc<str>,

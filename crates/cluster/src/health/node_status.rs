@@ -42,8 +42,8 @@ pub(crate) struct NodeStatus {
     pub(crate) term: u64,
     /// The node's system clock.
     pub(crate) wall: Timestamp,
-    /// The node's position after its applied entries. Nodes with message version 2 compare it with
-    /// their own.
+    /// The revision and timestamp that the node's applied entries have reached. Nodes with message
+    /// version 2 compare them with their own.
     pub(crate) position: Position,
     /// The last committed entry that the node has on disk, if known.
     pub(crate) durable: Option<LogId>,

@@ -55,16 +55,16 @@ impl<E: Replica> LocalMember<E> {
             .map(|contact| &contact.node)
             .filter(|node| node.cluster == cluster || cluster == 0);
         self.record_log_ends(members.clone());
-        // While there is no usable leader, also adopt the durable log positions that the other
-        // nodes report for their peers. This node sends each voter its position in vote requests,
-        // so a voter whose log was rolled back can detect that it has lost entries.
+        // While there is no usable leader, also adopt the log ends that the other nodes have
+        // recorded for their peers. A vote request from this node includes the recipient's recorded
+        // log end, so a voter whose log was rolled back can detect that it has lost entries.
         let reports = members
             .clone()
             .filter(|node| node.eligibility < LeaderEligibility::Excluded)
             .flat_map(|node| &node.peers);
         reports
             .filter(|peer| peer.id != self.id && !self.is_ready())
-            .for_each(|peer| self.log_ends.raise(peer.id, peer.durable));
+            .for_each(|peer| self.log_ends.advance(peer.id, peer.durable));
         let applied = members
             .filter(|node| node.eligibility < LeaderEligibility::Excluded)
             .map(|node| node.applied);
@@ -101,9 +101,9 @@ impl<E: Replica> LocalMember<E> {
         self.clock.correct(&readings, Instant::now());
     }
 
-    /// Reports a disk shortage if every majority of the responding voters includes a node that is
-    /// low on disk space. Further puts would fill that disk, and then not even deletes could
-    /// commit.
+    /// Reports a disk shortage if some voters are low on disk space and the other responding voters
+    /// do not form a majority. Further puts would fill a disk that the quorum needs, and then not
+    /// even deletes could commit.
     fn quorum_disk_shortage(&self, contacts: &[Arc<MemberContact>]) -> Option<DiskShortage> {
         let voters = self.voters();
         let responding =

@@ -302,9 +302,9 @@ impl<E: Replica> LocalMember<E> {
             .copied()
             .filter(|id| Some(*id) != removed)
             .collect();
-        // A node with corrupt data counts toward the majority of the current voters. It still
-        // acknowledges entries for a while, which may be long enough to commit the replacement of
-        // another node.
+        // A node with corrupt data counts toward the majority of the current voters, but not toward
+        // the majority of the resulting voters. Such a node still acknowledges entries for a while,
+        // which may be long enough to commit this change.
         let sets =
             current.iter().map(|voters| (voters, Some(StoreState::Corrupt))).chain([(&next, None)]);
         for (voters, tolerated) in sets {

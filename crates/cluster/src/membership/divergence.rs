@@ -124,7 +124,8 @@ impl<E: Replica> LocalMember<E> {
     }
 
     /// The leader's side of [`Self::check_leader`]. The reply is empty if this node cannot confirm
-    /// that it is still the leader, because a later leader may then have committed the entry.
+    /// that it is still the leader. A former leader can lack an entry that its successor committed,
+    /// and reporting that would raise a false alarm.
     pub(crate) async fn handle_entry_check(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
         let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
         // Nodes of message version 2 send no term.
@@ -160,9 +161,9 @@ impl<E: Replica> LocalMember<E> {
         }))
     }
 
-    /// Returns the last committed entry that this node has on disk. Returns `None` while the
-    /// committed and the flushed entry have different terms, because they may then belong to
-    /// different logs.
+    /// Returns the last committed entry that this node has on disk. Returns `None` while the last
+    /// committed entry and the last flushed entry have different terms, because the disk may then
+    /// still hold entries that a new leader has overwritten.
     pub(crate) fn last_durable_entry(&self) -> Option<LogId> {
         let committed = self.raft.metrics().borrow_watched().local_committed?;
         let flushed = self.raft.watch_log_progress().get()?.last_log_id?;
@@ -174,7 +175,7 @@ impl<E: Replica> LocalMember<E> {
         members
             .map(|node| (node.id, node.durable))
             .chain([(self.id, self.last_durable_entry())])
-            .for_each(|(id, end)| self.log_ends.raise(id, end));
+            .for_each(|(id, end)| self.log_ends.advance(id, end));
     }
 
     /// Returns the last entry that this node has and knows to be committed.

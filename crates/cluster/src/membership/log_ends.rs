@@ -46,7 +46,7 @@ impl LogEnds {
         self.ends.lock().get(&id).copied()
     }
 
-    pub(crate) fn raise(&self, id: u64, end: Option<LogId>) {
+    pub(crate) fn advance(&self, id: u64, end: Option<LogId>) {
         if let Some(end) = end {
             self.ends.lock().entry(id).and_modify(|known| *known = end.max(*known)).or_insert(end);
         }

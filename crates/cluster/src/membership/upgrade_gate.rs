@@ -1,5 +1,6 @@
-//! Enables collections once every member runs a version that supports them. An older node would
-//! list their parts as ordinary keys, delete them, or rename a head without updating its tree.
+//! Enables collections once every member runs a version that supports them. A collection is stored
+//! as a head entry under its key and a tree of internal entries, called parts. An older node would
+//! list the parts as ordinary keys, delete them, or rename a head without updating its tree.
 //!
 //! The leader commits a metadata record, which older versions store without interpreting it. A node
 //! that applies the record raises the format of its data directory (`state_machine.rs`) and rejects
@@ -56,7 +57,7 @@ impl<E: Replica> LocalMember<E> {
     async fn try_enable_collections(&self, writer: &EngineWriter<E>) {
         if !self.supports_collections()
             && self.oldest_version() >= Some(COLLECTIONS_VERSION)
-            && self.commit_time(writer, &[(COLLECTIONS_META_KEY, &[1])]).await.is_some()
+            && self.commit_current_time(writer, &[(COLLECTIONS_META_KEY, &[1])]).await.is_some()
         {
             tracing::info!(
                 "every member supports collections, so they are now enabled and older versions \

@@ -115,8 +115,9 @@ impl<E: Replica> LocalMember<E> {
         };
         let purgeable_end =
             log.oldest_files_while(|file| !inputs.retains(file)).map_or(0, |file| file.end);
-        // Request a snapshot even if there is nothing to purge yet, because once the disk is full,
-        // the state machine blocks and cannot register one.
+        // Raft only purges entries that a snapshot covers. Request the snapshot in advance, even if
+        // there is nothing to purge yet, because a full disk blocks the state machine, which then
+        // cannot register a snapshot.
         let end = purgeable_end.min(self.snapshot_until(inputs.persisted.max(purgeable_end)).await);
         if let Some(last) =
             end.checked_sub(1).filter(|last| log.purged().is_none_or(|purged| purged.index < *last))
@@ -131,7 +132,8 @@ impl<E: Replica> LocalMember<E> {
         let (log_bytes, min_free_bytes) = (log.stats().bytes(), self.engine.min_free_bytes());
         let (free_bytes, used_bytes) =
             disk.map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.used_bytes));
-        // A disk quota cannot be queried, so free a fixed amount after a rejected write.
+        // A disk quota can reject writes even though the file system reports free space. The quota
+        // cannot be queried, so free a fixed amount after a rejected write.
         let after_rejection_bytes = if log.is_full() || self.engine.last_write_shortage().is_some()
         {
             reserve::RUNNING_BYTES

@@ -123,7 +123,8 @@ impl CommitLog for QuorumLog {
         let (raft, runtime) = self.raft.get().ok_or(EngineError::NotLeader)?;
         let evaluated_on = state.position();
         if record.position == evaluated_on {
-            // Advance the timestamp so that each record is proposed at a unique position.
+            // Nodes detect divergence by comparing positions (`RaftProposal::evaluated_on`), so
+            // every record must change the revision or the timestamp.
             record.position.stamp = record.position.stamp.next();
         }
         // The log keeps entries in memory for lagging followers. Copy the values so that those

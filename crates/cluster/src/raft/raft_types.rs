@@ -34,8 +34,8 @@ pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 /// The changes made by one commit group on the leader.
 #[derive(Clone)]
 pub(crate) struct RaftProposal {
-    /// The position of the state against which the group was evaluated. A node whose state is at
-    /// any other position has diverged.
+    /// The leader's revision and timestamp when it computed these changes. A node that reaches this
+    /// entry with a different revision or timestamp has diverged.
     pub(crate) evaluated_on: Position,
     /// The encoded record headers, as they are written to the log and sent to other nodes.
     pub(crate) headers: Bytes,

@@ -100,21 +100,21 @@ impl<E: Replica> LocalMember<E> {
     }
 
     /// Returns the number of committed entries that a read must wait for, or `None` if this node is
-    /// not the leader. If a key is due to expire, this first commits an entry that advances the
-    /// store clock, and the result includes that entry.
+    /// not the leader. If a key is due to expire, this first commits an entry with the current
+    /// time, and the result includes that entry.
     pub(crate) async fn read_index(&self) -> Option<u64> {
         let (writer, committed) = self.confirm_leadership().await?;
         if writer.time.now() < self.state.next_expiry() {
             return Some(committed);
         }
-        // Only log entries advance the store clock, so that all nodes agree on which keys have
-        // expired.
-        self.commit_time(&writer, &[]).await.map(|ticked| ticked.max(committed))
+        // Reads compare expiration times with the timestamp of the last applied entry, so that all
+        // nodes agree on which keys have expired.
+        self.commit_current_time(&writer, &[]).await.map(|ticked| ticked.max(committed))
     }
 
-    /// Commits an entry that advances the store clock and stores `meta`, without using a revision.
+    /// Commits an entry that carries the current time and stores `meta`, without using a revision.
     /// Returns the number of applied entries, or `None` if the commit failed.
-    pub(crate) async fn commit_time(
+    pub(crate) async fn commit_current_time(
         &self,
         writer: &EngineWriter<E>,
         meta: &'static [(&str, &[u8])],

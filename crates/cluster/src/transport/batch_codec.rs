@@ -102,7 +102,8 @@ pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<WriteBatch> {
         Ok(Item { key, mutation, condition })
     })?;
     let batch = match idempotency {
-        // This may be the commit of a transaction, which can be longer than a client's batch.
+        // This may be the commit of a transaction, which can have more items than `WriteBatch::new`
+        // allows.
         None => WriteBatch::last_of_each(items),
         Some((key, hash)) => WriteBatch::new(items, Some(key)).map(|batch| batch.for_request(hash)),
     };

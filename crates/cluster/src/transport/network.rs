@@ -122,7 +122,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         let reply = messages::decode_append_reply(&reply).map_err(invalid_reply)?;
         if matches!(reply, AppendEntriesResponse::Success) {
             log.followers().record_accepted(self.id, &request);
-            log_ends.raise(
+            log_ends.advance(
                 self.id,
                 request
                     .entries

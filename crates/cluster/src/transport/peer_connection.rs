@@ -186,8 +186,8 @@ impl PeerConnection {
         self.state.closed.cancelled().await;
     }
 
-    /// Returns the purpose for which the dialing end has offered to serve calls over this accepted
-    /// connection, if it has.
+    /// Returns the purpose of an accepted connection, or `None` until the dialing end has offered
+    /// to serve calls over it.
     pub(crate) fn offered_for(&self) -> Option<u8> {
         self.state.offered_purpose.get().copied()
     }

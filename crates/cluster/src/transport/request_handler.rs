@@ -143,11 +143,14 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    /// Resolves if a heartbeat can be acknowledged without waiting for Raft, which replies only
-    /// after all pending entries have been synced. Without this shortcut, a slow disk on one of the
-    /// nodes that the leader needs for a quorum would make the leader lose its lease. This node's
-    /// vote is read in Raft's own task after the heartbeat has arrived, so the heartbeat is not
-    /// acknowledged if this node has already voted in a later term.
+    /// Completes if a heartbeat can be acknowledged without Raft's reply, and otherwise waits
+    /// forever.
+    ///
+    /// Raft replies only after all pending entries have been synced. Without this shortcut, a slow
+    /// disk on a node that the quorum needs would make the leader lose its lease.
+    ///
+    /// The heartbeat must not be acknowledged if this node has already voted in a later term. The
+    /// vote is therefore read in Raft's own task, after the heartbeat has arrived.
     async fn wait_for_early_heartbeat_ack(&self, vote: RaftVote, previous: Option<LogId>) {
         tokio::time::sleep(self.timing.heartbeat() / 16).await;
         let flushed = self.raft.watch_log_progress().get();

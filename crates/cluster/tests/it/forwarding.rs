@@ -81,7 +81,8 @@ impl PendingForward {
     }
 }
 
-/// The steps are repeated until they succeed, because a stalled machine closes peer connections.
+/// Each step is repeated until it succeeds, because peer connections time out if the machine that
+/// runs the test stalls.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_requests_report_their_outcome_and_do_not_wait_for_each_other() {
     let mut cluster = ForwardingCluster::start().await;
@@ -143,7 +144,8 @@ async fn only_the_leader_collects_garbage_and_it_declines_requests_without_a_rec
     }
 }
 
-/// Returns the size of the largest page of changes that follows the start of the test.
+/// Reads the change feed from `query.after` to its end, and returns the number of events in the
+/// largest page.
 async fn largest_feed_page(store: &dyn Store, mut query: FeedQuery) -> usize {
     let mut largest = 0;
     loop {

@@ -163,7 +163,8 @@ async fn startup_error_with_older_database(
     harness.start_with(0, &change).await;
     let cursor = harness.node(0).changes_end().await.expect("a cursor");
     harness.write(0, "key", "new").await;
-    // Shutting down flushes the write to SST files, and starting up closes its log file.
+    // The shutdown flushes the write to SST files. The startup begins a new log file, so the file
+    // that contains the write can be purged.
     harness.stop(0).await;
     harness.start_with(0, &change).await;
     harness.write(0, "later", "1").await;

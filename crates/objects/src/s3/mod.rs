@@ -40,8 +40,8 @@ const RETRIES: RetryConfig = RetryConfig {
         base: 2.0,
     },
     max_retries: 4,
-    // The library also resumes an interrupted download only within this time, so it must be longer
-    // than any download.
+    // This timeout must be longer than any download, because the library does not resume an
+    // interrupted download once the timeout has elapsed.
     retry_timeout: Duration::from_secs(24 * 3600),
 };
 

@@ -119,9 +119,9 @@ impl RequestSigner {
             let Some(other) =
                 error_response.other_region().filter(|_| may_change_region).map(str::to_owned)
             else {
-                // If the credentials are limited to a path, the request from `find_region` gets a
-                // 403 even in the correct region. Remember a region that the server named, even
-                // though the request failed.
+                // If the server redirected this request to another region, remember that region
+                // even after a 403. Otherwise `find_region` would fail for credentials that are
+                // limited to a path, because its request gets a 403 even in the correct region.
                 if parts.status == StatusCode::FORBIDDEN && region != self.endpoint.initial_region()
                 {
                     self.region.get_or_init(|| region.clone());

@@ -138,7 +138,8 @@ impl LogContents {
             self.clear_locations();
             self.purged = previous;
         } else if next < self.purged.next_index() {
-            // The oldest file begins with entries that a later record truncates.
+            // At startup, `purged` is first set to the entry before the oldest file. A later record
+            // can truncate the log to an even earlier entry, and the log then starts there.
             self.purged = previous;
         }
         while self.recent.back().is_some_and(|entry| entry.log_id.index >= next) {
@@ -234,7 +235,8 @@ impl LogContents {
         (self.first(), self.last.next_index())
     }
 
-    /// Returns the index of the first entry. It may be greater than 0 even if nothing was purged.
+    /// Returns the index of the first entry. If nothing was purged, this is the index of the first
+    /// entry that was appended, which need not be 0.
     pub(super) fn first(&self) -> u64 {
         let found = self
             .locations

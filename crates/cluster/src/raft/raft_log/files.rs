@@ -85,8 +85,9 @@ impl LogFiles {
     }
 }
 
-/// Returns whether a record contains values for entries in `range`. The record's values have not
-/// been loaded yet, so decoding fails only if such an entry needs them or if the record is corrupt.
+/// Returns whether a record's values must be loaded to read the entries in `range`. It finds out by
+/// decoding the record without its values, which fails only if one of those entries has values or
+/// the record is corrupt.
 fn has_values_of(record: &RawWalRecord, range: &Range<u64>) -> bool {
     decode(record, range).is_err()
 }

@@ -252,8 +252,9 @@ async fn redundant_snapshot_is_acknowledged_only_after_log_sync() {
     assert_eq!(with_timeout(install).await, Ok(leader(1)));
 }
 
-/// If a snapshot is queued behind a log write, openraft applies the entries in its log. Raft must
-/// therefore not receive a snapshot while a log write is in progress.
+/// If a snapshot is queued behind a log write, openraft applies entries from its log that may never
+/// have been committed. Raft must therefore not receive a snapshot while a log write is in
+/// progress.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_entries_are_not_applied_before_a_snapshot() {
     let dirs = [0; 2].map(|_| TempDir::new().expect("a directory"));
@@ -340,7 +341,8 @@ async fn watchers_cannot_read_an_entry_that_an_earlier_version_skipped() {
     let node = TestFollower::start(dir.path()).await;
     node.commit(1, vec![delete(1, 0, "first", 0)]).await;
     let cursor = node.feed.end();
-    // The stored list of skipped entries starts with the index from which it is complete.
+    // The first number is the index from which skipped entries were tracked. The remaining numbers
+    // are the indexes of the skipped entries.
     let record = CommitRecord {
         meta: vec![("passed-over".into(), vec![0, 1])],
         ..node.engine.noop_record()
