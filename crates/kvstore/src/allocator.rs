@@ -1,11 +1,11 @@
 //! Installs mimalloc as the allocator for the whole process, including RocksDB, and configures how
 //! quickly it returns freed memory to the OS.
 //!
-//! Large blocks are usually freed by a different thread than the one that allocated them. For
-//! example, a RocksDB flush frees the memory that the commit thread allocated. Version 2 of
-//! mimalloc defers such a free to the owning thread, which only processes deferred frees on every
-//! hundredth page allocation. That is too late for blocks of several megabytes. Version 3 frees
-//! them immediately.
+//! kvstore needs version 3 of mimalloc, because large blocks are usually freed by a different
+//! thread than the one that allocated them. For example, a RocksDB flush frees the memory that the
+//! commit thread allocated. Version 3 frees such a block immediately. Version 2 defers the free to
+//! the owning thread, which only processes deferred frees on every hundredth page allocation. That
+//! is too late for blocks of several megabytes.
 
 use std::ffi::{c_int, c_long};
 

@@ -93,8 +93,9 @@ impl ServerArgs {
         Ok(Client::with_options(&self.url, &options).map_err(explain)?.with_retries(retries))
     }
 
-    /// Names the cause if the URL or the token is not what the user meant to pass. Otherwise, the
-    /// command would only report an unknown host or an invalid token.
+    /// Reports unexpanded shell syntax in the URL or the token, and invisible characters in the
+    /// token. Without this check, the command would only report an unknown host or an invalid
+    /// token.
     fn check_shell_syntax(&self) -> anyhow::Result<()> {
         if let Some(syntax) = ShellSyntax::find(&self.url) {
             bail!("the server's URL (--url, KVSTORE_URL) {syntax}; {}", syntax.advice());

@@ -135,8 +135,9 @@ impl GetCommand {
         Ok(Exit::Ok)
     }
 
-    /// Returns whether the key holds a collection. A raw value has no media type, so the entry is
-    /// read again if the value could belong to a collection.
+    /// Returns whether the key holds a collection. Only the media type identifies a collection, and
+    /// a raw read does not return it. If `value` looks like a collection, this function therefore
+    /// reads the entry again to get its media type.
     async fn is_collection(
         &self,
         client: &Client,

@@ -49,10 +49,10 @@ pub(super) struct ImportCommand {
     /// Input format [default: detected from the content]
     ///
     /// The CSV importer skips empty rows. With a warning, it also skips repeated headers and up to
-    /// nine titles above the header, but it rejects a row there that looks like data. It always
-    /// trims spaces around keys. It trims other cells only if the header is also padded with
-    /// spaces. It treats an `expires_at` without a time zone as UTC and warns about it. Ambiguous
-    /// dates such as `01/02/2026` are rejected.
+    /// nine title rows above the header. A row above the header that looks like data is rejected.
+    /// The importer always trims spaces around keys. It trims other cells only if the header is
+    /// also padded with spaces. It treats an `expires_at` without a time zone as UTC and warns
+    /// about it. Ambiguous dates such as `01/02/2026` are rejected.
     #[arg(long, value_name = "FORMAT", help_heading = "Input options")]
     format: Option<ImportFormatArg>,
 
@@ -61,7 +61,7 @@ pub(super) struct ImportCommand {
 
     /// Store strings that contain valid JSON as JSON values
     #[arg(long = "json", help_heading = "Input options")]
-    finds_documents: bool,
+    parses_json_strings: bool,
 
     /// Import the keys of this Redis server instead of a file
     ///
@@ -92,9 +92,9 @@ pub(super) struct ImportCommand {
     /// Resume an interrupted import from its state file
     ///
     /// An import records its progress in `FILE.import-state` and deletes that state file when it
-    /// finishes. Without the state file, `--resume` imports everything again. With it, idempotency
-    /// keys ensure that no batch is applied twice. Entries keep their `expires_at` time, and those
-    /// that expire before they are imported are skipped.
+    /// finishes. If the state file exists, idempotency keys ensure that no batch is applied twice.
+    /// If it is missing, `--resume` imports everything again. Entries keep their `expires_at` time,
+    /// and those that expire before they are imported are skipped.
     #[arg(long)]
     resume: bool,
 
@@ -172,7 +172,7 @@ impl ImportCommand {
                 ImportFormatArg::Csv => ImportFormat::Csv,
             }),
             rows: (&self.rows).into(),
-            detects_documents: self.finds_documents,
+            detects_documents: self.parses_json_strings,
             from_redis: self.from_redis.clone(),
             pattern: self.pattern.clone(),
             ca_file: self.server.ca_file().map(Path::to_owned),

@@ -135,7 +135,7 @@ async fn serve_store(
         }
     };
     let mut serve_options = serve_options(settings);
-    // Reserve the other half of the connections for short requests.
+    // Limit watchers to half of the connections, so that the rest remain free for short requests.
     let watchers_max = serve_options.connections.max() / 2;
     let limits = ServiceLimits {
         value_bytes_max: settings.max_value_bytes,
@@ -272,8 +272,8 @@ fn spawn_token_refresh(settings: &ServerSettings, service: &Service, stop: &Canc
     }
 }
 
-/// Stops the server after a shutdown signal. If a load balancer probes this node, first waits for
-/// the load balancer to take the node out of rotation.
+/// Stops the server after a shutdown signal. If a load balancer probes this node, the server keeps
+/// serving for half of `drain`, so that the load balancer can take it out of rotation.
 async fn stop_after_signal(
     shutdown: &CancellationToken,
     app: &HttpApp,

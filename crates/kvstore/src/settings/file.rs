@@ -15,7 +15,8 @@ use serde_json::Value as RawSetting;
 
 use super::{ServerSettings, unexpanded::shell_syntax_tip};
 
-/// Reads the settings from a file. `expand_paths` installs the parser for paths.
+/// Reads the settings from a file. The values are parsed with a clap command, and `expand_paths`
+/// configures how that command handles shell syntax in paths.
 ///
 /// # Errors
 /// Returns an error that names the file, the line and the invalid setting.

@@ -226,21 +226,20 @@ pub(crate) struct ServerSettings {
     #[arg(help_heading = LIMITS)]
     pub(crate) max_value_bytes: usize,
 
-    /// Size beyond which a Redis write splits a hash with more than 8 fields into pages, or 0 for
-    /// never
+    /// Size in KiB above which a Redis write splits a hash into pages, or 0 to never split hashes
     ///
-    /// Writing one field of a paged hash does not rewrite the others. HTTP still shows the hash as
-    /// one JSON object.
+    /// Only hashes with more than 8 fields are split. Writing one field of a paged hash does not
+    /// rewrite the others. HTTP still shows the hash as one JSON object.
     #[arg(long, env = "KVSTORE_HASH_DOCUMENT_MAX_KB", value_name = "KIB", default_value_t = limits::HASH_DOCUMENT_KB_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) hash_document_max_kb: usize,
 
-    /// Size of the pages of collections, which tests reduce to get deep trees
+    /// Page size of a collection's B+tree (tests use small pages to get deep trees)
     #[arg(long, env = "KVSTORE_COLLECTION_PAGE_BYTES", value_name = "BYTES", hide = true, help_heading = LIMITS)]
     #[arg(value_parser = clap::value_parser!(u16).range(64..=16_384))]
     pub(crate) collection_page_bytes: Option<u16>,
 
-    /// Time between two rounds of the garbage collector, which tests reduce
+    /// Interval between garbage collector runs (tests use a short one)
     #[arg(long, env = "KVSTORE_COLLECT_EVERY_MS", value_name = "MS", hide = true, help_heading = LIMITS)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) collect_every_ms: Option<u32>,

@@ -22,7 +22,8 @@ use kvstore_text::ShellSyntax;
 /// The settings that are stored as strings because they are not always paths.
 const STRING_PATHS: [&str; 2] = ["archive", "postgres_sslrootcert"];
 
-/// Applies these rules to every path and archive location of a command and its subcommands.
+/// Makes a command and its subcommands expand `~` and reject other shell syntax in every path and
+/// archive location.
 pub(crate) fn with_path_expansion(command: Command) -> Command {
     command.mut_subcommands(with_path_expansion).mut_args(|argument| {
         let value_type = argument.get_value_parser().type_id();
@@ -68,7 +69,8 @@ fn expand(literal: PathBuf) -> anyhow::Result<PathBuf> {
     }
     let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
     let expanded = literal.strip_prefix("~").ok().zip(home).map(|(rest, home)| home.join(rest));
-    // An empty directory may be left over after its content was moved to the home directory.
+    // Prefer the expanded path if it exists and the literal path is an empty directory. The user
+    // has probably moved the data to the home directory and left the empty directory behind.
     let was_moved = is_empty_dir(&literal) && expanded.as_deref().is_some_and(may_exist);
     if may_exist(&literal) && !was_moved {
         return Ok(literal);
@@ -91,7 +93,8 @@ fn is_bucket(path: &Path) -> bool {
     location.is_some_and(|location| location.directory().is_none())
 }
 
-/// Replaces the directories that already exist with `.`, because their names are evidently correct.
+/// Returns the part of the path that does not exist yet, prefixed with `./`. Only this part is
+/// checked for shell syntax, because the names of existing directories are evidently correct.
 fn missing_part(path: &Path) -> PathBuf {
     let existing = path.ancestors().find(|dir| may_exist(dir));
     let missing = existing.and_then(|dir| path.strip_prefix(dir).ok());

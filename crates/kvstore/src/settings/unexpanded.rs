@@ -26,7 +26,8 @@ pub(super) fn shell_syntax_tip(error: &clap::Error) -> Option<String> {
     (!error.to_string().contains(syntax.advice())).then_some(tip)
 }
 
-/// Returns a warning if a secret as a whole looks like shell syntax.
+/// Returns a warning if the entire secret looks like a shell expression, such as `$TOKEN`, or if it
+/// has surrounding whitespace.
 pub(crate) fn secret_warning(name: &str, secret: &str) -> Option<String> {
     ShellSyntax::find_in_secret(secret).map(|syntax| literal_value_warning(name, syntax))
 }

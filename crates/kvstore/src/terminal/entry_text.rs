@@ -24,9 +24,10 @@ impl Audience {
         self.show(escape(key.as_bytes()))
     }
 
-    /// Formats `value`, which is the value of `entry` or its start.
+    /// Formats `value`, which is either the entry's whole value or a prefix of it.
     pub(crate) fn value(self, entry: &Entry, value: &[u8]) -> String {
-        // Any other value contains its bytes directly.
+        // Only JSON values and collections encode binary bytes as private-use characters. Other
+        // values contain their bytes directly.
         let media_type = entry.content_type.as_deref().and_then(|name| MediaType::new(name).ok());
         let has_names = media_type.as_ref().is_some_and(MediaType::is_json)
             || CollectionKind::of(media_type.as_ref()).is_some();

@@ -91,7 +91,7 @@ pub(crate) fn print(bytes: &[u8]) -> io::Result<()> {
     out.flush()
 }
 
-/// Prints one line for a person to stdout. The line may quote keys.
+/// Prints a human-readable line to stdout. The line is escaped, because it may contain keys.
 pub(crate) fn print_message(message: &str) -> io::Result<()> {
     writeln!(io::stdout(), "{}", escape_for_terminal(message))
 }

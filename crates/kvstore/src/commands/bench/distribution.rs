@@ -192,8 +192,8 @@ mod tests {
     #[test]
     fn hottest_records_are_scrambled_and_have_zipfian_shares() {
         let shares = shares(&drawn(RecordDistribution::Zipfian, RECORDS, 5));
-        // The expected share is that of the rank itself. The tolerance covers the many rare ranks
-        // that hash to the same record.
+        // The two hottest records should have the probabilities of the first two zipfian ranks. The
+        // tolerance covers the many rare ranks that hash to the same records.
         let (first, second) =
             (1.0 / zeta(SCRAMBLED_ITEMS), 1.0 / zeta(SCRAMBLED_ITEMS) / 2.0_f64.powf(THETA));
         assert!(

@@ -21,8 +21,9 @@ pub(super) struct RowArgs {
 
     /// Prefix to add to every key
     ///
-    /// Redis keys stay in their databases, except that a prefix such as `db5:` moves them to that
-    /// database. This applies to the database in the Redis URL, or otherwise to database 0.
+    /// Redis keys normally stay in their databases. A prefix such as `db5:` instead moves the keys
+    /// of one database to database 5. The source is the database in the Redis URL, or database 0 if
+    /// the URL names none.
     #[arg(long, short, value_name = "PREFIX", help_heading = "Input options")]
     pub(super) prefix: Option<String>,
 

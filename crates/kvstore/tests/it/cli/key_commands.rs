@@ -135,8 +135,8 @@ fn list_selects_orders_and_escapes() {
     assert!(text(&zero_limit.stderr).contains("at least 1"), "{}", text(&zero_limit.stderr));
     let table = list(&["-o", "table", "--limit", "3"]);
     assert!(table.contains("KEY") && table.contains("b2") && !table.contains('\u{1b}'), "{table}");
-    // `--start` must not be after `--end`, even with `--reverse`, so the error suggests swapping
-    // them in both cases.
+    // `--start` must not be after `--end`, with or without `--reverse`. The error therefore always
+    // suggests swapping the two keys.
     for reverse in [&[][..], &["--reverse"]] {
         let rejected =
             server.client(&[&["list", "--start", "b2", "--end", "a"], reverse].concat(), b"");

@@ -42,7 +42,8 @@ fn element(number: usize) -> String {
     format!("é{number:04}{}", "x".repeat(if number == LONG_ELEMENT { 3_000 } else { 30 }))
 }
 
-/// Joins the words that `words` returns for each element. Several elements share each score.
+/// Calls `words` with the number, text and sorted-set score of each element, and joins the results
+/// with spaces. Four consecutive elements share each score.
 fn each(count: usize, words: impl Fn(usize, &str, usize) -> String) -> String {
     let all = (0..count).map(|number| words(number, &element(number), number / 4));
     all.collect::<Vec<_>>().join(" ")
@@ -65,7 +66,8 @@ pub(super) fn write_collections(server: &ServerProcess) {
             write(&format!("HSET {size}:hash f{number:04} {element}"));
         }
     }
-    // A paged hash appears as its JSON object, so only the other four heads show their trees.
+    // Check that the collections are paged. The listing shows a B+tree reference for only four of
+    // the five, because it shows a paged hash as a JSON object.
     let heads = server.http_get("/kv-store/v1/kv/?prefix=paged");
     assert_eq!(heads.matches("tree").count(), 4, "{heads}");
     assert_collections_intact(server);
@@ -103,7 +105,8 @@ fn assert_collections_intact(server: &ServerProcess) {
     }
 }
 
-/// Reads the collections and then changes each of them, which uses their stored counters.
+/// Reads the collections and then adds an element to each of them. The writes depend on stored
+/// metadata, such as the length of a list and the last ID of a stream.
 #[track_caller]
 fn assert_collections_usable(server: ServerProcess) {
     assert_collections_intact(&server);

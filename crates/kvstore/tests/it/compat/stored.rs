@@ -166,9 +166,9 @@ fn archives_of_all_versions_restore_intact() {
 #[test]
 fn databases_of_all_schemas_open_intact_and_have_a_change_feed() {
     let postgres = PostgresServer::shared().expect("PostgreSQL starts");
-    // Use up the low transaction IDs. Otherwise the restore could get the same ID as the
-    // transaction that numbered the dump's last commit. The database would then look like a
-    // physical copy and would accept the old cursors.
+    // Use up the low transaction IDs. The change feed detects a restored dump by comparing a row's
+    // `xmin` with the transaction ID in its `numbered_by` column. If the restore happened to get
+    // that same ID, the database would look like a physical copy and would accept the old cursors.
     let skip_ids = "DO $$ BEGIN WHILE pg_current_xact_id() < '2000' LOOP COMMIT; END LOOP; END $$";
     postgres.sql("postgres", skip_ids).expect("the transaction IDs are used up");
     for set in data_sets("postgres-") {

@@ -17,7 +17,8 @@ use tempfile::TempDir;
 use self::packages::{PackageSet, programs_dir};
 use crate::support::running::{expect_exit, run};
 
-/// Defines one test per deployment for each scenario. An attribute applies to the single-node test.
+/// Defines one test per deployment for each scenario. An attribute before a scenario, such as
+/// `#[ignore]`, applies only to its single-node test.
 macro_rules! scenarios {
     ($($(#[$attribute:meta])? $name:ident: [$($packages:ident),*], $script:literal;)+) => {
         $(mod $name {

@@ -53,8 +53,9 @@ fn install_from_npm(name: &str, selection: &str) -> String {
     format!("ln -s '{}/node_modules' .", dir.display())
 }
 
-/// Runs `script` in a persistent directory if the file of versions has changed, and returns that
-/// directory. `$0` is the path of the file.
+/// Runs `script` in a persistent directory and returns that directory. `versions` names the file
+/// that pins the package versions, and the script receives its path as `$0`. The script is skipped
+/// if that file has not changed since the last installation.
 fn install_once(name: &str, versions: &str, script: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("job-queues-{name}"));
     std::fs::create_dir_all(&dir).expect("a directory");

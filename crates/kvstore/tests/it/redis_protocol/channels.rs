@@ -12,7 +12,7 @@ test_each_backend!(
     subscribers_receive_later_messages_in_order,
     stalled_subscriber_is_disconnected_and_others_miss_nothing,
     published_message_arrives_before_ping_or_unsubscribe_reply,
-    a_subscriber_receives_every_message_that_counted_it,
+    every_subscriber_counted_by_publish_receives_the_message,
     a_large_batch_of_messages_reaches_a_subscriber_that_reads,
     shard_channels_have_their_own_reply_types_and_listings,
 );
@@ -99,14 +99,15 @@ fn published_message_arrives_before_ping_or_unsubscribe_reply(backend: Backend) 
 
 /// `PUBLISH` counts the subscribers before its message is committed, so an `UNSUBSCRIBE` can arrive
 /// in between.
-fn a_subscriber_receives_every_message_that_counted_it(backend: Backend) {
+fn every_subscriber_counted_by_publish_receives_the_message(backend: Backend) {
     let (server, _storage) = backend.start(&LISTEN);
     let (mut publisher, mut subscriber) =
         (RespClient::connect(&server), RespClient::connect(&server));
     let mut received = Vec::new();
     let counted: Vec<_> = thread::scope(|scope| {
         let publishing = scope.spawn(|| {
-            // A message is counted only if it is published between the two commands below.
+            // `PUBLISH` returns 1 only if it runs between the `SUBSCRIBE` and the `UNSUBSCRIBE`
+            // below.
             let (mut counted, mut number, started) = (Vec::new(), 0, Instant::now());
             while number < 1_000 || (counted.is_empty() && started.elapsed() < DEADLINE) {
                 if publisher.query(&format!("PUBLISH c {number}")) == ":1" {

@@ -168,7 +168,8 @@ pub(super) fn script(placeholder: &str) -> Option<&'static str> {
              return {#popped, redis.call('SCARD', ARGV[2]), \
              redis.call('SADD', ARGV[2], unpack(popped))}"
         }
-        // Counts the results that are members. For a positive count, they must also be distinct.
+        // Counts the returned elements that are members of the set. If the command's count argument
+        // is positive, duplicates are not counted, because the elements must then be distinct.
         "%sample" => {
             "local seen, count = {}, 0 for _, member in ipairs(redis.call(unpack(ARGV))) do \
              if not seen[member] then count = count + redis.call('SISMEMBER', ARGV[2], member) end \

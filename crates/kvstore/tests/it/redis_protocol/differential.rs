@@ -54,7 +54,8 @@ fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
             WireReply::Line(':', ours),
             WireReply::Line(':', theirs),
         ) => ours == theirs || (ours.parse(), theirs.parse()) == (Ok(i64::MAX), Ok(i64::MIN)),
-        // A script among the templates checks which members are returned.
+        // Accept any member, because the choice is random. The `%sample` script in
+        // `collection_templates.rs` checks that the returned members belong to the set.
         ("SRANDMEMBER", WireReply::Bulk(_), WireReply::Bulk(_)) => true,
         (_, WireReply::List(our_kind, ours), WireReply::List(their_kind, theirs)) => {
             let (mut ours, mut theirs) = (ours.clone(), theirs.clone());

@@ -63,7 +63,7 @@ impl Fuzzer {
         choices.split('|').collect::<Vec<_>>().choose(&mut self.0).expect("choices")
     }
 
-    /// Small and large counts are equally likely.
+    /// Returns a log-uniform count up to `max`, so that every order of magnitude is equally likely.
     fn count(&mut self, max: f64) -> usize {
         max.powf(self.0.random()) as usize
     }

@@ -59,7 +59,7 @@ pub(super) struct CommandGenerator {
     is_redis_7_0: bool,
     times_generated: u64,
     steps: usize,
-    /// The first part of the latest stream ID.
+    /// The timestamp part of the latest stream ID.
     stream_time: u64,
     /// The collections that may have changed since the last call of `checks`.
     written: BTreeSet<Vec<u8>>,

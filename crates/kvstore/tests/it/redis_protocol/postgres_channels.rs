@@ -17,7 +17,8 @@ fn messages_reach_other_nodes_in_order_and_exactly_once() {
     for subscriber in &mut subscribers {
         assert_eq!(subscriber.query("SUBSCRIBE other"), "[subscribe other :1]");
     }
-    // Both nodes already follow the feed, but they may not have read these messages yet.
+    // These messages precede the subscriptions to `news`, so they must not be delivered. That must
+    // hold even if a node reads them from the change feed only after its client has subscribed.
     for publisher in &mut publishers {
         assert_eq!(publisher.query("PUBLISH news early"), ":0");
     }

@@ -219,8 +219,8 @@ fn a_script_in_use_is_not_evicted_by_other_scripts() {
     }
 }
 
-/// A script starts on an async worker, and runs again on a thread if it turns out to be slow or to
-/// need more data. The script must not be able to notice that, even with `pcall`.
+/// A script starts on an async worker, and restarts on a blocking thread if it turns out to be slow
+/// or to need more data. The script must not be able to notice the restart, even with `pcall`.
 #[test]
 fn script_that_moves_to_a_thread_writes_only_once() {
     let (server, _dir) = start(&[]);
@@ -236,7 +236,8 @@ fn script_that_moves_to_a_thread_writes_only_once() {
     ] {
         let source =
             format!("return {{redis.call('INCR', KEYS[1]), pcall(function() {step} end)}}");
-        // The first run compiles the script, and the third one goes directly to a thread.
+        // Run the script three times to cover each path. The first run has to compile it, and by
+        // the third run the server sends it directly to a blocking thread.
         for _ in 0..3 {
             count += 1;
             wire.send(&encode(&[script(&source, &["count"])])).expect("sent");

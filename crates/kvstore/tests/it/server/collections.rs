@@ -1,5 +1,5 @@
-//! Tests how the operations on entries show collections: the parts of a paged collection never
-//! appear, and a paged hash looks like a JSON object.
+//! Tests how collections appear in the HTTP API for entries. The internal entries (parts) of a
+//! paged collection never appear, and a paged hash looks like a JSON object.
 
 #![expect(
     clippy::indexing_slicing,
@@ -211,7 +211,8 @@ fn paged_hash_can_be_patched() {
         assert_eq!(status(&response), "200", "{response}");
         assert_eq!(get(&server, "kv/hash/")["value"], object, "{line}");
 
-        // The retry must be recognized whether or not the key holds a paged hash again.
+        // The retry must be recognized both directly after the patch and after the key has been
+        // replaced with a new paged hash.
         for is_paged in [false, true] {
             if is_paged {
                 object = create_hash(&server);

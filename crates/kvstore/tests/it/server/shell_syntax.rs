@@ -104,7 +104,8 @@ fn other_shell_syntax_in_a_path_is_rejected_with_the_cause() {
     assert_eq!(file_names(&dirs.work), Vec::<String>::new());
 }
 
-/// Earlier versions created such directories, and the server must not start with an empty store.
+/// Earlier versions created directories with literal names such as `~/kvdata`. The server must keep
+/// using such a directory instead of starting with an empty store.
 #[test]
 fn existing_store_with_a_literal_name_is_served_with_a_warning() {
     let dirs = UserDirs::new();

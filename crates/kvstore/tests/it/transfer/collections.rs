@@ -22,7 +22,8 @@ use crate::{
 
 const KINDS: [&str; 4] = ["list", "set", "zset", "stream"];
 
-/// Starts a server whose value limit is low enough that the largest test hash shows its head.
+/// Starts a server whose value size limit is too low to return the largest test hash as one JSON
+/// object. A read of that hash returns only its metadata entry (head).
 fn start(dir: &TempDir, name: &str) -> ServerProcess {
     ServerProcess::start(&dir.path().join(name), &["--max-value-bytes", "40000"])
 }
@@ -178,7 +179,8 @@ fn list_that_changes_during_an_export_is_read_again() {
     import(export_while(&source, |_| drop(source.client(&["delete", "jobs"], b""))));
     expect_exit(&target.client(&["get", "jobs"], b""), 1);
 
-    // The abandoned lines must not remain if the import skips the second attempt as expired.
+    // The export restarts the list because its TTL changes, and the import skips the second attempt
+    // as expired. The elements from the first attempt must not remain in the target.
     store_long_list(&source);
     let expire = || drop(call(&source, "PATCH kv/jobs/", &json!({ "ttl": 86_400 })));
     let (lines, output) =

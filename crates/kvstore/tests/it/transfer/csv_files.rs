@@ -221,7 +221,7 @@ fn data_above_the_header_is_counted_and_can_be_skipped() {
     server.stop();
 }
 
-/// A file is searched to its end for the decimal separator, unlike a pipe.
+/// The import searches a whole file for the decimal separator, but only the start of piped input.
 #[test]
 fn decimal_comma_at_the_end_of_a_large_file_applies_to_its_first_row() {
     let (server, dir) = server();

@@ -62,7 +62,7 @@ fn the_cluster_clock_converges_once_a_majority_of_clocks_is_correct() {
     harness.start(1);
     assert!(
         harness.has_key(1, "session"),
-        "a single clock out of two must not be enough to expire a key"
+        "the key must not expire while only one of the two running nodes has the later time"
     );
     harness.start(2);
     eventually("the key expires", || !harness.has_key(1, "session"));

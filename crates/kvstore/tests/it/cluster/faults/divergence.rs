@@ -74,8 +74,8 @@ fn forked_cluster() -> FaultHarness {
     harness.copy_data(IMAGE_NODE, 1);
     harness.start(1);
     harness.start(2);
-    // These leadership transfers give the new history the higher term, and ensure that both of its
-    // nodes serve requests.
+    // These leadership transfers give the new history the higher term. They also ensure that nodes
+    // 1 and 2 both serve requests.
     [1, 2, 1, 2]
         .into_iter()
         .for_each(|node| harness.run_until_success(1, &["cluster", "lead", &harness.url(node)]));

@@ -137,8 +137,8 @@ fn cluster_add_does_not_count_an_unreachable_learner_as_a_voter() {
 }
 
 /// Moves a follower to machine 3 by copying its data directory, writes through the moved node, and
-/// stops it. `retire` is called for the former machine after the copy. Returns the leader and the
-/// former machine.
+/// stops it. After the copy, `retire` is called with the index of the follower's original machine.
+/// Returns the indexes of the leader and of that original machine.
 fn move_follower(
     harness: &mut FaultHarness,
     retire: impl FnOnce(&mut FaultHarness, usize),

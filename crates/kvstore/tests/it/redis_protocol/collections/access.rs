@@ -1,4 +1,5 @@
-//! Tests collections with tokens and TLS, and that no client can see or change their parts.
+//! Tests collections with tokens and TLS. Also tests that no client can see or change the internal
+//! entries (parts) in which a paged collection is stored.
 
 use std::process::{Command, Stdio};
 
@@ -38,7 +39,7 @@ fn parts_are_hidden_from_all_commands(backend: Backend) {
         format!("+OK; +QUEUED; +QUEUED; [{keys} :7]")
     );
     assert_eq!(wire.query(&format!("KEYS {PART_PREFIX}*; SCAN 0 MATCH *kv-part*")), "[]; [0 []]");
-    // `INFO` waits only briefly for its count.
+    // Retry, because `INFO` waits only briefly for the keys to be counted before it replies.
     eventually("the keys are counted", || wire.query("INFO keyspace").contains("db0:keys=7,"));
     for kind in KINDS {
         assert_eq!(wire.query(&format!("SCAN 0 TYPE {kind}")), format!("[0 [{kind}]]"));

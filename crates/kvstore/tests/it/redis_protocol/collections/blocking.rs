@@ -40,7 +40,7 @@ fn clients_are_served_in_order_of_arrival(backend: Backend) {
     let _watching = keep_watching(&server, &mut wire);
     let waiters = ["BLPOP jobs 0", "BRPOP other jobs 0", "BLPOP jobs jobs 0", "BRPOP jobs 0"]
         .map(|command| new_waiter(&server, &mut wire, command));
-    // A client that is woken in vain keeps its position.
+    // A client that wakes up and finds no element keeps its place among the blocked clients.
     succeed(&mut wire, "MULTI; RPUSH jobs gone; DEL jobs; EXEC");
     for (number, mut waiter) in waiters.into_iter().enumerate() {
         assert_eq!(wire.query(&format!("RPUSH jobs {number}")), ":1");

@@ -1,4 +1,5 @@
-//! Tests that the garbage collector deletes all parts of removed collections, and no others.
+//! Tests that the garbage collector deletes all internal entries (parts) of removed collections,
+//! and never deletes those of live collections.
 
 use std::fs;
 
@@ -29,7 +30,7 @@ fn wait_for_parts(database: &TestDatabase, expected: &str) {
     assert!(waited.is_ok(), "expected the parts\n{expected}\nbut found\n{parts}");
 }
 
-/// Each of these removes or replaces the key `#`.
+/// Pipelines that remove or replace a key. `#` is a placeholder for that key.
 const REMOVALS: [&str; 14] = [
     "DEL #",
     "UNLINK # absent",

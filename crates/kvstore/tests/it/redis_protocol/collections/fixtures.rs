@@ -1,4 +1,5 @@
-//! Helpers that create and verify collections, and that observe blocked clients and stored parts.
+//! Helpers that create and verify collections, observe blocked clients, and list the internal
+//! entries (parts) in which paged collections are stored.
 
 use std::{
     io::{Read, Write},

@@ -1,5 +1,6 @@
-//! Tests what a comparison with Redis cannot show about lists, sets, sorted sets, streams and large
-//! hashes: waiting clients, several nodes, garbage collection, limits and recovery.
+//! Tests lists, sets, sorted sets, streams and large hashes. These tests cover behavior that the
+//! differential tests against Redis cannot check: blocked clients, several nodes, garbage
+//! collection, limits and recovery.
 
 mod access;
 mod blocking;

@@ -107,7 +107,7 @@ fn ranges_are_never_torn(nodes: &[&ServerProcess]) {
     });
 }
 
-/// The timeouts are so short that they often end while an attempt to pop is being committed.
+/// The `BLPOP` timeout is so short that it often expires while the pop is being committed.
 fn jobs_are_delivered_exactly_once(nodes: &[&ServerProcess]) {
     const JOBS: usize = 200;
     let received = &Mutex::new(Vec::new());

@@ -49,8 +49,8 @@ fn string_reads_reject_collections(backend: Backend) {
     check(&mut wire);
 }
 
-/// The commands that create a key if it is missing. The generator rarely sends them to a key of
-/// another type.
+/// The commands that create a key if it is missing. The random differential tests rarely send them
+/// to a key of another type.
 const WRITES: &str = "LPUSH k a; RPUSH k a; LMOVE list k LEFT LEFT; BRPOPLPUSH list k 0; SADD k a; \
     SMOVE set k a; ZADD k 1 a; ZINCRBY k 1 a; XADD k 9 f v; HSET k f v; HSETNX k f v; HINCRBY k n \
     1; HINCRBYFLOAT k n 1; APPEND k a; SETRANGE k 1 a; INCR k; INCRBYFLOAT k 1; SETNX k a; MSETNX \

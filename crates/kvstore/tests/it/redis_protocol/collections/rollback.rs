@@ -1,5 +1,5 @@
-//! Tests that failed scripts and commands leave no trace in a tree, even if they have split pages
-//! or converted a hash.
+//! Tests that failed scripts and commands leave a collection unchanged, even if they have already
+//! split pages of its B+tree or converted a JSON hash to a paged one.
 
 use super::fixtures::{
     KINDS, PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element, flags,
@@ -22,7 +22,7 @@ fn failing_script(commands: &str) -> String {
 #[test]
 fn failed_script_leaves_all_stored_parts_unchanged() {
     let database = TestDatabase::create();
-    // The collector must not hide a leak.
+    // Run the garbage collector only once an hour, so that it cannot hide leaked parts.
     let server = database.start_node(&flags("3600000"));
     let mut wire = RespClient::connect(&server);
     create_all(&mut wire, "");
@@ -53,7 +53,7 @@ fn failed_script_keeps_the_other_changes_of_its_transaction() {
     let mut wire = RespClient::connect(&server);
     for (begin, end) in [("PING", "PING"), ("MULTI", "EXEC")] {
         for kind in KINDS {
-            // The first script converts the collection, and the second one splits its pages.
+            // The first script makes the collection paged, and the second one splits its pages.
             let commands = [
                 add(kind, "k", 0..1),
                 failing_script(&add(kind, "k", 100..130)),

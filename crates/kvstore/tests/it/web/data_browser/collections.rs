@@ -1,5 +1,5 @@
-//! Tests that the data browser shows collections, and that none of its actions treats the head of a
-//! paged collection as the value.
+//! Tests that the data browser shows collections. The entry under the key of a paged collection
+//! (its head) contains no elements, so no action may treat that entry as the collection's value.
 
 use serde_json::{Value, json};
 
