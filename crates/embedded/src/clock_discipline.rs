@@ -31,8 +31,9 @@ const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS_PER_SECOND
 /// The clock state that is persisted alongside the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ClockRecord {
-    /// A lower bound on the real time, computed without the system clock: the time of the last
-    /// trusted write plus the uptime since then. Set only during probation.
+    /// A lower bound on the real time, computed without the system clock. It is the time of the
+    /// last write before probation began, plus the store's uptime since then. Set only during
+    /// probation.
     pub(crate) confirmed: Option<Timestamp>,
     /// The latest timestamp that was assigned before the store clock moved back.
     pub(crate) latest: Timestamp,
@@ -99,9 +100,9 @@ const fn add_micros(time: Timestamp, micros: i64) -> Timestamp {
 }
 
 impl ClockDiscipline {
-    /// Evaluates the system clock at startup and returns the initial time of the store clock. That
-    /// time precedes the last write's timestamp only if a clock on probation turned out to be
-    /// wrong.
+    /// Evaluates the system clock at startup and returns the initial time of the store clock. The
+    /// store clock normally starts no earlier than the last write. It starts earlier only if the
+    /// previous run ended during probation and the system clock has since been set back.
     pub(crate) fn start(
         clock: Arc<dyn Clock>,
         last: Position,

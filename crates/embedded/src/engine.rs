@@ -116,9 +116,9 @@ pub trait Engine: Send + Sync + 'static {
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
 
-    /// Deletes the given entries unless they have been overwritten, along with the idempotency
-    /// records that had expired by `confirmed`, the latest time that is known to have really
-    /// passed. This is one atomic write with a new timestamp. Fails like `apply`.
+    /// Deletes the given entries unless they have been overwritten. Also deletes the idempotency
+    /// records that had expired by `confirmed`, which is the latest time that is known to have
+    /// really passed. All deletions form one atomic write with a new timestamp. Fails like `apply`.
     fn reclaim(
         &self,
         expired: &[ExpiredEntry],
@@ -196,7 +196,8 @@ pub trait Engine: Send + Sync + 'static {
         now: Timestamp,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError>;
 
-    /// Like [`Self::get_many`], but reads only from the given tier.
+    /// Like [`Self::get_many`], but never reads from disk. `tier` is either [`ReadTier::Cache`] or
+    /// [`ReadTier::Memory`].
     ///
     /// # Errors
     /// Fails like [`Self::get_many`], or if the read would block.
@@ -267,8 +268,8 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// Checks whether a full disk accepts writes again, and deletes log files that are retained
-    /// only for watchers if writes need the space. Call this about once per second.
+    /// Checks whether a full disk accepts writes again. If writes need more space, deletes the log
+    /// files that are retained only for watchers. Call this about once per second.
     ///
     /// # Errors
     /// Fails if the engine cannot accept writes until it is reopened.

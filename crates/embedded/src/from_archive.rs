@@ -78,9 +78,9 @@ impl<T: StorageEngine> ArchiveRestore<T> {
         let unwritable = |source| BackupError::Write { path: root.clone(), source };
         replay.map_or(Ok(()), ArchiveReplay::finish).map_err(startup_error)?;
         let access_document = read_only::access_document::<T>(&target.database())?;
-        // Another store may have been restored from the same archive and run without archiving, so
-        // the archive does not know which revisions it used. The random offset keeps the revisions
-        // of the two stores apart.
+        // Another store may have been restored from the same archive and run without archiving. The
+        // archive has no record of the revisions that such a store used. The random offset keeps
+        // the revisions of the two stores apart.
         let offset = getrandom::u64().map_err(|error| unwritable(io::Error::other(error)))?
             % RESTORED_REVISIONS_RANDOM_MAX;
         let lineage = Lineage {

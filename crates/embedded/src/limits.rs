@@ -1,8 +1,8 @@
 //! Limits of the embedded store.
 
-/// The number of records per page that are read through the block cache. A longer page is usually
-/// part of a full scan, so the rest bypasses the cache. Such a page is never read on an async
-/// worker, because it would delay other requests.
+/// The maximum number of records that one page reads through the block cache. A longer page is
+/// usually part of a full scan, so its remaining records bypass the cache. Such a page is never
+/// read on an async worker, because it would delay other requests.
 pub(crate) const SCAN_CACHED_RECORDS_MAX: usize = 1_000;
 /// The memory for inspecting a database that is not being served, in MiB.
 pub const CHECK_MEMORY_MB: u64 = 256;
@@ -23,8 +23,9 @@ pub(crate) const RECLAIM_PASS_ITEMS_MIN: usize = 1_000;
 /// that it keeps up with the write rate.
 pub(crate) const RECLAIM_ITEMS_PER_WRITTEN: usize = 2;
 /// The number of revisions that a store skips when it is first opened after a restore, or after the
-/// operator has accepted data loss. This is more than the original store would use in half a year
-/// at 50,000 batches per second.
+/// operator has accepted data loss. Clients may have seen the revisions of the lost writes, so
+/// those revisions must not be reused. This number is more than the original store would use in
+/// half a year at 50,000 batches per second.
 pub const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
 /// A restore from an archive also skips a random number of revisions below this limit.
 pub(crate) const RESTORED_REVISIONS_RANDOM_MAX: u64 = 100_000_000_000;

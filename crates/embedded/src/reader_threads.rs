@@ -257,7 +257,8 @@ mod tests {
 
     /// Simulates a disk that starts one read per tick and takes 16 ticks per read. Returns the
     /// fraction of reads that finish in time, and the longest wait. Each client sends a new read
-    /// after a response, or after `patience` ticks without one. The first client never times out.
+    /// when it gets a response or has waited for `patience` ticks. The first client never times
+    /// out.
     fn simulate(clients: usize, patience: usize) -> (f64, usize) {
         const TICKS: usize = 6_000;
         let (mut queue, mut at_disk) =

@@ -132,8 +132,8 @@ impl<E: Engine> EngineReader<E> {
         now: impl Fn() -> Timestamp,
         visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
-        // The last `cold` keys have not been part of a batched lookup yet.
-        let mut cold = keys.len();
+        // The number of keys at the end of `keys` that `warm_cache` has not loaded yet.
+        let mut unwarmed_count = keys.len();
         while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
             let Some(unvisited @ [key, rest @ ..]) = keys.get(visited..) else { break };
             let Ok(key) = Key::new(key) else {
@@ -143,8 +143,9 @@ impl<E: Engine> EngineReader<E> {
             let read = |tier| self.engine.get(&key, Projection::Full, now(), tier);
             let entry = match self.read_from_memory(read) {
                 // Load this key and the following ones with one thread switch and one lookup.
-                Err(EngineError::WouldBlock) if (2..=cold).contains(&unvisited.len()) => {
-                    (keys, cold) = (unvisited, unvisited.len().saturating_sub(LOOKUP_KEYS_MAX));
+                Err(EngineError::WouldBlock) if (2..=unwarmed_count).contains(&unvisited.len()) => {
+                    keys = unvisited;
+                    unwarmed_count = unvisited.len().saturating_sub(LOOKUP_KEYS_MAX);
                     self.warm_cache(unvisited).await?;
                     continue;
                 }
@@ -291,9 +292,9 @@ struct SearchLimits {
 }
 
 impl SearchLimits {
-    /// Returns whether to respond with an empty page at `next`. Before the end of the log, that
-    /// happens once the scan has run out of time. At the end, it happens once the watcher's
-    /// deadline has passed.
+    /// Returns whether to respond with an empty page at `next`. A watcher that still has records to
+    /// scan gets that page at `self.until`. A watcher that has caught up waits for new changes
+    /// until its own `deadline`.
     fn is_over(&self, next: &FeedCursor, deadline: Instant) -> bool {
         Instant::now() >= if next.record < self.end { self.until } else { deadline }
     }

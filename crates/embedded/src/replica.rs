@@ -35,8 +35,8 @@ pub trait Replica: Engine {
     /// Returns [`EngineError::Write`] if the record can only be applied after a restart.
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError>;
 
-    /// Durably raises the format of the data directory, so that versions without collections can no
-    /// longer open it.
+    /// Durably raises the format number of the data directory, so that versions that do not support
+    /// collections can no longer open the directory.
     ///
     /// # Errors
     /// Fails if the data directory cannot be written.

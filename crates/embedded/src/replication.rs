@@ -4,7 +4,7 @@
 //! replicated one:
 //!
 //! 1. The node opens a [`RocksEngine`] with `open_cluster_node` and supplies its own [`CommitLog`].
-//! 2. On the leader, a [`EngineWriter`] evaluates each group of writes and passes the resulting
+//! 2. On the leader, an [`EngineWriter`] evaluates each group of writes and passes the resulting
 //!    [`CommitRecord`] to that log.
 //! 3. Every node applies committed records through [`Replica`] and serves clients through
 //!    [`EngineReader`].

@@ -122,8 +122,8 @@ impl StoreClock {
     /// Unfreezes the clock once the group is visible. `last` is the most recently assigned
     /// timestamp.
     pub(crate) fn end_group(&self, last: Timestamp) {
-        // Advance past `last`, because a batch that was rejected after the group's last change was
-        // evaluated at `last.next()`, and reads must not use an earlier time.
+        // The group may end with rejected batches, which were evaluated at `last.next()`. Advance
+        // to that time, because reads must not use an earlier one.
         let resume_at = packed(last.next()).max(self.state.load(Ordering::Relaxed) & !FROZEN);
         self.state.store(resume_at, Ordering::Release);
     }

@@ -20,8 +20,8 @@ pub struct RecordId {
     /// The sequence number. Records are numbered consecutively from 1.
     pub number: u64,
     /// A random number chosen each time the log is opened. It distinguishes records with the same
-    /// sequence number, which can occur in two copies of a data directory or if one of the records
-    /// was never acknowledged.
+    /// sequence number. A number is used twice if two copies of a data directory both receive
+    /// writes, or if a crash discards an unacknowledged record and a new record takes its place.
     pub incarnation: u64,
 }
 
@@ -87,8 +87,8 @@ pub trait ArchiveSource: Send + Sync {
     /// incarnation changes. Returns an empty list at the end of the log.
     ///
     /// # Errors
-    /// Returns [`EngineError::Purged`] if the log does not contain the successor of `after`, or no
-    /// longer does. Returns [`EngineError::Corrupt`] if the log is corrupt.
+    /// Returns [`EngineError::Purged`] if the successor of `after` has been purged or was never in
+    /// this log. Returns [`EngineError::Corrupt`] if the log is corrupt.
     fn read_after(&self, after: RecordId, bytes_max: u64) -> Result<Vec<LogRecord>, EngineError>;
 
     /// Creates a checkpoint of the storage engine and returns it with its last record and its

@@ -1,5 +1,6 @@
-//! Defines `BackingStore`, the store behind the cache. In addition to [`Store`], the cache needs a
-//! fence record and a notification when a write can no longer take effect.
+//! Defines `BackingStore`, the store behind the cache. It extends [`Store`] with two features that
+//! the cache needs: it persists the *fence*, and it reports when each write is finished, which
+//! means that the write was applied or never will be.
 //!
 //! The fence controls whether cached entries may be used. It is a single record in the backing
 //! store, with one row for each node that writes. The cache decides how the fence changes. The
@@ -45,8 +46,8 @@ pub trait BackingStore: Store {
 }
 
 /// Keeps the cache consistent while a write may take effect, which is from `begin` to `end`. If the
-/// guard is dropped between those calls, its protection lasts for as long as the write could
-/// possibly take effect.
+/// guard is dropped between those calls, the outcome of the write is unknown. The invalidation
+/// markers then stay in place for as long as the write could still take effect.
 pub trait CacheWriteGuard: Send + Sync {
     /// Returns whether the write may still be started. `server` identifies the current incarnation
     /// of the database server, as in [`Fence::server`].
@@ -111,12 +112,13 @@ pub struct FenceAgreement {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
-    /// Identifies the stored data on this incarnation of the database server. Any other data, even
-    /// a copy of this data, has a different identifier. Cached entries with a different identifier
-    /// are ignored.
+    /// Identifies the stored data during the current incarnation of the database server (see
+    /// [`Self::server`]). Any other data, even a copy of this data, has a different identifier.
+    /// Cached entries with a different identifier are ignored.
     pub store: u64,
-    /// The incarnation of the database server. A failover can roll the fence back, so fence
-    /// operations performed on another incarnation are void.
+    /// The incarnation of the database server, which is one run from startup to shutdown. A
+    /// failover can roll the fence back, so fence operations performed on another incarnation are
+    /// void.
     pub server: u64,
     /// Increases by one each time the fence is closed or opened. The fence starts closed in epoch 1.
     pub epoch: u64,

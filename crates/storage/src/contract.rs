@@ -89,10 +89,10 @@
 //!   in commit order and in complete batches. It never sees a change that is not yet visible to
 //!   reads or that a crash could undo. A cursor stays valid across restarts and advances even if no
 //!   change matches. A cursor is rejected if its changes are no longer retained or if it belongs to
-//!   a different history. A store without a change feed returns `NotSupported`. Without a store-wide
-//!   order of revisions, commit order means that all nodes report the same order, that this order
-//!   follows the history of each key, and that a write comes before any write that began after it
-//!   was acknowledged.
+//!   a different history. A store without a change feed returns `NotSupported`. Some stores order
+//!   revisions only per key. For such a store, commit order means that all nodes report the same
+//!   order, that this order follows the history of each key, and that write A comes before write B
+//!   if A was acknowledged before B began.
 //!
 //! **Patches**
 //! - C31. A patch is applied to the value that is current when its batch is applied, so no update
@@ -107,9 +107,9 @@
 //! - C33. `read_each` visits the values of the requested keys in order, as individual reads would
 //!   return them. It may stop early, but it visits at least one key. It stops as soon as `visit`
 //!   returns `false`.
-//! - C34. A TTL has millisecond precision. A deadline that is later than the timestamp of the write
-//!   becomes the expiry time unchanged. With any other deadline, the entry expires one microsecond
-//!   after the write.
+//! - C34. A TTL has millisecond precision. A write may give an absolute deadline instead of a
+//!   duration. If the deadline is later than the timestamp of the write, the entry expires exactly
+//!   at the deadline. Otherwise, it expires one microsecond after the write.
 //!
 //! **Engines**
 //! - E1. `apply` applies the batches of a commit group in order, as one atomic write. A read error

@@ -1,10 +1,11 @@
-//! Requests that a cluster follower hands to the leader's service tier, so that transactions on a
-//! busy key run where its writes are ordered. The store treats their contents as opaque bytes.
+//! Requests that a cluster follower forwards to the service layer of the leader. The leader orders
+//! all writes, so a transaction on a frequently written key conflicts less often if it runs there.
+//! The store treats the requests as opaque bytes.
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-/// Selects the part of the leader that handles a forwarded request.
+/// The kind of a forwarded request, which selects its handler on the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ForwardTopic {

@@ -111,13 +111,14 @@ impl ResponseReservation {
 /// Shrinks a reservation to what a response needs until it is sent, which is its own size plus one
 /// output chunk.
 fn shrink_for_sending(reservation: &mut Reservation, bytes: u64) {
-    // Never grow the reservation here. Any shortfall is too small to justify another request to the
-    // budget.
+    // Never grow the reservation here. If the response needs more than is reserved, the difference
+    // is too small to justify another request to the budget.
     let _ = reservation.resize((bytes + bytes.min(CHUNK_BYTES)).min(reservation.bytes()));
 }
 
-/// Returns the cap on a single reservation, which applies however large the value is. The budget is
-/// rarely completely free, so without this cap a very large value could never be read.
+/// Returns the maximum size of one reservation. A value that needs more memory reserves only this
+/// much. The budget is rarely completely free, so without this cap a very large value could never
+/// be read.
 fn reservation_max(budget: &Budget) -> u64 {
     budget.limit() / 4 * 3
 }

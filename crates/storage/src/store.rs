@@ -158,9 +158,12 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// Hands a request to the leader and returns its response, once this node has applied the
-    /// request's writes. Returns `None` if nothing was applied and the caller must handle the
-    /// request itself: no other node leads, or the leader is too old, is unreachable or declines.
+    /// Sends a request to the leader, waits until this node has applied the resulting writes, and
+    /// returns the leader's response.
+    ///
+    /// Returns `None` if nothing was applied, in which case the caller must handle the request
+    /// itself. That happens if no other node is the leader, or if the leader runs an older version,
+    /// is unreachable or declines the request.
     ///
     /// # Errors
     /// Returns [`StoreError::Unknown`] if the leader may have handled the request.
@@ -178,14 +181,16 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether collections may be created, which requires that no node of the store runs a
-    /// version that would expose or delete their parts. This is cheap.
+    /// Returns whether collections, such as lists and sets, may be created. A large collection is
+    /// stored in internal entries that older versions would expose or delete, so every node must
+    /// run a version that supports collections. This is cheap.
     fn supports_collections(&self) -> bool {
         true
     }
 
-    /// Returns whether this node should now delete data that belonged to missing or expired keys.
-    /// That is not the case on a follower, or while a wrong clock may make live keys look expired.
+    /// Returns whether this node should now delete the internal entries of collections whose keys
+    /// are missing or have expired. That is not the case on a follower, or while a wrong clock may
+    /// make live keys look expired.
     fn may_collect_garbage(&self) -> bool {
         true
     }

@@ -10,10 +10,12 @@ type WriteResult = Result<Outcome, StoreError>;
 
 /// The outcome of one batch.
 ///
-/// The first delivery of a group also carries all the other outcomes, so its receiver wakes the
-/// other waiters. Waking a task from an async worker costs only a queue push, whereas waking it
-/// from the committer thread costs a system call. The batch is returned to the task that created
-/// it, because memory is cheapest to free on the thread that allocated it.
+/// Waking a task costs a system call from the committer thread, but only a queue push from an async
+/// worker. The committer therefore wakes just one waiter per group and gives it all the outcomes.
+/// When that waiter drops its delivery, the other waiters receive theirs.
+///
+/// A delivery also returns the batch to the task that created it, because memory is cheapest to
+/// free on the thread that allocated it.
 pub(super) struct OutcomeDelivery {
     pub(super) outcome: WriteResult,
     /// Must be dropped first, so that the other waiters are not delayed while a large batch is

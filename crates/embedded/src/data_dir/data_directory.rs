@@ -117,8 +117,8 @@ impl DataDirectory {
         })
     }
 
-    /// A directory that a restore is filling, so that the restore can open the storage engine
-    /// before the directory has an identity file.
+    /// Returns a handle to a directory that is being restored. The restore needs the handle to open
+    /// the storage engine before the directory has an identity file.
     pub(super) fn restoring(root: &Path, identity: &str) -> Self {
         Self {
             root: root.to_owned(),

@@ -68,8 +68,8 @@ impl RestoreDestination {
         };
         data_directory::check_permissions(root, AccessPurpose::Serve)?;
         if contains_data(root).map_err(unusable)? {
-            // Check the lock first, because stopping the process that uses the directory is the
-            // more useful advice.
+            // Check the lock first, because "the directory is in use" is a more useful error than
+            // "the directory contains data".
             lock::check_unlocked(root)?;
             if !is_unwritten::<T>(root) {
                 return Err(OpenError::NotEmpty(root.to_owned()));

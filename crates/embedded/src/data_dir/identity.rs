@@ -3,14 +3,15 @@
 //!
 //! The format number also identifies the owner of the directory:
 //!
-//! | Contents | Standalone node | Cluster node |
+//! | Format | Standalone node | Cluster node |
 //! |---|---|---|
-//! | RocksDB's own log | 1 | |
-//! | No collections | 2 | 3 |
+//! | Uses RocksDB's write-ahead log | 1 | |
+//! | Contains no collections | 2 | 3 |
 //! | May contain collections | 4 | 5 |
 //!
-//! The last two rows have the same files. Their numbers differ because a version that does not know
-//! collections would list their parts as ordinary keys or delete them.
+//! The formats in the last two rows use the same files. They have different numbers to keep older
+//! versions out, because those would list the internal entries of a collection as ordinary keys or
+//! delete them.
 
 use std::{
     fs::{self, File},

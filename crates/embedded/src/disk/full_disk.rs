@@ -23,10 +23,10 @@ const RECOVERY_MAX: Duration = Duration::from_secs(8);
 /// How often to probe the disk for free space.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Records when the disk was last probed, and since when it has had space although writes still
-/// fail.
+/// The state of the free-space probes that run while writes are failing.
 struct ProbeState {
     last: Instant,
+    /// The time since which every probe has found free space.
     has_space_since: Option<Instant>,
 }
 

@@ -82,8 +82,8 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
             (Some(cluster), _) => {
                 RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id }
             }
-            // The restored database knows the last restored record by its ID in the original store,
-            // which may differ from its ID in the archive.
+            // A restored database keeps the ID that the original store gave to the last restored
+            // record. The archive may use a different ID, so return the one saved by the restore.
             (None, Some(continued)) if continued.number == id.number => continued,
             (None, _) => id,
         }

@@ -18,8 +18,9 @@ use crate::{
 };
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
-    /// Advances the revision counter past `lost` by a margin of `revisions`. Lost writes may have
-    /// used revisions up to `lost` or slightly beyond, and those revisions must not be reused.
+    /// Advances the revision counter so that the revisions of lost writes are not reused. `lost` is
+    /// the position of the last write that is known to be lost. Later writes may have been lost
+    /// too, so the counter skips another `revisions` as a margin.
     pub(crate) fn skip_revisions(&self, lost: Position, revisions: u64) -> Result<(), EngineError> {
         let before = self.position();
         let revision = Revision(before.revision.max(lost.revision).0.saturating_add(revisions));
@@ -60,8 +61,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
     /// Makes a record durable and applies it. The caller must hold the write lock.
     pub(crate) fn commit(&self, record: CommitRecord) -> Result<(), EngineError> {
-        // A logged record is always applied, at the next startup if not before. If the storage
-        // engine may be unhealthy, check it before logging the record.
+        // A write cannot be rejected once it is logged, because the next startup would replay it.
+        // So if the storage engine may be unable to accept the write, check that before logging.
         let needs_health_check =
             self.storage.corruption().is_some() || self.full_disk.rejection_reason().is_some();
         let healthy = if needs_health_check { self.check_health() } else { Ok(()) };
@@ -95,9 +96,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         }
         drop(dirty);
         self.record_recent_changes(record);
-        // Publish the new tip before the keys become visible in the cache, which happens when
-        // `write` is dropped. This guarantees that once a client has read one of the keys, a later
-        // range read finds all of them.
+        // Publish the new applied position before the keys become visible in the cache, which
+        // happens when `write` is dropped. This guarantees that once a client has read one of the
+        // keys, a later range read finds all of them.
         self.publish(tip, record);
     }
 

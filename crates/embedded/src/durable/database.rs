@@ -96,8 +96,8 @@ struct DatabaseDir {
 }
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
-    /// Creates a database. `tip` is the position of the data in `storage`, and `log` contains any
-    /// later records.
+    /// Creates a database. `tip` identifies the last log record that `storage` contains, and `log`
+    /// contains any later records.
     pub(crate) fn new(
         storage: T,
         path: PathBuf,
@@ -154,7 +154,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         CommitRecord { position, idempotency_bytes, ..CommitRecord::default() }
     }
 
-    /// Advances the tip past `record`, whose changes must already be readable.
+    /// Makes `record` the last applied record. Its changes must already be readable.
     pub(crate) fn publish(&self, tip: AppliedLogTip, record: &CommitRecord) {
         let before = std::mem::replace(&mut *self.tip.write(), tip);
         if tip.position.stamp < before.position.stamp {

@@ -96,8 +96,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Ok(counts)
     }
 
-    /// Returns deletions for the entries that are still in the expiry index. The entries are
-    /// adjacent in the index, so one scan finds them all.
+    /// Returns a deletion for each of `expired_entries` that is still in the expiry index. These
+    /// entries are adjacent in the index, so one scan finds them all.
     fn deletions_for_indexed<'a>(
         &self,
         expired_entries: impl Iterator<Item = &'a ExpiredEntry>,

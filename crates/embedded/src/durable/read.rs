@@ -61,8 +61,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                     .map(|cached| &*cached.value)
             })
         };
-        // Touch the first byte, byte 64 and the last byte of each value, which covers every cache
-        // line of a short value. The CPU's cache misses then overlap.
+        // Load all values into the CPU cache before visiting them, so that the CPU waits for their
+        // cache misses in parallel. The first byte, byte 64 and the last byte cover every cache
+        // line of a short value.
         let touch = |bytes: &Bytes| {
             [0, 64, bytes.len().wrapping_sub(1)]
                 .iter()
@@ -123,8 +124,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         }
     }
 
-    /// Caches the result of a lookup unless the value is stored out of line, and returns an inline
-    /// value. Missing and expired keys are cached too, because a write often follows such a read.
+    /// Caches the result of a lookup unless the value is stored out of line. Returns the value if
+    /// the record exists and stores it inline. Missing and expired keys are cached too, because a
+    /// write often follows such a read.
     fn fill_cache(
         &self,
         ticket: &FillTicket,

@@ -31,8 +31,8 @@ impl<T: StorageEngine> ReadOnlyDatabase<T> {
     /// Opens the database at `path`. Its log must belong to the store with this `identity`.
     pub(crate) fn open(path: &Path, identity: &str, memory_mb: u64) -> Result<Self, OpenError> {
         let storage = T::open_read_only(path, memory_mb)?;
-        // An unreadable tip means that the storage engine is corrupt, not the log, so the log is
-        // still read.
+        // If the storage engine is corrupt and its applied position is unreadable, the log may
+        // still be intact, so read the log anyway.
         let applied = stored_tip(&storage).unwrap_or_default().record;
         let log = WalRecovery::read(&path.join(WAL_DIR), identity, applied)
             .map_err(|error| file_error("the log", &error))?;

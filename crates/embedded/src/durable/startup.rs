@@ -71,7 +71,8 @@ pub(super) fn start_standalone<T: StorageEngine>(
             Position { revision: floor.unwrap_or_default(), ..Position::default() },
             RESTORED_REVISIONS_SKIPPED,
         )),
-        // What looks like a torn write may be an acknowledged write that was corrupted later.
+        // What looks like a torn write may be an acknowledged write that was corrupted later, so
+        // skip the revisions that it may have used.
         None => was_truncated.then_some((Position::default(), TRUNCATED_REVISIONS_SKIPPED)),
     };
     if let Some((lost, revisions)) = skipped {

@@ -117,8 +117,9 @@ impl ArchiveRetention {
     }
 }
 
-/// Deletes the `ARCHIVE` file of a store that was opened without an archive, so that the next
-/// startup with an archive queries the archive itself.
+/// Deletes the `ARCHIVE` file of a store that was opened without an archive. If archiving is
+/// enabled again later, the progress is then read from the archive instead of from an outdated
+/// file.
 pub(crate) fn remove_progress_file(root: &Path) {
     // A leftover file has no effect while archiving is disabled.
     let _ = remove_if_exists(&root.join(FILE));

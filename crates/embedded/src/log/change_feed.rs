@@ -155,7 +155,7 @@ impl ChangeFeed {
             let tail = self.tail.read();
             (
                 tail.end,
-                tail.latest.are_wanted(false) || !tail.waiters.is_empty(),
+                tail.latest.has_recent_reader() || !tail.waiters.is_empty(),
                 tail.latest.record_bytes_max(),
             )
         };
@@ -311,12 +311,11 @@ impl ChangeFeed {
     /// Returns a record if it is cached in memory.
     fn cached_record(&self, number: u64) -> Option<Arc<AppliedRecord>> {
         let tail = self.tail.read();
-        // Extend the time for which records are cached only when it is about to run out, because
-        // that takes the write lock and would serialize all readers.
-        let is_wanted = tail.latest.are_wanted(true);
+        // Renewing takes the write lock, so renewing on every read would serialize all readers.
+        let needs_renewal = tail.latest.needs_renewal();
         let cached_record = tail.latest.get(number);
         drop(tail);
-        if !is_wanted {
+        if needs_renewal {
             self.tail.write().latest.renew();
         }
         cached_record

@@ -1,7 +1,7 @@
 //! The [`CommitLog`] trait makes the result of each commit group durable and defines the order in
 //! which records are applied.
 //!
-//! 1. `commit/` evaluates a group against a `AppliedState` and produces a `CommitRecord`.
+//! 1. `commit/` evaluates a group against an `AppliedState` and produces a `CommitRecord`.
 //! 2. The commit log makes the record durable and applies it to the `AppliedState` (`state.rs`),
 //!    which `durable/` implements.
 //! 3. The change feed (`change_feed.rs`) publishes the record to watchers.
@@ -32,8 +32,9 @@ pub trait CommitLog: Send + Sync {
     fn commit(&self, record: CommitRecord, state: &dyn AppliedState) -> Result<(), EngineError>;
 
     /// Returns whether a group that changed nothing, for example because its conditions failed,
-    /// must still be logged. A cluster needs this. Once a client has seen its write rejected, a
-    /// read on another node must not see an older state or time than the rejection was based on.
+    /// must still be logged. A cluster needs this because a rejection reveals the leader's state
+    /// and time to the client. A later read on another node must not see an older state or an
+    /// earlier time.
     fn logs_rejections(&self) -> bool {
         false
     }

@@ -121,8 +121,8 @@ pub(crate) fn prepare(
     }
     if accepts_loss {
         let quarantined = log_quarantine_dir(directory, database);
-        // Create the directory even if no log files remain, because it tells the migration that
-        // writes are missing.
+        // Create the quarantine directory even if no log files remain, because the migration takes
+        // its existence as the sign that writes are missing.
         create_private_dir(&quarantined).map_err(unusable)?;
         for file in &files {
             quarantine_tail(file, 0, &quarantined).map_err(unusable)?;
@@ -307,7 +307,8 @@ impl Format1Migration<'_> {
         flush(self.db, true)
     }
 
-    /// Adds the value's placement to the index record of each entry that has a TTL.
+    /// Rewrites the expiry index record of each entry that has a TTL, so that the record says
+    /// whether the value is stored inline or out of line.
     fn migrate_expiry_index(&self) -> Result<(), EngineError> {
         let expiry = column_family(self.db, EXPIRY)?;
         if self.records(EXPIRY, IteratorMode::Start)?.next().is_none() {

@@ -162,8 +162,9 @@ impl SharedResources {
         let mut options = self.column_family_options.clone();
         options.set_block_based_table_factory(&table);
         options.set_compression_type(DBCompressionType::Lz4);
-        // Every write looks up its key in the main column family. zstd would rebuild its tables for
-        // each small block that such a lookup reads.
+        // The main column family uses LZ4 at every level, because every write looks up its key
+        // there. zstd would have to rebuild its decoding tables for each small block that a lookup
+        // reads.
         if name != ENTRIES {
             options.set_bottommost_compression_type(DBCompressionType::Zstd);
         }
@@ -212,8 +213,8 @@ pub(crate) fn without_wal() -> WriteOptions {
 
 /// Creates a block cache with large shards, because each shard evicts independently even if others
 /// are empty. By default, RocksDB creates shards as small as half a megabyte. The write buffer
-/// manager charges its memory to the cache with placeholder entries, and just two of them fill such
-/// a shard.
+/// manager charges its memory to the cache with placeholder entries, and just two of them would
+/// fill such a shard and leave no room for data blocks.
 fn block_cache(capacity: u64) -> Cache {
     const SHARD_BYTES_MIN: u64 = 8 << 20;
     const SHARD_BITS_MAX: u32 = 6;

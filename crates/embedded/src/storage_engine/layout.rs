@@ -202,7 +202,9 @@ pub(crate) const fn decode_expiry(bytes: &[u8]) -> Result<ValuePlacement, Decode
     }
 }
 
-/// The position up to which a state has applied the log.
+/// The *tip* of the applied log: the last applied record and the store's counters after that
+/// record. The storage engine saves the tip with each write, so that startup knows where to begin
+/// replaying the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct AppliedLogTip {
     pub(crate) position: Position,

@@ -54,7 +54,8 @@ fn put() -> Arc<WriteBatch> {
     Arc::new(WriteBatch::one(Item { key: key(), mutation, condition: None }, None))
 }
 
-/// The collector would delete the parts of a collection whose head only appears to have expired.
+/// A wrong clock can make a collection, such as a list, appear to have expired. The garbage
+/// collector must not delete its contents.
 #[tokio::test]
 async fn garbage_is_not_collected_while_the_clock_is_on_probation() {
     let last_write = Timestamp::from_micros(1_795_000_000_000_000);

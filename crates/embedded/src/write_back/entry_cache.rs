@@ -53,14 +53,15 @@ pub(crate) struct CachedKeyState {
     record: u64,
     /// `None` if the key does not exist.
     pub(crate) entry: Option<CachedEntry>,
-    /// Whether this state was added after its log record had used up its share of the cache. Such a
-    /// state has no weight, so evictions do not have to skip over it while it is pinned.
+    /// Whether the earlier changes of the same log record had already exceeded `record_weight_max`.
+    /// Such a state has zero weight, which keeps it out of the eviction lists. Otherwise, every
+    /// eviction would have to skip over it while it is pinned.
     is_excess: bool,
 }
 
 impl CachedKeyState {
-    /// The state of a key that needs no write-back from the cache, because it was read from the
-    /// storage engine or is written to it directly.
+    /// Creates a state that is never pinned in the cache. This is used for entries that were read
+    /// from the storage engine, and for entries that an archive restore writes directly.
     pub(crate) fn stored(entry: Option<(Header, Value)>) -> Self {
         let entry = entry.map(|(header, value)| CachedEntry { header, value });
         Self { record: 0, entry, is_excess: false }

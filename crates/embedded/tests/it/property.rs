@@ -163,9 +163,10 @@ impl StorePair {
         Ok(())
     }
 
-    /// Closes and reopens the embedded store. Reopening loses any store clock time that only reads
-    /// have observed, while the model keeps that time because it is never reopened. To keep the two
-    /// in step, both stores first receive a write, which persists the current time.
+    /// Closes and reopens the embedded store. Reads advance the store clock, but only writes
+    /// persist it. The clock of the reopened store could therefore fall behind that of the model,
+    /// which is never reopened. To keep the two in step, both stores first receive a write, which
+    /// persists the current time.
     async fn reopen(&mut self) -> Result<(), TestCaseError> {
         let batch = self.requests.marker();
         let expected =

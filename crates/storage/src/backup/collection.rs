@@ -117,8 +117,8 @@ impl BackupCollection {
         else {
             return Ok(0);
         };
-        // Incomplete backups are also removed if they are no newer than the newest complete backup
-        // that is removed.
+        // List the directory again to include incomplete backups. They do not count toward `keep`,
+        // but are removed if they started at or before the cutoff.
         let old = self
             .list("")?
             .into_iter()

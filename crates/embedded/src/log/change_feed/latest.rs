@@ -42,12 +42,15 @@ impl LatestRecords {
         self.bytes_max / 4
     }
 
-    /// Returns whether a watcher has read from the cache within `KEEP_ALIVE`. With `with_margin`,
-    /// returns `false` after half of that time, so that the caller calls `renew` before caching
-    /// stops.
-    pub(super) fn are_wanted(&self, with_margin: bool) -> bool {
-        let margin = if with_margin { KEEP_ALIVE / 2 } else { Duration::ZERO };
-        self.wanted_until.is_some_and(|until| Instant::now() + margin < until)
+    /// Returns whether a watcher has called `renew` within `KEEP_ALIVE`.
+    pub(super) fn has_recent_reader(&self) -> bool {
+        self.wanted_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Returns whether a watcher that reads now should call `renew`. That is the case after half of
+    /// `KEEP_ALIVE`, so that caching does not stop while watchers are reading.
+    pub(super) fn needs_renewal(&self) -> bool {
+        self.wanted_until.is_none_or(|until| Instant::now() + KEEP_ALIVE / 2 >= until)
     }
 
     pub(super) fn renew(&mut self) {

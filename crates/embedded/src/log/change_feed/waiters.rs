@@ -52,8 +52,8 @@ impl MatchingRecords {
 #[derive(Default)]
 struct PrefixWatchers {
     asleep: BTreeMap<u64, oneshot::Sender<WatcherWakeup>>,
-    /// Maps the ID of each watcher that was woken but has not read yet to the record after which it
-    /// was woken. Watchers with lower IDs were woken earlier.
+    /// The watchers that were woken but have not read yet, by ID. Each value is the number of the
+    /// record that precedes the watcher's first match. Watchers with lower IDs were woken earlier.
     woken: BTreeMap<u64, u64>,
     /// The cursor before each matching record, starting at the earliest record that a woken watcher
     /// still needs.
@@ -147,8 +147,9 @@ impl FeedWaiters {
                     cursors.push_back(after);
                 }
                 while let Some((id, wake)) = asleep.pop_first() {
-                    // Cap the delay by the number of pending watchers, so that watchers who left
-                    // early do not delay others.
+                    // Each woken watcher gets the next free time slot. Limit the delay to one slot
+                    // per pending watcher, so that nobody waits for the slots of watchers that have
+                    // already left.
                     self.woken += 1;
                     let read_at = self
                         .next_read_at

@@ -81,8 +81,8 @@ impl ClosedSegments {
     }
 
     /// Selects segments for deletion, oldest first, and returns their paths. Only segments that end
-    /// at or before record `number` are eligible. They are removed until the remaining eligible
-    /// segments satisfy `retention` and `missing_bytes` have been freed.
+    /// at or before record `number` are eligible. Enough of them are selected to free
+    /// `missing_bytes` and to bring the remaining eligible segments within the `retention` limits.
     pub(super) fn purge(
         &mut self,
         number: u64,

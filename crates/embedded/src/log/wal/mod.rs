@@ -11,7 +11,8 @@
 //! The log is a directory of segments (`segment.rs`), each containing a sequence of records. A
 //! record consists of a record header (`record.rs`), the entry headers, the values, and zero
 //! padding to a multiple of 8 bytes. Numbers are little-endian, and checksums use CRC-32C
-//! (Castagnoli). `../commit_record/codec.rs` defines the entry headers and the values.
+//! (Castagnoli). The *entry headers* are the encoded commit record without its values (see
+//! `../commit_record/codec.rs`).
 //!
 //! - Each record identifies its predecessor by number and by incarnation, a random ID that changes
 //!   whenever the log is opened. This detects a missing file or a file from another store.

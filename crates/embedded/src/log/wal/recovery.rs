@@ -1,12 +1,13 @@
 //! Log recovery. Before anything is modified, this module determines where the log ends and whether
 //! it ends in a torn write or in corruption.
 //!
-//! Each group is durable before the next one is appended. If an unreadable record is followed by a
-//! readable one, acknowledged writes are therefore corrupt. If no record follows, the unreadable
-//! record is assumed to be a torn write that was never acknowledged. Corruption of an acknowledged
-//! final record looks the same, and only the high-water mark (`mark.rs`) can detect it.
+//! Each group is durable before the next one is appended. So if an unreadable record is followed by
+//! a readable one, the unreadable record was once complete, and acknowledged writes have been
+//! corrupted. If no record follows, the unreadable record is assumed to be a torn write that was
+//! never acknowledged. Corruption of an acknowledged final record looks the same, and only the
+//! high-water mark (`mark.rs`) can detect it.
 //!
-//! Recovery also reads past records that the state already contains. Corruption in those records is
+//! The scan may begin with records that the state already contains. Corruption in those records is
 //! skipped, because they are not replayed.
 
 use std::{
@@ -214,7 +215,8 @@ impl WalRecovery {
         Ok(())
     }
 
-    /// Returns the ID of the last record, and its entry headers if the state does not contain it.
+    /// Returns the ID of the last record. If that record has not been applied yet, also returns its
+    /// entry headers.
     pub fn last(&self) -> (RecordId, Option<&Bytes>) {
         (self.last, self.last_entry_headers.as_ref())
     }
