@@ -99,7 +99,8 @@ impl HttpClient {
     }
 }
 
-/// Polls an exchange together with its connection.
+/// Polls `exchange`, which sends a request and reads the response, together with the connection
+/// that performs the I/O.
 async fn drive<T>(
     mut connection: Pin<&mut Connection<TokioIo<TcpStream>, Full<Bytes>>>,
     exchange: impl Future<Output = Result<T, hyper::Error>>,

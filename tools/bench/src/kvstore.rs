@@ -63,10 +63,10 @@ impl Kvstore {
     }
 
     /// Starts a new process with the same data. Returns the time from the start of the process
-    /// until the key with the number `known` can be read.
-    pub(crate) async fn restart(&mut self, known: u64) -> Result<Duration> {
+    /// until `existing_key` can be read.
+    pub(crate) async fn restart(&mut self, existing_key: u64) -> Result<Duration> {
         self.process = self.launch.start()?;
-        self.wait_for(&key_path(known)).await
+        self.wait_for(&key_path(existing_key)).await
     }
 
     async fn wait_for(&mut self, path: &str) -> Result<Duration> {

@@ -133,8 +133,9 @@ pub(crate) const CLUSTER_GET: PerformanceTarget = ratio(
 
 pub(crate) const IMPORT: PerformanceTarget =
     ratio("import", "NDJSON import vs. a plain loader that sends the same batches", 0.8, None);
-/// This corresponds to 500,000 entries per second on a machine where the bare route serves 123,000
-/// requests per second. The target is a ratio so that it applies to machines of any speed.
+/// The minimum ratio corresponds to exporting 500,000 entries per second on a machine where the
+/// HTTP baseline (the bare route) serves 123,000 requests per second. The target is a ratio so that
+/// it applies to machines of any speed.
 pub(crate) const EXPORT: PerformanceTarget = ratio(
     "export",
     "export, entries/s vs. the bare route's requests/s with 64 connections",

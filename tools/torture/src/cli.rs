@@ -63,8 +63,8 @@ enum TortureSubcommand {
     Ha(ha::HaTortureCommand),
     /// Test a Raft cluster with node and network failures.
     Cluster(cluster::ClusterTortureCommand),
-    /// Run a job queue while servers are killed, leadership changes, and other clients race with
-    /// the garbage collector of collections.
+    /// Run a job queue while servers are killed and leadership changes. Meanwhile, other clients
+    /// rename and delete collections to test their garbage collection.
     Queues(queues::QueuesTortureCommand),
     /// Run a cluster with one deliberate bug at a time, and check that every bug is detected.
     /// Requires a server built with the `mutants` feature.

@@ -1,7 +1,8 @@
 //! Tests failover of a PostgreSQL cluster that Patroni manages. The primary is killed repeatedly
 //! under load. No acknowledged write may be lost, and writes must resume within a time limit. A
-//! watcher on each node must receive every change, unless the feed responds to its cursor with 410.
-//! The test runs the deployment in `examples/patroni`, so it also tests that example.
+//! watcher on each node must receive every change, unless the feed rejects the watcher's cursor
+//! with 410 Gone. The test runs the deployment in `examples/patroni`, so it also tests that
+//! example.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -19,7 +20,7 @@ use crate::journal::longest_write_outage;
 use crate::round::RoundRunner;
 use crate::setup::TortureSetup;
 use crate::summary::{TestReport, print_line};
-use crate::watcher::LostCursor;
+use crate::watcher::OnLostCursor;
 
 /// Options for the `ha` subcommand.
 #[derive(Debug, Args)]
@@ -52,7 +53,7 @@ pub(crate) async fn run(
     let deployment = PatroniDeployment::start(setup, &options.script)?;
     let clients = deployment.clients()?;
     let mut rounds = RoundRunner::default();
-    rounds.node_watchers = Some(NodeWatchers::start(&clients, LostCursor::Resyncs).await?);
+    rounds.node_watchers = Some(NodeWatchers::start(&clients, OnLostCursor::Resyncs).await?);
     let mut test = FailoverTest {
         deployment,
         clients,

@@ -157,9 +157,9 @@ pub(crate) fn keys(ops: &[JournalOperation]) -> BTreeSet<&str> {
 /// without power sends no responses.
 ///
 /// In this simulation the process keeps running briefly, and Linux may report success for a sync
-/// that the file system shutdown interrupted. The reason is that the kernel function
-/// `jbd2_complete_transaction` does not check whether the file system's journal was aborted if the
-/// transaction no longer exists.
+/// that the file system shutdown interrupted. This happens if the ext4 transaction no longer
+/// exists, because the kernel function `jbd2_complete_transaction` then returns without checking
+/// for an aborted ext4 journal.
 pub(crate) fn discard_acks_after(cut_at: Instant, ops: &mut [JournalOperation]) {
     for op in ops {
         if matches!(op.outcome, ObservedOutcome::Applied { completed_at, .. } if completed_at > cut_at)

@@ -40,8 +40,8 @@ pub(crate) async fn run(setup: &TortureSetup, cycles: u32) -> anyhow::Result<Tes
             ));
         }
     }
-    // Each cycle verifies the retries of the previous cycle, so the last cycle's retries still need
-    // a check.
+    // Each cycle ends by retrying idempotent requests, and the next cycle verifies their effects.
+    // The last cycle has no successor, so verify its retries here.
     rounds.check_retries(&server.client, cycles).await?;
     let status = server.stop().await?;
     if !status.success() {

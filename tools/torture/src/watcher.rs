@@ -3,6 +3,10 @@
 //!
 //! After each failure, the watcher resumes from its cursor. The rebuilt state is compared with a
 //! listing of the store, and the received puts can be compared with those of other watchers.
+//!
+//! The feed responds with 410 Gone if it can no longer continue from a cursor. Depending on the
+//! test, the watcher then either reports a violation or resynchronizes by reading all entries
+//! again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +52,8 @@ struct RebuiltState {
     /// again.
     may_resync: bool,
     resyncs: u64,
-    /// The received puts. They are recorded only if `may_resync` is set and there is no transcript.
+    /// The received puts. They are recorded only if `may_resync` is set. A watcher with a
+    /// `transcript` records every change there instead.
     stream: PutStream,
     transcript: Option<Transcript>,
     progress: WatcherProgress,
@@ -60,7 +65,7 @@ struct RebuiltState {
 
 /// The reaction of a watcher to a 410 response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LostCursor {
+pub(crate) enum OnLostCursor {
     Fails,
     Resyncs,
 }
@@ -70,7 +75,8 @@ pub(crate) enum LostCursor {
 pub(crate) struct WatcherProgress {
     pub(crate) from_own: u64,
     pub(crate) from_others: u64,
-    /// How often a node has continued from a cursor that another node had returned.
+    /// How often the watcher has switched nodes and received a page with the previous node's
+    /// cursor.
     pub(crate) moves: u64,
 }
 
@@ -111,9 +117,9 @@ impl FeedWatcher {
     }
 
     /// Creates a watcher that keeps a transcript of all changes.
-    pub(crate) fn recording(lost_cursor: LostCursor) -> Self {
+    pub(crate) fn recording(on_lost_cursor: OnLostCursor) -> Self {
         let rebuilt = RebuiltState {
-            may_resync: lost_cursor == LostCursor::Resyncs,
+            may_resync: on_lost_cursor == OnLostCursor::Resyncs,
             transcript: Some(Transcript::default()),
             ..RebuiltState::default()
         };
@@ -171,7 +177,7 @@ impl FeedWatcher {
         self.watch_any(std::slice::from_ref(client)).await
     }
 
-    /// Like `watch`, but continues on the other nodes while the first node fails.
+    /// Like `watch`, but switches to the other nodes while the first node is unavailable.
     pub(crate) async fn watch_any(&mut self, nodes: &[Client]) -> anyhow::Result<()> {
         self.pause().await;
         let client = nodes.first().context("no nodes")?;
@@ -325,7 +331,7 @@ impl RebuiltState {
                 // refer to an unknown key.
                 let was_hidden = removed.is_none() && self.resyncs > 0;
                 let is_valid = removed.as_ref().map(|entry| entry.revision) == Some(revision);
-                // The expirations in a transcript are checked later, with the rest of it.
+                // If there is a transcript, the `feed` module checks the expirations later.
                 if !is_valid && !was_hidden && self.transcript.is_none() {
                     self.violation = Some(format!(
                         "{key} expired at revision {revision}, but the feed had reported \

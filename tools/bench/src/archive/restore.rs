@@ -143,13 +143,13 @@ async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -
     server.process.stop().await.map(drop)
 }
 
-/// Moves the log of the data directory `after`, which contains the writes, into `before`, a copy
-/// that was made before the writes. A server that starts on `before` then replays all of them.
-fn move_log(after: &Path, before: &Path) -> Result<()> {
+/// Moves the log from `data_dir`, which contains the writes, into `old_copy`, which was copied
+/// before the writes. A server that starts on `old_copy` then replays all of the writes.
+fn move_log(data_dir: &Path, old_copy: &Path) -> Result<()> {
     let log = PathBuf::from(DATABASE).join("wal");
-    fs::remove_dir_all(before.join(&log))?;
-    fs::rename(after.join(&log), before.join(&log))?;
-    Ok(fs::rename(after.join("MARK"), before.join("MARK"))?)
+    fs::remove_dir_all(old_copy.join(&log))?;
+    fs::rename(data_dir.join(&log), old_copy.join(&log))?;
+    Ok(fs::rename(data_dir.join("MARK"), old_copy.join("MARK"))?)
 }
 
 /// Copies a bucket to a directory. Returns a description of how long that took, which shows how

@@ -1,6 +1,6 @@
-//! The HTTP baseline, which reports call "bare route". It is an axum route that returns a static
-//! response without any lookup or serialization, so the difference from kvstore shows kvstore's own
-//! overhead.
+//! The HTTP baseline, which is called the "bare route" in the results. It is an axum route that
+//! returns a static response without any lookup or serialization, so the difference from kvstore
+//! shows kvstore's own overhead.
 
 use std::{io::Write, net::Ipv4Addr, path::Path};
 

@@ -125,13 +125,13 @@ impl InlineRedisClient {
         Ok(())
     }
 
-    /// Sends a command and reads its reply. The reply is a bulk string if `parts` is 1, and
-    /// otherwise an array that spans `parts` lines.
-    async fn query(&mut self, command: &str, parts: usize) -> Result<String> {
+    /// Sends a command and reads its reply. If `line_count` is 1, the reply must be a bulk string.
+    /// Otherwise it is an array, which is read as `line_count` raw lines.
+    async fn query(&mut self, command: &str, line_count: usize) -> Result<String> {
         self.0.write_all(command.as_bytes()).await?;
-        if parts > 1 {
+        if line_count > 1 {
             let mut lines = Vec::new();
-            for _ in 0..parts {
+            for _ in 0..line_count {
                 lines.push(self.line().await?);
             }
             return Ok(lines.join(" "));

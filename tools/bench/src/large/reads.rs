@@ -1,7 +1,7 @@
 //! Measures random reads on a data set larger than memory.
 //!
 //! The first run uses the unthrottled disk, so a fast disk makes it CPU-bound. The second run
-//! limits the read IOPS, and its target is the ratio of completed requests to available disk reads.
+//! limits the read IOPS. Its target applies to the requests per second divided by that limit.
 
 use anyhow::Result;
 

@@ -1,8 +1,8 @@
 //! Generates the requests of a workload, with uniformly, Zipf, or sequentially distributed keys.
 //!
-//! Like redis-benchmark, it builds the requests before the run and sends them repeatedly. It
-//! generates them on demand if each key must be used exactly once or if there are far more keys
-//! than prebuilt requests.
+//! Like redis-benchmark, the generator normally builds the requests before the run and sends them
+//! repeatedly. It builds them on demand instead if each key must be used exactly once or if there
+//! are far more keys than prebuilt requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -44,7 +44,8 @@ pub(crate) enum KeyDistribution {
     Zipfian(u64),
     /// Cycles sequentially through the keys below this number.
     Cycle(u64),
-    /// Like `Uniform`, except that batches cover each key exactly once, in scattered order.
+    /// Batches cover each key below this number exactly once, in scattered order. Single-key
+    /// requests choose their keys as with `Uniform`.
     Scattered(u64),
 }
 

@@ -44,9 +44,9 @@ const DISK_PROBE_ATTEMPTS: usize = 6;
 /// The pause between two syncs of the disk probe that runs during the load.
 const PROBE_PAUSE: Duration = Duration::from_millis(10);
 
-/// The background stream writes batches of values that are small enough to be stored in the same
-/// SST files as the measured PUTs.
+/// The number of keys that the background stream writes in batches.
 const STREAM_KEYS: u64 = 150_000;
+/// The values are small enough to be stored in the same SST files as the measured PUTs.
 const STREAM_VALUE_BYTES: usize = 4_000;
 const STREAM_ITEMS: usize = 16;
 const STREAM_PER_SECOND: f64 = 128.0;

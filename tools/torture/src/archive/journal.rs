@@ -2,9 +2,10 @@
 //! created, and checks that a restored store equals the state after some prefix of those writes.
 //! This module performs no I/O.
 //!
-//! Each writer has its own keys and sends one request at a time. Every batch writes the writer's
-//! first key, and a delete removes a different key of the preceding batch. As a result, no two
-//! prefixes produce the same state, and a partially applied batch matches no prefix.
+//! Each writer has its own keys and sends one request at a time. Every batch writes a new value to
+//! the writer's first key, so that value identifies the last applied batch. A delete directly
+//! follows a batch and removes one of that batch's other keys. As a result, no two prefixes produce
+//! the same state, and a partially applied batch matches no prefix.
 
 use std::collections::BTreeMap;
 
@@ -118,8 +119,8 @@ impl ArchiveJournal {
         }
     }
 
-    /// Returns the earliest acknowledgment time among the writes that are missing from a store with
-    /// the given write counts.
+    /// Returns the earliest acknowledgment time among the writes that are missing from a store.
+    /// `counts` is the number of writes of each writer that the store contains.
     pub(super) fn first_missing_ack_time(&self, counts: &[usize]) -> Option<Timestamp> {
         self.0
             .iter()
@@ -128,8 +129,9 @@ impl ArchiveJournal {
             .min()
     }
 
-    /// Resets the journal to match a store with the given write counts. Later writes are discarded,
-    /// and the remaining writes count as acknowledged, so they must not be lost.
+    /// Resets the journal to match a store that contains the first `counts[n]` writes of each
+    /// writer `n`. Later writes are discarded, and the remaining writes count as acknowledged, so
+    /// they must not be lost.
     pub(super) fn truncate_to(&mut self, counts: &[usize], now: Timestamp) {
         for (writes, count) in self.0.iter_mut().zip(counts) {
             writes.truncate(*count);
@@ -139,7 +141,8 @@ impl ArchiveJournal {
         }
     }
 
-    /// Returns the revision of a batch that was sent and acknowledged between `from` and `to`.
+    /// Finds a batch that was sent and acknowledged between `from` and `to`, and returns the writes
+    /// that a restore to its revision must contain.
     pub(super) fn revision_within(&self, from: Timestamp, to: Timestamp) -> Option<ExpectedWrites> {
         self.0
             .iter()

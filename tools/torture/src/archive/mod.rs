@@ -1,10 +1,10 @@
 //! Tests the continuous archive under failures.
 //!
-//! In each round, clients write while the storage is healthy, flaky, unavailable, full or emptied,
-//! after the volume has been rolled back, or while a second server uses the same archive. The
-//! server is then killed, shut down, powered off, or lost together with its disk. After each round,
-//! a simulated second machine restores the latest state and several random points in time, and each
-//! result is compared with the journal.
+//! In each round, clients write under one scenario. The archive's storage may be healthy, flaky,
+//! unavailable, full or emptied. In other scenarios, the server's data directory has been rolled
+//! back, or a second server uses the same archive. The server is then killed, shut down, powered
+//! off, or lost together with its disk. After each round, a simulated second machine restores the
+//! latest state and several random points in time, and each result is compared with the journal.
 //!
 //! The latest state must contain only complete batches, in order. It must include every write that
 //! the health endpoint reported as archived, and every write if the server shut down cleanly. If

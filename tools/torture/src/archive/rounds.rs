@@ -41,9 +41,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXIT_UNARCHIVED: i32 = 9;
 const FREE_SPACE_THRESHOLD_MIB: u64 = 32;
-/// The free space above the threshold at the start of the disk-full scenario. The test then writes
-/// twice this amount.
+/// The free space above the threshold at the start of the disk-full scenario.
 const HEADROOM_MIB: u64 = 256;
+/// The amount that the disk-full scenario writes. It exceeds the headroom so that the disk fills.
 const BALLAST_MIB: u64 = 2 * HEADROOM_MIB;
 
 pub(super) struct ArchiveRounds {
@@ -199,20 +199,20 @@ impl ArchiveRounds {
 
     pub(super) fn summary(&self) -> String {
         let RestoreVerifier {
-            latest_restores: newest,
-            time_restores: seconds,
-            revision_restores: revisions,
-            rejected_restores: refused,
+            latest_restores: latest,
+            time_restores: by_time,
+            revision_restores: by_revision,
+            rejected_restores: rejected,
             ..
         } = self.restores;
         format!(
-            "{} writes acknowledged; {} restores compared ({newest} of the latest state, \
-             {seconds} to a point in time, {revisions} to a revision), {refused} restores within \
-             a gap rejected; with healthy storage, a restore was missing at most the last {:.1?}; \
-             the health endpoint reported each emptied archive, stale volume and overlapping \
-             writer within {:.1?}",
+            "{} writes acknowledged; {} restores compared ({latest} of the latest state, \
+             {by_time} to a point in time, {by_revision} to a revision), {rejected} restores \
+             within a gap rejected; with healthy storage, a restore was missing at most the last \
+             {:.1?}; the health endpoint reported each emptied archive, stale volume and \
+             overlapping writer within {:.1?}",
             self.acknowledged,
-            newest + seconds + revisions,
+            latest + by_time + by_revision,
             self.longest_loss,
             self.slowest_report
         )

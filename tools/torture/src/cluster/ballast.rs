@@ -118,8 +118,8 @@ pub(super) async fn check_cold_values(
 }
 
 /// Returns the marker string at the start of a cold value.
-pub(super) fn cold_marker(pick: usize) -> String {
-    format!("cold value {:02} begins", pick as u64 % COLD_VALUES)
+pub(super) fn cold_marker(selector: usize) -> String {
+    format!("cold value {:02} begins", selector as u64 % COLD_VALUES)
 }
 
 fn cold_key(number: u64) -> String {

@@ -36,8 +36,9 @@ pub(super) struct ObservedLeader {
 }
 
 impl ClusterDeployment {
-    /// Starts a cluster whose nodes have one additional environment variable. The inner error
-    /// explains why the test cannot run on this machine.
+    /// Starts a cluster. `variable` is added to each node's environment, either to set the election
+    /// timeout or to select a mutant. The inner error explains why the test cannot run on this
+    /// machine.
     pub(super) async fn start(
         setup: &TortureSetup,
         count: u8,

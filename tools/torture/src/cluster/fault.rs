@@ -64,7 +64,7 @@ pub(super) enum ClusterFault {
     NewAddress,
     /// Kills the sender or the receiver of a Raft snapshot during the transfer.
     KilledDuringCopy,
-    /// Rolls a follower's data directory back to an older image. The follower must not serve
+    /// Rolls a follower's data directory back to an older copy. The follower must not serve
     /// requests.
     DirectoryPutBack,
     /// Flips a byte in one node's log.
@@ -74,8 +74,8 @@ pub(super) enum ClusterFault {
     TableByteFlipped,
     /// Loses a majority permanently and runs `cluster recover`, making the first attempt fail.
     MajorityLost,
-    /// Rolls all nodes but one back to older images. The remaining node must raise the divergence
-    /// alarm.
+    /// Rolls the data directories of all nodes but one back to older copies. The remaining node
+    /// must raise the divergence alarm.
     MajorityPutBack,
     /// Keeps a node down until the others have purged the log entries that it needs.
     LeftBehind,
@@ -87,10 +87,11 @@ pub(super) enum ClusterFault {
     /// Rolls a follower's storage engine back to a state older than the start of its log. The
     /// follower must fail to start.
     TablesPutBack,
-    /// Keeps a follower's disk full. The leader must not retain its log for that follower.
+    /// Keeps a follower's disk full. The leader must keep purging the log although that follower
+    /// cannot catch up.
     FollowerStaysFull,
-    /// Writes more data during a Raft snapshot transfer than the log normally retains. One snapshot
-    /// must be enough.
+    /// Writes more data during a Raft snapshot transfer than the log normally retains. The receiver
+    /// must catch up without a second snapshot.
     SlowCopy,
     /// Stalls the leader's sync while clients write more data than fits in its memory.
     LeaderSyncStalled,
@@ -137,8 +138,8 @@ impl ClusterFault {
                     | Self::LogByteFlipped
                     | Self::KilledDuringCopy
                     | Self::SlowCopy
-                    // A second fault can force an election, which needs a longer timeout on disks
-                    // that are this slow.
+                    // A second fault could force an election. With syncs this slow, the election
+                    // would not finish within the election timeout.
                     | Self::AllDisksSlow
             )
     }

@@ -1,5 +1,5 @@
 //! Inspects and tampers with a node's data directory. It measures sizes, rolls files back to older
-//! images, and flips bytes.
+//! copies, and flips bytes.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -67,7 +67,8 @@ impl NodeDataDir {
         copy_dir(&self.0, &target.0).await
     }
 
-    /// Replaces the storage engine's files with those of an image, and leaves the log unchanged.
+    /// Replaces the storage engine's files with those of a saved copy, and leaves the log
+    /// unchanged.
     pub(super) async fn replace_database_from(&self, image: &Self) -> anyhow::Result<()> {
         fs::remove_dir_all(self.0.join(self.database_dir_name()?))?;
         copy_dir(&image.0.join(image.database_dir_name()?), &self.0.join(self.database_dir_name()?))
@@ -154,7 +155,7 @@ async fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
         "cp: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
-    // Sync the copy so that a restored image survives a later power cut.
+    // Sync the copy so that a rollback survives a later power cut.
     Ok(rustix::fs::syncfs(File::open(to)?)?)
 }
 

@@ -5,8 +5,8 @@ use super::node::{ClusterNode, MEMORY_MIB};
 /// A node's configured memory budget plus 128 MiB for fixed overhead, which is the same however
 /// small the budget is.
 const MEMORY_MIB_MAX: u64 = MEMORY_MIB + 128;
-/// Six log files. A snapshot transfer or an unresponsive node temporarily prevents the log from
-/// being purged.
+/// The size of six log files. The limit is this high because a snapshot transfer or an unresponsive
+/// node temporarily prevents the log from being purged.
 const LOG_MIB_MAX: u64 = 384;
 const DISK_MIB_MAX: u64 = 640;
 /// Two log files plus preallocated space. This limit applies once nothing prevents the log from

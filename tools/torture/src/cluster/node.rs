@@ -41,7 +41,7 @@ pub(super) struct ClusterNode {
     pub(super) syncs: SyncControl,
     pub(super) clock: ClockControl,
     pub(super) files: NodeDataDir,
-    /// The directory for a saved image of the node's files.
+    /// The directory for a saved copy of the node's files.
     pub(super) image: NodeDataDir,
     /// The output of the most recent process. `earlier_log` has the output of all previous
     /// processes.
@@ -60,8 +60,9 @@ pub(super) struct SyncControl(PathBuf);
 pub(super) struct ClockControl(PathBuf);
 
 impl ClusterNode {
-    /// Creates a node with one additional environment variable, without starting it. The inner
-    /// error explains why the test cannot run on this machine.
+    /// Creates a node without starting it. `variable` is added to the server's environment, for
+    /// example to set the election timeout. The inner error explains why the test cannot run on
+    /// this machine.
     pub(super) fn new(
         setup: &TortureSetup,
         shim: &Shim,

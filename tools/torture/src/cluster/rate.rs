@@ -23,7 +23,8 @@ impl RequestRate {
         RecordingPlan { pause_max: self.pause_max(plan.tasks, 0.4), ..plan }
     }
 
-    /// Transaction clients pause only once per two requests, so their share is halved here.
+    /// A transaction client sends two requests per pause. Its pauses are therefore computed for a
+    /// tenth of the rate, which gives transactions a fifth of the requests.
     pub(super) fn transaction_pause_max(self) -> Duration {
         self.pause_max(transactions::TASKS, 0.1)
     }

@@ -204,7 +204,8 @@ impl ClusterRun {
         let outages = self.deployment.outages.clone();
         inject(&mut self.deployment, step).await.with_context(|| step.to_string())?;
         if step.second.is_some() {
-            // Discard the measured outage because it cannot be attributed to either fault.
+            // Two faults overlapped, so discard the measured outage, which either could have
+            // caused.
             self.deployment.outages = outages;
             self.overlapped += 1;
         }

@@ -20,8 +20,8 @@ const KEY: &str = "disk-pressure/health";
 /// The result of monitoring the health endpoint.
 #[derive(Debug, Default)]
 pub(super) struct HealthObservations {
-    /// How often the health endpoint correctly reported, between two rejected writes, that writes
-    /// are not accepted.
+    /// How often the health endpoint reported that writes are not accepted, and the writes just
+    /// before and after that report were indeed rejected.
     pub(super) rejections_reported: u64,
     pub(super) violation: Option<String>,
 }

@@ -177,8 +177,8 @@ impl StoreUnderTest {
         let (before, expired) = (load.shared.counts.snapshot(), self.rounds.expired());
         let observed = health::monitor(&server.client, random_duration(FULL_MS)).await;
         if observed.is_err() {
-            // If the server crashed, that explains the missing response, so give it time to finish
-            // exiting.
+            // The health request may have failed because the server crashed. Give the process time
+            // to exit, so that the crash is reported instead.
             let _ = tokio::time::timeout(EXIT_TIMEOUT, server.process.wait()).await;
         }
         server

@@ -93,7 +93,8 @@ fn check_puts(
     findings: &mut Findings,
 ) {
     let mut received: HashMap<u64, Vec<(usize, usize, &UniqueChange<'_>)>> = HashMap::new();
-    // A batch may be interrupted by the expiration of an entry that it replaces.
+    // Ignore expirations here. If a batch replaces an expired entry, the expiration may appear
+    // between the changes of the batch.
     let written = changes.iter().filter(|unique| unique.change.kind != ChangeKind::Expire);
     for (index, unique) in written.enumerate() {
         if let Some((write, item)) = unique.author {
@@ -147,9 +148,9 @@ fn check_real_time_order(changes: &[UniqueChange<'_>], findings: &mut Findings) 
     late
 }
 
-/// Checks that each change continues the history of its key. This also finds missed expirations
-/// and missed writes that had no response, because the version of the next put then does not fit.
-/// The changes at the positions in `late` have already been reported.
+/// Checks that each change is possible after the previous change of the same key. This also finds
+/// missed expirations and missed writes that had no response, because the next put then has an
+/// unexpected version. The changes at the positions in `late` have already been reported.
 fn check_key_histories(
     transcript: &Transcript,
     changes: &[UniqueChange<'_>],
@@ -164,7 +165,7 @@ fn check_key_histories(
         let previous = latest.get(key).copied();
         let previous_change = previous.map(|previous| previous.change);
         let detail = || format!("{change:?} arrived after {previous_change:?}");
-        // An expiration has the revision of the put that it ends.
+        // An expiration has the same revision as the put that wrote the entry, and sorts after it.
         let rank = |change: &ReceivedChange| (change.revision, change.kind == ChangeKind::Expire);
         if previous_change.is_some_and(|previous| rank(change) <= rank(previous)) {
             if !late.contains(&unique.position) {
@@ -179,8 +180,8 @@ fn check_key_histories(
         }
         latest.insert(key, unique);
     }
-    // Skip the keys that already have a finding. Any fault also breaks its key's history, so it
-    // would otherwise be counted twice.
+    // Skip the keys that already have a finding. A missed or reordered change also breaks the
+    // history of its key, so it would otherwise be counted twice.
     breaks.retain(|(key, _)| !findings.has_key(key));
     for (key, detail) in breaks {
         findings.add(FindingKind::Missed, key, &detail);

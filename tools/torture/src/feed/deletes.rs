@@ -3,8 +3,9 @@
 //! A delete has no value that names its request, and its response has no revision. A request can
 //! therefore match any delete of the same key, as long as the request's timing is consistent with
 //! the puts before and after that delete. The check looks for an assignment that uses every delete
-//! and every acknowledged request. Giving each delete the request that was acknowledged first finds
-//! such an assignment if one exists (earliest deadline first).
+//! and every acknowledged request. It goes through the deletes in feed order, and assigns to each
+//! the matching request with the earliest acknowledgment (earliest deadline first). This finds such
+//! an assignment if one exists.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -69,9 +70,11 @@ struct DeleteRequest {
 
 struct ReceivedDelete {
     revision: u64,
-    /// The latest invocation of the puts that precede the delete in the feed.
+    /// A matching request must have completed after this time, which is the latest invocation of
+    /// the puts that precede the delete in the feed.
     completed_after: u64,
-    /// The earliest acknowledgment of the puts that follow the delete in the feed.
+    /// A matching request must have been invoked before this time, which is the earliest
+    /// acknowledgment of the puts that follow the delete in the feed.
     invoked_before: u64,
 }
 

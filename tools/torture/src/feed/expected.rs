@@ -53,7 +53,8 @@ pub(super) fn expected_writes<'a>(
                 (write.presence, write.revision) = (Presence::Required, revision);
                 write.completed = write.completed.min(completed);
             }
-            // A retry has no effect only if an earlier attempt was applied.
+            // A retry is recorded as not applied only if the server replayed the response, which
+            // proves that an earlier attempt was applied.
             ObservedOutcome::NotApplied if is_retry => write.presence = Presence::Required,
             ObservedOutcome::NotApplied => write.presence = Presence::Forbidden,
             ObservedOutcome::Unknown => {}
@@ -63,9 +64,10 @@ pub(super) fn expected_writes<'a>(
     writes
 }
 
-/// Makes the writes that may be in a gap optional. A write precedes the gap if it was acknowledged
-/// before another write began, and the watcher received that other write before the gap. A write
-/// follows the gap if it began after the watcher had resynchronized.
+/// Marks a write as optional unless it is known to precede or follow each gap.
+///
+/// Write A precedes a gap if the watcher received some put B before the gap, and A was acknowledged
+/// before B began. A write follows a gap if it began after the watcher had resynchronized.
 fn excuse_gaps(writes: &mut ExpectedWrites<'_>, transcript: &Transcript) {
     for gap in &transcript.gaps {
         let invocations =

@@ -1,4 +1,4 @@
-//! Collects and counts the faults that the checks find in a change feed.
+//! Collects and counts the anomalies that the checks find in a change feed.
 
 use std::collections::HashSet;
 

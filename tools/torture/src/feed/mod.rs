@@ -1,9 +1,10 @@
 //! Checks the change feed of several nodes that share a PostgreSQL database.
 //!
-//! Each node has a watcher, which takes its cursor to another node while its own node fails. After
-//! each round, the state that the watchers have rebuilt must equal the store contents. At the end,
-//! everything that they received is compared with the journal. No change may be missed, repeated or
-//! reordered, batches must arrive whole, and all watchers must have received the same sequence.
+//! Each node has a watcher. While that node is unavailable, the watcher resumes from the same
+//! cursor on another node. After each round, the state that the watchers have rebuilt must equal
+//! the store contents. At the end, everything that they received is compared with the journal. No
+//! change may be missed, repeated or reordered, batches must arrive whole, and all watchers must
+//! have received the same sequence.
 
 mod check;
 mod deletes;
@@ -23,7 +24,7 @@ use kvstore_client::Client;
 use crate::journal::JournalOperation;
 use crate::verify::StoreContents;
 use crate::wait::eventually;
-use crate::watcher::{FeedWatcher, LostCursor, WatcherProgress};
+use crate::watcher::{FeedWatcher, OnLostCursor, WatcherProgress};
 use crate::workload::{PREFIX, SHORT_TTL, request};
 use check::{check_transcript, first_difference};
 use findings::Findings;
@@ -46,10 +47,13 @@ pub(crate) struct FeedReport {
 
 impl NodeWatchers {
     /// Starts the watchers. The workload's keys must not exist yet.
-    pub(crate) async fn start(clients: &[Client], lost_cursor: LostCursor) -> anyhow::Result<Self> {
+    pub(crate) async fn start(
+        clients: &[Client],
+        on_lost_cursor: OnLostCursor,
+    ) -> anyhow::Result<Self> {
         let (mut watchers, mut nodes) = (Vec::new(), clients.to_vec());
         for _ in clients {
-            let mut watcher = FeedWatcher::recording(lost_cursor);
+            let mut watcher = FeedWatcher::recording(on_lost_cursor);
             watcher.watch_any(&nodes).await?;
             watchers.push(watcher);
             nodes.rotate_left(1);

@@ -1,4 +1,4 @@
-//! Tests the feed checks with transcripts that contain deliberate faults.
+//! Tests the feed checks with transcripts that contain deliberate anomalies.
 
 use kvstore_types::Key;
 
@@ -65,7 +65,7 @@ impl Run {
     }
 }
 
-/// Returns a run of sequential requests whose revisions increase only for each key.
+/// Returns a run of sequential requests whose revisions increase per key, but not across keys.
 fn sequential() -> Run {
     let mut run = Run::default();
     run.put(&["a"], 10);
@@ -101,7 +101,7 @@ fn repeated_change_is_counted_once() {
 }
 
 #[test]
-fn write_after_one_that_began_after_its_acknowledgment_is_reordered() {
+fn write_out_of_real_time_order_is_reported_as_reordered() {
     assert_eq!(sequential().check(|changes| changes.swap(0, 1)), [Reordered], "two puts");
     assert_eq!(sequential().check(|changes| changes.swap(4, 5)), [Reordered], "a late delete");
     let findings = sequential().check(|changes| changes[2..5].rotate_right(1));

@@ -1,8 +1,9 @@
 //! Generates the random operations of a history: reads, puts, deletes, and conditional writes
 //! (compare-and-swap).
 //!
-//! The last key is a lease, which is an entry with a TTL. One task renews it just as it expires, or
-//! reacquires it, while the other tasks read it.
+//! The last key is a lease, which is an entry with a TTL. One task renews the lease at about the
+//! time when it expires, and reacquires it if the renewal came too late. The other tasks read the
+//! lease.
 
 use std::time::{Duration, Instant};
 

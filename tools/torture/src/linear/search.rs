@@ -45,10 +45,11 @@ struct LinearizationSearch<'a> {
     visited: HashSet<SearchState, RandomState>,
     /// The stack of states to visit, each with its last step.
     stack: Vec<(SearchState, usize)>,
-    /// The furthest that any partial linearization has reached, expressed as the time of the first
-    /// response that it does not cover. For each linearization that got this far, `furthest_states`
-    /// holds the final state of the key and the index of the last step.
+    /// The best progress of any partial linearization so far. Progress is measured as the earliest
+    /// response time among the operations that are not yet linearized.
     furthest: u64,
+    /// The final state of the key and the index of the last step, for the linearizations that
+    /// reached `furthest`.
     furthest_states: Vec<(Register, usize)>,
 }
 

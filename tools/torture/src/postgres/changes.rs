@@ -1,6 +1,7 @@
-//! Tests the change feed while commits overtake each other and a foreign transaction stays open.
-//! Clients write shared keys through both nodes, and each node is killed and restarted once. The
-//! test fails unless all of these faults have happened.
+//! Tests the change feed while transactions commit in a different order than they wrote their
+//! changes ("overtaking"), and while another program keeps a transaction open (the "foreign
+//! transaction"). Clients write shared keys through both nodes, and each node is killed and
+//! restarted once. The test fails unless all of these faults have happened.
 
 use anyhow::Context as _;
 
@@ -11,7 +12,7 @@ use crate::observe;
 use crate::round::{ALL_KINDS_TIMEOUT, RoundRunner};
 use crate::summary::{TestReport, print_line};
 use crate::wait::eventually;
-use crate::watcher::LostCursor;
+use crate::watcher::OnLostCursor;
 use crate::workload::{LoadConfig, RunningLoad};
 
 /// With this many keys, concurrent transactions often share a key, but not always. Only those that
@@ -31,7 +32,7 @@ pub(super) async fn run(
     let clients = deployment.clients();
     let reader = clients.first().context("no nodes")?;
     observe::clear(reader).await?;
-    let watchers = NodeWatchers::start(&clients, LostCursor::Fails).await?;
+    let watchers = NodeWatchers::start(&clients, OnLostCursor::Fails).await?;
     let foreign = match deployment.managed_database() {
         Some((postgres, url)) => {
             overtaking::pause_commits(postgres, url)?;
@@ -110,7 +111,8 @@ async fn kill_and_restart(
     watchers.wait_for(node, "return to its node", |now| now.from_own > restarted.from_own).await
 }
 
-/// Waits until a node's watcher has received `count` changes, for as long as it makes progress.
+/// Waits until a node's watcher has received `count` changes. The timeout restarts whenever the
+/// watcher makes progress.
 async fn wait_for_changes(watchers: &NodeWatchers, node: usize, count: u64) -> anyhow::Result<()> {
     loop {
         let received = watchers.progress(node)?.changes();

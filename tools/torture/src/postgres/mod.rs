@@ -26,8 +26,8 @@ pub(crate) struct PostgresTortureCommand {
     /// `--cache`.
     #[arg(long, default_value_t = 50)]
     histories: u32,
-    /// Number of changes to check in the change feed while commits overtake each other, a foreign
-    /// transaction stays open and nodes are killed.
+    /// Number of changes to check in the change feed while transactions commit out of order,
+    /// another program keeps a transaction open, and nodes are killed.
     #[arg(long, default_value_t = 100_000)]
     changes: u64,
     /// Whether the nodes use Redis as a cache. You can repeat this option.

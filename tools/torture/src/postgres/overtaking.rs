@@ -1,5 +1,6 @@
-//! Creates the conditions in PostgreSQL that make a change feed hard to get right. Commits overtake
-//! each other, and another program keeps a transaction open.
+//! Creates the conditions in PostgreSQL that make a change feed hard to get right. Some
+//! transactions are delayed so that later ones overtake them and commit first. In addition, another
+//! program keeps a transaction open.
 
 use std::process::Stdio;
 
@@ -20,7 +21,8 @@ const PAUSE_COMMITS: &str = "
     DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN (random() < 0.005)
     EXECUTE FUNCTION torture_pause()";
 
-/// A commit was overtaken if the feed has it after a commit whose last change was logged later.
+/// Commit A was overtaken by commit B if A logged its last change before B did, but B precedes A in
+/// the feed.
 const COUNT_OVERTAKEN: &str = "
     SELECT count(*) FILTER (WHERE step < highest), count(*) FROM (
         SELECT max(step) AS step, max(max(step)) OVER (ORDER BY position) AS highest

@@ -14,7 +14,7 @@ use super::injected_fault::InjectedFault;
 use crate::feed::NodeWatchers;
 use crate::round::{ALL_KINDS_TIMEOUT, RoundRunner};
 use crate::summary::{TestReport, print_line};
-use crate::watcher::LostCursor;
+use crate::watcher::OnLostCursor;
 use crate::workload::RunningLoad;
 use crate::{histories, observe};
 
@@ -51,7 +51,7 @@ pub(super) async fn run(
         observe::clear(client).await?;
     }
     if has_feed {
-        let watchers = NodeWatchers::start(&deployment.clients(), LostCursor::Fails).await?;
+        let watchers = NodeWatchers::start(&deployment.clients(), OnLostCursor::Fails).await?;
         cycles.rounds.node_watchers = Some(watchers);
     }
     for cycle in 1..=restarts {

@@ -1,6 +1,7 @@
-//! Clients that race with the garbage collector. Some keep renaming a paged collection, which the
-//! collector must never touch. Others keep creating and removing collections, which it must delete
-//! without harming the next collection under the same key.
+//! Clients that race with the garbage collector. Some keep renaming a collection that spans many
+//! pages, and the collector must never delete those pages. Others keep creating and removing
+//! collections. The collector must delete the pages of each removed collection without harming the
+//! next collection under the same key.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -27,9 +28,11 @@ const RENAME_IF_EXISTS_SCRIPT: &str =
 pub(super) struct ChurnedCollection {
     key: String,
     kind: RedisType,
-    /// A number in every element, which distinguishes it from earlier collections under the key.
+    /// Every element contains this number, so that earlier collections under the same key have
+    /// different elements.
     generation: u64,
-    /// Whether a write with an unknown outcome may have removed it or failed to create it.
+    /// Whether a write with an unknown outcome may have removed the collection or failed to create
+    /// it.
     may_be_gone: bool,
 }
 
@@ -92,7 +95,7 @@ pub(super) async fn recreate(
 impl ChurnedCollection {
     /// Checks that the collection is complete. If `may_be_gone` is set, the key may instead be
     /// missing or hold a string.
-    pub(super) async fn verify_if_expected(
+    pub(super) async fn verify_unless_gone(
         &self,
         connection: &mut QueueConnection,
     ) -> anyhow::Result<()> {

@@ -146,7 +146,8 @@ fn processing_list(worker: usize) -> String {
     format!("jobs:processing:{worker}")
 }
 
-/// Returns a job's contents. One job in eleven needs an overflow entry at any page size.
+/// Returns a job's contents. One job in eleven is so large that the server stores it outside the
+/// page as an overflow value, whatever the page size is.
 fn payload(number: usize) -> String {
     let repeats = if number.is_multiple_of(11) { 250 + number % 300 } else { 1 + number % 3 };
     format!("{number}:").repeat(repeats)

@@ -63,8 +63,8 @@ impl JobLedger {
         self.first_jobs(|_, job| job.is_acknowledged && !job.is_finished)
     }
 
-    /// Checks that every job was recorded, and that only a write with an unknown outcome has
-    /// duplicated one. `waiting` are the jobs that are still in a list. Returns the number of
+    /// Checks that every job was recorded, and that each duplicate is explained by a write with an
+    /// unknown outcome. `waiting` are the jobs that are still in a list. Returns the number of
     /// duplicates.
     pub(super) fn check(&self, recorded: &[usize], waiting: &[usize]) -> anyhow::Result<usize> {
         let mut copies = vec![0; self.jobs.len()];

@@ -1,5 +1,9 @@
 //! Tests collections by running a job queue while servers are killed and leadership changes.
 //!
+//! The server splits a large collection into pages, and stores those pages and the member index as
+//! hidden records called parts. After a collection is removed, a garbage collector deletes its
+//! parts.
+//!
 //! `jobs` has the producers and workers. `churn` has the clients that rename, expire, delete and
 //! recreate collections in order to race with the garbage collector. The servers use small pages
 //! and run the collector almost continuously. At the end, every collection is read and checked, all
@@ -29,7 +33,8 @@ use crate::summary::{TestReport, TortureSummary};
 const JOBS_DEFAULT: usize = 100_000;
 const FAULTS_DEFAULT: usize = 20;
 const PAGE_BYTES_DEFAULT: u32 = 256;
-/// With fewer jobs per fault, some stage of a round would have no job.
+/// `run_rounds` injects each fault after at least an eighth of the round's jobs. This minimum keeps
+/// an eighth from rounding down to almost no jobs.
 const JOBS_PER_FAULT_MIN: usize = 16;
 /// The maximum number of jobs that wait in the queue.
 const BACKLOG_MAX: usize = 2_000;
@@ -103,9 +108,10 @@ async fn run_deployment(
     })
 }
 
-/// Divides the jobs into one round per fault, and returns a summary of the faults. Each fault hits
-/// while jobs are flowing. A quarter of the round's jobs is held back until then, so that every
-/// kind of work must succeed both before and after the fault, however fast the machine is.
+/// Divides the jobs into one round per fault, and returns a summary of the faults. Each fault is
+/// injected while the workers are busy. The producers push the last quarter of the round's jobs
+/// only after the fault, so that every kind of work must succeed both before and after the fault,
+/// however fast the machine is.
 async fn run_rounds(
     deployment: &mut QueueDeployment,
     workload: &mut QueueWorkload,

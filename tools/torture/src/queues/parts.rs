@@ -1,4 +1,5 @@
-//! Checks that the collector deletes all parts of deleted collections.
+//! Checks that the garbage collector deletes all parts of deleted collections. Parts are the hidden
+//! records that hold a large collection, such as its pages and index entries.
 //!
 //! No request can list parts. The test therefore takes a backup of each node and lets
 //! `kvstore check` count its records. An empty store has only a few records of metadata.
@@ -52,8 +53,8 @@ impl PartCounter {
         let keys: Vec<String> = connection.send(command(("KEYS", "*"))).await?;
         let records = self.count(deployment.launches().next().context("no nodes")?).await?;
         let parts = records.saturating_sub(keys.len());
-        // Each job has at least an index entry. Without this check, a count that ignores parts
-        // would pass.
+        // Check that the count includes parts, because otherwise the wait below would prove
+        // nothing. Each job has at least one part, which is its entry in a member index.
         ensure!(parts >= jobs, "a backup has only {parts} parts for {jobs} jobs");
         connection.send::<u64>(command(("DEL", keys))).await?;
         for launch in deployment.launches() {

@@ -116,7 +116,7 @@ impl QueueWorkload {
         }
         let duplicates = jobs::verify(&mut self.connection, &self.progress.ledger).await?;
         for collection in collections {
-            collection.verify_if_expected(&mut self.connection).await?;
+            collection.verify_unless_gone(&mut self.connection).await?;
         }
         let sum =
             |steps: &[AtomicU64]| steps.iter().map(|n| n.load(Ordering::Relaxed)).sum::<u64>();
@@ -128,8 +128,8 @@ impl QueueWorkload {
         ))
     }
 
-    /// Waits until `remaining` is zero. Returns false if it stops falling, and fails if a client
-    /// has seen a violation.
+    /// Waits until `remaining` is zero. Returns `false` if `remaining` has not decreased for
+    /// [`WAIT_TIMEOUT`], and fails if a client has seen a violation.
     async fn wait(&mut self, remaining: impl Fn(&QueueProgress) -> usize) -> anyhow::Result<bool> {
         let (mut lowest, mut since) = (usize::MAX, Instant::now());
         while lowest > 0 && since.elapsed() < WAIT_TIMEOUT {

@@ -129,8 +129,8 @@ impl KeyVerifier<'_> {
 
     fn unknown_author(&self, entry: &ReadEntry) -> DurabilityViolation {
         match value::author(&entry.value) {
-            // The writer belongs to an earlier cycle, and an earlier check already established that
-            // its value was gone.
+            // A request from an earlier cycle wrote this value, and an earlier check already found
+            // that the value was gone.
             Some((op, _)) => self.violation(
                 ViolationKind::Resurrected,
                 format!(

@@ -33,7 +33,7 @@ pub(super) const TARGETS: &[PerformanceTarget] = &[
 
 /// The connection count to which the targets apply.
 const CONNECTIONS: usize = 64;
-/// The cached GET workload reads only one key in ten, so that the cache warms up quickly.
+/// The cached GET workload uses only a tenth of the keys, so that the cache warms up quickly.
 const CACHED_ONE_IN: u64 = 10;
 /// The minimum hit rate for the cached GET workload.
 const HIT_RATE_MIN: f64 = 0.95;

@@ -18,7 +18,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(100);
 /// Long enough for a slow node to fall behind by several commit groups.
 const LAG_TIME: Duration = Duration::from_millis(600);
 
-/// If a node has not deleted a full log file after this time, it is waiting for a flush.
+/// How long to wait for a node to delete a full log file. A node that takes longer is waiting for a
+/// flush, so the test continues without the purge.
 const PURGE_WAIT: Duration = Duration::from_secs(3);
 
 /// Longer than the heartbeat timeout, and close to the longest sync that the default election
@@ -84,9 +85,10 @@ pub(super) async fn kill_after_purge(
 ) -> anyhow::Result<()> {
     let all = deployment.all();
     let mut closed = ballast::fill_log_file(deployment, &all, &[node]).await?;
-    // Kill the nodes twice. The first log file ends with ballast, which is flushed immediately, so
-    // purging it too early would lose nothing. The restart closes another log file, which ends with
-    // small entries that are not yet flushed.
+    // Kill the nodes twice, because only the second kill can expose a premature purge. The first
+    // log file ends with ballast, which is flushed immediately, so purging that file too early
+    // would lose nothing. The restart closes another log file, which ends with small entries that
+    // are not yet flushed.
     for _ in 0..2 {
         let deadline = Instant::now() + PURGE_WAIT;
         while closed.iter().any(|file| file.exists()) && Instant::now() < deadline {

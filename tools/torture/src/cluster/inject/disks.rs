@@ -112,8 +112,8 @@ pub(super) async fn corrupt_log(
 ) -> anyhow::Result<()> {
     let id = operator::member_id(deployment, index).await?;
     deployment.kill_nodes(&[index]).await?;
-    // If the byte is in the last record, that record is dropped as a torn write. Wait for the other
-    // nodes to catch up, so that no entry depends on this replica for its quorum.
+    // If the byte is in the last record, that record is dropped as a torn write. Wait until the
+    // other nodes have every committed entry, so that a majority still has the dropped one.
     for other in deployment.all_except(&[index]) {
         deployment.wait_until_serving(other).await?;
     }

@@ -23,14 +23,15 @@ pub(super) async fn roll_back_directory(
     let id = operator::member_id(deployment, index).await?;
     save_images(deployment, &[index]).await?;
     let original_leader = deployment.leader().await?;
-    // Write twice. Once the node has applied the second write, the leader has received its
-    // acknowledgment of the first.
+    // The leader can detect the rollback only if the node loses an entry that it has acknowledged.
+    // Write twice, because by the time the node has applied the second write, the leader has
+    // received the node's acknowledgment of the first.
     for _ in 0..2 {
         write(deployment, index).await?;
     }
     deployment.kill_nodes(&[index]).await?;
-    // Wait for the other nodes to catch up, so that no entry depends on the rolled-back replica for
-    // its quorum.
+    // Wait until the other nodes have every committed entry, so that a majority still has the
+    // entries that the rollback removes.
     for other in deployment.all_except(&[index]) {
         deployment.wait_until_serving(other).await?;
     }

@@ -24,8 +24,8 @@ const VERY_SLOW_LINK: Duration = Duration::from_millis(70);
 /// Longer than the interval at which a leader checks whether it can purge its log.
 const PURGE_CHECK_WAIT: Duration = Duration::from_secs(2);
 
-/// The message that a sender logs when it aborts a snapshot because it has purged the entries that
-/// follow it.
+/// The message that a sender logs when it aborts a snapshot transfer because the log entries after
+/// the snapshot have been purged.
 const SNAPSHOT_ABORTED: &str = "the log exceeded its retention limit during the snapshot transfer";
 
 const CORRUPTION_FOUND: &str = "found corruption in the stored data";
@@ -143,8 +143,9 @@ pub(super) async fn snapshot_from_corrupt_leader(
     let leader = deployment.leader().await?.index;
     let (corrupt_id, healthy) =
         (operator::member_id(deployment, leader).await?, params.node_except(leader, spare));
-    // Corrupt the value as late as possible, because a compaction might detect it before the
-    // snapshot does. Retry because a compaction may also move the value during the search.
+    // Corrupt the value as late as possible, so that a compaction is unlikely to detect the
+    // corruption before the snapshot does. Retry because a compaction may also move the value to
+    // another file while the test searches for it.
     let (files, marker) = (&deployment.node(leader)?.files, ballast::cold_marker(params.selector));
     eventually("a cold value in the leader's database files", async || {
         files.flip_database_bytes(&marker, CORRUPTION_OFFSET).await
