@@ -110,14 +110,14 @@ impl HttpApp {
 /// Handles one request and converts any error or panic into a response.
 async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> Response {
     let route = urls::operation(request.method(), request.uri());
-    let exchange = RequestTrace {
+    let trace = RequestTrace {
         operation: *route.as_ref().unwrap_or(&Operation::Unknown),
         started: Instant::now(),
         client_request_id: request_id::from_headers(request.headers()),
         log_entry: request_log::is_enabled().then(|| RequestLogEntry::new(peer, &request)),
     };
-    let result = catch_panic(check_and_dispatch(api, &exchange, route, request)).await;
-    exchange.finish(api, result)
+    let result = catch_panic(check_and_dispatch(api, &trace, route, request)).await;
+    trace.finish(api, result)
 }
 
 /// The state of one request that is needed to log it and record its metrics.
@@ -130,7 +130,7 @@ pub(crate) struct RequestTrace {
 }
 
 impl RequestTrace {
-    /// Creates an exchange that has no request ID and is not logged.
+    /// Creates a trace that has no request ID and is not logged.
     pub(crate) fn unlogged(operation: Operation) -> Self {
         Self { operation, started: Instant::now(), client_request_id: None, log_entry: None }
     }
@@ -173,7 +173,7 @@ impl RequestTrace {
 /// Validates, authenticates and admits a request, and then calls its handler.
 async fn check_and_dispatch(
     api: &ApiState,
-    exchange: &RequestTrace,
+    trace: &RequestTrace,
     route: Result<Operation, NoRoute>,
     mut request: Request,
 ) -> Result<Response, ApiProblem> {
@@ -205,13 +205,13 @@ async fn check_and_dispatch(
     }
     let (caller, signed_url) = match &route {
         Ok(operation) if operation.is_public() => (Arc::clone(Caller::anonymous()), None),
-        _ => api.authenticate(&mut request, exchange.operation)?,
+        _ => api.authenticate(&mut request, trace.operation)?,
     };
-    if let Some(log_entry) = &exchange.log_entry {
+    if let Some(log_entry) = &trace.log_entry {
         let _ = log_entry.caller.set(Arc::clone(&caller));
     }
     // Memory for the body is reserved later, as the body arrives.
-    let demand = if exchange.operation.can_be_shed() {
+    let demand = if trace.operation.can_be_shed() {
         ResourceDemand::Entries { bytes: 0 }
     } else {
         ResourceDemand::Control

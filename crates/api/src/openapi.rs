@@ -85,9 +85,9 @@ impl Modify for AddTokenScheme {
     }
 }
 
-/// Documents `PUT` and `PATCH` on `/kv/?key=` by copying them from `/kv/<key>/`. For methods that
-/// already have an operation on `/kv/`, that operation's description explains `key`. The operations
-/// on `/elements/?key=` are copied in the same way.
+/// Documents the operations that take the key as `?key=` by copying their `/<key>/` variants. These
+/// are `PUT` and `PATCH` on `/kv/`, and `GET` and `POST` on `/elements/`. `GET`, `HEAD` and
+/// `DELETE` on `/kv/` are not copied, because the range operations already occupy that path.
 struct AddKeyInQuery;
 
 impl Modify for AddKeyInQuery {

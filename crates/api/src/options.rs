@@ -17,8 +17,8 @@ pub struct ApiOptions {
     pub listen: SocketAddr,
     /// The address on which the server serves the Redis protocol, for the landing page.
     pub redis_listen: Option<SocketAddr>,
-    /// Whether that address requires TLS. `node_url` does not show this, because it may be the URL
-    /// of a proxy.
+    /// Whether `redis_listen` requires TLS. This cannot be inferred from the scheme of `node_url`,
+    /// which may be the URL of a proxy.
     pub redis_uses_tls: bool,
     /// The origins whose pages may read responses. An empty list disables CORS, and `*` allows
     /// every origin.

@@ -28,7 +28,7 @@ macro_rules! kinds {
             pub(crate) const ALL: &[Self] = &[$(Self::$name),*];
 
             /// Returns the status, the suffix of the `type` URI, and the title.
-            pub(crate) const fn row(self) -> (StatusCode, &'static str, &'static str) {
+            pub(crate) const fn definition(self) -> (StatusCode, &'static str, &'static str) {
                 match self { $(Self::$name => (StatusCode::$status, $slug, $title),)* }
             }
         }
@@ -230,7 +230,7 @@ impl ApiProblem {
     pub(crate) fn log(&self, request_id: &str, operation: &str) {
         if let Some(cause) = &self.0.cause {
             let (status, reason) =
-                (self.0.kind.row().0.as_u16(), self.0.reason.map(RejectionReason::code));
+                (self.0.kind.definition().0.as_u16(), self.0.reason.map(RejectionReason::code));
             tracing::error!(request_id, operation, status, reason, cause, "request failed");
         }
     }
@@ -238,7 +238,7 @@ impl ApiProblem {
     /// Returns the status and the JSON body. If `is_write` is set, a 5xx body includes the write's
     /// outcome.
     fn document(&self, request_id: &str, is_write: bool) -> (StatusCode, String) {
-        let (status, slug, title) = self.0.kind.row();
+        let (status, slug, title) = self.0.kind.definition();
         let document = ProblemDocument {
             r#type: format!("{TYPE_PREFIX}{slug}"),
             title,
@@ -336,7 +336,8 @@ impl From<RejectionReason> for ApiProblem {
     }
 }
 
-/// Returns the problem for the value of a put, or for the value of the batch item at index `item`.
+/// Returns the problem for an invalid value. `item` is the index of the batch item that contains
+/// the value, or `None` for a put.
 fn invalid_value(kind: ProblemKind, item: Option<usize>, error: &ServiceError) -> ApiProblem {
     let pointer = item.map_or_else(|| "/value".to_owned(), |index| format!("/items/{index}/value"));
     let mut errors = ValidationErrors::default();

@@ -72,8 +72,8 @@ impl Default for ServeOptions {
 ///
 /// # Errors
 /// Fails if the listener is unusable.
-// The future is boxed because every crate that awaits an `async fn` would compile it again,
-// including all handlers that it can reach.
+// This returns a boxed future because an `async fn` would be compiled again in every crate that
+// awaits it, together with all the handlers that it calls.
 pub fn serve(
     listener: TcpListener,
     app: HttpApp,
@@ -186,8 +186,9 @@ impl ListenerProtocol for HttpProtocol {
                 }
                 HyperExit::Lingering(io) => {
                     drop(permit);
-                    // Mark a request as started, so that the remaining bytes count as a body and
-                    // are not charged to the header buffer budget.
+                    // Lingering discards whatever the client still sends. Tell the tracker that a
+                    // request has started, so that those bytes count as a body and are not charged
+                    // to the header buffer budget.
                     tracker.start_request();
                     return closer.linger(io).await;
                 }

@@ -83,7 +83,7 @@ pub struct AppendResponse {
     pub replayed: bool,
 }
 
-/// The description of a collection that its entry contains.
+/// The type and length of a collection, as recorded in the entry of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CollectionSummary {

@@ -82,8 +82,8 @@ impl Serialize for Entry {
     }
 }
 
-/// An entry in a response. `Entry` does not implement `Deserialize` itself, because this
-/// implementation works only for JSON that is borrowed from memory.
+/// A wrapper that deserializes an [`Entry`] from a response. It works only for JSON that can be
+/// borrowed from memory, which is why the public `Entry` does not implement `Deserialize`.
 #[derive(Debug)]
 pub(crate) struct ResponseEntry(pub(crate) Entry);
 

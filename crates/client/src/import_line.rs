@@ -19,8 +19,8 @@ pub struct ImportLineError(String);
 /// How to import lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lines {
-    /// As puts, which get new versions, revisions and timestamps. An expiry time is converted to a
-    /// TTL relative to this time.
+    /// As puts, which get new versions, revisions and timestamps. The timestamp is the current
+    /// time, which is used to convert each `expires_at` to a TTL.
     Puts(Timestamp),
     /// As complete entries, which are restored with all their metadata. An entry without a
     /// revision gets its version as its revision.

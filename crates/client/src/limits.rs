@@ -1,7 +1,7 @@
 //! Limits of the client.
 
-/// The maximum size of a probe response. It is large enough for a problem document from a different
-/// server.
+/// The maximum size of a probe response. A valid response is one word, but the limit leaves room
+/// for a problem document in case something other than kvstore responds.
 pub(crate) const CLIENT_PROBE_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of retries against a server that has never responded. A write with an
 /// idempotency key is also retried up to this many times after the client's timeout has elapsed.

@@ -13,10 +13,11 @@ use crate::{
 /// How often a call is retried after a lost connection or a 429, 502, 503 or 504 response.
 ///
 /// Only safe requests are retried: reads, writes with an idempotency key, and writes that were
-/// definitely not applied. No attempt starts before `Retry-After` has passed. No attempt starts
-/// after the client's timeout either, except for a few retries of a write with an idempotency key
-/// whose response was lost. If the server has never responded, the client retries at most a few
-/// times instead of until the timeout.
+/// definitely not applied. The client always waits for `Retry-After` before it retries.
+///
+/// Retries stop at the client's timeout. The exception is a write with an idempotency key, which
+/// gets a few retries even after the timeout if the response was lost. If the server has never
+/// responded, the client retries at most a few times instead of until the timeout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Retries {
     /// Retries until the client's timeout has passed.

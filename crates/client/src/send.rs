@@ -104,9 +104,9 @@ impl Client {
             let Some(pause) =
                 attempts.next_delay(&error, self.has_responded.load(Ordering::Relaxed))
             else {
-                // If an earlier attempt may have been applied, and the last attempt was not applied
-                // and got no conclusive response, return the earlier error, so that the outcome is
-                // reported as unknown.
+                // A retryable or TLS error only shows that the last attempt was not applied. If an
+                // earlier attempt may have been applied, return the error of that attempt, so that
+                // the outcome is reported as unknown.
                 let is_inconclusive =
                     error.is_retryable() || matches!(error, ClientError::Untrusted { .. });
                 return Err(unknown_outcome_error

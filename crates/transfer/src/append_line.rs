@@ -4,8 +4,8 @@
 //!
 //! The first line of a collection has `replace`, so importing a file twice has the same result as
 //! importing it once. The last line of a stream has `last_id`. Every line has the expiry time, so
-//! an interrupted import leaves nothing that outlives the original. The lines have no `value` and
-//! no `revision`, which makes versions without collections reject them.
+//! even a partly imported collection expires when the original does. The lines have no `value` and
+//! no `revision`, so kvstore versions that predate collections reject them.
 
 use kvstore_types::{CollectionKind, Key};
 use serde::{Deserialize, Serialize};

@@ -24,8 +24,8 @@ pub fn escape_json(json: &str) -> String {
 }
 
 /// Escapes a message that may contain untrusted text. Line breaks, tabs and existing backslash
-/// escapes are preserved. Binary bytes in a name are shown as in [`show_binary`], even if the name
-/// was formatted with `Debug`.
+/// escapes are preserved. The binary bytes of a Redis key, field or element are shown as in
+/// [`show_binary`], even if that text was formatted with `Debug`.
 pub fn escape_for_terminal(message: &str) -> String {
     let escaped =
         escape_except(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'));
@@ -67,7 +67,7 @@ pub fn show_binary(text: String) -> String {
     shown
 }
 
-/// Converts a name as the command line or `redis-cli` shows it back to the stored name.
+/// Converts an escaped name, as printed by the command line or `redis-cli`, to the stored name.
 ///
 /// # Errors
 /// Returns a message if a backslash does not start a known escape sequence.

@@ -65,11 +65,12 @@ pub(crate) fn replace_field(json: &[u8], name: &str, value: &str) -> Option<Vec<
 }
 
 /// Describes a syntax error that is caused by a number such as `NaN`, which Python writes by
-/// default. `place` converts the preceding text of its line to a position.
+/// default. `format_position` receives the text that precedes the number on the same line, and
+/// returns the position to show in the message.
 pub(crate) fn non_finite_number(
     json: &str,
     error: &serde_json::Error,
-    place: impl FnOnce(&str) -> String,
+    format_position: impl FnOnce(&str) -> String,
 ) -> Option<String> {
     let line = json.split('\n').nth(error.line().checked_sub(1)?)?;
     let is_letter = |character: char| character.is_ascii_alphabetic();
@@ -78,7 +79,7 @@ pub(crate) fn non_finite_number(
     ["nan", "inf", "infinity"].iter().any(|name| word.eq_ignore_ascii_case(name)).then(|| {
         format!(
             "{word} at {} is not valid JSON; replace it with null, or put it in quotes",
-            place(before)
+            format_position(before)
         )
     })
 }

@@ -25,8 +25,9 @@ pub(crate) const IMPORT_HEADER_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of cells in a CSV row, which matches the column limit of Excel and
 /// LibreOffice.
 pub(crate) const IMPORT_CELLS_MAX: usize = 16_384;
-/// The number of bytes of piped CSV that are searched for the decimal separator. They must fit in
-/// the memory for looking ahead. A file is searched to its end.
+/// The number of bytes of piped CSV that are searched for the decimal separator. This must be below
+/// `SPOOL_MEMORY_BYTES` in `import/input.rs`, so that the search needs no temporary file. A regular
+/// file is searched to its end.
 pub(crate) const IMPORT_DECIMAL_PROBE_BYTES_MAX: u64 = 2 << 20;
 /// The maximum number of keys that are remembered to detect duplicates.
 pub(crate) const IMPORT_KEYS_COMPARED_MAX: usize = 3_000_000;

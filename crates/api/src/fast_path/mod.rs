@@ -260,7 +260,7 @@ impl<'a> FastPath<'a> {
     ) -> Result<(), Option<Response>> {
         let key = key::from_path(simple.key).map_err(|_| None)?;
         let session = self.auth_cache.admit(api, simple, 0).ok_or(None)?;
-        let exchange = RequestTrace::unlogged(Operation::ReadValue);
+        let trace = RequestTrace::unlogged(Operation::ReadValue);
         let read = async {
             Ok(session.read_value(&key, Projection::Full, Consistency::Linearizable).await)
         };
@@ -269,12 +269,10 @@ impl<'a> FastPath<'a> {
                 if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 =>
             {
                 self.responses.push_entry(&entry, None);
-                exchange.record_metrics(api, StatusCode::OK);
+                trace.record_metrics(api, StatusCode::OK);
                 Ok(())
             }
-            read => {
-                Err(Some(exchange.finish(api, read.and_then(views::unconditional_read_response))))
-            }
+            read => Err(Some(trace.finish(api, read.and_then(views::unconditional_read_response)))),
         }
     }
 
@@ -290,13 +288,13 @@ impl<'a> FastPath<'a> {
             .auth_cache
             .admit(api, simple, simple.body.len() as u64 * BODY_COPIES)
             .ok_or(None)?;
-        let exchange = RequestTrace::unlogged(Operation::PutValue);
+        let trace = RequestTrace::unlogged(Operation::PutValue);
         let put =
             PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key: None };
         match catch_panic(async { session.put_value(put).await.map_err(ApiProblem::from) }).await {
             Ok(PutOutcome::Stored { entry, created, replayed: false }) => {
                 self.responses.push_entry(&entry, Some((&key, created)));
-                exchange.record_metrics(
+                trace.record_metrics(
                     api,
                     if created { StatusCode::CREATED } else { StatusCode::OK },
                 );
@@ -305,7 +303,7 @@ impl<'a> FastPath<'a> {
             result => {
                 let result =
                     result.and_then(|result| views::put_response(result, &HeaderMap::new()));
-                Err(Some(exchange.finish(api, views::with_key_header(result, &key))))
+                Err(Some(trace.finish(api, views::with_key_header(result, &key))))
             }
         }
     }

@@ -84,7 +84,7 @@ fn kinds(openapi_operation: &OpenApiOperation, route: &Route) -> Vec<ProblemKind
 pub(super) fn add_to_operation(openapi_operation: &mut OpenApiOperation, route: &Route) {
     let mut by_status: BTreeMap<u16, Vec<ProblemKind>> = BTreeMap::new();
     for kind in kinds(openapi_operation, route) {
-        by_status.entry(kind.row().0.as_u16()).or_default().push(kind);
+        by_status.entry(kind.definition().0.as_u16()).or_default().push(kind);
     }
     for (status, kinds) in by_status {
         let entry = openapi_operation
@@ -163,8 +163,8 @@ fn status_description(status: u16) -> &'static str {
 /// Returns the name of a problem's example. Writes have separate 5xx examples because those include
 /// `outcome`.
 fn example_name(kind: ProblemKind, is_write: bool) -> String {
-    let suffix = if is_write && kind.row().0.is_server_error() { "-of-a-write" } else { "" };
-    format!("{}{suffix}", kind.row().1)
+    let suffix = if is_write && kind.definition().0.is_server_error() { "-of-a-write" } else { "" };
+    format!("{}{suffix}", kind.definition().1)
 }
 
 /// Adds the examples to the document's shared components.
@@ -174,7 +174,7 @@ pub(super) fn add_components(components: &mut Components) {
             let only_writes = kind == ProblemKind::OutcomeUnknown;
             if is_write || !only_writes {
                 let mut example = Example::new();
-                example.summary = kind.row().2.to_owned();
+                example.summary = kind.definition().2.to_owned();
                 example.value = Some(example_document(kind, is_write));
                 components.examples.insert(example_name(kind, is_write), RefOr::T(example));
             }
@@ -183,7 +183,7 @@ pub(super) fn add_components(components: &mut Components) {
 }
 
 fn example_document(kind: ProblemKind, is_write: bool) -> Value {
-    let (status, slug, title) = kind.row();
+    let (status, slug, title) = kind.definition();
     let mut example_document = json!({
         "type": format!("{TYPE_PREFIX}{slug}"), "title": title, "status": status.as_u16(), "detail": example_detail(kind),
     });
@@ -291,7 +291,7 @@ fn example_errors(kind: ProblemKind) -> Option<Value> {
 pub(super) fn table() -> String {
     let mut table = String::from("| Type | Status | Meaning |\n|---|---|---|\n");
     for &kind in ProblemKind::ALL {
-        let (status, slug, title) = kind.row();
+        let (status, slug, title) = kind.definition();
         // Writing to a `String` cannot fail.
         let _ = writeln!(table, "| `{TYPE_PREFIX}{slug}` | {} | {title} |", status.as_u16());
     }

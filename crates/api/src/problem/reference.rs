@@ -43,7 +43,7 @@ pub(super) fn page() -> String {
 }
 
 fn type_row(kind: ProblemKind) -> String {
-    let (status, name, title) = kind.row();
+    let (status, name, title) = kind.definition();
     format!("| `{name}` | {} | {title} | {} |\n", status.as_u16(), type_meaning(kind))
 }
 

@@ -9,7 +9,7 @@ use super::*;
 
 #[test]
 fn problem_types_are_unique() {
-    let slugs: BTreeSet<_> = ProblemKind::ALL.iter().map(|kind| kind.row().1).collect();
+    let slugs: BTreeSet<_> = ProblemKind::ALL.iter().map(|kind| kind.definition().1).collect();
     assert_eq!(slugs.len(), ProblemKind::ALL.len(), "{slugs:?}");
 }
 

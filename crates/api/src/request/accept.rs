@@ -19,10 +19,12 @@ type RangeMatch = (u8, u16);
 /// Returns the format that `Accept` prefers for a value with the media type `stored`.
 ///
 /// The result is JSON unless the raw value has a higher weight, or the same weight and a more
-/// specific match. A client that accepts neither format also gets JSON, which is more useful than a 406.
+/// specific match. A client that accepts neither format also gets JSON, which is more useful than a
+/// 406.
 ///
-/// The stored type is considered only for images, audio and video, which clients do not want as
-/// base64. For example, an `<img>` element requests `image/*`.
+/// A client requests the raw value by accepting `application/octet-stream`. If the value is an
+/// image, audio or video, accepting its stored type also works, because clients do not want such
+/// values as base64. For example, an `<img>` element requests `image/*`.
 pub(crate) fn negotiate_format(headers: &HeaderMap, stored: Option<&MediaType>) -> ResponseFormat {
     if headers.get(header::ACCEPT).is_none_or(|accept| accept == "*/*") {
         return ResponseFormat::Json;

@@ -46,9 +46,10 @@ impl ReceivedBody<'_> {
         (self.bytes, self.upload.finish())
     }
 
-    /// Drops the body and resizes its reservation for the parsed batch, which has `items` items and
-    /// `batch_bytes` bytes. The batch needs more memory than the body if its items are short, and
-    /// less if its values were base64. The reservation is held until the response is sent.
+    /// Drops the body and resizes the memory reservation to fit the parsed batch, which has `items`
+    /// items and `batch_bytes` bytes. A batch of short items needs more memory than the body did,
+    /// because each item has a fixed overhead. A batch of base64 values needs less, because they
+    /// have been decoded. The reservation is held until the response is sent.
     ///
     /// # Errors
     /// Returns 503 if the memory budget is exhausted. Nothing has been written at that point.

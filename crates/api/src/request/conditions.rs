@@ -187,8 +187,8 @@ fn revision(tag: &str) -> Option<Revision> {
     is_canonical.then(|| digits.parse().ok().map(Revision)).flatten()
 }
 
-/// Returns the quoted part of an ETag without any changes made by a proxy. An unquoted ETag is
-/// returned unchanged.
+/// Removes the quotes from an ETag, along with any `W/` prefix or coding suffix that a proxy added.
+/// An unquoted ETag is returned unchanged.
 fn opaque_tag(tag: &str) -> &str {
     let Some(tag) = tag
         .strip_prefix("W/")

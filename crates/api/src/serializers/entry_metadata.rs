@@ -61,8 +61,9 @@ impl EntryMetadata {
         Self { first_field, expires_at }
     }
 
-    /// Deserializes a valid `expires_at`, so that a batch of expiring values is parsed in one pass.
-    /// After an error, [`Self::read`] describes what is wrong.
+    /// Deserializes `expires_at` directly, so that a batch of expiring values does not need the
+    /// slower, field-by-field second pass. If this fails, the second pass calls [`Self::read`],
+    /// which reports a detailed error.
     pub(crate) fn from_expires_at<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Self, D::Error> {
@@ -72,8 +73,8 @@ impl EntryMetadata {
         Ok(Self { first_field: Some("expires_at"), expires_at: Some(time) })
     }
 
-    /// Returns the expiry for a put. `ttl` takes precedence, because responses never contain it, so
-    /// the client must have added it on purpose.
+    /// Returns the expiry for a put. `ttl` takes precedence over `expires_at`. Responses never
+    /// contain `ttl`, so a client that sends both must have added `ttl` on purpose.
     pub(crate) fn expiry_for_put(
         &self,
         ttl: Option<TtlInput>,

@@ -145,8 +145,11 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
     }
 }
 
-/// Returns whether a form is really the JSON body of a PUT request. Returns `false` if the JSON
-/// also has a key or metadata, because clients may rely on such a document being stored unchanged.
+/// Returns whether `body` is a valid `{"value": ...}` wrapper. The caller uses this to reject JSON
+/// that was sent with the form media type by mistake.
+///
+/// Returns `false` if the JSON also has a key or metadata, because clients may rely on such a body
+/// being stored as a raw value.
 pub(crate) fn is_put_body(body: &[u8], key: &Key) -> bool {
     let mut errors = ValidationErrors::default();
     let known = ["value", "encoding", "content_type", "ttl"];

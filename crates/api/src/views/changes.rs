@@ -194,7 +194,8 @@ fn events(
     pages.flatten()
 }
 
-/// Keeps a stream from spinning while the store fails immediately.
+/// How long an event stream waits after a retryable error. This prevents a busy loop if every read
+/// from the store fails immediately.
 const STREAM_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Waits for the next page. A retryable error, such as an exhausted memory budget, produces an

@@ -33,7 +33,8 @@ use crate::{
 /// 1 MiB, so continue with `next_cursor` until it is null.
 ///
 /// If `revision` differs between two pages of a list or sorted set, elements may have been skipped
-/// or repeated. For the other types, the pages contain every element that exists throughout.
+/// or repeated. For the other types, the pages contain every element that exists from the first
+/// request to the last.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/elements/{key}/",

@@ -137,7 +137,8 @@ fn redis_section(api: &RequestContext<'_>, origin: &str) -> String {
             <code>KVSTORE_REDIS_LISTEN=6379</code>.</p>"
             .to_owned();
     };
-    // The host in the request also reaches the Redis port, unless that port has its own address.
+    // Reuse the host name from the request, unless the Redis port listens on a different IP address
+    // than the HTTP port.
     let shares_host = address.ip().is_unspecified() || address.ip() == api.options.listen.ip();
     let authority = origin.split('/').nth(2).and_then(split_port).filter(|_| shares_host);
     let authority = authority

@@ -113,7 +113,8 @@ pub(crate) async fn create_link(
     let target = signed_url::target(&path, filename.as_deref());
     let url = match api.session.sign(&target, ttl)? {
         Some(signature) => signed_url::append(&target, SIGNATURE, &signature),
-        // This server needs no signature, but `filename` is recognized only together with `link`.
+        // A server that requires no token does not sign URLs. Add a placeholder signature, because
+        // `filename` is recognized only together with `link`.
         None if filename.is_some() => signed_url::append(&target, SIGNATURE, "unsigned"),
         None => path,
     };

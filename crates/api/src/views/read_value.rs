@@ -244,8 +244,9 @@ fn raw_response(
     response
 }
 
-/// Returns the `Content-Type` for a raw value. Scripts and style sheets are sent as plain text,
-/// because the sandbox would not stop a page on this server from loading them.
+/// Returns the `Content-Type` for a raw value. Scripts and style sheets are sent as plain text, so
+/// that a page on this server cannot load a stored value as code. The `sandbox` content security
+/// policy does not prevent that, because it only applies to a value that is opened as a document.
 fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
     let Some(media_type) = media_type else {
         return HeaderValue::from_static("application/octet-stream");

@@ -278,7 +278,8 @@ async fn rejected_body_does_not_affect_the_next_request() {
     assert_eq!(connection.response("GET").await.text(), "ok\n");
 }
 
-/// Without the header, a client would send its next request on a connection that is being closed.
+/// Without `Connection: close`, a client would send its next request on a connection that is being
+/// closed.
 #[tokio::test]
 async fn response_announces_the_close_if_the_body_is_left_unread() {
     let server = ApiTestServer::start().await;

@@ -1,5 +1,6 @@
-//! Tests the habits of clients that were written for the Django application: writing back a whole
-//! entry, and adding `_` or `format=json` to any URL.
+//! Tests compatibility with clients of the Django application whose REST API kvstore implements
+//! (see `docs/guides/migrate-from-django.md`). Such clients write back whole entries, and add `_`
+//! or `format=json` to any URL.
 
 use serde_json::{Value, json};
 

@@ -105,8 +105,8 @@ async fn append_supports_front_replace_and_last_id() {
     append(&server, "k", entry("8-0")).await.problem(400, "bad-body");
     assert_eq!(length_after(&server, "k", entry("*")).await, 2);
 
-    // If a collection is deleted during an export, the export relies on this request to cancel the
-    // lines that it has already written.
+    // Replacing a key with an empty list deletes it. An export writes such a line to undo a partly
+    // exported collection that changed while it was being read.
     let nothing = json!({ "type": "list", "elements": [], "replace": true });
     assert_eq!(length_after(&server, "k", nothing).await, 0);
     server.get(&format!("{ELEMENTS}k/")).await.problem(404, "key-not-found");

@@ -207,8 +207,9 @@ fn normalize(response: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Returns whether `responses` match the start of `others`, except that the last one announces the
-/// end of a connection that the other server kept open.
+/// Returns whether the only difference is that the server that sent `responses` closed the
+/// connection earlier. Each response must equal its counterpart in `others`, except that the last
+/// one announces the close.
 fn closed_earlier(responses: &[String], others: &[String]) -> bool {
     let Some((last, earlier)) = responses.split_last() else { return false };
     let Some([other, ..]) = others.strip_prefix(earlier) else { return false };

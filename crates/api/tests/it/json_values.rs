@@ -110,7 +110,8 @@ async fn media_type_is_stored_and_returned() {
         (Some("application/geo+json"), json!("application/geo+json"), "application/geo+json"),
         (Some("application/octet-stream"), json!(null), "application/octet-stream"),
         (None, json!(null), "application/octet-stream"),
-        // The sandbox would not stop a page on this server from loading these types.
+        // The `sandbox` policy would not stop a page on this server from loading these types as
+        // code.
         (Some("text/javascript"), json!("text/javascript"), "text/plain"),
         (Some("Application/X-JavaScript"), json!("Application/X-JavaScript"), "text/plain"),
         (Some("text/css"), json!("text/css"), "text/plain"),

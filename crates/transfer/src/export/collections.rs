@@ -1,9 +1,12 @@
 //! Reads a large collection page by page and converts it to lines with an `append` field.
 //!
 //! If a list or sorted set changes between two pages, or if any collection is replaced by another
-//! type, the export starts that collection again. The lines of the abandoned attempt stay in the
-//! output, because a pipe cannot take them back, so a line that deletes the key follows them. The
-//! next attempt cannot be relied on to replace them, because an import skips it if it has expired.
+//! type, the export starts that collection again.
+//!
+//! The lines of the abandoned attempt stay in the output, because a pipe cannot take them back. The
+//! export therefore writes a line that deletes the key after them. The `replace` flag of the next
+//! attempt is not enough, because an import skips the lines of that attempt if their expiry time
+//! has passed.
 
 use std::sync::Arc;
 
@@ -14,7 +17,7 @@ use serde_json::value::RawValue;
 
 use super::{
     line::write_compact,
-    sink::{CollectionLines, ExportEntryFormat, ExportImpossible},
+    sink::{CollectionLines, ExportEntryFormat, UnresumableError},
 };
 use crate::{
     append_line::{AppendField, AppendLine},
@@ -125,8 +128,9 @@ impl<'a> CollectionReader<'a> {
     /// `None` if `entry` is outdated and still holds the collection.
     fn ordinary_line(&self, entry: Entry) -> anyhow::Result<Option<CollectionLines>> {
         if matches!(*self.format, ExportEntryFormat::WithMetadata) {
-            // The server restores metadata only until it receives the first append.
-            bail!(ExportImpossible(format!(
+            // This entry could follow the appends of another collection in the output, and the
+            // server cannot restore an entry with its metadata after an append.
+            bail!(UnresumableError(format!(
                 "the collection {:?} was replaced by another value during the export; pause the \
                  programs that write to it, or export without --with-metadata",
                 self.key
@@ -154,7 +158,7 @@ impl<'a> CollectionReader<'a> {
         let (mut lines, mut rest) = (Vec::new(), page.elements.as_slice());
         let is_last_page = page.next_cursor.is_none();
         loop {
-            let (elements, after) = rest.split_at(line_length(rest));
+            let (elements, after) = rest.split_at(elements_in_next_line(rest));
             rest = after;
             // Only the last line has `last_id`. On an earlier line, it would make the server reject
             // the IDs in the lines that follow.
@@ -169,7 +173,7 @@ impl<'a> CollectionReader<'a> {
             serde_json::to_writer(&mut lines, &line)?;
             lines.push(b'\n');
             if lines.len() - start > IMPORT_LINE_BYTES_MAX {
-                bail!(ExportImpossible(format!(
+                bail!(UnresumableError(format!(
                     "the collection {:?} has an element that exceeds the import limit of \
                      {IMPORT_LINE_BYTES_MAX} bytes as JSON; use `kvstore backup`, or exclude the \
                      key with --prefix, --start or --end",
@@ -187,7 +191,7 @@ impl<'a> CollectionReader<'a> {
 }
 
 /// Returns how many of the elements go into the next line. A large element gets a separate line.
-fn line_length(elements: &[Box<RawValue>]) -> usize {
+fn elements_in_next_line(elements: &[Box<RawValue>]) -> usize {
     let mut bytes = 0;
     let fitting = elements.iter().take(IMPORT_BATCH_ITEMS_MAX).take_while(|element| {
         bytes += element.get().len() + 1;

@@ -1,9 +1,11 @@
 //! The keys of the large collections that an export writes after all other entries.
 //!
 //! The keys are kept in a file, so that memory use does not depend on their number and a resumed
-//! export still knows them. Listing the range again would not work, because it would miss a
-//! collection that became small after the first pass had skipped it. Each key in the file ends with
-//! NUL, which a key cannot contain.
+//! export still knows them. Listing the range a second time to find the large collections would not
+//! work. If a collection shrank between the two passes, the first pass would skip it as large and
+//! the second would skip it as small.
+//!
+//! Each key in the file ends with NUL, which a key cannot contain.
 
 use std::{
     fs::{File, OpenOptions},

@@ -3,8 +3,11 @@
 //!
 //! The next page is fetched while a separate thread writes the current one (`sink.rs`). An export
 //! to a file first goes to a partial file (`partial_file.rs`), and its progress is saved in a state
-//! file (`state.rs`), so that an interrupted export can be resumed. Large collections are written
-//! after all other entries (`collections.rs`), because a restore with metadata must come first.
+//! file (`state.rs`), so that an interrupted export can be resumed.
+//!
+//! Large collections are written after all other entries (`collections.rs`). An import loads them
+//! with appends, and the server cannot restore entries with their metadata once it has applied an
+//! append.
 
 mod collections;
 mod columns;
@@ -38,7 +41,7 @@ use self::{
     deferred_keys::DeferredKeys,
     paging::PageFetcher,
     partial_file::{PartialFile, StartMode},
-    sink::{ExportEntryFormat, ExportImpossible, ExportSink, ExportTarget},
+    sink::{ExportEntryFormat, ExportSink, ExportTarget, UnresumableError},
     state::{ExportCheckpoint, ExportPlan},
 };
 use crate::{
@@ -145,8 +148,8 @@ impl ExportOptions {
         let deferred_keys =
             DeferredKeys::new(partial_file.as_deref().map(PartialFile::deferred_keys_path));
         let result = self.write(&mut fetcher, target, checkpoint, deferred_keys).await;
-        let is_impossible = result.as_ref().is_err_and(anyhow::Error::is::<ExportImpossible>);
-        Ok((result, ExportOutput { checkpoint: fetcher.end().await, partial_file, is_impossible }))
+        let is_unresumable = result.as_ref().is_err_and(anyhow::Error::is::<UnresumableError>);
+        Ok((result, ExportOutput { checkpoint: fetcher.end().await, partial_file, is_unresumable }))
     }
 
     async fn write(
@@ -307,7 +310,7 @@ pub struct ExportOutput {
     checkpoint: ExportCheckpoint,
     partial_file: Option<Arc<PartialFile>>,
     /// Whether the export failed in a way that resuming cannot fix.
-    is_impossible: bool,
+    is_unresumable: bool,
 }
 
 impl ExportOutput {
@@ -327,7 +330,7 @@ impl ExportOutput {
     /// Saves the state of an incomplete export, and returns a message that explains how to
     /// continue.
     pub fn suspend(&self) -> String {
-        if self.is_impossible {
+        if self.is_unresumable {
             self.partial_file.iter().for_each(|partial_file| partial_file.remove());
             return "the export was abandoned".into();
         }

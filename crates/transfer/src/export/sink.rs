@@ -83,13 +83,13 @@ impl ExportEntryFormat {
 /// The export cannot be completed with its options, so resuming it would not help.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct ExportImpossible(pub(super) String);
+pub(super) struct UnresumableError(pub(super) String);
 
 /// Some of the lines of a large collection.
 pub(super) struct CollectionLines {
     pub(super) lines: Vec<u8>,
-    /// This is `None` unless these are the collection's last lines. It is `Some(false)` if the key
-    /// was deleted before it could be exported.
+    /// `None` if more lines follow, `Some(true)` if these lines complete the collection, and
+    /// `Some(false)` if the key was deleted before it could be exported.
     pub(super) end: Option<bool>,
 }
 
@@ -217,9 +217,9 @@ impl ExportSink {
     }
 
     /// Postpones a large collection until all other entries have been written.
-    fn defer(&mut self, key: Key) -> Result<(), ExportImpossible> {
+    fn defer(&mut self, key: Key) -> Result<(), UnresumableError> {
         if matches!(*self.format, ExportEntryFormat::Csv(_)) {
-            return Err(ExportImpossible(format!(
+            return Err(UnresumableError(format!(
                 "the key {key:?} holds a collection that is too large for CSV; use --format \
                  ndjson, or exclude the key with --prefix, --start or --end"
             )));

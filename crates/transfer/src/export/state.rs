@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::{amount::ProgressAmount, resume_file::ResumeFile};
 
 const FORMAT: u32 = 1;
-/// The format of a state with deferred keys. A version without collections must reject such a
-/// state, because it would resume the export and leave those keys out.
+/// The format version of a state that has deferred keys. kvstore versions that predate collections
+/// must reject such a state, because they would resume the export and leave those keys out.
 const FORMAT_WITH_DEFERRED_KEYS: u32 = 2;
 
 /// Everything that is needed to resume an export.

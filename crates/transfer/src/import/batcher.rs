@@ -97,8 +97,8 @@ pub(super) struct Batcher {
     bytes_read: Box<dyn Fn() -> u64 + Send>,
 }
 
-/// The kind of the last line that was not blank. A line that cannot be parsed may be part of a
-/// collection, and only its neighbors can show that.
+/// The kind of the last line that was not blank. The lines around an invalid line are the only way
+/// to tell whether it is part of a collection, in which case it must not be skipped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PreviousLine {
     Append,
@@ -110,9 +110,9 @@ struct PendingBatch {
     items: EncodedItems,
     append: Option<Box<AppendRequest>>,
     lines: Vec<u64>,
-    /// The index of each key's item, or `None` if the key's last line has expired. Expired lines
-    /// count toward the batch size like live ones, so that a later resumed import has the same
-    /// batch boundaries.
+    /// The index of each key's item, or `None` if the latest entry for the key has expired. Expired
+    /// entries still count toward the batch size, so that the batch boundaries stay the same if
+    /// more entries have expired by the time the import is resumed.
     keys: HashMap<Key, Option<usize>>,
     superseded: Vec<usize>,
     /// The total input size of the lines with these keys.
@@ -160,7 +160,8 @@ pub(super) struct SourceRecord<'a> {
 
 impl<'a> SourceRecord<'a> {
     /// Creates a record for a source that is not line-based. Such a source cannot be resumed, so
-    /// `raw` is only the encoded item or a placeholder instead of the original bytes.
+    /// the original bytes are not needed. `raw` is set to the encoded item, or to a placeholder if
+    /// there is no item.
     pub(super) fn from_entry(parsed: ParsedLine<'a>, data_loss: Option<&'static str>) -> Self {
         let raw: &[u8] = match &parsed {
             ParsedLine::Item { json, .. } => json,

@@ -13,9 +13,10 @@ pub(super) const TTL_CLAMPED: &str =
     "had a TTL above the maximum of ten years, so the TTL was reduced";
 /// The warning for an entry that was exported by a newer server.
 pub(super) const UNKNOWN_FIELDS: &str = "had fields unknown to this version, which were dropped";
-/// The warnings for a key that occurs again. The later row does not always replace the earlier one,
-/// because it may have expired or be part of a restore.
+/// The warning for a row that overwrites an earlier row with the same key.
 pub(super) const KEY_REPLACED: &str = "replaced an earlier row with the same key";
+/// The warning for a row that repeats a key without overwriting the earlier row. This happens if
+/// the later row has expired, or if the import restores metadata.
 pub(super) const KEY_REPEATED: &str = "repeated the key of an earlier row";
 
 /// The number of affected entries and the first few keys, for each kind of loss.

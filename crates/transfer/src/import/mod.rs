@@ -122,7 +122,8 @@ impl ImportOptions {
             self.pattern.is_none() || !matches!(source, ImportSource::Input(..)),
             "--match only applies to a Redis server or a Redis dump"
         );
-        // Scripts may pass --resume for a JSON dump, so the import accepts it and starts over.
+        // A JSON dump of Redis cannot be resumed. However, it can look like NDJSON, so scripts may
+        // pass --resume for it. Accept the option and start over instead of failing.
         let is_json_dump =
             matches!(source, ImportSource::RedisDump(_, RedisDumpFormat::Json(_), _));
         ensure!(
@@ -230,8 +231,8 @@ impl ImportOptions {
         if self.detects_documents {
             batcher.detect_documents();
         }
-        // A Redis source needs neither step. Its keys are distinct, and `RedisWriter` inserts
-        // `--prefix` after the database prefix.
+        // A Redis source needs no check for repeated keys, because its keys are distinct. It also
+        // needs no prefix here, because `RedisWriter` inserts `--prefix` after the database prefix.
         if matches!(source, ImportSource::Input(..)) {
             batcher.report_repeated_keys();
             batcher.prefix = KeyPrefix(self.rows.prefix().to_owned());

@@ -107,8 +107,8 @@ impl ConsulItem {
     }
 }
 
-/// A line of redis-dump among other items. A file that begins with such a line is read by
-/// `redis/json_dumps.rs` instead.
+/// A line in the format of the redis-dump tool, in an input that starts with other items. A file
+/// that begins with such a line is read by `redis/json_dumps.rs` instead.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RedisDumpItem<'a> {

@@ -55,7 +55,7 @@ pub(super) struct ObjectOutline {
     non_etcd_fields: u64,
     has_key: bool,
     has_value: bool,
-    /// Whether the object has the `append` field of a line with elements of a collection.
+    /// Whether the object has an `append` field, which holds elements of a collection.
     has_append: bool,
     first_field_is_key_or_value: bool,
     /// The number of fields that are among [`CONSUL_API_FIELDS`].

@@ -51,8 +51,8 @@ pub(super) enum SendError {
     Server(ClientError, Vec<u64>),
 }
 
-/// A failed batch. The text describes the batch, and the client's error lets the caller classify
-/// the failure.
+/// The error for a failed batch. `text` is the message for the user, and `error` lets the caller
+/// classify the failure.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct ImportBatchError {

@@ -140,9 +140,10 @@ impl ImportState {
     /// on.
     ///
     /// The state must be saved before the remaining lines are sent. If the response to that request
-    /// is lost, a resumed import must resend exactly the same lines. If it included the rejected
-    /// lines again, the server would not recognize the request as a retry and would attribute the
-    /// stored entries to another writer.
+    /// is lost, a resumed import must resend exactly the same lines. If the import included the
+    /// rejected lines again, the server would not recognize the request as a retry. The store's
+    /// revision has advanced by then, so the server would fail the restore as if another client had
+    /// written to the store.
     pub(super) fn skip_lines(&mut self, batch: &InputRange, lines: impl Iterator<Item = u64>) {
         let before = self
             .passed_over

@@ -8,7 +8,9 @@ const MISSING_WARNING: &str =
     "had a key that looks like a placeholder for a missing value, which was kept as written";
 const MISSING_VALUES: [&str; 4] = ["null", "nan", "\\n", "#n/a"];
 
-/// Returns a warning if a lookup of the original key would probably miss the entry.
+/// Returns a warning if the key looks like an integer that was exported as a float (`42.0`), or
+/// like a placeholder for a missing value (`NaN`). An application would not find such an entry
+/// under the key that it expects.
 pub(super) fn key_warning(key: &str) -> Option<&'static str> {
     if MISSING_VALUES.iter().any(|missing| key.eq_ignore_ascii_case(missing)) {
         return Some(MISSING_WARNING);

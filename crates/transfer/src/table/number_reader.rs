@@ -1,8 +1,9 @@
 //! Reads the numbers of a CSV file with one decimal separator for the whole file.
 //!
-//! Unless the separator is configured, the first number that can only be read in one way, such as
-//! `12,5`, decides. A number such as `1.250` could also have a thousands separator, so it decides
-//! only if a probe of the file has found no better one.
+//! Unless the separator is configured, it is taken from the first unambiguous number, such as
+//! `12,5`. A number such as `1.250` is ambiguous, because the point could also mark thousands. The
+//! import therefore first reads ahead to look for an unambiguous number, which is called the probe.
+//! An ambiguous number determines the separator only if the probe finds none.
 
 use std::cell::{Cell, OnceCell};
 
@@ -80,7 +81,9 @@ impl NumberReader {
         let (shown, name) = (|| shorten(cell, NUMBER_DISPLAY_CHARS_MAX), name(separator));
         match self.decision.get() {
             Some((decided, reason)) if *decided == separator => {
-                // One stray `1.5` must not silently turn a German 1.250 into 1.25.
+                // Warn if an ambiguous number is read with an unusual separator. Otherwise, one
+                // stray `1.5` in a German file would silently turn `1.250` (meaning 1250) into
+                // 1.25.
                 if separator != self.default && is_ambiguous(cell) && !self.has_warned.replace(true)
                 {
                     self.warning.set(Some(format!(

@@ -18,7 +18,8 @@ pub(crate) enum CollectionType {
 
 /// An element is a string in a list or set, `[member, score]` in a sorted set, `[field, value]` in
 /// a hash, and `[ID, field, value, ...]` in a stream. Scores are strings. NUL and each byte that is
-/// not valid UTF-8 are represented by the character U+10FE00 plus the value of the byte.
+/// not valid UTF-8 are mapped to a private-use character. Its code point is the sum of 0x10FE00 and
+/// the byte, so 0x81 becomes U+10FE81.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum CollectionElement {

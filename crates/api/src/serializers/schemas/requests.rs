@@ -74,20 +74,21 @@ pub(crate) struct PutBody {
     /// the entry does not expire.
     #[schema(required = false, nullable = false)]
     ttl: Option<TtlOrKeep>,
-    /// The key of an entry that is written back. It must equal the key in the URL.
+    /// Accepted so that you can send back an entry that you have read. It must equal the key in the
+    /// URL.
     #[schema(required = false, nullable = false)]
     key: Option<String>,
-    /// The version of an entry that is written back. It is ignored.
+    /// Ignored. It is accepted so that you can send back an entry that you have read.
     #[schema(required = false, nullable = false)]
     version: Option<u64>,
-    /// The revision of an entry that is written back. It requires `version`, and it is ignored
-    /// instead of being used as a precondition.
+    /// Ignored, and not used as a precondition. It is accepted only together with `version`, so
+    /// that you can send back an entry that you have read.
     #[schema(required = false, nullable = false)]
     revision: Option<u64>,
-    /// The creation time of an entry that is written back. It is ignored.
+    /// Ignored. It is accepted so that you can send back an entry that you have read.
     #[schema(format = DateTime, required = false, nullable = false)]
     created_at: Option<String>,
-    /// The update time of an entry that is written back. It is ignored.
+    /// Ignored. It is accepted so that you can send back an entry that you have read.
     #[schema(format = DateTime, required = false, nullable = false)]
     updated_at: Option<String>,
     /// When the value expires, unless `ttl` is present. If this time has passed, the value expires
@@ -158,17 +159,17 @@ pub(crate) struct BatchItem {
     /// Requires that the key does not exist. The value must be `*`.
     #[schema(required = false, nullable = false, pattern = r"^\*$")]
     if_none_match: Option<String>,
-    /// The version of an entry that is written back. It is ignored.
+    /// Ignored. It is accepted so that you can send back an entry that you have read.
     #[schema(required = false, nullable = false)]
     version: Option<u64>,
-    /// The revision of an entry that is written back. It requires `version`, and it is ignored
-    /// instead of being used as a precondition.
+    /// Ignored, and not used as a precondition. It is accepted only together with `version`, so
+    /// that you can send back an entry that you have read.
     #[schema(required = false, nullable = false)]
     revision: Option<u64>,
-    /// The creation time of an entry that is written back. It is ignored.
+    /// Ignored. It is accepted so that you can send back an entry that you have read.
     #[schema(format = DateTime, required = false, nullable = false)]
     created_at: Option<String>,
-    /// The update time of an entry that is written back. It is ignored.
+    /// Ignored. It is accepted so that you can send back an entry that you have read.
     #[schema(format = DateTime, required = false, nullable = false)]
     updated_at: Option<String>,
     /// When the value expires, unless `ttl` is present. If this time has passed, the value expires

@@ -1,7 +1,8 @@
 //! Copies one collection from a running Redis server, a page at a time.
 //!
-//! A scan returns every member that exists throughout, and a stream is read by ID. A list can only
-//! be read by position, so a list that changes between two pages is read again.
+//! Hashes, sets and sorted sets are scanned, which returns every member that exists for the whole
+//! scan. A stream is read by ID. A list can only be read by position, so a list that changes
+//! between two pages is read again.
 
 use std::collections::HashMap;
 
@@ -113,7 +114,8 @@ fn parse_id(text: &str) -> Option<StreamEntryId> {
     Some((milliseconds.parse().ok()?, sequence.parse().ok()?))
 }
 
-/// The result of a step. The inner error explains why Redis did not return the collection.
+/// The result of reading part of a collection. The outer error stops the import. The inner error
+/// affects only this key and explains why Redis did not return the collection.
 type CopyResult<T> = anyhow::Result<Result<T, String>>;
 
 pub(super) struct CollectionCopy<'a, 'w> {

@@ -21,7 +21,7 @@ const UNREACHABLE: &str =
 /// A blocking connection, which must not be used from async code.
 pub(super) struct RedisConnection {
     connection: MultiplexedConnection,
-    /// This is `None` only while the connection is dropped.
+    /// This is an `Option` only so that `drop` can take ownership of the runtime.
     runtime: Option<Runtime>,
     /// The database that the URL names, if any.
     pub(super) database: Option<u64>,
@@ -59,8 +59,8 @@ impl RedisConnection {
 }
 
 impl Drop for RedisConnection {
-    /// An import that fails before it starts drops the connection in async code, where a runtime
-    /// must not wait for its shutdown.
+    /// Shuts down the runtime without blocking. If an import fails before it starts, the connection
+    /// is dropped in async code, where a blocking shutdown would panic.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();

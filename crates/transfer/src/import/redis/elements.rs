@@ -97,7 +97,7 @@ pub(super) fn inline_value(
         return out;
     }
     elements.sort_by(|a, b| match (a, b) {
-        // Adding zero makes the two zeros equal.
+        // Adding 0.0 turns -0.0 into 0.0, which `total_cmp` would otherwise treat as different.
         (RedisElement::Scored(a, x), RedisElement::Scored(b, y)) => {
             (x + 0.0).total_cmp(&(y + 0.0)).then_with(|| a.cmp(b))
         }

@@ -102,7 +102,7 @@ impl RedisSource {
         };
         self.databases = candidates;
         for database in self.databases.clone() {
-            self.enter(database)?;
+            self.select_if_needed(database)?;
             let keys: Option<u64> = self.connection.run(&cmd("DBSIZE"))?.ok();
             self.key_count = self.key_count.zip(keys).map(|(sum, keys)| sum + keys);
         }
@@ -114,7 +114,7 @@ impl RedisSource {
     }
 
     /// Selects a database unless it is the only one, because some proxies do not support SELECT.
-    fn enter(&mut self, database: u64) -> anyhow::Result<()> {
+    fn select_if_needed(&mut self, database: u64) -> anyhow::Result<()> {
         if self.databases == [self.connection.database.unwrap_or(0)] {
             return Ok(());
         }
@@ -151,7 +151,7 @@ impl RedisSource {
         pattern: Option<&str>,
         writer: &mut RedisWriter<'_>,
     ) -> anyhow::Result<()> {
-        self.enter(database)?;
+        self.select_if_needed(database)?;
         let mut cursor = 0;
         loop {
             let mut scan = cmd("SCAN");
@@ -178,14 +178,15 @@ impl RedisSource {
         }
     }
 
-    /// Copies the strings among the keys, and returns the keys that need a closer look. The lengths
-    /// come first, because they limit how much one request fetches.
+    /// Copies the keys that hold strings, and returns the remaining keys for `copy_others`. It runs
+    /// STRLEN first, so that it can limit the size of each MGET reply.
     fn copy_strings(
         &mut self,
         keys: Vec<RedisKey>,
         writer: &mut RedisWriter<'_>,
     ) -> anyhow::Result<Vec<RedisKey>> {
-        // kvstore's own Redis port would return a hash as a string.
+        // If the source is a kvstore server, string commands also succeed on a hash, so the type of
+        // every key must be checked.
         if self.info.contains("kvstore_version:") {
             return Ok(keys);
         }
@@ -329,8 +330,9 @@ impl RedisSource {
         Ok(millis >= -1)
     }
 
-    /// Returns whether any hash may have fields with TTLs. Redis and Valkey name the count
-    /// differently, and older versions have no such fields.
+    /// Returns whether any hash may have fields with TTLs. INFO reports the number of such hashes
+    /// as `subexpiry` in Redis and as `keys_with_volatile_items` in Valkey. Older versions report
+    /// neither, because they do not support field TTLs.
     fn has_field_ttls(&self) -> bool {
         let Some((_, keyspace)) = self.info.split_once("# Keyspace") else { return true };
         keyspace.split([',', '\r', '\n']).filter_map(|field| field.split_once('=')).any(
@@ -406,7 +408,8 @@ fn has_field(info: &str, field: &str) -> bool {
 /// Returns whether Redis reports expiry times, which it does since version 7, and whether its clock
 /// agrees with the local one.
 fn has_expiry_times(connection: &mut RedisConnection) -> anyhow::Result<bool> {
-    // Without a key, the command fails in a way that shows whether it exists.
+    // Send PEXPIRETIME without a key. Only a server that supports the command replies with "wrong
+    // number of arguments".
     let probe = connection.run::<Value>(&cmd("PEXPIRETIME"))?;
     let time = connection.run::<(i64, i64)>(&cmd("TIME"))?;
     let now = SystemClock::default().now().as_micros() / 1_000;

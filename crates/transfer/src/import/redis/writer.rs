@@ -45,8 +45,9 @@ pub(crate) struct KeySelection {
     /// A glob pattern that the original name must match.
     pub(crate) pattern: Option<String>,
     /// The text to put before each name. If it begins with `db<n>:`, the keys of `moved_database`
-    /// move to that database instead.
+    /// are stored in database `n`, and only the rest of the text is put before their names.
     pub(crate) prefix: String,
+    /// The source database that a `db<n>:` prefix moves. It is the database in the URL, or else 0.
     pub(crate) moved_database: u64,
 }
 

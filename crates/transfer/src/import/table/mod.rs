@@ -60,8 +60,9 @@ fn open<'r>(
     Ok((preamble, records))
 }
 
-/// Converts rows until one of their numbers decides the decimal separator, so that no earlier
-/// number is stored with the wrong one.
+/// Reads ahead until a number shows which decimal separator the file uses. This runs before any row
+/// is stored, so that no number is stored with the wrong separator. The converted rows are
+/// discarded.
 fn probe_numbers(
     reader: &mut dyn BufRead,
     header: &CsvHeader,
@@ -72,7 +73,9 @@ fn probe_numbers(
     for row in header.rows_before + 2.. {
         let record = records.next().with_context(|| read_error(row))?;
         let Some(record) = record else { break };
-        if let Some(cells) = record.ok().filter(|cells| cells.iter().any(|cell| may_decide(cell))) {
+        if let Some(cells) =
+            record.ok().filter(|cells| cells.iter().any(|cell| may_be_decimal(cell)))
+        {
             // The error is reported when the row is read again.
             let _ = layout.item(&cells);
         }
@@ -84,7 +87,7 @@ fn probe_numbers(
 }
 
 /// Quickly rules out most cells that are not numbers with a decimal separator.
-fn may_decide(cell: &str) -> bool {
+fn may_be_decimal(cell: &str) -> bool {
     cell.contains(['.', ','])
         && cell.trim().bytes().all(|byte| byte.is_ascii_digit() || b".,+-eE".contains(&byte))
 }

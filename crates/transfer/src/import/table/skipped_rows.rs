@@ -29,8 +29,9 @@ impl<'a> SkippedRows<'a> {
         Self { header, names: comparable(&header.names), reasons: BTreeMap::new() }
     }
 
-    /// Checks the text above the header. A row that could be data is invalid, because the header
-    /// may have been sorted along with the rows, or may itself be data.
+    /// Checks the text above the header. A row there that looks like data is reported as invalid
+    /// instead of being skipped as a title. The user may have sorted the header in among the data
+    /// rows, or the detected header may really be a data row.
     pub(super) fn check_preamble(
         &mut self,
         preamble: &[u8],
@@ -102,8 +103,9 @@ impl<'a> SkippedRows<'a> {
 
     fn looks_like_data(&self, cells: &[String], cells_min: usize) -> bool {
         let (named, filled) = (filled(&self.header.names), filled(cells));
-        // A spreadsheet pads a title with empty cells, but the optional columns of an export are
-        // usually empty too.
+        // A spreadsheet pads a title with empty cells, so a data row must fill more than half of
+        // the columns. In an export, two cells are enough, because the optional columns are usually
+        // empty.
         let filled_min = if self.header.kind == CsvKind::Rows { named / 2 + 1 } else { 2 };
         cells.len() >= cells_min && (filled_min..=self.header.names.len()).contains(&filled)
     }
@@ -140,7 +142,9 @@ fn comparable(cells: &[String]) -> Vec<String> {
     names
 }
 
-/// In concatenated files, a byte order mark can precede a header and hide its first quote.
+/// Converts a cell to a lowercase column name. In concatenated files, a repeated header can start
+/// with a byte order mark. The CSV parser then treats the quotes around the first name as text, so
+/// this removes both the mark and the quotes.
 fn normalize(cell: &str) -> String {
     cell.trim_start_matches('\u{feff}').trim().trim_matches('"').to_lowercase()
 }

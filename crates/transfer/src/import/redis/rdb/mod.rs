@@ -49,7 +49,7 @@ const END: u8 = 255;
 /// function returns an error. Errors from the visitor are returned unchanged.
 pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) -> Result<()> {
     let reader = &mut RdbReader::new(input);
-    // Valkey 9 and Redis use the same numbers for different new records.
+    // Some record type codes have different meanings in Valkey 9 and in Redis.
     let is_valkey = read_header(reader)?;
     let (mut database, mut expiry) = (0, None);
     loop {

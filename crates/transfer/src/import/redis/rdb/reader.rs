@@ -142,8 +142,8 @@ impl<'a> RdbReader<'a> {
         }
     }
 
-    /// Reads a count, and calls `item` that many times. Each call must consume input, so that a
-    /// corrupt count ends with the file.
+    /// Reads a count, and calls `item` that many times. Each call must consume input, so that the
+    /// loop stops at the end of the file even if a corrupt count is huge.
     pub(super) fn repeat(&mut self, mut item: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
         (0..self.number()?).try_for_each(|_| item(self))
     }

@@ -63,7 +63,8 @@ fn read_node(
         for _ in 0..count {
             let pair = [names.as_mut().unwrap_or(&mut node).bytes()?, node.bytes()?];
             if flags & FLAG_DELETED == 0 {
-                // An empty field occupies far more bytes in memory than in the listpack.
+                // Count a minimum size for each string, because an empty one occupies far more
+                // bytes in memory than in the listpack.
                 size += pair.iter().map(|part| part.len().max(size_of_val(&pair))).sum::<usize>();
                 ensure!(
                     size <= IMPORT_LINE_BYTES_MAX,
