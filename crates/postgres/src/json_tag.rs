@@ -1,12 +1,12 @@
 //! Tags the media type of JSON values in PostgreSQL and Redis with the revision for which it was
-//! written.
+//! written, as in `application/json;revision=17`.
 //!
 //! A node that runs an earlier version of kvstore and shares the database overwrites a value
 //! without updating its media type. Responses embed JSON values verbatim, so a value that is
 //! wrongly labeled as JSON would make them unparsable. If a JSON media type is untagged, or its tag
 //! differs from the entry's revision, the value is therefore parsed to verify it. No other value
-//! needs to be inspected. Versions that do not know the tag read it as a media type parameter,
-//! which they drop for JSON.
+//! needs to be inspected. The tag does not affect earlier versions, because they ignore the
+//! parameters of a JSON media type.
 
 use std::borrow::Cow;
 
@@ -57,7 +57,7 @@ mod tests {
     fn json_type_without_matching_revision_is_verified_by_parsing() {
         let (json, current, before) = (MediaType::json(), Revision(17), Revision(1));
         for (stored, value, expected) in [
-            (tagged_media_type(&json, current), "no look is taken", Some(&json)),
+            (tagged_media_type(&json, current), "not parsed", Some(&json)),
             (tagged_media_type(&json, before), "text", None),
             (tagged_media_type(&json, before), " {\"a\": 1.10} ", Some(&json)),
             (MediaType::JSON.into(), "text", None),

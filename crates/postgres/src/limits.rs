@@ -1,10 +1,13 @@
 //! Limits that the database and the cache must agree on.
 
-/// How long a node's heartbeats must have stopped before another node removes it from the fence. By
-/// then, none of its writes can take effect, because this exceeds the sum of these limits:
+/// How long a node's heartbeats must have stopped before another node removes it from the cache
+/// fence, the shared record that decides whether nodes may use the cache (`redis_cache/mod.rs`). By
+/// then, none of the stopped node's writes can take effect, because this duration exceeds the sum
+/// of these limits:
 ///
-/// - A write gets its cache guard at most `CACHE_HEARTBEAT_AGE_MS_MAX` after the node's last
-///   heartbeat, and must start within twice `CACHE_HEARTBEAT_AGE_MS_MAX` after that.
+/// - A write obtains its `CacheWriteGuard`, which permits it to start, at most
+///   `CACHE_HEARTBEAT_AGE_MS_MAX` after the node's last heartbeat, and must start within twice
+///   `CACHE_HEARTBEAT_AGE_MS_MAX` after that.
 /// - It must reach the database within `DATABASE_ARRIVAL_MS_MAX`.
 /// - It runs for at most `DATABASE_STATEMENT_MS_MAX`.
 /// - The database waits for its COMMIT for at most `DATABASE_IDLE_IN_TRANSACTION_MS_MAX`.

@@ -55,12 +55,12 @@ impl PostgresState {
         let batch_count = bigint(batches.len() as u64);
         let (key_params, count_params): ([&(dyn ToSql + Sync); 1], [&(dyn ToSql + Sync); 1]) =
             ([&keys], [&batch_count]);
-        let mut lease = self.pool.get().await.map_err(AttemptFailure::Final)?;
+        let mut pooled = self.pool.get().await.map_err(AttemptFailure::Final)?;
         if lock_mode == LockMode::Rows {
-            lease.mark_in_transaction();
+            pooled.mark_in_transaction();
         }
         let result = with_response_timeout(async {
-            let (connection, statements) = (&*lease, &*lease.statements);
+            let (connection, statements) = (&*pooled, &*pooled.statements);
             let locked = async {
                 if lock_mode == LockMode::Optimistic {
                     return Ok(());
@@ -89,9 +89,9 @@ impl PostgresState {
             )
         });
         let result = result.await;
-        let ((), rows, records, allocation) = match lease.check_result(result) {
+        let ((), rows, records, allocation) = match pooled.check_result(result) {
             Ok(results) => results,
-            Err(error) => return Err(roll_back_after_error(lease, error).await),
+            Err(error) => return Err(roll_back_after_error(pooled, error).await),
         };
         let mut snapshot =
             self.build_snapshot(&rows, &records, &allocation).map_err(AttemptFailure::Final)?;
@@ -102,28 +102,30 @@ impl PostgresState {
                 RevisionSource::from_row(&allocation).map_err(AttemptFailure::Final)?,
             )
         {
-            if lease.in_transaction() {
-                roll_back(lease).await;
+            if pooled.in_transaction() {
+                roll_back(pooled).await;
             } else {
-                drop(lease);
+                drop(pooled);
             }
-            // Advance the revision sequence and retry. If sessions cache revisions, the sequence
-            // may already be ahead of the rows. The attempt that takes row locks then succeeds,
-            // because it discards the cache.
+            // The allocated revisions may have been issued before, so advance the sequence and
+            // retry. That does not help if the sequence is already ahead and this session has
+            // cached old values of it. In that case, a later attempt with `LockMode::Rows`
+            // succeeds, because it discards the cached values.
             self.advance_revisions(greatest.unwrap_or_default()).await?;
             return Err(conflict());
         }
-        match self.patched_values(&mut lease, batches, &snapshot.rows).await {
+        match self.patched_values(&mut pooled, batches, &snapshot.rows).await {
             Ok(values) => snapshot.values = values,
             Err(failure) => {
-                // After a final failure, the database may no longer respond.
-                if lease.in_transaction() && !matches!(failure, AttemptFailure::Final(_)) {
-                    roll_back(lease).await;
+                // Do not wait for a rollback after `AttemptFailure::Final`, because the database
+                // may have stopped responding. Dropping the connection ends the transaction.
+                if pooled.in_transaction() && !matches!(failure, AttemptFailure::Final(_)) {
+                    roll_back(pooled).await;
                 }
                 return Err(failure);
             }
         }
-        Ok((lease, snapshot))
+        Ok((pooled, snapshot))
     }
 
     fn build_snapshot(
@@ -170,7 +172,7 @@ impl PostgresState {
     /// `latest_arrival` write nothing.
     pub(super) async fn commit(
         &self,
-        mut lease: PooledConnection,
+        mut pooled: PooledConnection,
         plan: &CommitPlan<'_>,
         snapshot: &DatabaseSnapshot,
     ) -> Result<(), AttemptFailure> {
@@ -183,19 +185,19 @@ impl PostgresState {
             && hidden.is_empty()
             && records.keys.is_empty()
             && plan.deadline.is_none()
-            && !lease.in_transaction()
+            && !pooled.in_transaction()
             && !self.is_contended()
-            && lease.pooling == PoolingMode::Session
+            && pooled.pooling == PoolingMode::Session
         {
-            return self.write_autocommit(lease, chunk).await;
+            return self.write_autocommit(pooled, chunk).await;
         }
-        let in_transaction = lease.in_transaction();
+        let in_transaction = pooled.in_transaction();
         // The clock query also identifies the server, which is needed because a pooler may have
         // switched to a different server since the snapshot was read.
-        let needs_clock = plan.deadline.is_some() || lease.pooling == PoolingMode::Transaction;
-        lease.mark_in_transaction();
+        let needs_clock = plan.deadline.is_some() || pooled.pooling == PoolingMode::Transaction;
+        pooled.mark_in_transaction();
         let result = with_response_timeout(async {
-            let (connection, statements) = (&*lease, &*lease.statements);
+            let (connection, statements) = (&*pooled, &*pooled.statements);
             let begin = async {
                 if in_transaction {
                     Ok(())
@@ -242,9 +244,9 @@ impl PostgresState {
             Ok(Some((written + records_written?, clock?)))
         });
         let result = result.await;
-        let result = match lease.check_result(result) {
+        let result = match pooled.check_result(result) {
             Ok(result) => result,
-            Err(error) => return Err(roll_back_after_error(lease, error).await),
+            Err(error) => return Err(roll_back_after_error(pooled, error).await),
         };
         let Some((written, clock)) = result else {
             return Err(AttemptFailure::Final(RejectionReason::DatabaseUnavailable.outcome_unknown(
@@ -258,10 +260,10 @@ impl PostgresState {
                 .is_plan_stale(plan, snapshot.server, clock.as_ref())
                 .map_err(AttemptFailure::Final)?
         {
-            roll_back(lease).await;
+            roll_back(pooled).await;
             return Err(conflict());
         }
-        commit_transaction(lease).await
+        commit_transaction(pooled).await
     }
 
     /// Writes rows with a single autocommit statement, which saves a round trip but cannot set
@@ -269,16 +271,16 @@ impl PostgresState {
     /// server's log, so this path is avoided for a while after a conflict.
     async fn write_autocommit(
         &self,
-        mut lease: PooledConnection,
+        mut pooled: PooledConnection,
         rows: &RowArrays<'_>,
     ) -> Result<(), AttemptFailure> {
         let count = bigint(rows.keys.len() as u64);
         let mut parameters: Vec<&(dyn ToSql + Sync)> = rows.parameters().to_vec();
         parameters.push(&count);
-        lease.mark_in_transaction();
-        lease.mark_committing();
-        let warnings = lease.warnings();
-        let query = lease.query_one(&lease.statements.upsert_autocommit, &parameters);
+        pooled.mark_in_transaction();
+        pooled.mark_committing();
+        let warnings = pooled.warnings();
+        let query = pooled.query_one(&pooled.statements.upsert_autocommit, &parameters);
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), query).await {
             // The statement failed and had no effect. That is not certain after a warning, which
             // may mean that a Citus worker committed anyway.
@@ -286,17 +288,17 @@ impl PostgresState {
                 if error.code().is_some()
                     && !is_broken(&error)
                     && !is_outcome_unknown(&error)
-                    && lease.warnings() == warnings =>
+                    && pooled.warnings() == warnings =>
             {
-                lease.inspect_error(&error);
-                lease.mark_finished();
+                pooled.inspect_error(&error);
+                pooled.mark_finished();
                 if error.code() == Some(&SqlState::DIVISION_BY_ZERO) {
                     self.record_contention();
                     return Err(conflict());
                 }
                 Err(QueryError::Database(error).into())
             }
-            result => commit_outcome(lease, warnings, result.map(|written| written.map(drop))),
+            result => commit_outcome(pooled, warnings, result.map(|written| written.map(drop))),
         }
     }
 
@@ -331,27 +333,27 @@ async fn lock_rows(connection: &DatabaseConnection, keys: &[&str]) -> Result<(),
 
 /// Rolls back the transaction if only a statement failed, so that the connection can be reused, and
 /// converts the error.
-async fn roll_back_after_error(lease: PooledConnection, error: QueryError) -> AttemptFailure {
-    if error.is_statement_error() && lease.in_transaction() {
-        roll_back(lease).await;
+async fn roll_back_after_error(pooled: PooledConnection, error: QueryError) -> AttemptFailure {
+    if error.is_statement_error() && pooled.in_transaction() {
+        roll_back(pooled).await;
     }
     error.into()
 }
 
 /// Commits the transaction. Nothing is retried after this point, unless the database reports a
 /// rollback.
-pub(super) async fn commit_transaction(mut lease: PooledConnection) -> Result<(), AttemptFailure> {
-    let warnings = lease.warnings();
-    lease.mark_committing();
+pub(super) async fn commit_transaction(mut pooled: PooledConnection) -> Result<(), AttemptFailure> {
+    let warnings = pooled.warnings();
+    pooled.mark_committing();
     let result =
-        timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), lease.client.batch_execute("COMMIT"))
+        timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), pooled.client.batch_execute("COMMIT"))
             .await;
-    commit_outcome(lease, warnings, result)
+    commit_outcome(pooled, warnings, result)
 }
 
 /// Interprets the response to a commit.
 fn commit_outcome(
-    mut lease: PooledConnection,
+    mut pooled: PooledConnection,
     warnings: usize,
     result: Result<Result<(), Error>, Elapsed>,
 ) -> Result<(), AttemptFailure> {
@@ -359,8 +361,8 @@ fn commit_outcome(
         AttemptFailure::Final(RejectionReason::DatabaseUnavailable.outcome_unknown(reason))
     };
     match result {
-        Ok(Ok(())) if lease.warnings() == warnings => {
-            lease.mark_finished();
+        Ok(Ok(())) if pooled.warnings() == warnings => {
+            pooled.mark_finished();
             Ok(())
         }
         Ok(Ok(())) => Err(unknown(
@@ -370,10 +372,10 @@ fn commit_outcome(
         // The database itself reported a conflict, so the transaction was rolled back.
         Ok(Err(error)) if is_conflict(&error) && !is_outcome_unknown(&error) => Err(conflict()),
         Ok(Err(error)) => {
-            record_commit_error(&mut lease, &error);
+            record_commit_error(&mut pooled, &error);
             Err(unknown(describe_error(&error)))
         }
-        // Dropping the lease closes the socket.
+        // Dropping the connection closes its socket.
         Err(_) => Err(unknown("the database did not respond to a commit in time".into())),
     }
 }
@@ -384,8 +386,8 @@ fn is_outcome_unknown(error: &Error) -> bool {
     error.code() == Some(&SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN)
 }
 
-fn record_commit_error(lease: &mut PooledConnection, error: &Error) {
-    lease.inspect_error(error);
+fn record_commit_error(pooled: &mut PooledConnection, error: &Error) {
+    pooled.inspect_error(error);
     if !is_broken(error) {
         tracing::warn!(
             error = describe_error(error),

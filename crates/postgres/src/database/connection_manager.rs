@@ -139,8 +139,9 @@ impl ConnectionManager {
 
     /// Invalidates existing connections if `server` has not been seen before, and returns the new
     /// generation. An unseen incarnation is a new primary or a restarted server, and the old
-    /// primary may still respond if it was not shut down. If several servers accept writes, each
-    /// one triggers this only once.
+    /// primary may still respond if it was not shut down. All incarnations are remembered, so that
+    /// connections are not invalidated repeatedly if several servers accept writes at the same
+    /// time.
     fn invalidate_if_new_server(&self, server: i64) -> Option<u64> {
         let mut servers = self.servers.lock();
         if servers.contains(&server) {

@@ -248,10 +248,10 @@ pub(super) enum AttemptFailure {
     /// The write was not applied because of a conflict, or because the connection broke before the
     /// commit was sent. A retry may succeed.
     Retryable(StoreError),
-    /// The write was not applied because the database returned an error that may be caused by a
-    /// single batch, so the other batches in the group may be valid. This is unrelated to
-    /// `StoreError::Rejected`, which is `Final`.
-    Rejected(StoreError),
+    /// The write was not applied because of an error that a single batch may have caused, such as a
+    /// failed statement or a lack of memory for a patch. The other batches in the group may succeed
+    /// if they are written individually.
+    BatchSpecific(StoreError),
     /// The write must not be retried. It was either not applied or its outcome is unknown.
     Final(StoreError),
 }
@@ -265,7 +265,7 @@ impl From<QueryError> for AttemptFailure {
             query_error if is_retryable => Self::Retryable(query_error.into_store_error()),
             query_error => match query_error.into_store_error() {
                 error @ StoreError::Rejected(_) => Self::Final(error),
-                error => Self::Rejected(error),
+                error => Self::BatchSpecific(error),
             },
         }
     }

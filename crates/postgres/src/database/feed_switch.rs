@@ -52,8 +52,8 @@ async fn switch(client: &Client, is_on: bool) -> Result<(), SchemaError> {
         "{SET_VACUUM_LOCK_TIMEOUT}; {LOCK_OUT_FEED_VACUUM}; SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}"
     );
     client.batch_execute(&lock).await.map_err(failed)?;
-    // This also runs when the feed is turned on, because a node may have logged a few changes
-    // before it noticed that the feed was off.
+    // Drop the triggers and empty the log. The log must also be emptied when the feed is turned on,
+    // because a node may have logged a few changes before it noticed that the feed was off.
     client.batch_execute(DISABLE_CHANGE_FEED).await.map_err(failed)?;
     if is_on {
         client.batch_execute(include_str!("sql/feed_triggers.sql")).await.map_err(failed)?;

@@ -1,8 +1,11 @@
 //! Stores the cache fence, which is the shared state that tells all nodes whether they may use the
-//! Redis cache in front of this store (see `kvstore_storage::Fence`). Each fence operation that
-//! writes is a transaction that locks the fence row. An operation that opens the fence reads the
-//! node rows after it has acquired that lock, so either it sees a joining node or the joining node
-//! sees the open fence.
+//! Redis cache in front of this store (see `kvstore_storage::Fence`). They may use the cache only
+//! while the fence is open. A node joins the fence by inserting its own row, and the fence opens
+//! only if all nodes that have joined agree.
+//!
+//! Each fence operation that writes is a transaction that locks the fence row. An operation that
+//! opens the fence reads the node rows after it has acquired that lock. If a node joins
+//! concurrently, either the operation sees the node's row or the node sees the open fence.
 
 use kvstore_storage::{
     Fence, FenceAgreement, FenceNode, FenceOperation, NodeId, RejectionReason, StoreError,
@@ -24,35 +27,36 @@ impl PostgresState {
         operation: &FenceOperation,
     ) -> Result<Fence, StoreError> {
         if *operation == FenceOperation::Read {
-            let row = retried!(self, lease => lease.query_one(&lease.statements.fence_read, &[]))?;
+            let row =
+                retried!(self, pooled => pooled.query_one(&pooled.statements.fence_read, &[]))?;
             return self.parse_fence(&row, &[]);
         }
-        let mut lease = self.pool.get().await?;
-        let warnings = lease.warnings();
-        lease.mark_in_transaction();
+        let mut pooled = self.pool.get().await?;
+        let warnings = pooled.warnings();
+        pooled.mark_in_transaction();
         // A COMMIT that is waiting for a standby must not be canceled, because it would become
         // visible but could still be lost in a failover.
-        lease.mark_committing();
+        pooled.mark_committing();
         let result = with_response_timeout(async {
-            lease.begin_transaction(TransactionKind::Write).await?;
-            lease.query_one(&lease.statements.fence_lock, &[]).await?;
-            apply_operation(&lease, node, operation).await?;
-            let fence = lease.query_one(&lease.statements.fence_read, &[]).await?;
-            let nodes = lease.query(&lease.statements.fence_nodes, &[]).await?;
+            pooled.begin_transaction(TransactionKind::Write).await?;
+            pooled.query_one(&pooled.statements.fence_lock, &[]).await?;
+            apply_operation(&pooled, node, operation).await?;
+            let fence = pooled.query_one(&pooled.statements.fence_read, &[]).await?;
+            let nodes = pooled.query(&pooled.statements.fence_nodes, &[]).await?;
             // The outcome of a lost COMMIT does not matter, because fence operations are safe to
             // retry.
-            lease.client.batch_execute("COMMIT").await?;
+            pooled.client.batch_execute("COMMIT").await?;
             Ok((fence, nodes))
         });
         let result = result.await;
         let (fence, nodes) =
-            lease.check_result(result).map_err(super::error::QueryError::into_store_error)?;
-        if lease.warnings() != warnings {
+            pooled.check_result(result).map_err(super::error::QueryError::into_store_error)?;
+        if pooled.warnings() != warnings {
             // A standby did not confirm the commit, so a failover could undo the operation.
             return Err(RejectionReason::DatabaseUnavailable
                 .caused_by("the database did not confirm a cache fence operation"));
         }
-        lease.mark_finished();
+        pooled.mark_finished();
         self.parse_fence(&fence, &nodes)
     }
 

@@ -82,12 +82,13 @@ pub(crate) const DATABASE_CLOSE_MS_MAX: u64 = 5_000;
 /// before the delete can last.
 pub(crate) const TOMBSTONE_SECONDS: u64 = 600;
 /// How long the row of an expired entry is kept after it was swept. This is shorter than
-/// `TOMBSTONE_SECONDS`, because a cache leaves such a row for every key. It is still twice as long
-/// as a write can take from reading a key to locking its row: `DATABASE_RESPONSE_MS_MAX`,
-/// `DATABASE_ARRIVAL_MS_MAX` and `DATABASE_STATEMENT_MS_MAX` together.
+/// `TOMBSTONE_SECONDS`, because a workload in which all keys expire leaves such a row for every
+/// key. It is still twice as long as a write can take from reading a key to locking its row:
+/// `DATABASE_RESPONSE_MS_MAX`, `DATABASE_ARRIVAL_MS_MAX` and `DATABASE_STATEMENT_MS_MAX` together.
 pub(crate) const EXPIRED_TOMBSTONE_SECONDS: u64 = 120;
-/// The maximum number of connections that a lagging sweeper uses. It is twice that of the writers,
-/// because the sweeper handles each expiring row twice.
+/// The maximum number of connections that a lagging sweeper uses. This is twice as many as the
+/// writers use, because the sweeper changes each expired row twice. It first turns the row into a
+/// tombstone and later deletes it.
 pub(crate) const RECLAIM_CONNECTIONS_MAX: usize = 2 * DATABASE_GROUPS_MAX;
 /// How many sweep intervals pass between two samples of the database's statistics.
 pub(crate) const STATISTICS_INTERVAL_SWEEPS: u32 = 10;
@@ -97,14 +98,15 @@ pub(crate) const CONFIRMATIONS_MAX: usize = 1_000;
 pub(crate) const FEED_POLL_MS: u64 = 25;
 /// How long polling continues after the last watcher has stopped waiting.
 pub(crate) const FEED_LINGER_MS: u64 = 1_000;
-/// The minimum time between the starts of two calls that number commits, because each call may have
-/// to sync the database's log.
+/// The minimum time between the starts of two calls of `kv_advance()`, which assigns change feed
+/// positions to new commits (`feed/mod.rs`). Calls are spaced out because each one may have to sync
+/// the database's WAL.
 pub(crate) const FEED_CALL_INTERVAL_MS_MIN: u64 = 5;
 /// The maximum size of the recent changes that a node keeps in memory.
 pub(crate) const FEED_RECENT_BYTES_MAX: u64 = 4 << 20;
 /// If one poll finds more changes than this, the node does not keep them in memory.
 pub(crate) const FEED_POLL_CHANGES_MAX: usize = 20_000;
-/// The longest timeout for numbering a backlog of commits.
+/// The longest timeout for a call of `kv_advance()` that has a backlog of commits to process.
 pub(crate) const FEED_ADVANCE_SECONDS_MAX: u64 = 3_600;
 /// The maximum number of polls whose changes a node keeps in memory.
 pub(crate) const FEED_RECENT_SEGMENTS_MAX: usize = 256;

@@ -2,9 +2,10 @@
 //! can share one database. Labels such as C13 refer to the clauses of the storage contract
 //! (`crates/storage/src/contract.rs`).
 //!
-//! The store also works if Citus shards the table, except for the change feed (`feed/`). In that
-//! case, no SELECT locks rows in several shards. The expressions in an upsert depend only on column
-//! values, parameters and `statement_timestamp()`.
+//! The store also works if Citus shards the table, although it then has no change feed (`feed/`).
+//! Citus imposes two restrictions on the SQL. A SELECT must not lock rows in several shards, and
+//! the expressions in an upsert may depend only on column values, parameters and
+//! `statement_timestamp()`.
 //!
 //! # Tombstones
 //!
@@ -75,10 +76,10 @@
 //!
 //! # Unknown outcomes
 //!
-//! A failure before COMMIT is sent means that the write was not applied, unless BEGIN failed and
-//! the statements after it succeeded. Once COMMIT has been sent, a lost reply, a late reply or a
-//! warning (from a synchronous standby that did not confirm) means that the outcome is unknown, and
-//! nothing is retried.
+//! If a write fails before COMMIT is sent, it was not applied. The exception is a failed BEGIN,
+//! because the statements that were pipelined after it may then have succeeded in autocommit mode.
+//! Once COMMIT has been sent, a lost reply, a late reply or a warning (from a synchronous standby
+//! that did not confirm) means that the outcome is unknown, and nothing is retried.
 //!
 //! # Sharding
 //!

@@ -1,5 +1,5 @@
-//! Reads the values that a commit group patches. They are read after their headers, and at the same
-//! revisions.
+//! Reads the values that a commit group patches. The headers are read first, so a row may change
+//! before its value is read. That counts as a conflict.
 
 use std::collections::HashMap;
 
@@ -15,14 +15,15 @@ use super::{
 };
 
 impl PostgresState {
-    /// Reserves memory for the patched values and reads each one at the revision in its header.
+    /// Reserves memory for the patched values and reads them. Reports a conflict if a row no longer
+    /// has the revision that it has in `stored`.
     pub(super) async fn patched_values(
         &self,
-        lease: &mut PooledConnection,
+        pooled: &mut PooledConnection,
         batches: &[&WriteBatch],
         stored: &HashMap<Key, StoredRow>,
     ) -> Result<HashMap<Key, Value>, AttemptFailure> {
-        let out_of_memory = |error: EngineError| AttemptFailure::Rejected(error.into());
+        let out_of_memory = |error: EngineError| AttemptFailure::BatchSpecific(error.into());
         let mut entries = HashMap::new();
         for (key, _) in batches.iter().flat_map(|batch| batch.patches()) {
             if let Some(header) = stored.get(key).and_then(StoredRow::entry)
@@ -46,10 +47,10 @@ impl PostgresState {
         let revisions: Vec<_> =
             entries.values().map(|(entry, _)| bigint(entry.header.revision.0)).collect();
         let result = with_response_timeout(
-            lease.query(&lease.statements.page_values_at, &[&names, &revisions]),
+            pooled.query(&pooled.statements.page_values_at, &[&names, &revisions]),
         )
         .await;
-        let rows = lease.check_result(result)?;
+        let rows = pooled.check_result(result)?;
         let mut values = HashMap::with_capacity(rows.len());
         for row in &rows {
             // An expired entry may have been reclaimed since its header was read. That removes its

@@ -120,7 +120,7 @@ pub(super) struct CommitPlan<'a> {
     /// The earliest expiry among the entries that were treated as live. The group must commit
     /// before this time.
     pub(super) deadline: Option<Timestamp>,
-    /// The highest revision that was used.
+    /// The highest revision among the batches that write anything.
     pub(super) highest_revision: Option<Revision>,
 }
 
@@ -166,8 +166,10 @@ impl<'a> CommitPlan<'a> {
             .flatten()
             .filter(|header| header.is_live(self.now.at) && !header.is_live(stamp))
         {
-            // After the clock was set back, the last timestamp of one key may be in the future.
-            // That must not cause other keys in the batch to expire.
+            // The batch is evaluated at `stamp`, which is later than the last timestamp of each of
+            // its keys. If the clock was set back, one key can push `stamp` into the future. Hide
+            // the expiry of entries that are still live now, so that they are not treated as
+            // expired.
             header.expires_at = None;
         }
         let idempotency_key = batch.idempotency().map(|(key, _)| key);

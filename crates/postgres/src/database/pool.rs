@@ -136,9 +136,9 @@ impl ConnectionPool {
         &self.connections.manager().availability
     }
 
-    /// Records whether a transaction was able to write. If it was not, the connections are
-    /// reopened, because connecting distinguishes a read-only primary from a standby and skips
-    /// standbys.
+    /// Records whether a transaction was able to write. If it was not, the server is either a
+    /// read-only primary or a standby. The connections are then reopened, because a new connection
+    /// checks the server's role and skips standbys.
     pub(super) fn record_writable(&self, is_writable: bool) {
         if is_writable {
             self.availability().record_writable(true);
@@ -225,12 +225,9 @@ impl PooledConnection {
 impl std::ops::Deref for PooledConnection {
     type Target = DatabaseConnection;
 
-    #[expect(
-        clippy::expect_used,
-        reason = "the connection is only removed when the lease is dropped"
-    )]
+    #[expect(clippy::expect_used, reason = "the inner connection is only removed on drop")]
     fn deref(&self) -> &DatabaseConnection {
-        self.object.as_ref().expect("a lease always has a connection")
+        self.object.as_ref().expect("the inner connection exists until drop")
     }
 }
 
@@ -253,26 +250,26 @@ impl Drop for PooledConnection {
 }
 
 /// Rolls back the transaction, so that the connection can be reused.
-pub(super) async fn roll_back(mut lease: PooledConnection) {
-    let result = with_response_timeout(lease.client.batch_execute("ROLLBACK")).await;
-    if lease.check_result(result).is_ok() {
-        lease.mark_finished();
+pub(super) async fn roll_back(mut pooled: PooledConnection) {
+    let result = with_response_timeout(pooled.client.batch_execute("ROLLBACK")).await;
+    if pooled.check_result(result).is_ok() {
+        pooled.mark_finished();
     }
 }
 
 /// Runs a statement on a connection from the pool, and retries once after a broken connection or a
 /// serialization failure. The statement must be safe to run twice.
 macro_rules! retried {
-    ($shared:expr, $lease:ident => $query:expr) => {{
+    ($shared:expr, $pooled:ident => $query:expr) => {{
         let mut is_second = false;
         loop {
-            let mut $lease = $shared.pool.get().await?;
-            // This makes the lease cancel the statement if it is dropped before the response
-            // arrives.
-            $lease.mark_in_transaction();
+            let mut $pooled = $shared.pool.get().await?;
+            // This ensures that the statement is canceled if the connection is dropped before the
+            // response arrives.
+            $pooled.mark_in_transaction();
             let response = $crate::database::connection::with_response_timeout($query).await;
-            $lease.mark_finished();
-            match $lease.check_result(response) {
+            $pooled.mark_finished();
+            match $pooled.check_result(response) {
                 Ok(response) => break Ok(response),
                 Err(fault) if !is_second && fault.is_retryable_read() => is_second = true,
                 Err(fault) => break Err(fault.into_store_error()),

@@ -3,8 +3,8 @@
 //! process, so session state such as prepared statements, settings and locks cannot be used.
 //!
 //! In that mode, any statement that may wait for row locks runs in a transaction that sets the
-//! timeouts (`Connection::with_timeouts`). A plain read needs no transaction, because only a schema
-//! change can block it, and it is canceled when its caller stops waiting.
+//! timeouts (`DatabaseConnection::with_timeouts`). A plain read needs no transaction, because only
+//! a schema change can block it, and it is canceled when its caller stops waiting.
 
 use std::{fmt, str::FromStr, sync::LazyLock};
 

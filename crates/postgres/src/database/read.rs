@@ -62,10 +62,10 @@ impl PostgresState {
         let name = key.as_str();
         let row = match projection {
             Projection::Full => {
-                retried!(self, lease => lease.query_opt(&lease.statements.read, &[&name]))
+                retried!(self, pooled => pooled.query_opt(&pooled.statements.read, &[&name]))
             }
             Projection::Header => {
-                retried!(self, lease => lease.query_opt(&lease.statements.read_header, &[&name]))
+                retried!(self, pooled => pooled.query_opt(&pooled.statements.read_header, &[&name]))
             }
         }?;
         let Some(row) = row else { return Ok(None) };
@@ -107,7 +107,7 @@ impl PostgresState {
     ) -> Result<Option<Entry>, StoreError> {
         self.save_expiry(expired.header.expires_at.unwrap_or_default()).await?;
         let read = || async {
-            retried!(self, lease => lease.without_commit(lease.query_opt(&lease.statements.read_shared, &[&key.as_str()])))
+            retried!(self, pooled => pooled.without_commit(pooled.query_opt(&pooled.statements.read_shared, &[&key.as_str()])))
         };
         let Some(row) = self.retry_lock_timeouts(read).await? else { return Ok(None) };
         let stored = rows::stored(&row)?;
@@ -118,7 +118,8 @@ impl PostgresState {
     }
 
     /// Reads several keys. Small values are read with their headers. Larger values are read after
-    /// memory has been reserved for them, each at the revision in its header.
+    /// memory has been reserved for them, and only if the row still has the same revision as its
+    /// header.
     pub(super) async fn read_many(
         &self,
         keys: &[Key],
@@ -126,7 +127,7 @@ impl PostgresState {
         let names: Vec<_> = keys.iter().map(Key::as_str).collect();
         let small = bigint(INLINE_VALUE_BYTES_MAX as u64);
         for _ in 0..DATABASE_ATTEMPTS_MAX {
-            let rows = retried!(self, lease => lease.query(&lease.statements.read_small, &[&names, &small]))?;
+            let rows = retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &small]))?;
             let (mut found, just_expired) = self.classify_rows(rows)?;
             let mut reservation = ResponseReservation::new(&self.budget);
             for entry in keys.iter().filter_map(|key| found.get(key)) {
@@ -154,7 +155,7 @@ impl PostgresState {
         if names.is_empty() {
             return Ok(true);
         }
-        let rows = retried!(self, lease => lease.query(&lease.statements.page_values_at, &[&names, &revisions]))?;
+        let rows = retried!(self, pooled => pooled.query(&pooled.statements.page_values_at, &[&names, &revisions]))?;
         for row in &rows {
             if let Some(entry) = found.get_mut(&rows::key(row)?) {
                 rows::add_value(entry, row)?;
@@ -224,7 +225,7 @@ impl PostgresState {
             // treats that like a lock timeout.
             self.confirm_by_shard(&names).await.map_err(QueryError::into_store_error)?
         } else {
-            retried!(self, lease => lease.without_commit(lease.query(&lease.statements.confirm, &[&names])))?
+            retried!(self, pooled => pooled.without_commit(pooled.query(&pooled.statements.confirm, &[&names])))?
         };
         let mut revisions = HashMap::with_capacity(rows.len());
         for row in &rows {
@@ -241,21 +242,21 @@ impl PostgresState {
     /// Locks and reads the rows with one statement per shard. The statements share a transaction
     /// that is rolled back, so that there is no commit that would have to be flushed to disk.
     async fn confirm_by_shard(&self, names: &[&str]) -> Result<Vec<Row>, QueryError> {
-        let mut lease = self.pool.get().await?;
-        lease.mark_in_transaction();
+        let mut pooled = self.pool.get().await?;
+        pooled.mark_in_transaction();
         let result = with_response_timeout(async {
-            let shards = by_shard(&lease.client, &lease.statements.schema, names).await?;
-            let (lease, statement) = (&lease, &lease.statements.confirm);
+            let shards = by_shard(&pooled.client, &pooled.statements.schema, names).await?;
+            let (pooled, statement) = (&pooled, &pooled.statements.confirm);
             let rows = try_join_all(
-                shards.iter().map(|names| async move { lease.query(statement, &[names]).await }),
+                shards.iter().map(|names| async move { pooled.query(statement, &[names]).await }),
             );
             let ((), rows) =
-                tokio::try_join!(biased; lease.begin_transaction(TransactionKind::Write), rows)?;
+                tokio::try_join!(biased; pooled.begin_transaction(TransactionKind::Write), rows)?;
             Ok(rows.into_iter().flatten().collect())
         });
         let result = result.await;
-        let rows = lease.check_result(result)?;
-        roll_back(lease).await;
+        let rows = pooled.check_result(result)?;
+        roll_back(pooled).await;
         Ok(rows)
     }
 

@@ -101,9 +101,9 @@ impl PostgresState {
         &self,
         names: &[&str],
     ) -> Result<Vec<Result<BatchedRead, StoreError>>, StoreError> {
-        let limit = bigint(DATABASE_SMALL_VALUE_BYTES);
+        let max = bigint(DATABASE_SMALL_VALUE_BYTES);
         let rows =
-            retried!(self, lease => lease.query(&lease.statements.read_small, &[&names, &limit]))?;
+            retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &max]))?;
         let mut found = foldhash::HashMap::default();
         for row in &rows {
             found.insert(rows::column::<&str>(row, 0)?, row);

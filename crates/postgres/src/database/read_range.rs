@@ -109,14 +109,14 @@ impl PostgresState {
             }
             Projection::Header => InlineValues::None,
         };
-        let mut lease = self.pool.get().await?;
-        lease.mark_in_transaction();
+        let mut pooled = self.pool.get().await?;
+        pooled.mark_in_transaction();
         let result =
-            with_response_timeout(query_rows(&lease, bounds, scan.reverse, requested, values))
+            with_response_timeout(query_rows(&pooled, bounds, scan.reverse, requested, values))
                 .await;
-        lease.mark_finished();
-        let rows = lease.check_result(result)?;
-        drop(lease);
+        pooled.mark_finished();
+        let rows = pooled.check_result(result)?;
+        drop(pooled);
         let is_end = rows.len() < requested;
         let is_complete = builder.add(rows, &self.time)? == NeedsMoreRows::No || is_end;
         Ok((is_complete && builder.has_values()).then_some(builder))
@@ -129,24 +129,24 @@ impl PostgresState {
     ) -> Result<PageBuilder, QueryError> {
         let mut builder = PageBuilder::new(scan, &self.budget);
         let mut requested = builder.limit + 1;
-        let mut lease = self.pool.get().await?;
-        let is_distributed = lease.is_distributed;
-        lease.mark_in_transaction();
+        let mut pooled = self.pool.get().await?;
+        let is_distributed = pooled.is_distributed;
+        pooled.mark_in_transaction();
         let result = with_response_timeout(async {
             // Shards do not share a snapshot even within a transaction, so do not start one.
             let begin = async {
                 if is_distributed {
                     Ok(())
                 } else {
-                    lease.begin_transaction(TransactionKind::Snapshot).await
+                    pooled.begin_transaction(TransactionKind::Snapshot).await
                 }
             };
-            let (begin_result, rows) = tokio::join!(biased; begin, query_rows(&lease, &bounds, scan.reverse, requested, InlineValues::None));
+            let (begin_result, rows) = tokio::join!(biased; begin, query_rows(&pooled, &bounds, scan.reverse, requested, InlineValues::None));
             begin_result?;
             rows
         });
         let result = result.await;
-        let mut rows = lease.check_result(result)?;
+        let mut rows = pooled.check_result(result)?;
         loop {
             let is_end = rows.len() < requested;
             if builder.add(rows, &self.time)? == NeedsMoreRows::No || is_end {
@@ -164,16 +164,16 @@ impl PostgresState {
             };
             bounds.advance_past(builder.last.as_ref(), scan.reverse);
             let result = with_response_timeout(query_rows(
-                &lease,
+                &pooled,
                 &bounds,
                 scan.reverse,
                 requested,
                 InlineValues::None,
             ))
             .await;
-            rows = lease.check_result(result)?;
+            rows = pooled.check_result(result)?;
         }
-        builder.read_values_and_commit(lease).await?;
+        builder.read_values_and_commit(pooled).await?;
         if is_distributed {
             builder.reread_changed(self).await?;
         }
@@ -190,19 +190,22 @@ enum InlineValues {
 }
 
 async fn query_rows(
-    lease: &PooledConnection,
+    pooled: &PooledConnection,
     bounds: &ScanBounds<'_>,
     reverse: bool,
     limit: usize,
     values: InlineValues,
 ) -> Result<Vec<Row>, tokio_postgres::Error> {
-    let statement =
-        if reverse { &lease.statements.page_descending } else { &lease.statements.page_ascending };
+    let statement = if reverse {
+        &pooled.statements.page_descending
+    } else {
+        &pooled.statements.page_ascending
+    };
     let value_max = match values {
         InlineValues::None => -1,
         InlineValues::UpTo(bytes) => rows::bigint(bytes),
     };
-    lease
+    pooled
         .query(
             statement,
             &[&&*bounds.from, &&*bounds.below, &rows::bigint(limit as u64), &value_max],
@@ -377,7 +380,7 @@ impl PageBuilder {
     /// Reads the values and commits the transaction, if there is one.
     async fn read_values_and_commit(
         &mut self,
-        mut lease: PooledConnection,
+        mut pooled: PooledConnection,
     ) -> Result<(), QueryError> {
         let needs_values = self.projection == Projection::Full && !self.entries.is_empty();
         let names: Vec<_> = self.entries.iter().map(|entry| entry.key.as_str()).collect();
@@ -385,19 +388,19 @@ impl PageBuilder {
             self.entries.iter().map(|entry| rows::bigint(entry.header.revision.0)).collect();
         let result = with_response_timeout(async {
             let values = async {
-                match (needs_values, lease.is_distributed) {
+                match (needs_values, pooled.is_distributed) {
                     (false, _) => Ok(Vec::new()),
-                    (true, false) => lease.query(&lease.statements.page_values, &[&names]).await,
+                    (true, false) => pooled.query(&pooled.statements.page_values, &[&names]).await,
                     (true, true) => {
-                        lease.query(&lease.statements.page_values_at, &[&names, &revisions]).await
+                        pooled.query(&pooled.statements.page_values_at, &[&names, &revisions]).await
                     }
                 }
             };
             let end = async {
-                if lease.is_distributed {
+                if pooled.is_distributed {
                     Ok(())
                 } else {
-                    lease.client.batch_execute("COMMIT").await
+                    pooled.client.batch_execute("COMMIT").await
                 }
             };
             let (values, commit_result) = tokio::join!(biased; values, end);
@@ -405,9 +408,9 @@ impl PageBuilder {
             values
         });
         let result = result.await;
-        let rows = lease.check_result(result)?;
-        lease.mark_finished();
-        let is_distributed = lease.is_distributed;
+        let rows = pooled.check_result(result)?;
+        pooled.mark_finished();
+        let is_distributed = pooled.is_distributed;
         if !needs_values {
             return Ok(());
         }

@@ -6,9 +6,9 @@
 //! locked during the restore, so a write that allocated its revision before the table was locked is
 //! detected by the check of the last revision, and any other write is ordered after the restore.
 //!
-//! The exception is a store that has never held a row. Rejected writes may have used up some of its
-//! revisions, but no client has seen those revisions. It therefore accepts a restore that expects a
-//! new store.
+//! Rejected writes do not count if the store has never held a row. They may have used up some
+//! revisions, but no client has seen those revisions. Such a store therefore accepts a restore that
+//! expects revision 0, as a new store does.
 
 use std::sync::LazyLock;
 
@@ -60,7 +60,7 @@ impl PostgresState {
             Ok(outcome) => Ok(outcome),
             Err(
                 AttemptFailure::Retryable(error)
-                | AttemptFailure::Rejected(error)
+                | AttemptFailure::BatchSpecific(error)
                 | AttemptFailure::Final(error),
             ) => Err(error),
         }
@@ -72,12 +72,12 @@ impl PostgresState {
         until: BootInstant,
         guard: Option<&dyn CacheWriteGuard>,
     ) -> Result<RestoreOutcome, AttemptFailure> {
-        let mut lease = self.pool.get().await.map_err(AttemptFailure::Final)?;
+        let mut pooled = self.pool.get().await.map_err(AttemptFailure::Final)?;
         let names: Vec<_> = batch.items().iter().map(|item| item.key.as_str()).collect();
         let key_params: [&(dyn ToSql + Sync); 1] = [&names];
-        lease.mark_in_transaction();
+        pooled.mark_in_transaction();
         let result = with_response_timeout(async {
-            let (connection, statements) = (&*lease, &*lease.statements);
+            let (connection, statements) = (&*pooled, &*pooled.statements);
             connection.begin_transaction(TransactionKind::Write).await?;
             connection.client.batch_execute(&statements.schema.qualify(&LOCK_TABLE)).await?;
             tokio::try_join!(
@@ -88,7 +88,7 @@ impl PostgresState {
             )
         });
         let result = result.await;
-        let (found, last, clock, is_unused) = lease.check_result(result)?;
+        let (found, last, clock, is_unused) = pooled.check_result(result)?;
         let server = rows::number(&clock, 2).map_err(AttemptFailure::Final)?;
         if until < BootInstant::now() || guard.is_some_and(|guard| !guard.is_valid_for(server)) {
             return Err(AttemptFailure::Final(RejectionReason::DatabaseBusy.into()));
@@ -108,7 +108,9 @@ impl PostgresState {
         let last_used = if is_unused { Revision(0) } else { last };
         let mut evaluation = evaluate_restore(batch, &current, last_used, now, now);
         if let RestoreOutcome::Restored { applied } = &mut evaluation.outcome {
-            // The next batch must expect the position of the sequence, which never moves back.
+            // The caller passes `applied` as the expected revision of its next batch. It must
+            // therefore match the sequence, which may be ahead of the restored revisions and never
+            // moves back.
             *applied = last.max(*applied);
         }
         let prior =
@@ -126,8 +128,8 @@ impl PostgresState {
         rows.sort_unstable_by_key(|row| row.key);
         let latest_arrival = clock.saturating_add(micros(self.arrival_max));
         guard.iter().for_each(|guard| guard.begin());
-        write_rows(&mut lease, &rows, latest_arrival, evaluation.revision).await?;
-        commit_transaction(lease).await?;
+        write_rows(&mut pooled, &rows, latest_arrival, evaluation.revision).await?;
+        commit_transaction(pooled).await?;
         self.record_applied(evaluation.revision);
         Ok(evaluation.outcome)
     }
@@ -149,7 +151,7 @@ async fn is_unused(connection: &DatabaseConnection) -> Result<bool, Error> {
 }
 
 async fn write_rows(
-    lease: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     rows: &[FinalRow<'_>],
     latest_arrival: i64,
     highest_revision: Revision,
@@ -160,14 +162,17 @@ async fn write_rows(
     let result = with_response_timeout(async {
         let mut written = 0;
         for chunk in RowArrays::in_chunks(rows, latest_arrival) {
-            let count_row = lease.query_one(&lease.statements.upsert, &chunk.parameters()).await?;
+            let count_row =
+                pooled.query_one(&pooled.statements.upsert, &chunk.parameters()).await?;
             written += count_row.try_get::<_, i64>(0)?.unsigned_abs();
         }
-        lease.query_opt(&lease.statements.advance_revision, &[&bigint(highest_revision.0)]).await?;
+        pooled
+            .query_opt(&pooled.statements.advance_revision, &[&bigint(highest_revision.0)])
+            .await?;
         Ok(written)
     });
     let result = result.await;
-    if lease.check_result(result)? == rows.len() as u64 {
+    if pooled.check_result(result)? == rows.len() as u64 {
         return Ok(());
     }
     Err(QueryError::Store(RejectionReason::Contention.into()))

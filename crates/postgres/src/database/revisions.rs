@@ -30,39 +30,39 @@ impl PostgresState {
         self.sources.lock().contains(&source)
     }
 
-    /// Advances the sequence beyond `past` and beyond any revisions that may have been lost, unless
-    /// it is already there.
-    pub(super) async fn advance_revisions(&self, past: Revision) -> Result<(), QueryError> {
-        let mut lease = self.pool.get().await?;
-        lease.mark_in_transaction();
+    /// Advances the sequence beyond `highest` and beyond any revisions that may have been lost,
+    /// unless it is already there.
+    pub(super) async fn advance_revisions(&self, highest: Revision) -> Result<(), QueryError> {
+        let mut pooled = self.pool.get().await?;
+        pooled.mark_in_transaction();
         let result = with_response_timeout(async {
-            lease.begin_transaction(TransactionKind::Write).await?;
+            pooled.begin_transaction(TransactionKind::Write).await?;
             let is_new_incarnation =
-                lease.execute(&lease.statements.record_incarnation, &[]).await? > 0;
+                pooled.execute(&pooled.statements.record_incarnation, &[]).await? > 0;
             // This needs a separate statement, because the entries may be stored on different
             // machines than the sequence.
             let has_entries = is_new_incarnation
-                && lease
+                && pooled
                     .client
                     .query_typed_one(
-                        &lease.statements.schema.qualify("SELECT EXISTS (SELECT 1 FROM kv)"),
+                        &pooled.statements.schema.qualify("SELECT EXISTS (SELECT 1 FROM kv)"),
                         &[],
                     )
                     .await?
                     .try_get(0)?;
-            let moved = lease
+            let moved = pooled
                 .query_opt(
-                    &lease.statements.skip_revisions,
-                    &[&bigint(past.0), &is_new_incarnation, &has_entries],
+                    &pooled.statements.skip_revisions,
+                    &[&bigint(highest.0), &is_new_incarnation, &has_entries],
                 )
                 .await?;
-            let clock = lease.query_one(&lease.statements.clock, &[]).await?;
-            lease.client.batch_execute("COMMIT").await?;
+            let clock = pooled.query_one(&pooled.statements.clock, &[]).await?;
+            pooled.client.batch_execute("COMMIT").await?;
             Ok((moved, clock))
         });
         let result = result.await;
-        let (moved, clock) = lease.check_result(result)?;
-        lease.mark_finished();
+        let (moved, clock) = pooled.check_result(result)?;
+        pooled.mark_finished();
         if let Some(moved) = moved {
             let reached: i64 = rows::column(&moved, 0)?;
             tracing::info!(

@@ -34,7 +34,8 @@ const MIGRATIONS: &[(&str, &str)] = &[
 const SERVER_VERSION_MIN: i32 = 130_000;
 
 /// Drops the change feed's triggers and empties its tables, which invalidates all cursors. It first
-/// takes the lock of `kv_advance()`, which uses the tables in a different order than writers do.
+/// takes the advisory lock that `kv_advance()` uses. Otherwise it could deadlock with that
+/// function, which locks the tables in a different order than writers do.
 pub(super) const DISABLE_CHANGE_FEED: &str = "SELECT pg_advisory_xact_lock(1802920804, \
     'kv_commits'::regclass::oid::int); DROP TRIGGER IF EXISTS kv_inserted ON kv; DROP TRIGGER IF \
     EXISTS kv_updated ON kv; TRUNCATE kv_changes, kv_commits";

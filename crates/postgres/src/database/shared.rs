@@ -97,7 +97,7 @@ impl PostgresState {
     /// records whether the database accepts writes.
     pub(super) async fn read_clock(&self) -> Result<Row, StoreError> {
         let sent_at = BootInstant::now();
-        let clock = retried!(self, lease => lease.query_one(&lease.statements.clock, &[]))?;
+        let clock = retried!(self, pooled => pooled.query_one(&pooled.statements.clock, &[]))?;
         self.time.observe_clock(rows::column(&clock, 0)?, sent_at);
         self.pool.record_writable(rows::column(&clock, 4)?);
         Ok(clock)
@@ -135,7 +135,7 @@ impl PostgresState {
             if at > self.time.saved() {
                 let micros = self.time.requested.swap(0, Ordering::AcqRel).max(at.as_micros());
                 self.retry_lock_timeouts(|| async {
-                    retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.save_time, &[&micros])))
+                    retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.save_time, &[&micros])))
                 })
                 .await?;
                 self.time.observe_saved(micros);

@@ -17,7 +17,7 @@ impl PeriodicJob for StatisticsSampler {
         // The coordinator of a distributed table does not know its size.
         if !shared.pool.is_distributed() {
             let row =
-                retried!(shared, lease => lease.query_one(&lease.statements.table_bytes, &[]))?;
+                retried!(shared, pooled => pooled.query_one(&pooled.statements.table_bytes, &[]))?;
             *shared.table_bytes.lock() = Some(rows::number(&row, 0)?);
         }
         Ok(())
@@ -28,7 +28,8 @@ impl PostgresState {
     /// Reads the last revision that any node has allocated.
     #[expect(clippy::cast_precision_loss, reason = "revisions stay below 2^53")]
     pub(super) async fn sample_last_revision(&self) -> Result<(), StoreError> {
-        let row = retried!(self, lease => lease.query_one(&lease.statements.last_revision, &[]))?;
+        let row =
+            retried!(self, pooled => pooled.query_one(&pooled.statements.last_revision, &[]))?;
         let revision = rows::number(&row, 0)?;
         self.last_allocated.store(revision, Ordering::Release);
         metrics::publish(vec![("applied_revision", revision as f64)]);

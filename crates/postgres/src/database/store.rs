@@ -67,8 +67,8 @@ impl PostgresStore {
             ConnectionPool::new(config.clone(), Arc::clone(&time)).map_err(OpenError::Database)?;
         let mut is_connected = false;
         match pool.try_get().await {
-            Ok(lease) => {
-                check_database(&lease).await?;
+            Ok(pooled) => {
+                check_database(&pooled).await?;
                 is_connected = true;
             }
             Err(PoolError::Backend(error)) => {
@@ -149,12 +149,15 @@ impl PostgresStore {
     }
 }
 
-/// Rejects a role that lacks privileges, an unsuitable encoding and a cached sequence. Otherwise the
-/// node would report itself as ready but reject every write, fail on keys that the encoding cannot
-/// represent, or give a recreated key a lower revision than it had before.
-async fn check_database(lease: &PooledConnection) -> Result<(), OpenError> {
+/// Fails in these cases, in which the node would report itself as ready but would not work:
+///
+/// - The role lacks privileges, so every write would be rejected.
+/// - The database's encoding cannot represent all keys.
+/// - Sessions cache values of the revision sequence, so a recreated key could get a lower revision
+///   than it had before.
+async fn check_database(pooled: &PooledConnection) -> Result<(), OpenError> {
     // If this query fails, the database is becoming unavailable, which requests will report.
-    let Ok(row) = lease.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else {
+    let Ok(row) = pooled.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else {
         return Ok(());
     };
     let to_open_error = |error: tokio_postgres::Error| OpenError::Database(error.to_string());

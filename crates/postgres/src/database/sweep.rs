@@ -35,11 +35,11 @@ const ROUNDS_PER_SIZE_CHECK: u32 = 600;
 /// The sweeper searches the whole expiry index once in this many rounds. That finds the rows that
 /// were committed long after they had expired.
 const ROUNDS_PER_FULL_SEARCH: u32 = 10;
-/// Each search starts this long before the earliest expiry time that the previous search found,
-/// because a row may expire before it is committed.
+/// Each search starts this long before the earliest expiry time that the previous search found. A
+/// row can be committed after its expiry time, so the previous search may not have seen it.
 const SEARCH_OVERLAP_MICROS: i64 = 500_000;
 /// How many statements each connection runs before the sweeper measures its lag again.
-const STATEMENTS_PER_LANE: usize = 4;
+const STATEMENTS_PER_CONNECTION: usize = 4;
 
 pub(super) struct Sweeper {
     shared: Arc<PostgresState>,
@@ -102,7 +102,7 @@ impl Sweeper {
         let clock = self.shared.read_clock().await?;
         let now = self.shared.time.read(&clock, 0)?;
         self.clock.observe(rows::column(&clock, 0)?, now.saved);
-        let row = retried!(self.shared, lease => lease.query_one(&lease.statements.first_expiry, &[&self.search_from]))?;
+        let row = retried!(self.shared, pooled => pooled.query_one(&pooled.statements.first_expiry, &[&self.search_from]))?;
         let first_due = rows::column::<Option<i64>>(&row, 0)?.map(Timestamp::from_micros);
         let first_due = first_due.filter(|at| *at <= now.at);
         let first = first_due.unwrap_or(now.at).as_micros();
@@ -125,7 +125,7 @@ impl Sweeper {
             // Reset the counter first, so that a failing query is not repeated in every round.
             self.rounds_until_size_check = ROUNDS_PER_SIZE_CHECK;
             let size_limit = bigint(self.idempotency_bytes);
-            let row = retried!(self.shared, lease => lease.query_one(&lease.statements.idempotency_cutoff, &[&size_limit]))?;
+            let row = retried!(self.shared, pooled => pooled.query_one(&pooled.statements.idempotency_cutoff, &[&size_limit]))?;
             self.size_cutoff = rows::column::<Option<i64>>(&row, 0)?.unwrap_or(i64::MIN);
             metrics::publish(vec![("idempotency_bytes", rows::number(&row, 1)? as f64)]);
         }
@@ -134,7 +134,7 @@ impl Sweeper {
             .saturating_sub(bigint(IDEMPOTENCY_KEPT_SECONDS * 1_000_000))
             .max(self.size_cutoff);
         let limit = bigint(RECLAIM_ITEMS_MAX as u64);
-        let removed = retried!(self.shared, lease => lease.with_timeouts(lease.execute(&lease.statements.remove_idempotency, &[&cutoff, &limit])))?;
+        let removed = retried!(self.shared, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit])))?;
         Ok(bigint(removed) == limit)
     }
 }
@@ -148,8 +148,9 @@ impl PostgresState {
         now: Timestamp,
         lag: Duration,
     ) -> Result<bool, StoreError> {
-        // A restore must be able to tell an emptied store from a new one.
-        retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.mark_reclaimed, &[])))?;
+        // Record that the table has held rows before removing any, so that a restore can tell an
+        // emptied store from a new one.
+        retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.mark_reclaimed, &[])))?;
         let reclaim = || async move {
             let reclaimed = if self.pool.is_distributed() {
                 self.reclaim_distributed(now).await?
@@ -165,26 +166,27 @@ impl PostgresState {
         }
         // The sweeper competes with the writers for the database's CPU, so it uses one connection
         // for each second of its lag.
-        let lanes_max = RECLAIM_CONNECTIONS_MAX.min(self.pool.capacity() / 2).max(1);
-        let lanes = usize::try_from(lag.as_secs()).unwrap_or(usize::MAX).clamp(1, lanes_max);
-        let lane = || async move {
-            for _ in 0..STATEMENTS_PER_LANE {
+        let connections_max = RECLAIM_CONNECTIONS_MAX.min(self.pool.capacity() / 2).max(1);
+        let connections =
+            usize::try_from(lag.as_secs()).unwrap_or(usize::MAX).clamp(1, connections_max);
+        let run_statements = || async move {
+            for _ in 0..STATEMENTS_PER_CONNECTION {
                 if !reclaim().await? {
                     return Ok(false);
                 }
             }
             Ok::<_, StoreError>(true)
         };
-        let results = join_all((0..lanes).map(|_| lane())).await;
+        let results = join_all((0..connections).map(|_| run_statements())).await;
         results.into_iter().try_fold(true, |has_more, result| Ok(result? && has_more))
     }
 
     async fn reclaim_unlocked(&self, first: i64, now: Timestamp) -> Result<Reclaimed, StoreError> {
         let (limit, until) = (bigint(RECLAIM_ITEMS_MAX as u64), tombstone_expiry(now));
         let parameters: [&(dyn ToSql + Sync); 4] = [&now.as_micros(), &limit, &until, &first];
-        let row = retried!(self, lease => lease.with_index_scans(
+        let row = retried!(self, pooled => pooled.with_index_scans(
             TransactionKind::Write,
-            lease.query_one(&lease.statements.reclaim, &parameters),
+            pooled.query_one(&pooled.statements.reclaim, &parameters),
         ))?;
         let count = |column| rows::number(&row, column).map(|count| count.try_into().unwrap_or(0));
         Ok(Reclaimed { rows: count(0)?, entries: count(1)? })
@@ -194,7 +196,7 @@ impl PostgresState {
     /// locks, and each change is conditional on the revision that was read.
     async fn reclaim_distributed(&self, now: Timestamp) -> Result<Reclaimed, StoreError> {
         let limit = bigint(RECLAIM_ITEMS_MAX as u64);
-        let due = retried!(self, lease => lease.query(&lease.statements.expired_rows, &[&now.as_micros(), &limit]))?;
+        let due = retried!(self, pooled => pooled.query(&pooled.statements.expired_rows, &[&now.as_micros(), &limit]))?;
         let (mut expired, mut tombstones) = (Vec::new(), Vec::new());
         for row in &due {
             let key_and_revision = (rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
@@ -210,11 +212,11 @@ impl PostgresState {
         if !expired.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = expired.iter().copied().unzip();
             let until = tombstone_expiry(now);
-            retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.write_tombstones, &[&keys, &revisions, &until])))?;
+            retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.write_tombstones, &[&keys, &revisions, &until])))?;
         }
         if !tombstones.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = tombstones.into_iter().unzip();
-            retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.remove, &[&keys, &revisions, &now.as_micros()])))?;
+            retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove, &[&keys, &revisions, &now.as_micros()])))?;
         }
         Ok(Reclaimed { rows: due.len(), entries: expired.len() })
     }

@@ -14,8 +14,8 @@ use super::{
 const ADVISORY_LOCK_KEY: i64 = 0x006b_7673_746f_7265;
 
 /// Sets a lock timeout that is long enough for PostgreSQL to interrupt a conflicting autovacuum,
-/// which it does after `deadlock_timeout`. A timeout that is no longer than that would always
-/// expire first.
+/// which it does after `deadlock_timeout`. The lock timeout must exceed `deadlock_timeout`, or it
+/// would always expire first.
 pub(super) const SET_VACUUM_LOCK_TIMEOUT: &str = "SELECT set_config('lock_timeout', (2 * \
     setting::bigint)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout'";
 

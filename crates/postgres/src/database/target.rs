@@ -58,8 +58,8 @@ pub(super) struct ConnectTarget {
 struct HostPreference {
     /// The host that responded last, with the address to which its name resolved.
     last_successful: Option<(usize, Option<IpAddr>)>,
-    /// The host after the last one tried, which is used if none has responded. This is needed
-    /// because an attempt may time out before it has tried all hosts.
+    /// The host that follows the last one tried. If `last_successful` is `None`, the next attempt
+    /// starts here, because an attempt may time out before it has tried all hosts.
     next: usize,
 }
 

@@ -86,8 +86,8 @@ impl PostgresStoreClock {
         Some(self.at(micros.saturating_add(rows::micros(at.elapsed()))).at)
     }
 
-    /// Corrects the estimate with a reading from a query that was sent at `sent_at`. Since the
-    /// reading, the database's clock has advanced by at most the query's duration. The estimate
+    /// Corrects the estimate with a reading from a query that was sent at `sent_at`. The database's
+    /// clock must now be between `reading` and `reading` plus the query's duration. The estimate
     /// changes only if it is outside that range, so a slow query does not disturb a good estimate.
     pub(super) fn observe_clock(&self, reading: i64, sent_at: BootInstant) {
         let (now, mut estimate) = (BootInstant::now(), self.estimate.lock());

@@ -63,8 +63,8 @@ pub(super) async fn write(shared: &PostgresState, group: Vec<GroupedBatch>) {
 /// Writes a group and returns the batches that were deferred to the next round. Each round
 /// completes at least the first batch.
 async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
-    // A group of several batches needs fewer attempts, because its batches are then retried
-    // individually.
+    // A group of several batches gets fewer attempts than a single batch, because its batches are
+    // retried individually if all attempts fail.
     let is_single = group.len() == 1;
     let attempts =
         if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
@@ -77,7 +77,7 @@ async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Ve
         match attempt(shared, &group, lock_mode(&group, attempt_number)).await {
             Ok(outcomes) => return deliver_outcomes(group, outcomes),
             Err(AttemptFailure::Retryable(error)) => last_error = Some(error),
-            Err(AttemptFailure::Rejected(error)) => {
+            Err(AttemptFailure::BatchSpecific(error)) => {
                 last_error = Some(error);
                 break;
             }
@@ -153,22 +153,22 @@ async fn attempt(
     lock_mode: LockMode,
 ) -> Result<Vec<Option<Outcome>>, AttemptFailure> {
     let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
-    let (lease, snapshot) = shared.snapshot(&batches, lock_mode).await?;
+    let (pooled, snapshot) = shared.snapshot(&batches, lock_mode).await?;
     if group
         .iter()
         .any(|pending| pending.is_abandoned() || !pending.is_guard_valid(snapshot.server))
     {
-        if lease.in_transaction() {
-            roll_back(lease).await;
+        if pooled.in_transaction() {
+            roll_back(pooled).await;
         }
         return Err(AttemptFailure::Retryable(too_late()));
     }
     let plan = CommitPlan::new(batches.into_iter(), &snapshot);
     if !plan.is_empty() {
         group.iter().filter_map(|pending| pending.guard.as_ref()).for_each(|guard| guard.begin());
-        shared.commit(lease, &plan, &snapshot).await?;
-    } else if lease.in_transaction() {
-        roll_back(lease).await;
+        shared.commit(pooled, &plan, &snapshot).await?;
+    } else if pooled.in_transaction() {
+        roll_back(pooled).await;
     }
     if let Some(applied) = plan.highest_revision {
         shared.record_applied(applied);

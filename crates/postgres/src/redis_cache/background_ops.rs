@@ -1,6 +1,10 @@
 //! Background operations on Redis: cache fills, evictions, and removal of the invalidation markers
-//! of finished writes. They are pipelined in an order that is safe regardless of the order in which
-//! they were queued. If too many are queued, fills are dropped, which is always safe for a cache.
+//! of finished writes.
+//!
+//! Each pipeline sends marker removals and evictions before fills, regardless of the order in which
+//! they were queued. This cannot cache stale data, because a write deletes the tokens of all
+//! earlier fills of its keys. If too many operations are queued, fills are dropped, which is always
+//! safe for a cache.
 
 use std::{
     sync::{

@@ -44,8 +44,9 @@ struct FenceKeeper {
     /// The heartbeat counter of each node that has not yet agreed to reopen the fence, and when the
     /// counter last changed.
     last_heartbeats: HashMap<NodeId, (u64, BootInstant)>,
-    /// When the fence was first seen open. `closed_since` is when it was first seen closed.
+    /// Since when this node has seen the fence open, or `None` if it is closed.
     open_since: Option<BootInstant>,
+    /// Since when this node has seen the fence closed, or `None` if it is open.
     closed_since: Option<BootInstant>,
     /// The minimum time for which the fence stays closed. It grows each time the fence closes again
     /// soon after opening.

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The mechanism that prevents other nodes from serving the data that a write replaces. A write
-/// that relies only on `FenceClosed` is called unprotected.
+/// with `FenceClosed` is called unprotected, because no marker is known to protect its keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProtectionKind {
     /// Invalidation markers in this instance.
@@ -62,7 +62,7 @@ struct FencingState {
     unresolved: Vec<UnresolvedWrite>,
     /// The total number of keys in `unresolved`.
     unresolved_keys: usize,
-    /// The time until which unresolved writes whose keys were not recorded may take effect.
+    /// Writes that did not fit into `unresolved` may take effect until this time.
     untracked_until: Option<BootInstant>,
     /// The epoch in which this node is keeping the fence closed by not agreeing to open it, and the
     /// time since which it has done so.

@@ -9,14 +9,20 @@
 //! # Cache hits
 //!
 //! A hit is served without querying the backing store. Its validity is guaranteed by the *fence*, a
-//! record in the backing store (`crates/storage/src/backing_store.rs`). The fence has an epoch, is
-//! open or closed, and names the Redis *instance* in use. An instance is one incarnation of a Redis
-//! process together with an identifier that is lost when its data is lost.
+//! record in the backing store (`crates/storage/src/backing_store.rs`). The fence is either open or
+//! closed, and nodes may use the cache only while it is open. Its *epoch* is a counter that
+//! increases whenever it opens or closes. The fence also names the Redis *instance* in use. An
+//! instance is one incarnation of a Redis process together with an identifier that is lost when its
+//! data is lost.
 //!
-//! A *fill* stores the result of a backing store read in Redis after a cache miss. Every payload
-//! contains the epoch in which its fill started. It is valid only if, when the reply from Redis
-//! arrives, the node has seen the fence open in that epoch within the last lease period. Leases are
-//! measured on the node's monotonic clock (`lease.rs`).
+//! Each node *joins* the fence by registering itself in it, and then reads the fence periodically.
+//! A node trusts each reading for a limited time, which it measures on its monotonic clock. Such a
+//! reading is a *lease* (`lease.rs`).
+//!
+//! After a cache miss, a node obtains a *fill token* from Redis and reads the key from the backing
+//! store. A *fill* then stores the result in Redis, together with the epoch in which the fill
+//! started. A node serves that result only if it has an unexpired lease that shows the fence open
+//! in the same epoch. The lease is checked when the reply from Redis arrives.
 //!
 //! # Writes and fills
 //!
@@ -33,7 +39,7 @@
 //!
 //! If a node cannot confirm that it set the marker, the write is *unprotected*. The node closes the
 //! fence, which advances the epoch, and waits for all earlier leases to expire before it writes.
-//! Later unprotected writes do not wait as long as this node keeps the fence closed.
+//! While this node keeps the fence closed, its later unprotected writes do not have to wait again.
 //!
 //! While the fence is closed, a node sets markers in the instance to which it is connected. If that
 //! is not the instance that was last in use, the marker does not invalidate what other nodes may
@@ -47,8 +53,12 @@
 //!
 //! A write therefore cannot lose its protection unnoticed. If Redis is flushed or restarts with old
 //! data, the markers are gone, but nothing is filled until every node has finished its in-flight
-//! writes or set their markers again. This is also why a write can be acknowledged before its
-//! markers are removed, which happens in the background (`background_ops.rs`).
+//! writes or set their markers again.
+//!
+//! A write is acknowledged before its markers are removed, which happens in the background
+//! (`background_ops.rs`). This is safe, because a remaining marker only sends reads to the backing
+//! store. If Redis loses the marker and brings back old data, that data is not served, because the
+//! instance has changed.
 //!
 //! # Database failover
 //!

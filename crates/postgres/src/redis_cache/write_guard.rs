@@ -98,8 +98,9 @@ impl CacheCoordinator {
         }
         let has_joined = match operation {
             FenceOperation::Close | FenceOperation::Heartbeat { agreed: None } => true,
-            // If the server has changed, this heartbeat stored an agreement that was made with the
-            // previous server. That agreement must be withdrawn before the node counts as joined.
+            // This heartbeat stored the node's agreement to reopen the fence. If the server has
+            // changed, that agreement refers to the previous server's fence, so it must be
+            // withdrawn before the node counts as joined.
             FenceOperation::Heartbeat { .. } => !is_other_server,
             _ => false,
         };
@@ -166,9 +167,9 @@ impl CacheCoordinator {
         Err(RejectionReason::DatabaseUnavailable.caused_by("the database server keeps changing"))
     }
 
-    /// Acquires the lock for a fence operation that concurrent writes share. The wait has a
-    /// timeout, so that writes do not time out one after another if the backing store is not
-    /// responding.
+    /// Acquires the lock for a fence operation that concurrent writes share. The wait is limited,
+    /// because the backing store may not be responding. Each queued write would then have to wait
+    /// for the operations of all earlier writes to time out.
     async fn lock_fence(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, StoreError> {
         let waited = tokio::time::timeout(
             Duration::from_millis(CACHE_FENCE_OPERATION_MS_MAX),

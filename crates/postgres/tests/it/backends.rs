@@ -7,7 +7,7 @@ use crate::{
     postgres::{PostgresFixture, is_external},
 };
 
-/// The clause for checkpoints, which are left to PostgreSQL's own tools.
+/// The store has no checkpoints (C26), because backups are made with PostgreSQL's own tools.
 const UNSUPPORTED_CLAUSES: [&str; 1] = ["C26"];
 /// A distributed table has no change feed either.
 const UNSUPPORTED_WHEN_DISTRIBUTED: [&str; 2] = ["C26", "C30"];

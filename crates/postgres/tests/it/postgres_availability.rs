@@ -117,7 +117,7 @@ fn reads_share_one_wait_for_a_missing_standby() {
         for read in reads {
             assert!(read.as_ref().map_or_else(is_unavailable, Option::is_none), "{read:?}");
         }
-        assert_eq!(page.expect("numbered commits are served").value.events.len(), 1);
+        assert_eq!(page.expect("reading older changes needs no commit").value.events.len(), 1);
         assert!(end.as_ref().is_err_and(is_unavailable), "{end:?}");
     });
 }

@@ -1,5 +1,5 @@
-//! Tests that requests outlast the lock timeout if background work holds a lock that they need. A
-//! session stands in for a sweeper or for another node that is slow to commit.
+//! Tests that requests are retried after a lock timeout if background work holds a lock that they
+//! need. A session stands in for a sweeper or for another node that is slow to commit.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const LOCK_ROWS: &str = "SELECT FROM kv FOR UPDATE";
 
 /// Runs `request` while a session holds `lock`, and releases the lock once the request has begun to
 /// wait for the second time.
-async fn outlast<T>(
+async fn while_locked<T>(
     database: &Database,
     lock: &str,
     request: impl Future<Output = Result<T, StoreError>>,
@@ -55,11 +55,11 @@ fn reads_of_expired_keys_wait_for_a_slow_sweep() {
         database.clock.advance(Duration::from_secs(2));
         let (all, keys) = (RangeQuery::of(KeyRange::all()), [key("due")]);
         let page = node.read_range(&all, Consistency::Linearizable);
-        let page = outlast(&database, LOCK_ROWS, page).await.value;
+        let page = while_locked(&database, LOCK_ROWS, page).await.value;
         assert!(page.entries.is_empty() && page.next.is_none(), "{page:?}");
         let many = node.read_many(&keys, Consistency::Linearizable);
-        assert_eq!(outlast(&database, LOCK_ROWS, many).await.value, [None]);
-        assert_eq!(outlast(&database, LOCK_ROWS, value(&*node, "due")).await, None);
+        assert_eq!(while_locked(&database, LOCK_ROWS, many).await.value, [None]);
+        assert_eq!(while_locked(&database, LOCK_ROWS, value(&*node, "due")).await, None);
     };
     run(async {
         check(true, false).await;
@@ -75,7 +75,7 @@ fn read_waits_for_another_node_that_saves_the_time() {
         write(&*node, [put_item("due", "v", 1)]).await;
         database.clock.advance(Duration::from_secs(2));
         let save = "INSERT INTO kv_meta VALUES ('store_time', 1)";
-        assert_eq!(outlast(&database, save, value(&*node, "due")).await, None);
+        assert_eq!(while_locked(&database, save, value(&*node, "due")).await, None);
     });
 }
 
@@ -84,7 +84,7 @@ fn new_cursor_waits_for_another_node_that_numbers_commits() {
     run(async {
         let database = Database::new().await;
         let node = database.node().await;
-        outlast(&database, "SELECT kv_advance()", node.changes_end()).await;
+        while_locked(&database, "SELECT kv_advance()", node.changes_end()).await;
     });
 }
 
@@ -94,7 +94,7 @@ fn restore_waits_for_a_slow_sweep() {
         let database = Database::new().await;
         let node = database.node().await;
         let restore = try_restore(&*node, Revision(0), "k");
-        let outcome = outlast(&database, "LOCK TABLE kv IN ROW EXCLUSIVE MODE", restore).await;
+        let outcome = while_locked(&database, "LOCK TABLE kv IN ROW EXCLUSIVE MODE", restore).await;
         assert!(matches!(outcome, RestoreOutcome::Restored { .. }), "{outcome:?}");
     });
 }

@@ -54,7 +54,8 @@ fn reads_continue_while_a_migration_waits_for_a_dump() {
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         (config.connections, config.reclaim_every) = (4, None);
         let has_read = AtomicBool::new(false);
-        // Each write attempts the migration again, so the reader cannot miss all attempts.
+        // Each write attempts the migration again. Keep writing until the reader has finished, so
+        // that each of its reads can overlap with an attempt.
         let migrate = async {
             let store = open_postgres(config).await.expect("a store that waits for its database");
             loop {

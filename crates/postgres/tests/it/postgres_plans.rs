@@ -129,8 +129,9 @@ fn sweep_reads_only_its_own_rows_when_keys_begin_to_expire() {
 }
 
 /// A plan that was cached for a tiny table compares every row with every key, which would take
-/// minutes for the largest commit. The batch has the shape of a change to a large collection, and
-/// exceeds the chunks in which the database and the cache are updated.
+/// minutes for the largest commit. The batch replaces thousands of keys and updates one more, like
+/// a write to a large Redis collection. It is too large for one SQL statement or one call of the
+/// marker script.
 #[test]
 fn large_commit_behind_a_cache_is_applied_without_a_cached_plan() {
     const PARTS: usize = 6_000;

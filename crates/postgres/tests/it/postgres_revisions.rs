@@ -122,8 +122,8 @@ fn revisions_are_not_reused_after_a_restore() {
         restore(&postgres, dump.path(), database_name(&other));
         let elsewhere = write(&*open(&other).await, "k").await;
         assert!(elsewhere > lost, "{elsewhere} in another database, after {lost}");
-        // The node keeps running during the restore, so the sequence that it has verified is the
-        // one that the restore drops.
+        // The node keeps running during this restore, which drops and recreates the sequence. The
+        // node has only verified the old sequence, so it must notice the replacement.
         restore(&postgres, dump.path(), database_name(&url));
         let in_place = async {
             loop {

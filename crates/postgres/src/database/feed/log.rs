@@ -25,7 +25,7 @@ const VALUE: usize = AFTER_HEADER + 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LogEnd {
     pub(super) id: CommitId,
-    /// The approximate size of all changes since the history began.
+    /// The approximate size of all changes since the log's current history began (see `mod.rs`).
     pub(super) total_bytes: u64,
 }
 
@@ -36,7 +36,8 @@ pub(super) struct MissingValue<'a> {
 }
 
 impl PostgresState {
-    /// Fails with the cause if the database had no change feed when this node last checked.
+    /// Fails if the database had no change feed when this node last checked. The error explains why
+    /// there is none.
     pub(super) fn check_feed(&self) -> Result<(), StoreError> {
         if self.pool.is_feed_on() { Ok(()) } else { Err(self.no_feed_error()) }
     }
@@ -61,17 +62,17 @@ impl PostgresState {
     ) -> Result<LogEnd, StoreError> {
         let row = match extended {
             None => {
-                retried!(self, lease => lease.with_timeouts(lease.query_one(&lease.statements.feed_advance, &[])))?
+                retried!(self, pooled => pooled.with_timeouts(pooled.query_one(&pooled.statements.feed_advance, &[])))?
             }
             Some(limit) => {
-                let mut lease = self.pool.get().await?;
-                lease.mark_in_transaction();
+                let mut pooled = self.pool.get().await?;
+                pooled.mark_in_transaction();
                 let settings = format!("SET LOCAL statement_timeout = {}", limit.as_millis());
-                let advance = lease.query_one(&lease.statements.feed_advance, &[]);
-                let advance = lease.with_settings(TransactionKind::Write, &settings, advance);
+                let advance = pooled.query_one(&pooled.statements.feed_advance, &[]);
+                let advance = pooled.with_settings(TransactionKind::Write, &settings, advance);
                 let result = timeout(limit, advance).await;
-                lease.mark_finished();
-                lease.check_result(result).map_err(QueryError::into_store_error)?
+                pooled.mark_finished();
+                pooled.check_result(result).map_err(QueryError::into_store_error)?
             }
         };
         let is_on = rows::column(&row, 0)?;
@@ -101,9 +102,9 @@ impl PostgresState {
         let range: [&(dyn ToSql + Sync); 2] = [&after, &until];
         let filter: [&(dyn ToSql + Sync); 6] =
             [&after, &until, &prefix, &revision, &limit, &with_values];
-        let (commit_rows, change_rows) = retried!(self, lease => lease.with_index_scans(TransactionKind::Snapshot, async {
-            let commits = lease.query(&lease.statements.feed_commits, &range);
-            let changes = lease.query(&lease.statements.feed_changes, &filter);
+        let (commit_rows, change_rows) = retried!(self, pooled => pooled.with_index_scans(TransactionKind::Snapshot, async {
+            let commits = pooled.query(&pooled.statements.feed_commits, &range);
+            let changes = pooled.query(&pooled.statements.feed_changes, &filter);
             let (commits, changes) = tokio::join!(biased; commits, changes);
             Ok((commits?, changes?))
         }))?;
@@ -140,9 +141,9 @@ impl PostgresState {
         let (keys, revisions): (Vec<_>, Vec<_>) =
             ids.iter().map(|(_, key, revision)| (key.as_str(), bigint(*revision))).unzip();
         let parameters: [&(dyn ToSql + Sync); 4] = [&positions, &stamps, &keys, &revisions];
-        let rows = retried!(self, lease => lease.with_index_scans(
+        let rows = retried!(self, pooled => pooled.with_index_scans(
             TransactionKind::Snapshot,
-            lease.query(&lease.statements.feed_values, &parameters),
+            pooled.query(&pooled.statements.feed_values, &parameters),
         ))?;
         let mut entries: HashMap<_, _> =
             ids.into_iter().zip(missing.into_iter().map(|put| put.entry)).collect();

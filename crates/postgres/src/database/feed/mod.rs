@@ -19,6 +19,10 @@
 //! `LISTEN` is not used, because `NOTIFY` takes a global lock that defeats group commit. Logical
 //! decoding is not used, because it needs the replication privilege and a direct connection.
 //!
+//! A *history* is one unbroken series of numbered commits. `kv_advance()` discards the log and
+//! begins a new history on its first call after the feed is turned on, and after the tables were
+//! restored from a dump.
+//!
 //! # Cursors
 //!
 //! A cursor contains the position of a commit and the timestamp at which that commit was numbered.

@@ -3,7 +3,8 @@
 
 use kvstore_types::{ChangeEvent, FeedCursor, Key, Revision};
 
-/// Identifies a commit. Two histories can contain the same position, but their timestamps differ.
+/// Identifies a commit. The position alone is not enough, because it can be assigned to another
+/// commit after a restore or a failover. That commit then has a different timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CommitId {
     pub(super) position: u64,

@@ -98,7 +98,7 @@ impl Drop for FollowerGuard<'_> {
     }
 }
 
-/// The number of a call of `kv_advance()`. Calls are numbered from 1.
+/// Identifies one of this node's calls of `kv_advance()`. The first call is 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CallNumber(u64);
 

@@ -1,5 +1,7 @@
-//! Deletes the commits that exceed the retention limits. Every node trims the log, and also numbers
-//! new commits for that purpose, so that no backlog builds up while there are no readers.
+//! Deletes the commits that exceed the retention limits. Every node trims the log.
+//!
+//! Each round first calls `kv_advance()`, because only numbered commits can be trimmed. This also
+//! prevents a backlog of unnumbered commits while there are no readers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,8 +29,8 @@ pub(in crate::database) struct FeedTrimmer {
     rounds: u32,
     /// The last position when the log was last trimmed.
     trimmed_end: u64,
-    /// The first position that was kept. Starting there skips the index entries of deleted rows,
-    /// which a long transaction keeps alive.
+    /// The first position that was kept. The next trim starts there, so that it does not scan the
+    /// index entries of deleted rows. Vacuum cannot remove those while a long transaction is open.
     first_kept: i64,
 }
 
@@ -49,9 +51,9 @@ impl FeedTrimmer {
             (bigint(FEED_STATEMENT_COMMITS_MAX), bigint(FEED_TRIM_BYTES_MAX));
         let parameters: [&(dyn ToSql + Sync); 5] =
             [&self.first_kept, &age, &bytes, &commits_max, &bytes_max];
-        let row = retried!(self.shared, lease => lease.with_index_scans(
+        let row = retried!(self.shared, pooled => pooled.with_index_scans(
             TransactionKind::Write,
-            lease.query_opt(&lease.statements.feed_trim, &parameters),
+            pooled.query_opt(&pooled.statements.feed_trim, &parameters),
         ))?;
         let Some(row) = row else { return Ok(false) };
         self.first_kept = rows::column(&row, 0)?;
@@ -59,7 +61,8 @@ impl FeedTrimmer {
     }
 
     async fn publish_age(&self) -> Result<(), StoreError> {
-        let row = retried!(self.shared, lease => lease.query_opt(&lease.statements.feed_age, &[]))?;
+        let row =
+            retried!(self.shared, pooled => pooled.query_opt(&pooled.statements.feed_age, &[]))?;
         let micros: i64 = row.map_or(Ok(0), |row| rows::column(&row, 0))?;
         let age = Duration::from_micros(micros.max(0).unsigned_abs());
         metrics::publish(vec![("changes_kept_seconds", age.as_secs_f64())]);

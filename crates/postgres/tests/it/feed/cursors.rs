@@ -1,4 +1,5 @@
-//! Tests which events keep a cursor valid, and that every other cursor is rejected.
+//! Tests which cursors stay valid after table rewrites, restores, failovers and trimming, and that
+//! all other cursors are rejected.
 
 use std::{process::Command, sync::Arc, time::Duration};
 
@@ -50,7 +51,8 @@ fn rewriting_the_tables_keeps_cursors() {
     });
 }
 
-/// The dump contains transaction IDs that the new server issues again.
+/// The log in the dump contains transaction IDs that the new server issues again, so its old rows
+/// could be mistaken for the changes of new transactions.
 #[test]
 fn restored_dump_rejects_old_cursors_and_delivers_no_old_rows() {
     run(async {
@@ -124,7 +126,9 @@ fn trimming_by_age_keeps_the_cursor_of_an_idle_reader() {
             write(&*node, [put_item("k", value, 0)]).await;
         }
         end(&*node).await;
-        // Make the commits two days old. They must keep the ID of the transaction that wrote them.
+        // Make the commits two days old. Also set `numbered_by` to this transaction, because
+        // `kv_advance()` discards the log as a restored copy if `numbered_by` differs from the
+        // row's `xmin`.
         database.sql(
             "UPDATE kv_commits SET stamp = stamp - 48 * 3600e6::bigint, numbered_by = \
              pg_current_xact_id()",

@@ -167,8 +167,9 @@ fn text_that_is_wrongly_labeled_as_json_has_no_media_type() {
     });
 }
 
-/// The trigger stands in for a backlog that takes longer to number than the response timeout. The
-/// two nodes take turns holding the lock, so each also sees attempts that fail quickly.
+/// The test installs a slow trigger to simulate a backlog, so that `kv_advance()` takes longer than
+/// the response timeout. The two nodes take turns holding the lock, so each also sees attempts that
+/// fail quickly.
 #[test]
 fn backlog_that_exceeds_the_timeout_is_numbered_eventually() {
     run(async {

@@ -42,7 +42,8 @@ pub(super) async fn is_purged(node: &dyn Store, cursor: FeedCursor) -> bool {
     matches!(node.read_changes(after(cursor), Duration::ZERO).await, Err(StoreError::Purged))
 }
 
-/// Returns SQL that creates a key as any version of kvstore does, with the value `sql`.
+/// Returns SQL that creates a key in the way that every version of kvstore does. The value is the
+/// text "sql".
 pub(super) fn insert_sql(name: &str) -> String {
     format!(
         "INSERT INTO kv (key, value, value_len, version, revision, prior, created_at, updated_at) \
