@@ -27,10 +27,7 @@ pub const CLAUSES: &[(&str, &str)] = &[
         "reusing an idempotency key for a different batch is rejected, and applied batches are \
          remembered",
     ),
-    (
-        "C21",
-        "idempotency records are durable, also cover retries in the same commit group, and expire",
-    ),
+    ("C21", "idempotency records apply within a commit group, and are durable until they expire"),
     ("C22", "acknowledged writes are durable"),
     ("C23", "errors report whether the write may have been applied"),
     ("C24", "values and keys round-trip byte for byte"),

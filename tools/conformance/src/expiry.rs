@@ -211,8 +211,8 @@ async fn expiry_survives_reopening(harness: TestStore) -> Result<(), CaseError> 
     harness.put("marker", "x").await?;
     let harness = harness.reopen().await?;
     harness.rewind_clock(3600);
-    // The marker's timestamp is after the expiration time and was persisted, so the store clock
-    // cannot be earlier than that.
+    // The write of the key `marker` persisted a timestamp after the expiration time, so the store
+    // clock cannot be earlier than that timestamp.
     ensure!(
         !key_exists(&harness, "key").await?,
         "the key must stay expired after reopening, even though the clock moved back"

@@ -239,7 +239,7 @@ async fn only_one_of_two_mismatching_concurrent_requests_is_applied(
                 async move {
                     harness
                         .write_with_idempotency_key(
-                            vec![put("key", format!("side {}", task % 2))],
+                            vec![put("key", format!("request {}", task % 2))],
                             &idempotency,
                         )
                         .await
@@ -247,16 +247,16 @@ async fn only_one_of_two_mismatching_concurrent_requests_is_applied(
             })
             .await?;
         let Some(value) = harness.value("key").await? else {
-            return Err(CaseError::Failed("neither side was applied".into()));
+            return Err(CaseError::Failed("neither request was applied".into()));
         };
-        let winner = usize::from(value == b"side 1");
+        let winner = usize::from(value == b"request 1");
         for (task, outcome) in outcomes.iter().enumerate() {
             let agrees = match outcome {
                 Outcome::Applied(_) => task % 2 == winner,
                 Outcome::IdempotencyMismatch => task % 2 != winner,
                 _ => false,
             };
-            ensure!(agrees, "task {task} got {outcome:?}, but side {winner} won");
+            ensure!(agrees, "task {task} got {outcome:?}, but request {winner} was applied");
         }
         ensure_eq!(
             harness.header("key").await?.map(|header| header.version),

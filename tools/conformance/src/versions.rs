@@ -112,8 +112,8 @@ async fn revisions_and_timestamps_increase_after_reopening(
     let mut harness = harness;
     let mut last = harness.apply(vec![put("key", "0")]).await?;
     for round in 0..3 {
-        // After this delete, no entry carries the last revision, so only the stored position
-        // records it.
+        // After this delete, no entry carries the last revision, so the store must have persisted
+        // that revision separately.
         let deleted = super::test_store::applied(harness.delete("key").await?)?;
         ensure!(deleted.revision > last.revision, "the delete should be ordered after the put");
         last = deleted;
@@ -132,7 +132,7 @@ async fn revisions_and_timestamps_increase_after_reopening(
             applied.stamp,
             last.stamp
         );
-        // If another node ordered the write, this node may lag briefly.
+        // If another node is the leader, this node may apply the write slightly later.
         let is_applied = async {
             while harness.store.applied_revision() < applied.revision {
                 kvstore_testkit::pause().await;

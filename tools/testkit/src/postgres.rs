@@ -143,7 +143,8 @@ impl PostgresServer {
         // Retry, because the backends of a killed server keep running briefly and prevent a new
         // server from starting.
         wait_until("PostgreSQL to start", STARTUP_TIMEOUT, || {
-            // Stop a previous server explicitly, because dropping it would delete the directory.
+            // Stop a previous server explicitly, because dropping its `SupervisedServer` would
+            // delete the directory.
             if let Some(previous) = server.take() {
                 previous.stop("QUIT")?;
             }

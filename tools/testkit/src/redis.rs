@@ -55,7 +55,8 @@ impl RedisServer {
         command.extend([self.port.to_string(), "--dir".into(), self.dir.display().to_string()]);
         command.extend(self.arguments.iter().cloned());
         let mut server = self.lock();
-        // Stop a previous server explicitly, because dropping it would delete the directory.
+        // Stop a previous server explicitly, because dropping its `SupervisedServer` would delete
+        // the directory.
         if let Some(previous) = server.take() {
             previous.stop("TERM")?;
         }

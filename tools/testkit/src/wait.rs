@@ -41,8 +41,9 @@ pub async fn pause() {
     tokio::time::sleep(Duration::from_millis(1)).await;
 }
 
-/// A range below Linux's ephemeral ports. A client that keeps retrying an ephemeral port while the
-/// server is down can connect to itself and occupy that port.
+/// The ports for test servers, which are below Linux's ephemeral range. If a server used an
+/// ephemeral port, a client that keeps retrying while the server is down could get the same port as
+/// its source port. The client would then connect to itself and occupy the server's port.
 const PORTS: std::ops::Range<u16> = 15_000..32_000;
 
 /// Returns a loopback port that is currently free. Because it is not an ephemeral port, it stays

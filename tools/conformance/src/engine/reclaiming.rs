@@ -133,9 +133,9 @@ fn reclaiming_removes_only_the_given_expired_entries(
         .filter(|due| due.key.as_str() != "left")
         .collect();
     ensure_eq!(due.len(), 3, "the number of due entries, excluding the one that is kept");
-    // Include entries that must not be reclaimed. `again` is already in the list and is rewritten
-    // here after it became due. An entry with the wrong revision, one that never existed and one
-    // that is not due are added below.
+    // Make `due` include four entries that must not be reclaimed. First rewrite the key `again`, so
+    // that its entry in `due` is outdated. Then add an entry with the wrong revision, a key that
+    // never existed, and an entry that has not expired.
     let again = harness
         .engine
         .apply(&[proposal(vec![put("again", "y")], None)?], after_start(11))?

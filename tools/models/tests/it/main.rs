@@ -27,8 +27,9 @@ where
     let started_at = Instant::now();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let name = format!("{model:?}");
-    // Search depth-first, because many long paths lead to a violation and one of them is found long
-    // before all shorter paths are exhausted. Use `spawn_bfs` to get a short counterexample.
+    // Search depth-first, because that finds violations sooner. Many long paths lead to a
+    // violation, but a breadth-first search would have to explore all shorter paths first. Use
+    // `spawn_bfs` to get a short counterexample.
     let checker = model
         .checker()
         .threads(threads)

@@ -77,8 +77,8 @@ impl StoreWithFault {
             {
                 item.condition = None;
             }
-            // The caller's revision is really a version, so map it to the current revision even if
-            // the key was recreated.
+            // With this fault, the store reports versions as revisions. Let the condition pass
+            // whenever the version matches, even if the key was recreated.
             if self.has(StoreFault::UsesTheVersionAsRevision)
                 && let (Some(Condition::Revision(expected)), Some(header)) =
                     (item.condition, current)

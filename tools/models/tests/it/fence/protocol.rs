@@ -125,7 +125,7 @@ impl Model for FenceModel {
             Property::sometimes(
                 "the cache serves hits again after a fault",
                 |_, state: &FenceModelState| {
-                    let payload = Some((state.fence.era(), state.value));
+                    let payload = Some((state.fence.server_epoch(), state.value));
                     let is_cached = state.redis.iter().any(|redis| {
                         redis.data.instance == Some(state.fence.instance)
                             && redis.data.payload == payload

@@ -14,14 +14,14 @@ impl FenceModel {
     ) -> Option<()> {
         let node = &state.nodes[index];
         let leased = node.has_lease || self.flaw == FenceFlaw::TrustsExpiredLease;
-        let valid_era = |connection: RedisInstanceId| {
+        let leased_epoch = |connection: RedisInstanceId| {
             (leased && node.observed.open && node.observed.instance == connection)
-                .then_some(node.observed.era())
+                .then_some(node.observed.server_epoch())
         };
         let next = match (action, node.read) {
             (FenceAction::SendLookup(_), ReadState::None) if state.reads_left > 0 => {
                 let connection = node.connection?;
-                valid_era(connection)?;
+                leased_epoch(connection)?;
                 state.reads_left -= 1;
                 ReadState::LookupSent { min_value: state.value, connection }
             }
@@ -41,19 +41,22 @@ impl FenceModel {
                 ReadState::ReplySent { min_value, connection, payload },
             ) => {
                 match payload {
-                    Some((era, value))
-                        if valid_era(connection)
-                            .is_some_and(|current| self.is_same_era(current, era)) =>
+                    Some((server_epoch, value))
+                        if leased_epoch(connection)
+                            .is_some_and(|current| self.is_same_epoch(current, server_epoch)) =>
                     {
                         // A value that was lost in a failover counts as never written, so reading
                         // it is also a violation.
-                        state.stale |= value < min_value || era.server != state.fence.server;
+                        state.stale |=
+                            value < min_value || server_epoch.server != state.fence.server;
                         ReadState::None
                     }
-                    _ => ReadState::Missed { connection, era: node.observed.era() },
+                    _ => {
+                        ReadState::Missed { connection, server_epoch: node.observed.server_epoch() }
+                    }
                 }
             }
-            (FenceAction::AcquireToken(_), ReadState::Missed { connection, era }) => {
+            (FenceAction::AcquireToken(_), ReadState::Missed { connection, server_epoch }) => {
                 let free = |data: &RedisData| {
                     (data.token.is_none() && data.markers == 0)
                         || self.flaw == FenceFlaw::FillsWithoutToken
@@ -61,7 +64,7 @@ impl FenceModel {
                 match self.script_target(state, connection) {
                     Some(data) if free(data) => {
                         data.token = Some(index as u8);
-                        ReadState::Fetching { connection, era }
+                        ReadState::Fetching { connection, server_epoch }
                     }
                     _ => ReadState::None,
                 }
@@ -79,14 +82,14 @@ impl FenceModel {
         index: usize,
     ) -> Option<()> {
         let next = match (action, state.nodes[index].read) {
-            (FenceAction::Fetch(_), ReadState::Fetching { connection, era }) => {
-                ReadState::Filling { connection, era, value: state.value }
+            (FenceAction::Fetch(_), ReadState::Fetching { connection, server_epoch }) => {
+                ReadState::Filling { connection, server_epoch, value: state.value }
             }
-            (FenceAction::Fill(_), ReadState::Filling { connection, era, value }) => {
-                let era = if self.flaw == FenceFlaw::UsesEpochAtFillTime {
-                    state.nodes[index].observed.era()
+            (FenceAction::Fill(_), ReadState::Filling { connection, server_epoch, value }) => {
+                let server_epoch = if self.flaw == FenceFlaw::UsesEpochAtFillTime {
+                    state.nodes[index].observed.server_epoch()
                 } else {
-                    era
+                    server_epoch
                 };
                 let flawed = self.flaw == FenceFlaw::FillsWithoutToken;
                 let may_fill = |data: &RedisData| {
@@ -95,7 +98,7 @@ impl FenceModel {
                 if let Some(data) =
                     self.script_target(state, connection).filter(|data| may_fill(data))
                 {
-                    data.payload = Some((era, value));
+                    data.payload = Some((server_epoch, value));
                     data.token = None;
                     // Redis saves its data periodically. Saving right after a fill is the worst
                     // case.
@@ -110,8 +113,8 @@ impl FenceModel {
         Some(())
     }
 
-    /// Returns whether an entry that was cached in one era is valid in the other.
-    fn is_same_era(&self, current: ServerEpoch, other: ServerEpoch) -> bool {
+    /// Returns whether an entry that was cached in the epoch `other` is valid in `current`.
+    fn is_same_epoch(&self, current: ServerEpoch, other: ServerEpoch) -> bool {
         current.epoch == other.epoch
             && (current.server == other.server
                 || self.flaw == FenceFlaw::TrustsEntriesFromPreviousServer)

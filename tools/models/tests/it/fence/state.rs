@@ -75,7 +75,7 @@ pub(super) struct RedisProcess {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct RedisData {
     pub(super) instance: Option<RedisInstanceId>,
-    /// The cached value and the era in which its fill started.
+    /// The cached value and the epoch in which its fill started.
     pub(super) payload: Option<(ServerEpoch, u8)>,
     /// The node that holds the fill token.
     pub(super) token: Option<u8>,
@@ -93,8 +93,8 @@ pub(super) struct ModelCacheNode {
     pub(super) has_redis: bool,
     /// The index of the Redis process that this node reaches when it connects.
     pub(super) redis_index: u8,
-    /// The epoch in which this node knew the fence to be closed, unless it has since agreed to
-    /// reopen it.
+    /// The epoch in which this node knows the fence to be closed. It is reset to `None` when the
+    /// node agrees to reopen the fence.
     pub(super) closed_epoch: Option<u8>,
     pub(super) agreed: Option<ModelAgreement>,
     /// Whether this node has inserted its row on the database server that it last observed.
@@ -117,20 +117,20 @@ pub(super) enum ReadState {
         connection: RedisInstanceId,
         payload: Option<(ServerEpoch, u8)>,
     },
-    /// The lookup was a cache miss in this era.
+    /// The lookup was a cache miss in this epoch.
     Missed {
         connection: RedisInstanceId,
-        era: ServerEpoch,
+        server_epoch: ServerEpoch,
     },
     /// The node is reading from the backing store. It holds a fill token unless a flaw omits it.
     Fetching {
         connection: RedisInstanceId,
-        era: ServerEpoch,
+        server_epoch: ServerEpoch,
     },
     /// The fetched value is in flight to Redis.
     Filling {
         connection: RedisInstanceId,
-        era: ServerEpoch,
+        server_epoch: ServerEpoch,
         value: u8,
     },
 }
@@ -181,7 +181,7 @@ impl ModelWriteState {
 }
 
 impl ModelFence {
-    pub(super) const fn era(self) -> ServerEpoch {
+    pub(super) const fn server_epoch(self) -> ServerEpoch {
         ServerEpoch { server: self.server, epoch: self.epoch }
     }
 }

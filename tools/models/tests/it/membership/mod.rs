@@ -8,12 +8,15 @@
 //! single step taken by a majority. Raft's assumption of durable storage is not taken for granted,
 //! because votes and logs are stored on disks that can be lost.
 //!
-//! The model does not cover a leader that is deposed during a membership change, or membership
-//! changes in a cluster that two nodes bootstrapped concurrently. A concurrent bootstrap requires a
-//! disk to be lost and replaced within one discovery round. The two nodes then end up in one
-//! cluster and lose no writes. However, the node that becomes a follower keeps the membership from
-//! its own first log entry until the next membership change. If that node made the change itself,
-//! the new membership would omit the other bootstrapping node.
+//! The model does not cover two cases:
+//!
+//! - A leader is deposed during a membership change.
+//! - The membership changes in a cluster that two nodes, A and B, bootstrapped concurrently.
+//!
+//! A concurrent bootstrap requires a disk to be lost and replaced within one discovery round. A and
+//! B then end up in one cluster and lose no writes. However, if A becomes the leader, B keeps the
+//! membership from its own first log entry until the next membership change. If B later became the
+//! leader and made that change, the new membership would omit A.
 
 mod operator;
 mod protocol;

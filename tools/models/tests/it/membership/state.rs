@@ -75,8 +75,9 @@ pub(super) struct ModelLog {
     pub(super) is_initial_membership: bool,
 }
 
-/// A discovery reply from an empty node with the same list. It is confirmed if the node replied
-/// again after all the others had replied.
+/// A peer that replied to a discovery request, has no data, and is configured with the same node
+/// list. The peer is confirmed once it replies with the same ID in a second round, which starts
+/// after all peers have replied once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct DiscoveredPeer {
     pub(super) id: u8,
