@@ -58,7 +58,7 @@ steps_beside() {
     step "short torture" with_private_mounts "$built/kvstore-torture" short
     step "short torture over PostgreSQL" "$built/kvstore-torture" postgres --restarts 4 --histories 1 --changes 3000
     step "short torture of a cluster" with_private_mounts "$built/kvstore-torture" cluster --failovers 2 --handovers 2 --rate 200 \
-        --rounds 3 --seed 1 --faults all-killed,power-cut,leader-isolated,node-paused,node-replaced,lead-moved
+        --rounds 3 --seed 1 --faults all-killed,power-cut,leader-isolated,node-paused,node-replaced,leadership-transferred
     step "short torture of job queues" "$built/kvstore-torture" queues --jobs 400 --faults 2
     # Everything that is measured, for a moment: whether it works, not how fast it is.
     step "short bench" "$built/kvstore-bench" --quick \

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use kvstore_types::{Key, MediaType, Revision, Text, WireEntry, json_fault};
+use kvstore_types::{JsonString, Key, MediaType, Revision, WireEntry, json_error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
 
@@ -96,7 +96,7 @@ impl<'de> Deserialize<'de> for ResponseEntry {
 }
 
 fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
-    let Text(name) = parse_field(wire.key, "key")?;
+    let JsonString(name) = parse_field(wire.key, "key")?;
     let (encoding, content_type): (Option<String>, Option<String>) =
         (parse_field(wire.encoding, "encoding")?, parse_field(wire.content_type, "content_type")?);
     let value = wire.value.map(|raw| match (encoding.as_deref(), content_type.as_deref()) {
@@ -118,7 +118,7 @@ fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
 /// Parses a field. A missing field is treated as `null`, which only an `Option` accepts.
 fn parse_field<'a, T: Deserialize<'a>>(raw: Option<&'a RawValue>, name: &str) -> Result<T, String> {
     serde_json::from_str(raw.map_or("null", RawValue::get))
-        .map_err(|error| format!("`{name}`: {}", json_fault(&error)))
+        .map_err(|error| format!("`{name}`: {}", json_error(&error)))
 }
 
 /// Returns a JSON document if it can be embedded in an NDJSON line. A document with line breaks

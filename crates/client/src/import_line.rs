@@ -162,7 +162,7 @@ impl<'a> ImportLine<'a> {
     pub fn write_to(&self, out: &mut Vec<u8>) {
         match &self.contents {
             LineContents::Entry(entry) => {
-                for (at, (name, text)) in entry.members().enumerate() {
+                for (at, (name, text)) in entry.fields().enumerate() {
                     for part in [if at == 0 { "{\"" } else { ",\"" }, name, "\":", text.get()] {
                         out.extend_from_slice(part.as_bytes());
                     }

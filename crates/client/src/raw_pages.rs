@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use kvstore_types::{Key, Text, WireEntry};
+use kvstore_types::{JsonString, Key, WireEntry};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
@@ -66,7 +66,7 @@ struct WireTail<'a> {
 }
 
 fn parse_key(entry: &WireEntry<'_>) -> Result<Key, ClientError> {
-    let Text(name) = parse(entry.key.map_or("null", RawValue::get))?;
+    let JsonString(name) = parse(entry.key.map_or("null", RawValue::get))?;
     Key::new(&name).map_err(|error| ClientError::BadAnswer(error.to_string()))
 }
 

@@ -4,7 +4,7 @@
 use std::{io, sync::Arc};
 
 use kvstore_service::{BatchItemOutcome, BatchOutcome, Caller, RejectionReason, Session};
-use kvstore_types::{Edit, Expiry, Patch, Unfit};
+use kvstore_types::{Edit, Expiry, Patch, PatchError};
 
 use crate::{
     command::{CommandCall, CommandResult, parse_integer},
@@ -176,7 +176,7 @@ impl RespConnection<'_> {
                 _ => Err(NOT_INTEGER),
             },
             BatchOutcome::PatchConflict(conflicts)
-                if conflicts.iter().any(|item| item.reason == Unfit::SumTooLarge) =>
+                if conflicts.iter().any(|item| item.reason == PatchError::SumTooLarge) =>
             {
                 Err(OVERFLOW)
             }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use kvstore_types::{
-    Applied, Entry, FailedCondition, Item, ItemOutcome, Key, Kind, Mutation, Revision, Unfit,
-    UnfitItem, Value, WriteBatch,
+    Applied, Entry, FailedCondition, FailedPatch, Item, ItemOutcome, Key, Kind, Mutation,
+    PatchError, Revision, Value, WriteBatch,
 };
 
 use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
@@ -24,7 +24,7 @@ pub enum BatchOutcome {
     /// These conditions failed, so nothing was changed.
     ConditionFailed(Vec<FailedCondition>),
     /// These patches cannot be applied to the stored values, so nothing was changed.
-    PatchConflict(Vec<UnfitItem>),
+    PatchConflict(Vec<FailedPatch>),
 }
 
 /// The result of one batch item.
@@ -106,8 +106,8 @@ impl Session<'_> {
             }
             BatchWriteOutcome::ConditionFailed(failed) => BatchOutcome::ConditionFailed(failed),
             BatchWriteOutcome::PatchConflict(conflicts) => {
-                for UnfitItem { index, reason } in &conflicts {
-                    if let Unfit::TooLarge { bytes } = reason {
+                for FailedPatch { index, reason } in &conflicts {
+                    if let PatchError::TooLarge { bytes } = reason {
                         self.check_value_size(*bytes, Some(*index))?;
                     }
                 }

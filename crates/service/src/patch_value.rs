@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use kvstore_types::{
-    Condition, Edit, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Patch,
-    RequestHash, Unfit, UnfitItem, WriteBatch,
+    Condition, Edit, Entry, Expiry, FailedPatch, Header, IdempotencyKey, Item, Key, Kind, Mutation,
+    Patch, PatchError, RequestHash, WriteBatch,
 };
 
 use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
@@ -38,7 +38,7 @@ pub enum PatchOutcome {
     /// The key does not exist, and this kind of patch cannot create it.
     NotFound,
     /// The patch cannot be applied to the stored value.
-    PatchConflict(Unfit),
+    PatchConflict(PatchError),
     /// The condition failed. Contains the key's current header if it exists.
     ConditionFailed(Option<Header>),
 }
@@ -88,11 +88,11 @@ impl Session<'_> {
             }
             BatchWriteOutcome::PatchConflict(conflicts) => {
                 match conflicts.first().ok_or_else(ServiceError::unexpected_outcome)? {
-                    UnfitItem { reason: Unfit::Absent, .. } => Ok(PatchOutcome::NotFound),
-                    UnfitItem { reason: Unfit::TooLarge { bytes }, .. } => self
+                    FailedPatch { reason: PatchError::Absent, .. } => Ok(PatchOutcome::NotFound),
+                    FailedPatch { reason: PatchError::TooLarge { bytes }, .. } => self
                         .check_value_size(*bytes, None)
                         .and(Err(ServiceError::unexpected_outcome())),
-                    UnfitItem { reason, .. } => Ok(PatchOutcome::PatchConflict(*reason)),
+                    FailedPatch { reason, .. } => Ok(PatchOutcome::PatchConflict(*reason)),
                 }
             }
             BatchWriteOutcome::Unchanged => Err(ServiceError::unexpected_outcome()),

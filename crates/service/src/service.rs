@@ -8,8 +8,8 @@ use kvstore_storage::{
     Store, StoreError, SystemClock,
 };
 use kvstore_types::{
-    CollectionKind, Consistency, FailedCondition, Key, Outcome, Projection, Revision, Timestamp,
-    UnfitItem, Value, WriteBatch, limits,
+    CollectionKind, Consistency, FailedCondition, FailedPatch, Key, Outcome, Projection, Revision,
+    Timestamp, Value, WriteBatch, limits,
 };
 
 use bytes::Bytes;
@@ -282,7 +282,7 @@ impl Service {
             Outcome::Applied(applied) => Ok(BatchWriteOutcome::Applied(applied)),
             Outcome::Unchanged => Ok(BatchWriteOutcome::Unchanged),
             Outcome::ConditionFailed(failed) => Ok(BatchWriteOutcome::ConditionFailed(failed)),
-            Outcome::Unfit(conflicts) => Ok(BatchWriteOutcome::PatchConflict(conflicts)),
+            Outcome::PatchFailed(conflicts) => Ok(BatchWriteOutcome::PatchConflict(conflicts)),
             Outcome::IdempotencyMismatch => Err(ServiceError::IdempotencyMismatch),
         }
     }
@@ -292,5 +292,5 @@ pub(crate) enum BatchWriteOutcome {
     Applied(kvstore_types::Applied),
     Unchanged,
     ConditionFailed(Vec<FailedCondition>),
-    PatchConflict(Vec<UnfitItem>),
+    PatchConflict(Vec<FailedPatch>),
 }

@@ -205,9 +205,9 @@ impl std::fmt::Debug for Checksum {
 
 /// Computes a checksum incrementally.
 #[derive(Default)]
-pub struct Summing(blake3::Hasher);
+pub struct ChecksumHasher(blake3::Hasher);
 
-impl Summing {
+impl ChecksumHasher {
     /// Adds `bytes` to the input.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
@@ -222,9 +222,9 @@ impl Summing {
 
 /// The last entry of a backup. It contains the checksums of all earlier entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Sums(BTreeMap<String, Checksum>);
+pub struct ChecksumList(BTreeMap<String, Checksum>);
 
-impl Sums {
+impl ChecksumList {
     /// Records the checksum of the entry at `path`.
     pub fn add(&mut self, path: impl Into<String>, sum: Checksum) {
         self.0.insert(path.into(), sum);
@@ -316,10 +316,10 @@ mod tests {
 
     #[test]
     fn checksums_round_trip_in_b3sum_format() {
-        let mut hasher = Summing::default();
+        let mut hasher = ChecksumHasher::default();
         hasher.update(b"ab");
         hasher.update(b"c");
-        let mut sums = Sums::default();
+        let mut sums = ChecksumList::default();
         sums.add("db/000012.sst", hasher.finish());
         let text = sums.to_text();
         // The checksum of "abc" according to the BLAKE3 reference implementation.
@@ -327,7 +327,10 @@ mod tests {
             text,
             "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85  db/000012.sst\n"
         );
-        assert_eq!(Sums::parse(text.as_bytes()), Ok(sums));
-        assert!(Sums::parse(b"6437  db/x\n").is_err() && Sums::parse(b"\xff\n").is_err());
+        assert_eq!(ChecksumList::parse(text.as_bytes()), Ok(sums));
+        assert!(
+            ChecksumList::parse(b"6437  db/x\n").is_err()
+                && ChecksumList::parse(b"\xff\n").is_err()
+        );
     }
 }

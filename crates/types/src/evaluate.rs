@@ -2,8 +2,8 @@
 //! replica calls it, so its result must depend only on its arguments.
 
 use crate::{
-    Applied, FailedCondition, Header, IdempotencyRecord, Item, ItemOutcome, Key, Kind, Mutation,
-    Outcome, RequestHash, Revision, Timestamp, UnfitItem, Value, WriteBatch,
+    Applied, FailedCondition, FailedPatch, Header, IdempotencyRecord, Item, ItemOutcome, Key, Kind,
+    Mutation, Outcome, RequestHash, Revision, Timestamp, Value, WriteBatch,
 };
 
 /// A change to one key that must be stored when a batch is applied.
@@ -97,7 +97,7 @@ pub fn evaluate<'a, E>(
                         (value, patch.expires_at(stamp, before.as_ref()))
                     }
                     Err(reason) => {
-                        rejected_patches.push(UnfitItem { index, reason });
+                        rejected_patches.push(FailedPatch { index, reason });
                         continue;
                     }
                 }
@@ -129,7 +129,7 @@ pub fn evaluate<'a, E>(
         changes.push(Change { item, before: *stored, after: Some((header, value)) });
     }
     if !rejected_patches.is_empty() {
-        return Ok(Evaluation::without_changes(Outcome::Unfit(rejected_patches)));
+        return Ok(Evaluation::without_changes(Outcome::PatchFailed(rejected_patches)));
     }
     // A batch with an idempotency key is recorded even if it changes nothing, so that a retry is
     // not evaluated against data that other clients have written since.

@@ -16,7 +16,7 @@ pub(crate) fn check_json(text: &str) -> Result<(), String> {
     let checked = StrictJsonVisitor { depth: 0 }
         .deserialize(&mut deserializer)
         .and_then(|()| deserializer.end());
-    checked.map_err(|error| json_fault(&error))?;
+    checked.map_err(|error| json_error(&error))?;
     if longest_number(text) > JSON_NUMBER_CHARS_MAX {
         return Err(format!("a number has more than {JSON_NUMBER_CHARS_MAX} characters"));
     }
@@ -26,7 +26,7 @@ pub(crate) fn check_json(text: &str) -> Result<(), String> {
 /// Describes a JSON error without its position. The result is truncated to 160 characters, because
 /// the error may quote the input.
 #[must_use]
-pub fn json_fault(error: &serde_json::Error) -> String {
+pub fn json_error(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let reason = text.rsplit_once(" at line ").map_or(&*text, |(reason, _)| reason);
     reason.chars().take(160).collect()
@@ -35,7 +35,7 @@ pub fn json_fault(error: &serde_json::Error) -> String {
 /// A JSON string. It is borrowed from the document unless it contains escape sequences.
 #[derive(Deserialize)]
 #[serde(transparent)]
-pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
+pub struct JsonString<'a>(#[serde(borrow)] pub Cow<'a, str>);
 
 /// Returns the length of the longest sequence of number characters outside strings. `text` must be
 /// valid JSON.
@@ -118,7 +118,7 @@ impl<'de> Visitor<'de> for StrictJsonVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
         let (nested, mut names) = (self.nested()?, HashSet::new());
-        while let Some(name) = fields.next_key::<Text<'de>>()? {
+        while let Some(name) = fields.next_key::<JsonString<'de>>()? {
             let name: Cow<'de, str> = name.0;
             if names.contains(&name) {
                 let truncated_name: String = name.chars().take(80).collect();

@@ -42,10 +42,10 @@ pub use feed::{
 };
 pub use idempotency::{IdempotencyRecord, RecordedItem};
 pub use idempotency_key::{IdempotencyKey, IdempotencyKeyError, RequestHash};
-pub use json::{Text, json_fault};
+pub use json::{JsonString, json_error};
 pub use key::{Key, KeyError};
-pub use outcome::{Applied, FailedCondition, ItemOutcome, Kind, Outcome, UnfitItem};
-pub use patch::{Edit, Expiry, Patch, Unfit};
+pub use outcome::{Applied, FailedCondition, FailedPatch, ItemOutcome, Kind, Outcome};
+pub use patch::{Edit, Expiry, Patch, PatchError};
 pub use range::{KeyFilter, KeyRange, Page, RangeError, RangeQuery};
 pub use restore::{
     MetadataError, RESTORED_NUMBER_MAX, RestoreBatch, RestoreEvaluation, RestoreItem,
@@ -54,4 +54,4 @@ pub use restore::{
 pub use time::Timestamp;
 pub use ttl::{Ttl, TtlError};
 pub use value::{MediaType, MediaTypeError, Value, ValueParts, keep_alive};
-pub use wire_entry::{MemberForm, WireEntry, WireMember};
+pub use wire_entry::{FieldType, WireEntry, WireField};

@@ -1,7 +1,7 @@
 //! Defines `Outcome`, the result of evaluating a batch. If a batch was not evaluated, or its
 //! outcome is unknown, the store returns an error instead.
 
-use crate::{Header, Revision, Timestamp, Unfit, Value};
+use crate::{Header, PatchError, Revision, Timestamp, Value};
 
 /// The effect of a batch on one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,11 +83,11 @@ pub struct FailedCondition {
 
 /// A patch that cannot be applied to the stored value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UnfitItem {
+pub struct FailedPatch {
     /// The index of the item in the batch.
     pub index: usize,
     /// The reason why the patch cannot be applied.
-    pub reason: Unfit,
+    pub reason: PatchError,
 }
 
 /// The outcome of a batch.
@@ -101,7 +101,7 @@ pub enum Outcome {
     /// At least one precondition failed, so nothing changed.
     ConditionFailed(Vec<FailedCondition>),
     /// At least one patch could not be applied to the stored value, so nothing changed.
-    Unfit(Vec<UnfitItem>),
+    PatchFailed(Vec<FailedPatch>),
     /// The idempotency key was already used for a different request, so nothing changed.
     IdempotencyMismatch,
 }

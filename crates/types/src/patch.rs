@@ -64,7 +64,7 @@ impl Edit {
 
 /// The reason why a patch cannot be applied to the stored value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum PatchError {
     /// The key does not exist.
     #[error("the key does not exist")]
     Absent,
@@ -89,24 +89,24 @@ impl Patch {
     /// Computes the new value from the current one.
     ///
     /// # Errors
-    /// See [`Unfit`].
-    pub fn apply(&self, current: Option<Value>) -> Result<Value, Unfit> {
+    /// See [`PatchError`].
+    pub fn apply(&self, current: Option<Value>) -> Result<Value, PatchError> {
         let json = |text: String| Value::from_stored(text.into(), Some(MediaType::json()));
         let value = match (&self.edit, current) {
             (Edit::Increment(by) | Edit::IncrementFor { by, .. }, None) => json(by.to_string()),
-            (_, None) => return Err(Unfit::Absent),
+            (_, None) => return Err(PatchError::Absent),
             (Edit::Keep, Some(current)) => current,
             (Edit::Increment(by) | Edit::IncrementFor { by, .. }, Some(current)) => {
                 let sum = parse_integer(&current)
-                    .ok_or(Unfit::NotInteger)?
+                    .ok_or(PatchError::NotInteger)?
                     .checked_add(*by)
-                    .ok_or(Unfit::SumTooLarge)?;
+                    .ok_or(PatchError::SumTooLarge)?;
                 Value::from_stored(sum.to_string().into(), current.into_parts().media_type)
             }
             (Edit::Merge(patch), Some(current)) => json(merge(Some(json_text(&current)?), patch)),
         };
         if value.len() > self.value_bytes_max {
-            return Err(Unfit::TooLarge { bytes: value.len() });
+            return Err(PatchError::TooLarge { bytes: value.len() });
         }
         Ok(value)
     }
@@ -134,13 +134,13 @@ impl Patch {
     }
 }
 
-fn json_text(value: &Value) -> Result<&str, Unfit> {
+fn json_text(value: &Value) -> Result<&str, PatchError> {
     let text = value
         .media_type
         .as_ref()
         .filter(|media_type| media_type.is_json())
         .and_then(|_| std::str::from_utf8(&value.bytes).ok());
-    text.ok_or(Unfit::NotJson)
+    text.ok_or(PatchError::NotJson)
 }
 
 /// Parses a value as an integer. A value that is not JSON must be in canonical form, because

@@ -122,7 +122,7 @@ pub enum RestoreOutcome {
         applied: Revision,
     },
     /// The store is not at the expected revision because of another write, so nothing changed.
-    Moved {
+    RevisionMismatch {
         /// The store's last applied revision.
         applied: Revision,
     },
@@ -187,7 +187,7 @@ pub fn evaluate_restore<'a>(
         return without_changes(if is_retry {
             RestoreOutcome::Restored { applied: revision }
         } else {
-            RestoreOutcome::Moved { applied: revision }
+            RestoreOutcome::RevisionMismatch { applied: revision }
         });
     }
     let occupied = pairs()
@@ -274,14 +274,14 @@ mod tests {
         assert!(evaluate_at(&batch, &all, 9).entries.is_empty());
         assert_eq!(
             evaluate_at(&batch, &[Some(one.header), None], 9).outcome,
-            RestoreOutcome::Moved { applied: Revision(9) }
+            RestoreOutcome::RevisionMismatch { applied: Revision(9) }
         );
         let none_stored = evaluate_at(&batch, &[None, None], 9).outcome;
-        assert_eq!(none_stored, RestoreOutcome::Moved { applied: Revision(9) });
+        assert_eq!(none_stored, RestoreOutcome::RevisionMismatch { applied: Revision(9) });
         let same_revision = Header { version: 2, ..one.header };
         assert_eq!(
             evaluate_at(&batch, &[Some(same_revision), all[1]], 9).outcome,
-            RestoreOutcome::Moved { applied: Revision(9) }
+            RestoreOutcome::RevisionMismatch { applied: Revision(9) }
         );
         let other = Header { revision: Revision(1), ..one.header };
         match evaluate_at(&batch, &[None, Some(other)], 0).outcome {
@@ -302,7 +302,7 @@ mod tests {
         let batch = batch(0, vec![expired]);
         assert_eq!(
             evaluate_at(&batch, &[None], 5_000).outcome,
-            RestoreOutcome::Moved { applied: Revision(5_000) }
+            RestoreOutcome::RevisionMismatch { applied: Revision(5_000) }
         );
     }
 

@@ -10,15 +10,15 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-use crate::json::Text;
+use crate::json::JsonString;
 
 /// Describes a field of an entry's JSON representation.
 #[derive(Debug, Clone, Copy)]
-pub struct WireMember {
+pub struct WireField {
     /// The field name.
     pub name: &'static str,
     /// The type of the field.
-    pub form: MemberForm,
+    pub field_type: FieldType,
     /// Whether a complete entry may omit the field.
     pub is_optional: bool,
     /// The description of the field in the API documentation.
@@ -27,7 +27,7 @@ pub struct WireMember {
 
 /// The type of an entry field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MemberForm {
+pub enum FieldType {
     /// Any JSON value, including `null`.
     Json,
     /// A string.
@@ -38,8 +38,8 @@ pub enum MemberForm {
     Time,
 }
 
-macro_rules! members {
-    ($($name:ident $form:ident $presence:ident $description:literal)*) => {
+macro_rules! fields {
+    ($($name:ident $field_type:ident $presence:ident $description:literal)*) => {
         /// The fields of an entry, each as raw JSON text.
         #[derive(Debug, Clone, Copy)]
         pub struct WireEntry<'a> { $(#[doc = $description] pub $name: Option<&'a RawValue>,)* }
@@ -50,8 +50,8 @@ macro_rules! members {
             /// The field names, in the order in which responses list them.
             pub const NAMES: [&'static str; COUNT] = [$(stringify!($name)),*];
             /// The field descriptions, in the same order as [`Self::NAMES`].
-            pub const MEMBERS: [WireMember; COUNT] = [$(
-                WireMember { name: stringify!($name), form: MemberForm::$form, is_optional: $presence, description: $description }
+            pub const FIELDS: [WireField; COUNT] = [$(
+                WireField { name: stringify!($name), field_type: FieldType::$field_type, is_optional: $presence, description: $description }
             ),*];
 
             /// Creates an entry from raw field values in the order of [`Self::NAMES`].
@@ -61,7 +61,7 @@ macro_rules! members {
             }
 
             /// Returns the name and raw value of each field that is present.
-            pub fn members(&self) -> impl Iterator<Item = (&'static str, &'a RawValue)> + use<'a> {
+            pub fn fields(&self) -> impl Iterator<Item = (&'static str, &'a RawValue)> + use<'a> {
                 [$((stringify!($name), self.$name)),*].into_iter().filter_map(|(name, text)| Some((name, text?)))
             }
         }
@@ -71,7 +71,7 @@ macro_rules! members {
 const OPTIONAL: bool = true;
 const REQUIRED: bool = false;
 
-members! {
+fields! {
     key          Text    REQUIRED "The key."
     value        Json    REQUIRED "The value."
     encoding     Text    OPTIONAL "Present if the value is encoded as base64."
@@ -119,15 +119,15 @@ impl<'a, F: FnMut(&str, &'a RawValue) -> Result<(), String>> Visitor<'a> for Ent
 
     fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut texts: [Option<&RawValue>; COUNT] = [None; COUNT];
-        while let Some((Text(name), text)) = map.next_entry()? {
+        while let Some((JsonString(name), text)) = map.next_entry()? {
             match WireEntry::NAMES.iter().zip(&mut texts).find(|(known, _)| **known == name) {
                 Some((known, Some(_))) => return Err(A::Error::duplicate_field(known)),
                 Some((_, slot)) => *slot = Some(text),
                 None => self.0(&name, text).map_err(A::Error::custom)?,
             }
         }
-        for (member, slot) in WireEntry::MEMBERS.iter().zip(&mut texts) {
-            slot.take_if(|text| member.form != MemberForm::Json && text.get() == "null");
+        for (field, slot) in WireEntry::FIELDS.iter().zip(&mut texts) {
+            slot.take_if(|text| field.field_type != FieldType::Json && text.get() == "null");
         }
         Ok(WireEntry::from_texts(texts))
     }

@@ -1,8 +1,8 @@
 //! Cases for C31: a patch applies to the value that is current when its batch is applied.
 
 use kvstore_types::{
-    Applied, Edit, Expiry, Item, Kind, MediaType, Mutation, Outcome, Patch, Ttl, Unfit, UnfitItem,
-    Value,
+    Applied, Edit, Expiry, FailedPatch, Item, Kind, MediaType, Mutation, Outcome, Patch,
+    PatchError, Ttl, Value,
 };
 
 use super::{
@@ -182,11 +182,11 @@ async fn patch_preserves_the_parts_it_does_not_change(harness: TestStore) -> Res
 async fn inapplicable_patch_has_no_effect(harness: TestStore) -> Result<(), CaseError> {
     harness.put("text", "text").await?;
     let before = harness.contents().await?;
-    let absent = UnfitItem { index: 2, reason: Unfit::Absent };
+    let absent = FailedPatch { index: 2, reason: PatchError::Absent };
     for (inapplicable, reason) in [
-        (increment("text", 1), Unfit::NotInteger),
-        (merge("text", "{}"), Unfit::NotJson),
-        (patch("none", Edit::Keep), Unfit::Absent),
+        (increment("text", 1), PatchError::NotInteger),
+        (merge("text", "{}"), PatchError::NotJson),
+        (patch("none", Edit::Keep), PatchError::Absent),
     ] {
         let description = format!("{inapplicable:?}");
         let outcome = harness
@@ -199,7 +199,7 @@ async fn inapplicable_patch_has_no_effect(harness: TestStore) -> Result<(), Case
             .await?;
         ensure_eq!(
             outcome,
-            Outcome::Unfit(vec![UnfitItem { index: 1, reason }, absent]),
+            Outcome::PatchFailed(vec![FailedPatch { index: 1, reason }, absent]),
             "the outcome of {description}"
         );
         ensure_eq!(harness.contents().await?, before, "all entries after {description}");
@@ -213,7 +213,10 @@ async fn inapplicable_patch_has_no_effect(harness: TestStore) -> Result<(), Case
     // A failed patch leaves no idempotency record, so the same request can succeed later.
     let once = || vec![merge("doc", r#"{"a":1}"#)];
     ensure!(
-        matches!(harness.write_with_idempotency_key(once(), "once").await?, Outcome::Unfit(_)),
+        matches!(
+            harness.write_with_idempotency_key(once(), "once").await?,
+            Outcome::PatchFailed(_)
+        ),
         "a merge into a missing key must fail"
     );
     harness.apply(vec![put_json("doc", "{}")]).await?;
@@ -235,7 +238,7 @@ async fn patch_treats_an_expired_entry_as_missing(harness: TestStore) -> Result<
         .await?;
     harness.advance(6);
     ensure!(
-        matches!(harness.write(vec![merge("count", "{}")]).await?, Outcome::Unfit(_)),
+        matches!(harness.write(vec![merge("count", "{}")]).await?, Outcome::PatchFailed(_)),
         "a merge into an expired key must fail"
     );
     let again = harness.apply(vec![increment("count", 1)]).await?;
@@ -288,7 +291,10 @@ async fn large_document_is_merged(harness: TestStore) -> Result<(), CaseError> {
     let bytes = merged.len() + 3 * (300_000 + 7);
     ensure_eq!(
         oversized,
-        Outcome::Unfit(vec![UnfitItem { index: 0, reason: Unfit::TooLarge { bytes } }]),
+        Outcome::PatchFailed(vec![FailedPatch {
+            index: 0,
+            reason: PatchError::TooLarge { bytes }
+        }]),
         "a document over the limit"
     );
     ensure_eq!(text(&harness, "doc").await?, Some(merged), "the document after the rejected merge");

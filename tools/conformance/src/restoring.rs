@@ -143,13 +143,17 @@ async fn restore_fails_after_another_write(harness: TestStore) -> Result<(), Cas
     for expected in [Revision(0), applied.next()] {
         let outcome =
             restore(&harness, expected, vec![item(&harness, "b", 5, b"2".to_vec())?]).await?;
-        ensure_eq!(outcome, RestoreOutcome::Moved { applied }, "a batch that expects {expected}");
+        ensure_eq!(
+            outcome,
+            RestoreOutcome::RevisionMismatch { applied },
+            "a batch that expects {expected}"
+        );
     }
     harness.put("other", "x").await?;
     harness.delete("other").await?;
     let outcome = restore(&harness, applied, vec![item(&harness, "b", 5, b"2".to_vec())?]).await?;
     ensure!(
-        matches!(outcome, RestoreOutcome::Moved { applied: now } if now > applied),
+        matches!(outcome, RestoreOutcome::RevisionMismatch { applied: now } if now > applied),
         "a batch after another write: {outcome:?}"
     );
     ensure_eq!(harness.get("b").await?, None, "the key from the rejected batches");

@@ -1,6 +1,6 @@
 //! Adds the fields listed by `WireEntry` to every OpenAPI schema that contains an entry.
 
-use kvstore_types::{MemberForm, WireEntry, WireMember};
+use kvstore_types::{FieldType, WireEntry, WireField};
 use utoipa::{
     Modify,
     openapi::{
@@ -18,7 +18,7 @@ impl Modify for AddEntryFields {
             let schema =
                 model.components.as_mut().and_then(|components| components.schemas.get_mut(name));
             let Some(RefOr::T(Schema::Object(object))) = schema else { continue };
-            for field in WireEntry::MEMBERS {
+            for field in WireEntry::FIELDS {
                 if !object.properties.contains_key(field.name) {
                     object.properties.insert(field.name.into(), property(&field).into());
                     object
@@ -30,17 +30,15 @@ impl Modify for AddEntryFields {
     }
 }
 
-fn property(field: &WireMember) -> ObjectBuilder {
+fn property(field: &WireField) -> ObjectBuilder {
     let property = ObjectBuilder::new().description(Some(field.description));
     let format = |format| Some(SchemaFormat::KnownFormat(format));
-    match field.form {
-        MemberForm::Json => property.schema_type(SchemaType::AnyValue),
-        MemberForm::Text => property.schema_type(Type::String),
-        MemberForm::Counter => {
+    match field.field_type {
+        FieldType::Json => property.schema_type(SchemaType::AnyValue),
+        FieldType::Text => property.schema_type(Type::String),
+        FieldType::Counter => {
             property.schema_type(Type::Integer).format(format(KnownFormat::Int64)).minimum(Some(1))
         }
-        MemberForm::Time => {
-            property.schema_type(Type::String).format(format(KnownFormat::DateTime))
-        }
+        FieldType::Time => property.schema_type(Type::String).format(format(KnownFormat::DateTime)),
     }
 }

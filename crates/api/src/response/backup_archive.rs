@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use kvstore_service::{BackupTransfer, PreparedBackup, Reservation};
 use kvstore_types::{
-    backup::{MANIFEST, SUMS, Summing, Sums},
+    backup::{ChecksumHasher, ChecksumList, MANIFEST, SUMS},
     limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_MAX},
 };
 use tokio::{
@@ -123,7 +123,7 @@ fn write(backup: &PreparedBackup, out: &Sender<BackupChunk>) -> io::Result<()> {
             transfer: backup.transfer(),
             chunk: BytesMut::with_capacity(BACKUP_PIECE_BYTES),
         }),
-        checksums: Sums::default(),
+        checksums: ChecksumList::default(),
         mtime: u64::try_from(manifest.stamp().as_micros() / 1_000_000).unwrap_or(0),
     };
     let manifest_json = manifest.to_json();
@@ -140,7 +140,7 @@ fn write(backup: &PreparedBackup, out: &Sender<BackupChunk>) -> io::Result<()> {
 
 struct TarWriter<'a> {
     tar: tar::Builder<ChunkWriter<'a>>,
-    checksums: Sums,
+    checksums: ChecksumList,
     /// The modification time of the tar entries, in Unix seconds.
     mtime: u64,
 }
@@ -148,7 +148,7 @@ struct TarWriter<'a> {
 impl TarWriter<'_> {
     fn append(&mut self, path: &str, bytes: u64, contents: impl Read) -> io::Result<()> {
         let mut contents =
-            ChecksumReader { inner: contents.take(bytes), hasher: Summing::default() };
+            ChecksumReader { inner: contents.take(bytes), hasher: ChecksumHasher::default() };
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes);
         header.set_mode(0o600);
@@ -175,7 +175,7 @@ impl TarWriter<'_> {
 /// A reader that computes the checksum of the bytes that pass through it.
 struct ChecksumReader<R> {
     inner: io::Take<R>,
-    hasher: Summing,
+    hasher: ChecksumHasher,
 }
 
 impl<R: Read> Read for ChecksumReader<R> {

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::{
     entry_metadata::EntryMetadata,
-    json::{self, Text},
+    json::{self, JsonString},
     patch_body::PatchInput,
     put_body::{ValueInput, ValueLiteral, validate_value},
     ttl_input::TtlInput,
@@ -25,9 +25,9 @@ use crate::{
 #[serde(deny_unknown_fields)]
 struct BatchItemInput<'a> {
     #[serde(borrow)]
-    key: Text<'a>,
+    key: JsonString<'a>,
     #[serde(borrow, default, deserialize_with = "json::present")]
-    value: Option<Text<'a>>,
+    value: Option<JsonString<'a>>,
     #[serde(borrow, default, deserialize_with = "json::present")]
     merge: Option<&'a RawValue>,
     #[serde(default, deserialize_with = "json::present")]
@@ -227,7 +227,7 @@ fn read_draft_item<'a>(
     DraftItem {
         key: key
             .and_then(|raw| json::field(raw, || json::pointer(at, "key"), "a string", errors))
-            .map(|Text(text)| text),
+            .map(|JsonString(text)| text),
         value: ValueInput::read(at, [value, encoding, content_type, ttl], errors),
         patch: PatchInput::read(at, [merge, increment, None, initial_ttl], errors),
         delete: delete
@@ -249,7 +249,7 @@ impl<'a> From<BatchItemInput<'a>> for DraftItem<'a> {
         Self {
             key: Some(item.key.0),
             value: ValueInput {
-                value: item.value.map(|Text(text)| ValueLiteral::Text(text)),
+                value: item.value.map(|JsonString(text)| ValueLiteral::Text(text)),
                 encoding: item.encoding,
                 content_type: item.content_type,
                 ttl: item.ttl,

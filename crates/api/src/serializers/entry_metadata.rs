@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::value::RawValue;
 
 use super::{
-    json::{self, Text},
+    json::{self, JsonString},
     time::parse_time,
     ttl_input::TtlInput,
 };
@@ -67,7 +67,7 @@ impl EntryMetadata {
     pub(crate) fn from_expires_at<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Self, D::Error> {
-        let Text(text) = Text::deserialize(deserializer)?;
+        let JsonString(text) = JsonString::deserialize(deserializer)?;
         let time = parse_time(&text).filter(|time| *time > Timestamp::ZERO);
         let time = time.ok_or_else(|| D::Error::custom("invalid expiry time"))?;
         Ok(Self { first_field: Some("expires_at"), expires_at: Some(time) })
@@ -111,7 +111,7 @@ fn read_time(
     name: &str,
     errors: &mut ValidationErrors,
 ) -> Option<Timestamp> {
-    let time = serde_json::from_str(raw?.get()).ok().and_then(|Text(text)| parse_time(&text));
+    let time = serde_json::from_str(raw?.get()).ok().and_then(|JsonString(text)| parse_time(&text));
     if time.is_none() {
         errors.push(
             json::pointer(at, name),

@@ -7,8 +7,8 @@
 
 use std::fmt;
 
-pub(crate) use kvstore_types::Text;
-use kvstore_types::json_fault;
+pub(crate) use kvstore_types::JsonString;
+use kvstore_types::json_error;
 use serde::{
     Deserialize, Deserializer,
     de::{DeserializeSeed, MapAccess, SeqAccess, Visitor},
@@ -48,7 +48,7 @@ pub(crate) fn syntax_problem(error: &serde_json::Error) -> ApiProblem {
         ProblemKind::BadJson,
         format!(
             "The body is not valid JSON: {} at line {line} column {column}.",
-            json_fault(error)
+            json_error(error)
         ),
     )
 }
@@ -96,7 +96,7 @@ pub(crate) fn field_groups<'a, const N: usize, const M: usize>(
     match seed.deserialize(&mut deserializer) {
         Ok(fields) => Some(fields),
         Err(error) => {
-            errors.push(at, json_fault(&error));
+            errors.push(at, json_error(&error));
             None
         }
     }
@@ -127,7 +127,7 @@ impl<'de, const N: usize, const M: usize> Visitor<'de> for FieldsVisitor<'_, N, 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let (mut found, mut also_found) = ([None; N], [None; M]);
         let names = || self.known.iter().chain(self.also_known).copied();
-        while let Some(Text(name)) = map.next_key()? {
+        while let Some(JsonString(name)) = map.next_key()? {
             let raw = map.next_value::<&RawValue>()?;
             let slots = found.iter_mut().chain(&mut also_found);
             match names().zip(slots).find(|(known, _)| *known == name) {
@@ -206,7 +206,7 @@ pub(crate) fn field<'a, T: Deserialize<'a>>(
         Ok(value) => Some(value),
         Err(error) => {
             let detail = if is_syntax_error(&error) {
-                json_fault(&error)
+                json_error(&error)
             } else {
                 format!("must be {expected}")
             };

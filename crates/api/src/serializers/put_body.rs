@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::{
     entry_metadata::EntryMetadata,
-    json::{self, Text},
+    json::{self, JsonString},
     ttl_input::TtlInput,
 };
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
@@ -30,7 +30,7 @@ pub(crate) struct ParsedPutBody {
 #[serde(deny_unknown_fields)]
 struct PutInput<'a> {
     #[serde(borrow)]
-    value: Text<'a>,
+    value: JsonString<'a>,
     #[serde(default, deserialize_with = "json::present")]
     encoding: Option<String>,
     #[serde(default, deserialize_with = "json::present")]
@@ -56,7 +56,7 @@ impl<'a> ValueLiteral<'a> {
         if !raw.get().starts_with('"') {
             return Some(Self::Json(raw.get()));
         }
-        json::field(raw, at, "a string", errors).map(|Text(text)| Self::Text(text))
+        json::field(raw, at, "a string", errors).map(|JsonString(text)| Self::Text(text))
     }
 }
 
@@ -118,7 +118,7 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
                 errors.push("/value", format!("the field is missing; {MISSING_WRAPPER_HINT}"));
             }
             let is_url_key = |raw: &RawValue| {
-                serde_json::from_str(raw.get()).is_ok_and(|Text(text)| text == key.as_str())
+                serde_json::from_str(raw.get()).is_ok_and(|JsonString(text)| text == key.as_str())
             };
             if !body_key.is_none_or(is_url_key) {
                 errors.push(

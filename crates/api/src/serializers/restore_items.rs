@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{
-    json::{self, Text},
+    json::{self, JsonString},
     put_body::{ValueInput, validate_value},
     time::parse_time,
 };
@@ -87,7 +87,7 @@ fn parse_item(raw: &RawValue, at: &str, errors: &mut ValidationErrors) -> Option
         expires_at,
     } = WireEntry::from_texts(json::fields(raw.get(), at, &WireEntry::NAMES, errors)?);
     let key = required_field(key, at, "key", "a string", errors);
-    let key = key.and_then(|Text(key)| {
+    let key = key.and_then(|JsonString(key)| {
         Key::new(&key)
             .map_err(|error| errors.push(json::pointer(at, "key"), error.to_string()))
             .ok()
@@ -131,7 +131,7 @@ fn timestamp_field(
     name: &str,
     errors: &mut ValidationErrors,
 ) -> Option<Timestamp> {
-    let Text(text) = required_field(raw, at, name, "a string", errors)?;
+    let JsonString(text) = required_field(raw, at, name, "a string", errors)?;
     let parsed = parse_time(&text);
     if parsed.is_none() {
         errors.push(

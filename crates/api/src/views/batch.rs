@@ -3,7 +3,7 @@
 use axum_core::{body::Body, extract::Request};
 use http::StatusCode;
 use kvstore_service::{BatchItemOutcome, BatchOutcome};
-use kvstore_types::{FailedCondition, Key, UnfitItem};
+use kvstore_types::{FailedCondition, FailedPatch, Key};
 
 #[cfg(test)]
 use crate::serializers::{examples, parameters, schemas};
@@ -141,9 +141,9 @@ fn conditions_failed(failed: &[FailedCondition]) -> ApiProblem {
     ApiProblem::with_errors(ProblemKind::PreconditionFailed, errors)
 }
 
-fn patch_conflicts(conflicts: &[UnfitItem]) -> ApiProblem {
+fn patch_conflicts(conflicts: &[FailedPatch]) -> ApiProblem {
     let mut errors = ValidationErrors::default();
-    for UnfitItem { index, reason } in conflicts {
+    for FailedPatch { index, reason } in conflicts {
         errors.push(format!("/items/{index}"), format!("the patch cannot be applied: {reason}"));
     }
     ApiProblem::with_errors(ProblemKind::PatchConflict, errors)

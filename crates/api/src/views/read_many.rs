@@ -90,7 +90,7 @@ fn keys(text: &str, errors: &mut ValidationErrors) -> Vec<Key> {
     let keys = json::elements(keys, "keys", READ_KEYS_MAX, too_long, errors).unwrap_or_default();
     let parsed = keys.into_iter().enumerate().filter_map(|(index, raw)| {
         let at = || format!("/keys/{index}");
-        let json::Text(text) = json::field(raw, at, "a string", errors)?;
+        let json::JsonString(text) = json::field(raw, at, "a string", errors)?;
         Key::new(&text).map_err(|error| errors.push(at(), error.to_string())).ok()
     });
     parsed.collect()

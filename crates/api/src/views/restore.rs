@@ -61,7 +61,7 @@ pub(crate) async fn restore(
             let document = format!("{{\"count\":{count},\"applied_revision\":{applied}}}");
             Ok(headers::kv_json(StatusCode::OK, Body::from(document)))
         }
-        RestoreOutcome::Moved { applied } => Err(ApiProblem::new(
+        RestoreOutcome::RevisionMismatch { applied } => Err(ApiProblem::new(
             ProblemKind::PreconditionFailed,
             format!(
                 "The store's last applied revision is {applied} instead of {expected}, so \

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::{TokenRecord, TokenSpec};
-use kvstore_types::{Timestamp, json_fault, limits::TTL_SECONDS_MAX};
+use kvstore_types::{Timestamp, json_error, limits::TTL_SECONDS_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -269,7 +269,7 @@ pub(super) async fn json_body<T: for<'de> Deserialize<'de>>(
     json::check_syntax(text)?;
     serde_json::from_str(text).map_err(|error| {
         let mut errors = ValidationErrors::default();
-        errors.push("", json_fault(&error));
+        errors.push("", json_error(&error));
         ApiProblem::with_errors(ProblemKind::BadBody, errors)
     })
 }

@@ -149,7 +149,7 @@ impl<E: Replica> LocalMember<E> {
             capacity_bytes: free_bytes.saturating_add(log_bytes).saturating_sub(min_free_bytes),
             shortfall_bytes: bytes_to_free(min_free_bytes, free_bytes)
                 .max(after_rejection_bytes)
-                .max(self.snapshots.inbox.missing_bytes()),
+                .max(self.snapshots.inbox.shortfall_bytes()),
         }
     }
 

@@ -159,11 +159,11 @@ impl CommitLog for QuorumLog {
         self.raft_log.stats()
     }
 
-    fn purge(&self, persisted: u64, _: &ChangeRetention, missing_bytes: u64) -> bool {
+    fn purge(&self, persisted: u64, _: &ChangeRetention, shortfall_bytes: u64) -> bool {
         // Nothing is deleted here, because `log_retention.rs` deletes the log files. Only report
         // whether flushing the storage engine would let it delete more, which is the case if a
         // closed file contains entries that are not in SST files yet.
-        missing_bytes > 0 && self.raft_log.has_closed_file_from(persisted)
+        shortfall_bytes > 0 && self.raft_log.has_closed_file_from(persisted)
     }
 
     fn has_space(&self) -> bool {

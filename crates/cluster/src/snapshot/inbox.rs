@@ -95,7 +95,7 @@ impl SnapshotInbox {
     }
 
     /// Returns how much more disk space the offered snapshot needs.
-    pub(crate) fn missing_bytes(&self) -> u64 {
+    pub(crate) fn shortfall_bytes(&self) -> u64 {
         let rejected_offer =
             self.rejected_offer.lock().filter(|(_, at)| at.elapsed() < CHUNK_TIMEOUT);
         rejected_offer.map_or(0, |(needed, _)| needed.saturating_sub(self.free_bytes()))

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use kvstore_storage::{RejectionClass, RejectionReason, StoreError};
 use kvstore_types::{
-    Applied, Condition, DecodeError, FailedCondition, IdempotencyKey, Item, ItemOutcome, Kind,
-    Mutation, Outcome, RequestHash, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Ttl,
-    UnfitItem, WriteBatch,
+    Applied, Condition, DecodeError, FailedCondition, FailedPatch, IdempotencyKey, Item,
+    ItemOutcome, Kind, Mutation, Outcome, RequestHash, RestoreBatch, RestoreItem, RestoreOutcome,
+    Revision, Ttl, WriteBatch,
     encoding::{Reader as _, Writer as _},
 };
 
@@ -175,10 +175,10 @@ impl WireOutcome for Outcome {
                 put_failed(out, failed);
             }
             Self::IdempotencyMismatch => out.push(4),
-            Self::Unfit(items) => {
+            Self::PatchFailed(items) => {
                 out.push(5);
                 out.put_varint(items.len() as u64);
-                for UnfitItem { index, reason } in items {
+                for FailedPatch { index, reason } in items {
                     out.put_varint(*index as u64);
                     put_patch_conflict(out, *reason);
                 }
@@ -200,8 +200,8 @@ impl WireOutcome for Outcome {
             2 => Ok(Self::Unchanged),
             3 => Ok(Self::ConditionFailed(take_failed(body)?)),
             4 => Ok(Self::IdempotencyMismatch),
-            5 => Ok(Self::Unfit(body.list(|body| {
-                Ok(UnfitItem { index: body.size()?, reason: take_patch_conflict(body)? })
+            5 => Ok(Self::PatchFailed(body.list(|body| {
+                Ok(FailedPatch { index: body.size()?, reason: take_patch_conflict(body)? })
             })?)),
             _ => Err(DecodeError::OutOfRange),
         }
@@ -215,7 +215,7 @@ impl WireOutcome for RestoreOutcome {
                 out.push(0);
                 out.put_varint(applied.0);
             }
-            Self::Moved { applied } => {
+            Self::RevisionMismatch { applied } => {
                 out.push(1);
                 out.put_varint(applied.0);
             }
@@ -234,7 +234,7 @@ impl WireOutcome for RestoreOutcome {
     fn decode(body: &mut BodyReader<'_>) -> DecodeResult<Self> {
         match body.tag()? {
             0 => Ok(Self::Restored { applied: Revision(body.varint()?) }),
-            1 => Ok(Self::Moved { applied: Revision(body.varint()?) }),
+            1 => Ok(Self::RevisionMismatch { applied: Revision(body.varint()?) }),
             2 => Ok(Self::Occupied(take_failed(body)?)),
             3 => Ok(Self::Ahead(body.list(BodyReader::size)?)),
             _ => Err(DecodeError::OutOfRange),

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kvstore_types::{
-    DecodeError, Edit, Expiry, Header, Key, MediaType, Patch, Ttl, Unfit, Value,
+    DecodeError, Edit, Expiry, Header, Key, MediaType, Patch, PatchError, Ttl, Value,
     encoding::{Reader as _, Writer as _},
 };
 
@@ -133,26 +133,26 @@ pub(crate) fn take_patch(body: &mut BodyReader<'_>) -> DecodeResult<Patch> {
     Ok(Patch { edit, expiry, value_bytes_max: body.size()? })
 }
 
-pub(crate) fn put_patch_conflict(out: &mut Vec<u8>, reason: Unfit) {
+pub(crate) fn put_patch_conflict(out: &mut Vec<u8>, reason: PatchError) {
     let (tag, bytes) = match reason {
-        Unfit::Absent => (0, 0),
-        Unfit::NotJson => (1, 0),
-        Unfit::NotInteger => (2, 0),
-        Unfit::SumTooLarge => (3, 0),
-        Unfit::TooLarge { bytes } => (4, bytes as u64),
+        PatchError::Absent => (0, 0),
+        PatchError::NotJson => (1, 0),
+        PatchError::NotInteger => (2, 0),
+        PatchError::SumTooLarge => (3, 0),
+        PatchError::TooLarge { bytes } => (4, bytes as u64),
     };
     out.push(tag);
     out.put_varint(bytes);
 }
 
-pub(crate) fn take_patch_conflict(body: &mut BodyReader<'_>) -> DecodeResult<Unfit> {
+pub(crate) fn take_patch_conflict(body: &mut BodyReader<'_>) -> DecodeResult<PatchError> {
     let (tag, bytes) = (body.tag()?, body.size()?);
     Ok(match tag {
-        0 => Unfit::Absent,
-        1 => Unfit::NotJson,
-        2 => Unfit::NotInteger,
-        3 => Unfit::SumTooLarge,
-        4 => Unfit::TooLarge { bytes },
+        0 => PatchError::Absent,
+        1 => PatchError::NotJson,
+        2 => PatchError::NotInteger,
+        3 => PatchError::SumTooLarge,
+        4 => PatchError::TooLarge { bytes },
         _ => return Err(DecodeError::OutOfRange),
     })
 }

@@ -69,7 +69,7 @@ impl FreeSpaceMonitor {
     }
 
     /// See [`bytes_to_free`].
-    pub(crate) fn missing_bytes(&self) -> u64 {
+    pub(crate) fn shortfall_bytes(&self) -> u64 {
         bytes_to_free(self.threshold_bytes, self.free_bytes())
     }
 

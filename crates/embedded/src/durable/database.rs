@@ -191,13 +191,13 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     }
 
     /// Deletes log files whose records have all been flushed. It deletes the files outside the
-    /// change retention limits, plus as many others as are needed to free `missing_bytes`. Returns
+    /// change retention limits, plus as many others as are needed to free `shortfall_bytes`. Returns
     /// whether the log has files with unflushed records.
-    pub(crate) fn purge_log(&self, missing_bytes: u64) -> bool {
+    pub(crate) fn purge_log(&self, shortfall_bytes: u64) -> bool {
         let flushed = self.last_flushed_record().map(|record| record.number);
         let flushed = flushed.inspect_err(|error| tracing::warn!(%error, "keeping all log files, because the flushed position could not be read"));
         let Ok(flushed) = flushed else { return false };
-        self.log.purge(flushed, &self.change_retention, missing_bytes)
+        self.log.purge(flushed, &self.change_retention, shortfall_bytes)
     }
 
     /// Returns whether the storage engine still rejects writes although the disk has had space for

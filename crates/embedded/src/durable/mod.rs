@@ -360,9 +360,9 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         // The measured free space does not reflect quotas, so after a failed write, try to free a
         // fixed amount.
         let is_rejecting = self.context.full_disk.rejection_reason().is_some();
-        let missing_bytes =
-            if is_rejecting { reserve::RUNNING_BYTES } else { self.space.missing_bytes() };
-        let has_unflushed_log = missing_bytes > 0 && database.purge_log(missing_bytes);
+        let shortfall_bytes =
+            if is_rejecting { reserve::RUNNING_BYTES } else { self.space.shortfall_bytes() };
+        let has_unflushed_log = shortfall_bytes > 0 && database.purge_log(shortfall_bytes);
         if let Err(error) = database.check_health() {
             return database.record_write_error(&error);
         }

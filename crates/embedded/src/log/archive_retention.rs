@@ -93,8 +93,8 @@ impl ArchiveRetention {
     }
 
     /// Returns the last record of a standalone node's log that may be purged, given that
-    /// `missing_bytes` of disk space must be freed.
-    pub(crate) fn purgeable_until(&self, segments: &[ClosedSegment], missing_bytes: u64) -> u64 {
+    /// `shortfall_bytes` of disk space must be freed.
+    pub(crate) fn purgeable_until(&self, segments: &[ClosedSegment], shortfall_bytes: u64) -> u64 {
         let (retained, all_bytes) =
             (self.retained(), segments.iter().map(|segment| segment.bytes).sum::<u64>());
         let available_bytes = self
@@ -104,7 +104,7 @@ impl ArchiveRetention {
             .saturating_sub(self.space.threshold_bytes());
         let (mut purgeable_until, mut earlier_bytes) = (retained.after, 0);
         for segment in segments {
-            let must_free = earlier_bytes < missing_bytes;
+            let must_free = earlier_bytes < shortfall_bytes;
             earlier_bytes += segment.bytes;
             if !must_free
                 && retained.retains(segment.last, all_bytes - earlier_bytes, available_bytes)

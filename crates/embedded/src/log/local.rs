@@ -82,12 +82,12 @@ impl CommitLog for LocalLog {
         &self.stats
     }
 
-    fn purge(&self, persisted: u64, retention: &ChangeRetention, missing_bytes: u64) -> bool {
+    fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
         let mut wal = self.wal.lock();
         let purgeable = self.archive.as_ref().map_or(u64::MAX, |archive| {
-            archive.purgeable_until(&wal.closed_segments(), missing_bytes)
+            archive.purgeable_until(&wal.closed_segments(), shortfall_bytes)
         });
-        wal.purge(persisted.min(purgeable), retention, missing_bytes);
+        wal.purge(persisted.min(purgeable), retention, shortfall_bytes);
         wal.last().number > persisted
     }
 

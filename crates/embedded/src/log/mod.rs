@@ -46,9 +46,9 @@ pub trait CommitLog: Send + Sync {
     fn stats(&self) -> &LogStats;
 
     /// Deletes files that contain only records up to `persisted`. It deletes the files outside the
-    /// `retention` limits, plus as many others as are needed to free `missing_bytes`. Returns
+    /// `retention` limits, plus as many others as are needed to free `shortfall_bytes`. Returns
     /// whether the log has records after `persisted`.
-    fn purge(&self, persisted: u64, retention: &ChangeRetention, missing_bytes: u64) -> bool;
+    fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool;
 
     /// Returns whether the disk has space for a small record.
     fn has_space(&self) -> bool;

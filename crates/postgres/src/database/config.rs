@@ -30,7 +30,7 @@ pub enum MigrationPolicy {
 
 /// How much of the change log is kept.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ChangeRetention {
+pub(super) struct FeedRetention {
     pub(super) bytes: u64,
     pub(super) age: Duration,
 }
@@ -39,7 +39,7 @@ pub(super) struct ChangeRetention {
 #[derive(Debug, Clone)]
 pub struct PostgresConfig {
     pub(super) target: ConnectTarget,
-    pub(super) changes_kept: ChangeRetention,
+    pub(super) changes_kept: FeedRetention,
     /// The maximum number of connections that this node opens.
     pub connections: usize,
     /// The mode of the connection pooler in front of the database, if there is one.
@@ -111,7 +111,7 @@ impl PostgresConfig {
     /// Sets how much of the change feed is retained. A change is deleted once it exceeds either
     /// limit.
     pub const fn keep_changes(&mut self, bytes: u64, age: Duration) {
-        self.changes_kept = ChangeRetention { bytes, age };
+        self.changes_kept = FeedRetention { bytes, age };
     }
 
     /// Returns the database address for display, without the role or password.
@@ -147,7 +147,7 @@ impl PostgresConfig {
         Ok(Self {
             target: ConnectTarget::new(database, ports, mode, sslrootcert)
                 .map_err(OpenError::Database)?,
-            changes_kept: ChangeRetention {
+            changes_kept: FeedRetention {
                 bytes: CHANGES_KEPT_BYTES_DEFAULT,
                 age: Duration::from_secs(CHANGES_KEPT_HOURS_DEFAULT * 3_600),
             },

@@ -228,8 +228,10 @@ impl<'a> CommitPlan<'a> {
         outcome: &Outcome,
         stamp: Timestamp,
     ) -> bool {
-        if !matches!(outcome, Outcome::ConditionFailed(_) | Outcome::Unfit(_) | Outcome::Unchanged)
-        {
+        if !matches!(
+            outcome,
+            Outcome::ConditionFailed(_) | Outcome::PatchFailed(_) | Outcome::Unchanged
+        ) {
             // A replayed request depends only on its idempotency record.
             return true;
         }

@@ -69,11 +69,11 @@ pub(crate) struct PostgresFixture {
 }
 
 struct OpenedStore {
-    database: TestDatabase,
+    database: ConformanceDatabase,
     store: Option<Arc<dyn Store>>,
 }
 
-enum TestDatabase {
+enum ConformanceDatabase {
     /// A dedicated database on the test server.
     Dedicated { server: Arc<kvstore_testkit::PostgresServer>, url: String, looks_distributed: bool },
     /// The external database, which cases use one at a time.
@@ -88,7 +88,7 @@ fn idle_databases() -> std::sync::MutexGuard<'static, Vec<(String, bool)>> {
     IDLE_DATABASES.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-impl TestDatabase {
+impl ConformanceDatabase {
     async fn acquire(is_dedicated: bool, looks_distributed: bool) -> Result<Self, CaseError> {
         static EXTERNAL_LOCK: std::sync::LazyLock<Arc<Mutex<()>>> =
             std::sync::LazyLock::new(Arc::default);
@@ -301,9 +301,11 @@ impl Fixture for PostgresFixture {
             // The pooled and distributed fixtures never use the external database, because the
             // pooler is in front of the test server and the external database must not be modified
             // to look distributed.
-            let database =
-                TestDatabase::acquire(self.is_pooled || self.is_distributed, self.is_distributed)
-                    .await?;
+            let database = ConformanceDatabase::acquire(
+                self.is_pooled || self.is_distributed,
+                self.is_distributed,
+            )
+            .await?;
             *opened = Some(OpenedStore { database, store: None });
         }
         let opened = opened.as_mut().expect("the database was just created");

@@ -76,7 +76,10 @@ fn store_that_never_held_an_entry_accepts_a_restore() {
         }
         let applied = Revision(3);
         assert_eq!(restore(&*node, Revision(0), "a").await, RestoreOutcome::Restored { applied });
-        assert_eq!(restore(&*node, Revision(0), "b").await, RestoreOutcome::Moved { applied });
+        assert_eq!(
+            restore(&*node, Revision(0), "b").await,
+            RestoreOutcome::RevisionMismatch { applied }
+        );
         assert_eq!(restore(&*node, applied, "b").await, RestoreOutcome::Restored { applied });
     });
 }
@@ -92,6 +95,9 @@ fn store_that_was_emptied_rejects_a_restore() {
         database.clock.advance(Duration::from_secs(3_600));
         let _sweeping = database.maintaining_node(ONLY_AT_STARTUP).await;
         database.wait_until("SELECT count(*) = 0 FROM kv").await;
-        assert_eq!(restore(&*node, Revision(0), "k").await, RestoreOutcome::Moved { applied });
+        assert_eq!(
+            restore(&*node, Revision(0), "k").await,
+            RestoreOutcome::RevisionMismatch { applied }
+        );
     });
 }

@@ -173,18 +173,18 @@ impl<'a> LuaValueExporter<'a> {
     fn collection(&mut self, table: &Table, depth: usize) -> CommandResult {
         let mut elements = Vec::new();
         let (source, kind) = match (field(table, "map")?, field(table, "set")?) {
-            (Value::Table(map), _) => (map, CollectionKind::Map),
-            (_, Value::Table(set)) => (set, CollectionKind::Set),
-            _ => (table.clone(), CollectionKind::Array),
+            (Value::Table(map), _) => (map, AggregateKind::Map),
+            (_, Value::Table(set)) => (set, AggregateKind::Set),
+            _ => (table.clone(), AggregateKind::Array),
         };
         for value in kind.values(&source) {
             elements.push(self.reply(&value?, depth)?);
         }
         elements.shrink_to_fit();
         Ok(match kind {
-            CollectionKind::Map => Reply::Map(elements),
-            CollectionKind::Set => Reply::Set(elements),
-            CollectionKind::Array => Reply::Array(elements),
+            AggregateKind::Map => Reply::Map(elements),
+            AggregateKind::Set => Reply::Set(elements),
+            AggregateKind::Array => Reply::Array(elements),
         })
     }
 
@@ -202,13 +202,13 @@ impl<'a> LuaValueExporter<'a> {
 }
 
 #[derive(Clone, Copy)]
-enum CollectionKind {
+enum AggregateKind {
     Map,
     Set,
     Array,
 }
 
-impl CollectionKind {
+impl AggregateKind {
     /// Returns the values that make up the reply. The iterator is boxed to keep it out of the
     /// recursive stack frames.
     #[inline(never)]

@@ -10,8 +10,8 @@ use std::{
 use bytes::Bytes;
 use kvstore_storage::RejectionReason;
 use kvstore_types::{
-    Applied, CollectionKind, Condition, Consistency, Entry, Header, Item, Key, MediaType, Mutation,
-    Projection, Unfit, UnfitItem, Value, WriteBatch, limits::PAGE_BYTES_MAX,
+    Applied, CollectionKind, Condition, Consistency, Entry, FailedPatch, Header, Item, Key,
+    MediaType, Mutation, PatchError, Projection, Value, WriteBatch, limits::PAGE_BYTES_MAX,
 };
 
 use super::{
@@ -143,7 +143,7 @@ impl Service {
         loop {
             let conflicts = match self.write(batch).await? {
                 BatchWriteOutcome::PatchConflict(conflicts)
-                    if conflicts.iter().all(|item| item.reason == Unfit::NotJson) =>
+                    if conflicts.iter().all(|item| item.reason == PatchError::NotJson) =>
                 {
                     conflicts
                 }
@@ -167,11 +167,11 @@ impl Service {
     async fn merge_into_hashes(
         &self,
         batch: &WriteBatch,
-        conflicts: Vec<UnfitItem>,
+        conflicts: Vec<FailedPatch>,
     ) -> Result<Option<BatchWriteOutcome>, ServiceError> {
         let (mut items, mut values) = (batch.items().to_vec(), Vec::new());
         let consistency = Consistency::Linearizable;
-        for &UnfitItem { index, .. } in &conflicts {
+        for &FailedPatch { index, .. } in &conflicts {
             let item = items.get_mut(index).ok_or_else(ServiceError::unexpected_outcome)?;
             let head = self.store.read(&item.key, Projection::Header, consistency).await?;
             let is_json = |entry: &Entry| entry.media_type.as_ref().is_some_and(MediaType::is_json);
@@ -191,12 +191,12 @@ impl Service {
             let reservation = self.reserve(patch.memory_bytes(entry.header.value_len))?;
             let merge = tokio::task::spawn_blocking(move || {
                 let current = Value::new(entry.value.unwrap_or_default(), entry.media_type);
-                patch.apply(Some(current.map_err(|_| Unfit::NotJson)?))
+                patch.apply(Some(current.map_err(|_| PatchError::NotJson)?))
             });
             let value = match merge.await.map_err(|e| RejectionReason::StoreFailed.caused_by(e))? {
                 Ok(value) => value.keeping(reservation),
                 Err(reason) => {
-                    let conflict = UnfitItem { index, reason };
+                    let conflict = FailedPatch { index, reason };
                     return Ok(Some(BatchWriteOutcome::PatchConflict(vec![conflict])));
                 }
             };

@@ -64,7 +64,7 @@ pub(super) struct TransactionJob {
     pub(super) conflicts: u32,
     /// Whether the job must not be grouped with other jobs that use its keys. This is set if the
     /// job has exceeded a group's time limit, or if it must not see uncommitted writes.
-    pub(super) is_slow: bool,
+    pub(super) runs_alone: bool,
     /// Whether the job could not finish on an async worker.
     pub(super) needs_thread: bool,
 }
@@ -83,7 +83,7 @@ impl TransactionJob {
             deadline,
             usage: KeyUsage::default(),
             conflicts: 0,
-            is_slow: false,
+            runs_alone: false,
             needs_thread: false,
         }
     }
@@ -107,7 +107,7 @@ impl LockRequest for TransactionJob {
     }
 
     fn speed(&self) -> JobSpeed {
-        match (self.is_slow, self.transaction.may_block) {
+        match (self.runs_alone, self.transaction.may_block) {
             (true, _) => JobSpeed::Slow,
             (false, true) => JobSpeed::Unknown,
             (false, false) => JobSpeed::Fast,
@@ -179,7 +179,7 @@ impl GroupAttempt {
                 }
                 Some(error) => job.work.finish(Err(error)),
                 None if result.is_err() && is_timed_out() => {
-                    postponed.push(TransactionJob { is_slow: true, ..job })
+                    postponed.push(TransactionJob { runs_alone: true, ..job })
                 }
                 None if result.is_ok() && view.detach_single_read(&job.usage) => {
                     job.work.finish(Ok(true))

@@ -231,7 +231,7 @@ impl TransactionManager {
             transaction,
             Box::new(ClosureWork { closure, result: None, reply }),
         );
-        job.is_slow = is_alone;
+        job.runs_alone = is_alone;
         let (id, mut deadline) = (job.id, job.deadline);
         self.submit(job);
         loop {

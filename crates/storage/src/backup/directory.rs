@@ -9,7 +9,8 @@ use std::{
 
 use kvstore_types::{
     backup::{
-        BackupFile, BackupFormatError, Checksum, FOLDER, MANIFEST, Manifest, SUMS, Summing, Sums,
+        BackupFile, BackupFormatError, Checksum, ChecksumHasher, ChecksumList, FOLDER, MANIFEST,
+        Manifest, SUMS,
     },
     limits::{BACKUP_LIST_BYTES_MAX, BACKUP_PIECE_BYTES},
 };
@@ -46,7 +47,7 @@ const SMALL_FILE_BYTES: u64 = 1 << 20;
 pub struct BackupDir {
     root: PathBuf,
     manifest: Manifest,
-    checksums: Sums,
+    checksums: ChecksumList,
 }
 
 impl BackupDir {
@@ -89,9 +90,9 @@ impl BackupDir {
                 "{SUMS} is missing, so the backup was interrupted or files were removed from it"
             ))
         })?;
-        let checksums = Sums::parse(&checksums).map_err(format)?;
+        let checksums = ChecksumList::parse(&checksums).map_err(format)?;
         let backup = Self { root: root.to_owned(), manifest, checksums };
-        let mut hasher = Summing::default();
+        let mut hasher = ChecksumHasher::default();
         hasher.update(&text);
         backup.verify_checksum(MANIFEST, hasher.finish()).map_err(|error| match error {
             BackupError::Corrupt(reason) => BackupError::Corrupt(format!(
@@ -189,7 +190,7 @@ impl BackupDir {
         let failed = |source| BackupError::Read { path: path.clone(), source };
         let mut from = File::open(&path).map_err(failed)?;
         let mut chunk = vec![0; BACKUP_PIECE_BYTES];
-        let mut hasher = Summing::default();
+        let mut hasher = ChecksumHasher::default();
         loop {
             let length = match from.read(&mut chunk) {
                 Ok(0) => break,

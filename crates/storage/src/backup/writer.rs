@@ -8,7 +8,9 @@ use std::{
 };
 
 use kvstore_types::{
-    backup::{BackupFile, Checksum, FOLDER, MANIFEST, Manifest, SUMS, Summing, Sums},
+    backup::{
+        BackupFile, Checksum, ChecksumHasher, ChecksumList, FOLDER, MANIFEST, Manifest, SUMS,
+    },
     limits::BACKUP_PIECE_BYTES,
 };
 use rustix::fs::{Advice, fadvise};
@@ -28,7 +30,7 @@ pub(super) fn write_entries<R: Read>(
     open: impl Fn(&BackupFile) -> io::Result<R>,
     on_chunk: &mut dyn FnMut(u64) -> io::Result<()>,
 ) -> Result<(), BackupError> {
-    let mut checksums = Sums::default();
+    let mut checksums = ChecksumList::default();
     let manifest_json = manifest.to_json();
     checksums.add(
         MANIFEST,
@@ -52,7 +54,7 @@ fn write_file(
     bytes: u64,
     on_chunk: &mut dyn FnMut(u64) -> io::Result<()>,
 ) -> Result<Checksum, BackupError> {
-    let mut hasher = Summing::default();
+    let mut hasher = ChecksumHasher::default();
     let written = copy(path, contents.take(bytes), &mut hasher, on_chunk);
     match written {
         Ok(written) if written == bytes => Ok(hasher.finish()),
@@ -67,7 +69,7 @@ fn write_file(
 fn copy(
     path: &Path,
     mut from: impl Read,
-    hasher: &mut Summing,
+    hasher: &mut ChecksumHasher,
     on_chunk: &mut dyn FnMut(u64) -> io::Result<()>,
 ) -> io::Result<u64> {
     let mut to = File::create_new(path)?;

@@ -2,7 +2,7 @@
 
 use kvstore_client::AppendOptions;
 use kvstore_types::{
-    CollectionKind, Expiry, Key, Timestamp, Ttl, json_fault,
+    CollectionKind, Expiry, Key, Timestamp, Ttl, json_error,
     limits::{ELEMENTS_MAX, TTL_SECONDS_MAX},
 };
 use serde::de::IgnoredAny;
@@ -32,7 +32,7 @@ pub(super) fn is_append_line(line: &[u8]) -> bool {
 /// Parses a line, and converts its expiry time to a TTL relative to `now`.
 pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendRequest, String> {
     let AppendLine::<Box<RawValue>> { key, append, expires_at } = serde_json::from_slice(line)
-        .map_err(|error| format!("it is not a valid append line: {}", json_fault(&error)))?;
+        .map_err(|error| format!("it is not a valid append line: {}", json_error(&error)))?;
     let key = Key::new(&key).map_err(|error| error.to_string())?;
     let count = serde_json::from_str::<Vec<IgnoredAny>>(append.elements.get())
         .map_err(|_| "elements must be an array")?

@@ -3,7 +3,7 @@
 
 use std::io::{self, BufRead};
 
-use kvstore_types::json_fault;
+use kvstore_types::json_error;
 use serde_json::value::RawValue;
 
 use super::array::{ArrayScanner, ScanResult};
@@ -176,6 +176,6 @@ fn describe(value: &str, error: &serde_json::Error, columns_before: usize) -> St
     json::non_finite_number(value, error, place).unwrap_or_else(|| {
         let line = value.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
         let before = line.as_bytes().get(..error.column().saturating_sub(1)).unwrap_or_default();
-        format!("{} at {}", json_fault(error), place(&String::from_utf8_lossy(before)))
+        format!("{} at {}", json_error(error), place(&String::from_utf8_lossy(before)))
     })
 }

@@ -1,7 +1,7 @@
 //! Tests for how `evaluate` handles patches.
 
 use super::*;
-use crate::{Condition, Edit, Expiry, IdempotencyKey, Key, MediaType, Patch, Ttl, Unfit};
+use crate::{Condition, Edit, Expiry, IdempotencyKey, Key, MediaType, Patch, PatchError, Ttl};
 
 const REVISION: Revision = Revision(50);
 const STAMP: Timestamp = Timestamp::from_micros(1_000_000_000);
@@ -60,19 +60,19 @@ fn patch_applies_to_stored_value_or_reports_reason() {
         (Edit::Increment(2), None, Ok("2")),
         (Edit::Increment(2), Some(json(" 40 ")), Ok("42")),
         (Edit::Increment(-2), Some(json("1")), Ok("-1")),
-        (Edit::Increment(1), Some(json("9223372036854775807")), Err(Unfit::SumTooLarge)),
-        (Edit::Increment(1), Some(json("1.0")), Err(Unfit::NotInteger)),
-        (Edit::Increment(1), Some(text.clone()), Err(Unfit::NotInteger)),
-        (Edit::Increment(1), Some("007".into()), Err(Unfit::NotInteger)),
-        (Edit::Increment(1), Some("+5".into()), Err(Unfit::NotInteger)),
-        (Edit::Increment(1), Some(json(r#""5""#)), Err(Unfit::NotInteger)),
+        (Edit::Increment(1), Some(json("9223372036854775807")), Err(PatchError::SumTooLarge)),
+        (Edit::Increment(1), Some(json("1.0")), Err(PatchError::NotInteger)),
+        (Edit::Increment(1), Some(text.clone()), Err(PatchError::NotInteger)),
+        (Edit::Increment(1), Some("007".into()), Err(PatchError::NotInteger)),
+        (Edit::Increment(1), Some("+5".into()), Err(PatchError::NotInteger)),
+        (Edit::Increment(1), Some(json(r#""5""#)), Err(PatchError::NotInteger)),
         (Edit::Increment(-6), Some("5\n".into()), Ok("-1")),
         (Edit::Merge(r#"{"a":1}"#.into()), Some(json(r#"{"b":1.0}"#)), Ok(r#"{"b":1.0,"a":1}"#)),
-        (Edit::Merge(r#"{"a":1}"#.into()), Some(text.clone()), Err(Unfit::NotJson)),
-        (Edit::Merge(r#"{"a":1}"#.into()), None, Err(Unfit::Absent)),
-        (Edit::Merge(long), Some(json("{}")), Err(Unfit::TooLarge { bytes: 48 })),
+        (Edit::Merge(r#"{"a":1}"#.into()), Some(text.clone()), Err(PatchError::NotJson)),
+        (Edit::Merge(r#"{"a":1}"#.into()), None, Err(PatchError::Absent)),
+        (Edit::Merge(long), Some(json("{}")), Err(PatchError::TooLarge { bytes: 48 })),
         (Edit::Keep, Some(text), Ok("text")),
-        (Edit::Keep, None, Err(Unfit::Absent)),
+        (Edit::Keep, None, Err(PatchError::Absent)),
     ] {
         let case = format!("{edit:?} applied to {stored_value:?}");
         let batch = WriteBatch::one(patch("a", edit), None);
@@ -98,7 +98,7 @@ fn patch_applies_to_stored_value_or_reports_reason() {
             Err(reason) => {
                 assert_eq!(
                     evaluation.outcome,
-                    Outcome::Unfit(vec![UnfitItem { index: 0, reason }]),
+                    Outcome::PatchFailed(vec![FailedPatch { index: 0, reason }]),
                     "{case}"
                 );
                 assert!(evaluation.changes.is_empty() && evaluation.record.is_none(), "{case}");
@@ -117,10 +117,10 @@ fn inapplicable_patch_fails_batch_and_reports_its_index() {
     )
     .unwrap();
     let evaluation = evaluate_over(&batch, None, &Value::default());
-    let rejected_patches = [2, 3].map(|index| UnfitItem { index, reason: Unfit::Absent });
+    let rejected_patches = [2, 3].map(|index| FailedPatch { index, reason: PatchError::Absent });
     assert_eq!(
         (evaluation.outcome, evaluation.changes),
-        (Outcome::Unfit(rejected_patches.to_vec()), vec![])
+        (Outcome::PatchFailed(rejected_patches.to_vec()), vec![])
     );
 }
 

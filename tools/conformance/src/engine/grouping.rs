@@ -5,8 +5,8 @@ use std::sync::Arc;
 use kvstore_embedded::{ReadTier, WriteProposal};
 use kvstore_storage::EngineError;
 use kvstore_types::{
-    Edit, Expiry, Item, Kind, MediaType, Mutation, Outcome, Patch, Revision, Unfit, UnfitItem,
-    Value,
+    Edit, Expiry, FailedPatch, Item, Kind, MediaType, Mutation, Outcome, Patch, PatchError,
+    Revision, Value,
 };
 
 use super::harness::{EngineHarness, START, engine_cases, proposal};
@@ -96,7 +96,7 @@ fn patch_sees_earlier_writes_in_its_group(harness: EngineHarness) -> Result<(), 
             None,
         )
     };
-    let absent = Outcome::Unfit(vec![UnfitItem { index: 0, reason: Unfit::Absent }]);
+    let absent = Outcome::PatchFailed(vec![FailedPatch { index: 0, reason: PatchError::Absent }]);
     for round in 1..=3 {
         let group = vec![
             patch("count", Edit::Increment(1)),

@@ -24,9 +24,11 @@ pub(super) enum ClusterFault {
     LeaderPaused,
     NodePaused,
     /// Blocks the requests on one node's incoming peer connections.
-    NodeDeaf,
+    #[value(alias = "node-deaf")]
+    PeerRequestsBlocked,
     /// Blocks the replies on one node's incoming peer connections.
-    AnswersLost,
+    #[value(alias = "answers-lost")]
+    PeerRepliesBlocked,
     /// Makes one node refuse connections from its peers.
     LinksRefused,
     /// Closes the peer connections to the leader and lets the peers reconnect immediately.
@@ -52,7 +54,8 @@ pub(super) enum ClusterFault {
     /// Makes a log sync fail on one node. The node must exit and then restart successfully.
     LogSyncFails,
     /// Transfers leadership with `cluster lead`.
-    LeadMoved,
+    #[value(alias = "lead-moved")]
+    LeadershipTransferred,
     /// Runs `cluster add` and then `cluster remove`, possibly killing the leader during the change.
     NodeAdded,
     /// Runs `cluster remove` and then `cluster add`, possibly killing the leader during the change.
@@ -63,10 +66,12 @@ pub(super) enum ClusterFault {
     /// Restarts a node at a new URL and runs `cluster add`.
     NewAddress,
     /// Kills the sender or the receiver of a Raft snapshot during the transfer.
-    KilledDuringCopy,
+    #[value(alias = "killed-during-copy")]
+    KilledDuringSnapshot,
     /// Rolls a follower's data directory back to an older copy. The follower must not serve
     /// requests.
-    DirectoryPutBack,
+    #[value(alias = "directory-put-back")]
+    DirectoryRolledBack,
     /// Flips a byte in one node's log.
     LogByteFlipped,
     /// Flips a byte in the leader's SST files and adds a node. The new node must receive intact
@@ -76,23 +81,27 @@ pub(super) enum ClusterFault {
     MajorityLost,
     /// Rolls the data directories of all nodes but one back to older copies. The remaining node
     /// must raise the divergence alarm.
-    MajorityPutBack,
+    #[value(alias = "majority-put-back")]
+    MajorityRolledBack,
     /// Keeps a node down until the others have purged the log entries that it needs.
     LeftBehind,
     /// Pauses a node with an open event stream until the others have purged the log entries that it
     /// needs.
-    ListenerLeftBehind,
+    #[value(alias = "listener-left-behind")]
+    WatcherLeftBehind,
     /// Kills all nodes as soon as the leader has deleted a log file.
     KilledAfterPurge,
     /// Rolls a follower's storage engine back to a state older than the start of its log. The
     /// follower must fail to start.
-    TablesPutBack,
+    #[value(alias = "tables-put-back")]
+    EngineRolledBack,
     /// Keeps a follower's disk full. The leader must keep purging the log although that follower
     /// cannot catch up.
     FollowerStaysFull,
     /// Writes more data during a Raft snapshot transfer than the log normally retains. The receiver
     /// must catch up without a second snapshot.
-    SlowCopy,
+    #[value(alias = "slow-copy")]
+    SlowSnapshot,
     /// Stalls the leader's sync while clients write more data than fits in its memory.
     LeaderSyncStalled,
 }
@@ -102,8 +111,8 @@ impl ClusterFault {
     pub(super) const SECONDARY: [Self; 11] = [
         Self::LeaderPaused,
         Self::NodePaused,
-        Self::NodeDeaf,
-        Self::AnswersLost,
+        Self::PeerRequestsBlocked,
+        Self::PeerRepliesBlocked,
         Self::LinksRefused,
         Self::LinksCut,
         Self::LeaderIsolated,
@@ -122,7 +131,7 @@ impl ClusterFault {
     /// Returns whether the fault loses acknowledged writes by design. Such a fault runs before the
     /// round's load starts, so that it loses only the writes that it makes itself.
     pub(super) const fn needs_idle_cluster(self) -> bool {
-        matches!(self, Self::MajorityLost | Self::MajorityPutBack)
+        matches!(self, Self::MajorityLost | Self::MajorityRolledBack)
     }
 
     /// Returns whether the fault must run without a second fault, which could undo it or mask the
@@ -134,10 +143,10 @@ impl ClusterFault {
                 Self::PowerCut
                     | Self::WrongClock
                     | Self::LogSyncFails
-                    | Self::DirectoryPutBack
+                    | Self::DirectoryRolledBack
                     | Self::LogByteFlipped
-                    | Self::KilledDuringCopy
-                    | Self::SlowCopy
+                    | Self::KilledDuringSnapshot
+                    | Self::SlowSnapshot
                     // A second fault could force an election. With syncs this slow, the election
                     // would not finish within the election timeout.
                     | Self::AllDisksSlow

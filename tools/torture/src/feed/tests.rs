@@ -11,12 +11,12 @@ const PUT: JournalKeyChange = JournalKeyChange::Put { length: 20, ttl: None };
 
 /// Builds a journal together with the correct feed for it.
 #[derive(Default)]
-struct Run {
+struct FeedFixture {
     journal: Journal,
     transcript: Transcript,
 }
 
-impl Run {
+impl FeedFixture {
     /// Begins a request and adds its changes to the feed.
     fn begin(&mut self, keys: &[&str], change: JournalKeyChange, revision: u64) -> RequestHandle {
         let writes = keys.iter().map(|key| KeyWrite { key: (*key).into(), change }).collect();
@@ -66,8 +66,8 @@ impl Run {
 }
 
 /// Returns a run of sequential requests whose revisions increase per key, but not across keys.
-fn sequential() -> Run {
-    let mut run = Run::default();
+fn sequential() -> FeedFixture {
+    let mut run = FeedFixture::default();
     run.put(&["a"], 10);
     run.put(&["b"], 5);
     run.put(&["a", "c"], 11);
@@ -111,7 +111,7 @@ fn write_out_of_real_time_order_is_reported_as_reordered() {
 #[test]
 fn concurrent_writes_may_swap_only_if_their_keys_differ() {
     for (second_key, expected) in [("b", &[][..]), ("a", &[Reordered])] {
-        let mut run = Run::default();
+        let mut run = FeedFixture::default();
         let (first, second) = (run.begin(&["a"], PUT, 1), run.begin(&[second_key], PUT, 2));
         run.journal.applied(first, Some(1));
         run.journal.applied(second, Some(2));
@@ -127,7 +127,7 @@ fn batch_must_be_adjacent_in_one_page() {
     let mut run = sequential();
     run.transcript.page_starts = vec![0, 3];
     assert_eq!(run.check(|_| {}), [Split]);
-    let mut run = Run::default();
+    let mut run = FeedFixture::default();
     run.begin(&["a", "b"], PUT, 1);
     run.begin(&["c"], PUT, 2);
     assert_eq!(run.check(|changes| changes.swap(1, 2)), [Split]);
@@ -136,7 +136,7 @@ fn batch_must_be_adjacent_in_one_page() {
 #[test]
 fn write_without_a_response_may_be_absent_only_as_a_whole() {
     let unanswered = || {
-        let mut run = Run::default();
+        let mut run = FeedFixture::default();
         run.begin(&["a", "b"], PUT, 1);
         run.begin(&["b"], JournalKeyChange::Delete, 2);
         run
@@ -148,7 +148,7 @@ fn write_without_a_response_may_be_absent_only_as_a_whole() {
 
 #[test]
 fn replayed_retry_makes_a_write_required() {
-    let mut run = Run::default();
+    let mut run = FeedFixture::default();
     let first = run.begin(&["a"], PUT, 1);
     let writes = run.journal.op(first).unwrap().writes;
     run.journal.not_applied(run.journal.begin(Some(first.id), writes, None, None));
@@ -168,7 +168,7 @@ fn rejected_write_is_unexpected() {
 #[test]
 fn missed_expiration_is_found_by_the_next_version() {
     let expiring = || {
-        let mut run = Run::default();
+        let mut run = FeedFixture::default();
         let ttl = Some(crate::workload::SHORT_TTL);
         run.begin(&["a"], JournalKeyChange::Put { length: 20, ttl }, 1);
         run.receive("a", 1, ChangeKind::Expire);
@@ -183,7 +183,7 @@ fn missed_expiration_is_found_by_the_next_version() {
 #[test]
 fn gap_excuses_only_the_writes_that_may_be_in_it() {
     let with_gap = |missing: Option<&str>| {
-        let mut run = Run::default();
+        let mut run = FeedFixture::default();
         run.put(&["before"], 1);
         run.put(&["a"], 2);
         run.put(&["a"], 3);

@@ -35,7 +35,7 @@ fn entry_matches_the_wire_format() {
 fn serialized_fields_match_the_wire_type() {
     let mut full = Entry { media_type: MediaType::new("a/b").ok(), ..entry(vec![0xff]) };
     full.header.expires_at = Some(full.header.created_at);
-    let required = WireEntry::MEMBERS
+    let required = WireEntry::FIELDS
         .iter()
         .filter(|field| !field.is_optional)
         .map(|field| field.name)
@@ -47,7 +47,7 @@ fn serialized_fields_match_the_wire_type() {
             Err(format!("unknown field {name}"))
         })
         .unwrap();
-        assert_eq!(read.members().map(|(name, _)| name).collect::<Vec<_>>(), names);
+        assert_eq!(read.fields().map(|(name, _)| name).collect::<Vec<_>>(), names);
     }
 }
 

@@ -82,12 +82,12 @@ impl ClosedSegments {
 
     /// Selects segments for deletion, oldest first, and returns their paths. Only segments that end
     /// at or before record `number` are eligible. Enough of them are selected to free
-    /// `missing_bytes` and to bring the remaining eligible segments within the `retention` limits.
+    /// `shortfall_bytes` and to bring the remaining eligible segments within the `retention` limits.
     pub(super) fn purge(
         &mut self,
         number: u64,
         retention: &ChangeRetention,
-        missing_bytes: u64,
+        shortfall_bytes: u64,
     ) -> Vec<PathBuf> {
         let mut bytes: u64 = self
             .segments
@@ -96,7 +96,7 @@ impl ClosedSegments {
             .map(|segment| segment.bytes)
             .sum();
         let (bytes_max, mut purged) =
-            (retention.bytes.min(bytes.saturating_sub(missing_bytes)), Vec::new());
+            (retention.bytes.min(bytes.saturating_sub(shortfall_bytes)), Vec::new());
         while let Some(oldest) = self.segments.pop_front_if(|oldest| {
             let is_obsolete = bytes > bytes_max || oldest.closed_at.elapsed() > retention.age;
             oldest.last <= number && is_obsolete

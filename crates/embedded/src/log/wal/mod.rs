@@ -290,9 +290,9 @@ impl WriteAheadLog {
     }
 
     /// Deletes segments that contain only records up to `number`, unless they are retained for
-    /// watchers. Retained segments are also deleted as needed to free `missing_bytes`.
-    pub fn purge(&mut self, number: u64, retention: &ChangeRetention, missing_bytes: u64) {
-        self.preallocator.delete(self.closed.purge(number, retention, missing_bytes));
+    /// watchers. Retained segments are also deleted as needed to free `shortfall_bytes`.
+    pub fn purge(&mut self, number: u64, retention: &ChangeRetention, shortfall_bytes: u64) {
+        self.preallocator.delete(self.closed.purge(number, retention, shortfall_bytes));
         self.update_size_stats();
     }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use kvstore_types::{
-    backup::{BackupFormatError, FOLDER, MANIFEST, Manifest, SUMS, Summing, Sums},
+    backup::{BackupFormatError, ChecksumHasher, ChecksumList, FOLDER, MANIFEST, Manifest, SUMS},
     limits::{BACKUP_LIST_BYTES_MAX, BACKUP_PIECE_BYTES},
 };
 use tar::{Archive, Entries, Entry};
@@ -32,7 +32,7 @@ pub(super) fn unpack(
     // Do not parse extended headers, because their length is unbounded and backups never contain
     // them.
     let entries = archive.entries().map_err(interrupted)?.raw(true);
-    let mut unpacker = BackupUnpacker { entries, dir, sums: Sums::default() };
+    let mut unpacker = BackupUnpacker { entries, dir, sums: ChecksumList::default() };
     let manifest_bytes = unpacker.unpack_metadata_file(MANIFEST)?;
     let manifest = Manifest::parse(&manifest_bytes).map_err(|error| match error {
         BackupFormatError::Damaged(_) => corrupt(error.to_string()),
@@ -48,7 +48,7 @@ pub(super) fn unpack(
         unpacker.unpack_file(&file.path(), file.bytes, on_progress)?;
     }
     let received = unpacker.sums.clone();
-    let sent = Sums::parse(&unpacker.unpack_metadata_file(SUMS)?)
+    let sent = ChecksumList::parse(&unpacker.unpack_metadata_file(SUMS)?)
         .map_err(|error| corrupt(error.to_string()))?;
     for path in manifest.files.iter().map(|file| file.path()).chain([MANIFEST.to_owned()]) {
         if sent.get(&path).is_none() || sent.get(&path) != received.get(&path) {
@@ -66,7 +66,7 @@ pub(super) fn unpack(
 struct BackupUnpacker<'a, R: Read> {
     entries: Entries<'a, R>,
     dir: &'a Path,
-    sums: Sums,
+    sums: ChecksumList,
 }
 
 impl<'a, R: Read> BackupUnpacker<'a, R> {
@@ -99,7 +99,7 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
         let written = File::create_new(&target)
             .and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
         written.map_err(|error| write_error(&target, &error))?;
-        let mut hasher = Summing::default();
+        let mut hasher = ChecksumHasher::default();
         hasher.update(&bytes);
         self.sums.add(path, hasher.finish());
         Ok(bytes)
@@ -121,7 +121,7 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
         let target = self.dir.join(path);
         let failed = |error: io::Error| write_error(&target, &error);
         let mut file = File::create_new(&target).map_err(failed)?;
-        let mut hasher = Summing::default();
+        let mut hasher = ChecksumHasher::default();
         let mut buffer = vec![0; BACKUP_PIECE_BYTES];
         loop {
             let length = entry.read(&mut buffer).map_err(interrupted)?;

@@ -26,13 +26,13 @@ const WRITES_PER_PHASE: usize = 200;
 
 /// A thread that writes the keys `PREFIX0`, `PREFIX1` and so on, one at a time. It never retries,
 /// and panics if a write fails.
-struct Writer {
+struct BackgroundWriter {
     prefix: String,
     acknowledged: Arc<AtomicUsize>,
     thread: JoinHandle<()>,
 }
 
-impl Writer {
+impl BackgroundWriter {
     fn start(node: &ServerProcess, prefix: String, stop: Arc<AtomicBool>) -> Self {
         let acknowledged = Arc::new(AtomicUsize::new(0));
         let thread = thread::spawn({
@@ -55,7 +55,7 @@ impl Writer {
 }
 
 /// Calls `meanwhile` repeatedly until every writer has completed the writes of one phase.
-fn wait_for_writes(writers: &[Writer], mut meanwhile: impl FnMut()) {
+fn wait_for_writes(writers: &[BackgroundWriter], mut meanwhile: impl FnMut()) {
     let targets: Vec<_> =
         writers.iter().map(|writer| writer.acknowledged() + WRITES_PER_PHASE).collect();
     eventually("the writers make progress", || {
@@ -85,7 +85,9 @@ fn migration_fails_no_write_and_the_feed_has_the_writes_of_earlier_nodes() {
     let nodes = earlier_nodes.iter().cycle().take(WRITERS_PER_NODE * earlier_nodes.len());
     let writers: Vec<_> = nodes
         .enumerate()
-        .map(|(number, node)| Writer::start(node, format!("w{number}-"), Arc::clone(&stop)))
+        .map(|(number, node)| {
+            BackgroundWriter::start(node, format!("w{number}-"), Arc::clone(&stop))
+        })
         .collect();
     wait_for_writes(&writers, || {});
 
@@ -106,7 +108,7 @@ fn migration_fails_no_write_and_the_feed_has_the_writes_of_earlier_nodes() {
     wait_for_writes(&writers, || _ = read_page());
 
     stop.store(true, Ordering::SeqCst);
-    let totals = writers.into_iter().map(|Writer { prefix, acknowledged, thread }| {
+    let totals = writers.into_iter().map(|BackgroundWriter { prefix, acknowledged, thread }| {
         thread.join().expect("no write fails");
         (prefix, acknowledged.load(Ordering::SeqCst))
     });

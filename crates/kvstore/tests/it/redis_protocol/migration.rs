@@ -282,7 +282,7 @@ fn restricted_user_imports_the_keys_that_it_may_read() {
 
     source.wire.query("ACL SETUSER mover -select");
     let (_, stderr) = import(&server, &["--from-redis", &url, "--match", "app:*"], b"", 2);
-    assert!(stderr.contains("may not look into other databases"), "{stderr}");
+    assert!(stderr.contains("may not access other databases"), "{stderr}");
     source.wire.query("CONFIG SET requirepass other");
     let (_, stderr) = import(&server, &["--from-redis", &source.url()], b"", 2);
     assert!(stderr.contains("Redis requires a password"), "{stderr}");

@@ -11,7 +11,7 @@ use super::{
     segment::{Commit, CommitId, LoggedChange},
 };
 
-pub(super) struct PageBuilder<'a> {
+pub(super) struct FeedPageBuilder<'a> {
     query: &'a FeedQuery,
     budget_bytes: u64,
     changes: Vec<(CommitId, LoggedChange)>,
@@ -20,7 +20,7 @@ pub(super) struct PageBuilder<'a> {
     pub(super) next: FeedCursor,
 }
 
-impl<'a> PageBuilder<'a> {
+impl<'a> FeedPageBuilder<'a> {
     pub(super) fn new(query: &'a FeedQuery, budget: &Budget) -> Self {
         Self {
             query,

@@ -11,8 +11,8 @@ use tokio::{
 };
 
 use super::{
-    page::PageBuilder,
-    tail::{FeedTail, RecentSegment},
+    page::FeedPageBuilder,
+    tail::{RecentChanges, RecentSegment},
 };
 use crate::database::{
     background::BackgroundTask,
@@ -25,7 +25,7 @@ use crate::database::{
 
 pub(in crate::database) struct ChangeFeed {
     shared: Arc<PostgresState>,
-    pub(super) tail: Arc<FeedTail>,
+    pub(super) tail: Arc<RecentChanges>,
     task: BackgroundTask,
     /// Pages may use half of the memory for responses, so that stalled watchers leave memory for other
     /// requests.
@@ -43,7 +43,7 @@ struct PageRead {
 
 impl ChangeFeed {
     pub(in crate::database) fn start(shared: &Arc<PostgresState>) -> Self {
-        let tail = Arc::new(FeedTail::new());
+        let tail = Arc::new(RecentChanges::new());
         let task = BackgroundTask::spawn({
             let (tail, shared) = (Arc::clone(&tail), Arc::clone(shared));
             async move { tail.run(&shared).await }
@@ -128,7 +128,7 @@ impl ChangeFeed {
     fn select_from_memory<'a>(
         &self,
         query: &'a FeedQuery,
-    ) -> Result<Option<PageBuilder<'a>>, StoreError> {
+    ) -> Result<Option<FeedPageBuilder<'a>>, StoreError> {
         let segments: Vec<Arc<RecentSegment>> = {
             let segments = &self.tail.recent.borrow().segments;
             let started =
@@ -138,7 +138,7 @@ impl ChangeFeed {
             };
             segments.range(first..).cloned().collect()
         };
-        let mut page = PageBuilder::new(query, &self.budget);
+        let mut page = FeedPageBuilder::new(query, &self.budget);
         for recent in &segments {
             let Some(commits) = recent.segment.after(&page.next) else { return Ok(None) };
             if !recent.has_prefix(&query.prefix) {
@@ -154,12 +154,12 @@ impl ChangeFeed {
     async fn select_from_tables<'a>(
         &self,
         query: &'a FeedQuery,
-    ) -> Result<(PageBuilder<'a>, bool), StoreError> {
+    ) -> Result<(FeedPageBuilder<'a>, bool), StoreError> {
         let _permit = self.query_permit().await?;
         let until = query.after.record.saturating_add(FEED_STATEMENT_COMMITS_MAX);
         let headers = FeedQuery { projection: Projection::Header, ..query.clone() };
         let segment = self.shared.read_segment(&headers, until).await?;
-        let mut page = PageBuilder::new(query, &self.budget);
+        let mut page = FeedPageBuilder::new(query, &self.budget);
         page.add(segment.after(&query.after).ok_or(StoreError::Purged)?)?;
         Ok((page, segment.end().position == until))
     }

@@ -1,4 +1,4 @@
-//! Defines `FeedTail`, the task that finds the end of the change log for all readers of a node.
+//! Defines `RecentChanges`, the task that finds the end of the change log for all readers of a node.
 //!
 //! The task numbers new commits on request, and concurrent requests share one call. While readers
 //! are waiting for changes, it also polls the log and keeps the recent commits in memory, so that
@@ -73,12 +73,12 @@ pub(super) struct RecentCommits {
 
 /// The readers that are waiting for changes.
 #[derive(Default)]
-struct Followers {
+struct WaitingReaders {
     count: usize,
     last_left_at: Option<Instant>,
 }
 
-impl Followers {
+impl WaitingReaders {
     /// A watcher stops waiting while it sends a page, so polling continues for a short time after
     /// the last reader has left.
     fn needs_polling(&self) -> bool {
@@ -88,13 +88,13 @@ impl Followers {
 }
 
 /// Keeps the task polling until it is dropped.
-pub(super) struct FollowerGuard<'a>(&'a Mutex<Followers>);
+pub(super) struct WaitingReaderGuard<'a>(&'a Mutex<WaitingReaders>);
 
-impl Drop for FollowerGuard<'_> {
+impl Drop for WaitingReaderGuard<'_> {
     fn drop(&mut self) {
-        let mut followers = self.0.lock();
-        followers.count -= 1;
-        followers.last_left_at = Some(Instant::now());
+        let mut waiting_readers = self.0.lock();
+        waiting_readers.count -= 1;
+        waiting_readers.last_left_at = Some(Instant::now());
     }
 }
 
@@ -102,22 +102,22 @@ impl Drop for FollowerGuard<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CallNumber(u64);
 
-pub(super) struct FeedTail {
+pub(super) struct RecentChanges {
     started_calls: AtomicU64,
     last_call: watch::Sender<(CallNumber, Result<LogEnd, StoreError>)>,
     call_requested: Notify,
-    followers: Mutex<Followers>,
+    waiting_readers: Mutex<WaitingReaders>,
     /// Subscribers are notified whenever the end of the log moves or cursors become invalid.
     pub(super) recent: watch::Sender<RecentCommits>,
 }
 
-impl FeedTail {
+impl RecentChanges {
     pub(super) fn new() -> Self {
         Self {
             started_calls: AtomicU64::new(0),
             last_call: watch::Sender::new((CallNumber(0), Err(response_timeout_error()))),
             call_requested: Notify::new(),
-            followers: Mutex::default(),
+            waiting_readers: Mutex::default(),
             recent: watch::Sender::default(),
         }
     }
@@ -150,13 +150,13 @@ impl FeedTail {
         }
     }
 
-    pub(super) fn follow(&self) -> FollowerGuard<'_> {
-        let mut followers = self.followers.lock();
-        if !followers.needs_polling() {
+    pub(super) fn follow(&self) -> WaitingReaderGuard<'_> {
+        let mut waiting_readers = self.waiting_readers.lock();
+        if !waiting_readers.needs_polling() {
             self.call_requested.notify_one();
         }
-        followers.count += 1;
-        FollowerGuard(&self.followers)
+        waiting_readers.count += 1;
+        WaitingReaderGuard(&self.waiting_readers)
     }
 
     /// Ends all current and future waits.
@@ -176,7 +176,7 @@ impl FeedTail {
             let call = CallNumber(self.started_calls.fetch_add(1, Ordering::SeqCst) + 1);
             let result = shared.advance_log(extended_timeout).await;
             extended_timeout = next_timeout(extended_timeout, started_at.elapsed(), &result);
-            let is_polling = self.followers.lock().needs_polling();
+            let is_polling = self.waiting_readers.lock().needs_polling();
             match result {
                 Ok(end) if is_polling => {
                     if loaded != Some(end) {

@@ -8,10 +8,10 @@ use std::{sync::Arc, time::Duration};
 use kvstore_storage::{StoreError, metrics};
 use tokio_postgres::types::ToSql;
 
-use super::{reader::ChangeFeed, tail::FeedTail};
+use super::{reader::ChangeFeed, tail::RecentChanges};
 use crate::database::{
     background::PeriodicJob,
-    config::ChangeRetention,
+    config::FeedRetention,
     limits::{FEED_STATEMENT_COMMITS_MAX, FEED_TRIM_BYTES_MAX},
     pool::retried,
     pooling::TransactionKind,
@@ -24,8 +24,8 @@ const ROUNDS_PER_FULL_CHECK: u32 = 15;
 
 pub(in crate::database) struct FeedTrimmer {
     shared: Arc<PostgresState>,
-    tail: Arc<FeedTail>,
-    retention: ChangeRetention,
+    tail: Arc<RecentChanges>,
+    retention: FeedRetention,
     rounds: u32,
     /// The last position when the log was last trimmed.
     trimmed_end: u64,
@@ -38,7 +38,7 @@ impl FeedTrimmer {
     pub(in crate::database) fn new(
         shared: &Arc<PostgresState>,
         feed: &ChangeFeed,
-        retention: ChangeRetention,
+        retention: FeedRetention,
     ) -> Self {
         let (shared, tail) = (Arc::clone(shared), Arc::clone(&feed.tail));
         Self { shared, tail, retention, rounds: 0, trimmed_end: 0, first_kept: 0 }

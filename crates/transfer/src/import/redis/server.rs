@@ -350,7 +350,7 @@ impl RedisSource {
             batcher.report_missing(1, reason.to_owned())?;
         }
         if self.select_error.starts_with("NOPERM") {
-            let reason = "the Redis user may not look into other databases; allow it to use \
+            let reason = "the Redis user may not access other databases; allow it to use \
                           SELECT, or end the URL in /0 to import only database 0";
             batcher.report_missing(1, reason.to_owned())?;
         }

@@ -74,8 +74,8 @@ async fn inject_primary(
         ClusterFault::KilledAfterPurge => crashes::kill_after_purge(deployment, leader).await,
         ClusterFault::LeaderPaused
         | ClusterFault::NodePaused
-        | ClusterFault::NodeDeaf
-        | ClusterFault::AnswersLost
+        | ClusterFault::PeerRequestsBlocked
+        | ClusterFault::PeerRepliesBlocked
         | ClusterFault::LinksRefused
         | ClusterFault::LinksCut
         | ClusterFault::LeaderIsolated
@@ -99,7 +99,7 @@ async fn inject_primary(
         ClusterFault::LogSyncFails => disks::fail_sync(deployment, random_node).await,
         ClusterFault::LeaderSyncStalled => disks::stall_leader(deployment, leader).await,
         ClusterFault::LogByteFlipped => disks::corrupt_log(deployment, random_node, params).await,
-        ClusterFault::LeadMoved => {
+        ClusterFault::LeadershipTransferred => {
             members::transfer_leadership(deployment, follower, random_node).await
         }
         ClusterFault::NodeAdded => members::add_and_remove(deployment, random_node, params).await,
@@ -107,19 +107,21 @@ async fn inject_primary(
         ClusterFault::NodeReplaced => members::replace(deployment, random_node, params).await,
         ClusterFault::NewAddress => members::change_address(deployment, random_node).await,
         ClusterFault::LeftBehind => snapshots::leave_behind(deployment, random_node).await,
-        ClusterFault::ListenerLeftBehind => {
+        ClusterFault::WatcherLeftBehind => {
             snapshots::leave_watcher_behind(deployment, follower).await
         }
-        ClusterFault::KilledDuringCopy => snapshots::kill_during_snapshot(deployment, params).await,
-        ClusterFault::SlowCopy => snapshots::write_during_snapshot(deployment, params).await,
+        ClusterFault::KilledDuringSnapshot => {
+            snapshots::kill_during_snapshot(deployment, params).await
+        }
+        ClusterFault::SlowSnapshot => snapshots::write_during_snapshot(deployment, params).await,
         ClusterFault::TableByteFlipped => {
             snapshots::snapshot_from_corrupt_leader(deployment, params).await
         }
-        ClusterFault::DirectoryPutBack => {
+        ClusterFault::DirectoryRolledBack => {
             rollbacks::roll_back_directory(deployment, follower).await
         }
-        ClusterFault::TablesPutBack => rollbacks::roll_back_database(deployment, follower).await,
-        ClusterFault::MajorityPutBack => {
+        ClusterFault::EngineRolledBack => rollbacks::roll_back_database(deployment, follower).await,
+        ClusterFault::MajorityRolledBack => {
             rollbacks::roll_back_majority(deployment, random_node).await
         }
         ClusterFault::MajorityLost => rollbacks::recover(deployment, random_node).await,

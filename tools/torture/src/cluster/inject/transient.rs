@@ -83,12 +83,14 @@ impl FaultTargets {
                 tokio::time::sleep(params.duration).await;
                 random_node.clock.shift(0)?;
             }
-            ClusterFault::NodeDeaf | ClusterFault::AnswersLost | ClusterFault::LinksRefused => {
+            ClusterFault::PeerRequestsBlocked
+            | ClusterFault::PeerRepliesBlocked
+            | ClusterFault::LinksRefused => {
                 match params.fault {
-                    ClusterFault::NodeDeaf => {
+                    ClusterFault::PeerRequestsBlocked => {
                         random_node.proxy.set(TrafficDirection::ToServer, TrafficFlow::Hold)
                     }
-                    ClusterFault::AnswersLost => {
+                    ClusterFault::PeerRepliesBlocked => {
                         random_node.proxy.set(TrafficDirection::ToClient, TrafficFlow::Hold)
                     }
                     _ => random_node.proxy.refuse(),
