@@ -5,6 +5,10 @@
 //! or all behind it. It therefore follows their median, and one wrong clock has no effect. It jumps
 //! forward if a majority agrees on the time. Otherwise it runs 50% faster or slower until it
 //! converges. It never runs backwards.
+//!
+//! After a full outage, the first nodes to start may disagree on the time. The clock then starts
+//! from the earlier time. It may jump forward once a majority agrees, which shortens any TTLs that
+//! were set before the jump.
 
 #[cfg(test)]
 mod tests;

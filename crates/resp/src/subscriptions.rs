@@ -166,7 +166,8 @@ impl RespConnection<'_> {
     }
 
     /// Sends the messages that this node has committed so far, so that the next reply does not
-    /// overtake them.
+    /// overtake them. If the store is unreachable, this sends only the messages that are already
+    /// queued, so the reply can overtake the others.
     pub(crate) async fn deliver_committed(&mut self) -> io::Result<()> {
         let node = self.node;
         if self.subscriptions.is_some() {

@@ -80,7 +80,8 @@ fn load_error(path: &Path, reason: &dyn std::fmt::Display) -> String {
     format!("cannot load the certificates in {}: {reason}", path.display())
 }
 
-/// Loads the CA certificates that the operating system trusts.
+/// Loads the CA certificates that the operating system trusts, or those in `SSL_CERT_FILE` if that
+/// variable is set.
 ///
 /// # Errors
 /// Fails if there are none.

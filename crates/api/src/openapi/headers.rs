@@ -24,7 +24,7 @@ const HEADERS: [(&str, &str, &str); 19] = [
     ("Idempotency-Replayed", "`true` if this is a replay of the original response for the \
         idempotency key.", "true"),
     ("KV-Applied-Revision", "The latest revision that this node has applied. Sent with \
-        `consistency=stale`.", "42"),
+        `consistency=stale`, except on PostgreSQL, where revisions are ordered only per key.", "42"),
     ("KV-Key", "The percent-encoded key that the server received. If it differs from the key that \
         you sent, the path was rewritten in transit.", "fruit%2Fapple"),
     ("Location", "The path of the created resource.", "/kv-store/v1/kv/fruit%2Fapple/"),

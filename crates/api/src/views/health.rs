@@ -51,6 +51,7 @@ struct Cluster {
     healthy_nodes: u32,
     unhealthy_nodes: u32,
     required_for_quorum: u32,
+    /// Whether enough nodes are available. With PostgreSQL, one healthy node is enough.
     has_quorum: bool,
     can_accept_writes: bool,
     /// Whether the other nodes continue to serve requests if one node fails.

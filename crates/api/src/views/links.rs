@@ -49,6 +49,9 @@ struct Link {
 /// The URL allows only GET and HEAD requests for the given path and query. It has the permissions
 /// of the token that created it, and it stops working when that token expires or is revoked. Its
 /// responses include a file name in `Content-Disposition`, and any site may embed them.
+///
+/// A server without a token returns an unsigned path. Other sites can embed it only with
+/// `<img crossorigin>` and an origin that is listed in `--cors-origins`.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/links/",

@@ -5,6 +5,14 @@
 //! In that mode, any statement that may wait for row locks runs in a transaction that sets the
 //! timeouts (`DatabaseConnection::with_timeouts`). A plain read needs no transaction, because only
 //! a schema change can block it, and it is canceled when its caller stops waiting.
+//!
+//! Transaction mode costs a new plan for every statement, and one more round trip for a single
+//! write. Nodes in both modes can share a database. PgBouncer needs neither
+//! `max_prepared_statements` nor `ignore_startup_parameters`.
+//!
+//! If a node uses session mode behind a transaction pooler, its prepared statements fail. However,
+//! PgBouncer can track prepared statements since version 1.21, and does so by default since 1.24.
+//! Requests then succeed, but the node's session settings leak to other clients.
 
 use std::{fmt, str::FromStr, sync::LazyLock};
 

@@ -3,6 +3,8 @@
 //! The entry under a collection's key is its *head*. It holds the expiry, and its media type names
 //! the kind of collection. A small collection is stored *inline*, as JSON in its head. A large one
 //! is *paged*: its head names a counted B+tree whose *parts* are entries under a reserved prefix.
+//! A paged collection stays paged until it is empty.
+//!
 //! Commands use only point reads and commit one batch, so no store needs to know about collections.
 //! Storing one entry per element would write less data. However, each pop from a queue would then
 //! scan over the tombstones of earlier pops, and finding an element by rank would take linear time.

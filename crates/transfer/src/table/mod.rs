@@ -1,9 +1,8 @@
 //! The CSV conventions that export and import share so that entries survive editing in a
 //! spreadsheet. They cover escapes, numbers and the cells of document fields.
 //!
-//! The conventions are described in `docs/guides/import-export.md`. The data browser implements
-//! them too, and both implementations are tested against the cases in
-//! `crates/kvstore/tests/tables.json`.
+//! The submodules describe the conventions. The data browser implements them too, and both
+//! implementations are tested against the cases in `crates/kvstore/tests/tables.json`.
 
 pub(crate) mod csv_escape;
 pub(crate) mod field;

@@ -1,5 +1,6 @@
 //! Runs unmodified client libraries and frameworks from PyPI, npm and Debian against the server.
-//! Their tests and versions are in `tests/redis_programs/`.
+//! `tests/redis_programs/` contains their tests and the pinned PyPI and npm versions. The Ruby and
+//! PHP libraries are Debian 12's packages, such as Rails 6.1, Symfony 5.4 and Laravel 8.
 
 use std::{path::Path, process::Command};
 
