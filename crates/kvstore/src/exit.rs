@@ -11,8 +11,9 @@ pub(crate) enum Exit {
     /// problem.
     NotFoundOrUnhealthy = 1,
     /// The usage or settings are invalid, or the server or object storage rejected a request.
-    /// `restore` also uses this code if the requested point in time is missing or ambiguous, or if
-    /// `--if-new` finds a stale data directory.
+    /// `restore` also uses this code if the archive does not contain the requested time, or if you
+    /// must choose between timelines with `--history`. With `--if-new`, the code also means that
+    /// the data directory is older than the archive.
     Error = 2,
     /// A directory is in use, is not writable, is on a full disk, does not belong to kvstore, or
     /// was written by a newer version.

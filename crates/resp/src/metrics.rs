@@ -30,9 +30,9 @@ impl CommandMetrics {
         describe_histogram!(
             "kvstore_redis_run_duration_seconds",
             Unit::Seconds,
-            "Time to execute one Redis protocol command or one group of commands. The server \
-             groups consecutive reads or consecutive writes in a pipeline and records one sample \
-             per group. The `command` label is the name of the group's first command. \
+            "Time to execute one Redis protocol command or one group (run) of commands. The \
+             server groups consecutive reads or consecutive writes in a pipeline and records one \
+             sample per group. The `command` label is the name of the group's first command. \
              Blocking commands are not recorded."
         );
         Self(

@@ -188,9 +188,10 @@ pub fn describe_metrics() {
     describe_gauge!("kvstore_engine_background_errors", "Errors during flushes and compactions.");
     describe_gauge!(
         "kvstore_cache_state",
-        "State of the Redis cache. 0 (off): this node cannot use Redis. 1 (closed): this node \
-         can use Redis, but caching is suspended, for example because another node cannot reach \
-         Redis. 2 (on): the cache serves reads. In states 0 and 1, all reads go to PostgreSQL."
+        "State of the Redis cache. 0 (off): this node cannot use Redis. 1 (`closed` in the health \
+         response): this node can use Redis, but caching is suspended, for example because \
+         another node cannot reach Redis. 2 (on): the cache serves reads. In states 0 and 1, all \
+         reads go to PostgreSQL."
     );
     describe_counter!("kvstore_cache_hits_total", "Reads served from the Redis cache.");
     describe_counter!("kvstore_cache_misses_total", "Reads that missed the Redis cache.");

@@ -65,7 +65,7 @@ reasons! {
     /// Clients that are waiting for changes (watchers) already use half of `--max-connections`,
     /// which is their limit.
     ///
-    /// Share one watcher per process, or raise `--max-connections`.
+    /// Share one watcher per process, or raise `--max-connections` and `--memory-mb`.
     TooManyListeners    "too_many_listeners"   Overloaded  "too many clients are watching for \
         changes"
     /// The memory reserved for request bodies and for responses that clients have not read yet is
@@ -197,8 +197,8 @@ reasons! {
     /// Finish upgrading the cluster.
     LeaderOutdated      "leader_outdated"      Unavailable "the cluster leader must be upgraded \
         before it can handle this request"
-    /// A list, set, sorted set or stream cannot be created, because the leader has not yet seen
-    /// every cluster member running a version that supports them.
+    /// Lists, sets, sorted sets and streams cannot be created until the leader has confirmed that
+    /// every member's version supports these types.
     ///
     /// Finish upgrading the cluster, and start or remove the members that are down.
     UpgradeIncomplete   "upgrade_incomplete"   Unavailable "lists, sets, sorted sets and streams \

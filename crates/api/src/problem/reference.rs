@@ -31,8 +31,8 @@ pub(super) fn page() -> String {
          The `type` field is `{TYPE_PREFIX}` followed by one of these names. The `title` \
          field is the same for every error of a type, and the `detail` field explains the \
          specific error.\n\n\
-         | Type | Status | Title | Meaning |\n\
-         |---|---|---|---|\n\
+         | Type | Status | Meaning |\n\
+         |---|---|---|\n\
          {types}\n\
          ## Reason codes\n\n\
          {REASON_CODES}\n\n\
@@ -43,8 +43,8 @@ pub(super) fn page() -> String {
 }
 
 fn type_row(kind: ProblemKind) -> String {
-    let (status, name, title) = kind.definition();
-    format!("| `{name}` | {} | {title} | {} |\n", status.as_u16(), type_meaning(kind))
+    let (status, name, _) = kind.definition();
+    format!("| `{name}` | {} | {} |\n", status.as_u16(), type_meaning(kind))
 }
 
 /// Explains a problem type in one sentence. Titles cannot be reworded for this purpose, because

@@ -78,7 +78,8 @@ pub(super) struct RestoreCommand {
     #[arg(long, value_name = "TIME|REVISION")]
     at: Option<PointInTime>,
 
-    /// Archive history to restore, as shown by `kvstore archive status` [default: the latest]
+    /// Timeline (history) of the archive to restore, as shown by `kvstore archive status` [default:
+    /// the latest]
     #[arg(long, value_name = "ID")]
     history: Option<HistoryId>,
 

@@ -16,10 +16,10 @@ const COMMANDS_INTRODUCTION: &str = "# Commands\n\n\
 const RETRIES: &str = "Commands retry a request after a lost connection or status 429, 502, 503 \
     or 504, but only if it is a read, has an idempotency key, or was certainly not applied. The \
     delay doubles from 0.1 to 2 seconds, has jitter, and is added to any `Retry-After`. Commands \
-    do not retry after a certificate error, or if the server has never responded. `import` and \
-    `export` retry until `--retry-for` passes without a success, and `watch` retries indefinitely \
-    without repeating changes. `health` and the requests that `bench` measures are never \
-    retried.\n\n";
+    do not retry after a certificate error. Until a command has received its first response, it \
+    retries at most four times. `import` and `export` retry until `--retry-for` passes without a \
+    success, and `watch` retries indefinitely without repeating changes. `health` and the \
+    requests that `bench` measures are never retried.\n\n";
 
 const SETTINGS_INTRODUCTION: &str = "# Settings\n\n\
  Flags override environment variables, which override the settings file (`--config`), \

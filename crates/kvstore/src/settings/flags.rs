@@ -184,8 +184,8 @@ pub(crate) struct ServerSettings {
     /// Addresses of all cluster nodes, including this one
     ///
     /// A cluster has three or five nodes. Use comma-separated URLs or `host:port` pairs, or a JSON
-    /// array of `{"url": ...}` objects. With PostgreSQL, list the other nodes that the health
-    /// response should report on.
+    /// array of `{"url": ...}` objects. With PostgreSQL, this setting does not form a cluster. It
+    /// only lists the nodes that appear in the health response.
     #[arg(long, env = "REPLICA_NODES", value_name = "NODES", help_heading = CLUSTER)]
     pub(super) replica_nodes: Option<String>,
 
@@ -212,11 +212,9 @@ pub(crate) struct ServerSettings {
     /// The minimum is 64. You can also specify a unit, as in 512M or 2G. If the cgroup (container)
     /// has a memory limit below 1 GiB, the default is half of that limit.
     ///
-    /// RocksDB gets half of the budget, minus an allowance for process overhead. That allowance is
-    /// an eighth of the budget, but at most 64 MiB. One eighth of the budget is a cache for entries
-    /// that are read often or were just written, and another eighth stays spare. The last quarter
-    /// holds request bodies, queued writes and responses. Responses may use 75% of that quarter,
-    /// and watchers may use half of that 75%.
+    /// The budget is divided in fixed proportions. Of 512 MiB, RocksDB gets 192 MiB, requests and
+    /// responses get 128 MiB, and a cache of recently used entries gets 64 MiB. The rest is
+    /// headroom.
     #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
     #[arg(help_heading = LIMITS)]
     pub(crate) memory_mb: u64,
@@ -251,11 +249,11 @@ pub(crate) struct ServerSettings {
 
     /// Maximum number of open connections
     ///
-    /// The server also limits connections to 16 per MiB of `--memory-mb`, which is 8,192 by
-    /// default. When the limit is reached, a new connection replaces the one that has been idle
-    /// longest. If none has been idle for at least a second, it replaces the connection whose
-    /// client has stalled longest mid-request or mid-response. If all connections are busy, the new
-    /// one can use the health endpoints but gets 503 for everything else.
+    /// The server also allows at most 16 connections per MiB of `--memory-mb`, so the default
+    /// budget lowers the limit to 8,192. When the limit is reached, a new connection replaces the
+    /// one that has been idle longest. If none has been idle for at least a second, it replaces the
+    /// connection whose client has stalled longest mid-request or mid-response. If all connections
+    /// are busy, the new one can use the health endpoints but gets 503 for everything else.
     #[arg(long, env = "KVSTORE_MAX_CONNECTIONS", value_name = "N", default_value_t = limits::CONNECTIONS_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) max_connections: usize,
@@ -277,10 +275,10 @@ pub(crate) struct ServerSettings {
     /// A cluster leader retains extra log for a lagging follower that still accepts entries at
     /// least every 5 seconds, and for a node that is catching up from a Raft snapshot. For a
     /// lagging follower, this extra log is limited to the size of the stored data or 128 MiB,
-    /// whichever is larger. After a snapshot, the limit is the size of the data or 1 GiB, whichever
-    /// is larger. The extra log also uses at most half of the free disk space in excess of
-    /// `--free-space-floor-mb`. When free space falls to within 80 MiB of that threshold, a cluster
-    /// node keeps only the log files that it needs to restart.
+    /// whichever is larger. For a node that is catching up from a snapshot, the limit is the size
+    /// of the data or 1 GiB, whichever is larger. The extra log also uses at most half of the free
+    /// disk space in excess of `--free-space-floor-mb`. When free space falls to within 80 MiB of
+    /// that threshold, a cluster node keeps only the log files that it needs to restart.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_mb: u64,
@@ -329,7 +327,8 @@ pub(crate) struct ServerSettings {
     /// is waiting. After startup or a leader change, the lag can be longer, because the server
     /// first lists the location with one request per 1,000 objects. On a new leader, the lag in the
     /// health field `archive.behind_seconds` is an estimate until this listing finishes. If the
-    /// server has uploaded nothing for this long, it uploads the next write immediately.
+    /// last upload was more than `--archive-every` ago, the server uploads the next write
+    /// immediately.
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_every: Option<u64>,
 
@@ -366,7 +365,7 @@ pub(crate) struct ServerSettings {
     #[arg(long, help_heading = ACCESS)]
     pub(super) insecure_no_auth: bool,
 
-    /// Reject `FLUSHALL`, and `FLUSHDB` in database 0, on the Redis port
+    /// Reject the Redis commands that would flush database 0
     ///
     /// Database 0 contains the keys of the REST API, and most frameworks clear their cache with
     /// `FLUSHDB`. Use the same value on all nodes.
@@ -384,11 +383,11 @@ pub(crate) struct ServerSettings {
     /// Comma-separated origins whose web pages may call the API (CORS)
     ///
     /// A server without a token rejects writes from other origins with status 403. Each item in the
-    /// list is a pattern. If it includes a path or its scheme's default port, that part is ignored.
-    /// A pattern without a scheme, such as `localhost:5173`, matches `http` and `https`.
-    /// `https://*.example.com` matches exactly one DNS label, `http://localhost:*` matches any
-    /// port, and `*` matches any origin. The server ignores a pattern that cannot match anything,
-    /// and logs a warning.
+    /// list is a pattern. A path in a pattern is ignored, and so is a default port such as `:443`
+    /// for `https`. A pattern without a scheme, such as `localhost:5173`, matches `http` and
+    /// `https`. `https://*.example.com` matches exactly one DNS label, `http://localhost:*` matches
+    /// any port, and `*` matches any origin. The server ignores a pattern that cannot match
+    /// anything, and logs a warning.
     #[arg(long, env = "KVSTORE_CORS_ORIGINS", value_name = "ORIGINS", value_delimiter = ',', help_heading = ACCESS)]
     pub(crate) cors_origins: Vec<String>,
 

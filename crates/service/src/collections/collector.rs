@@ -40,13 +40,14 @@ impl Service {
     pub(super) async fn run_collector(&self) {
         describe_counter!(
             DELETED_PARTS,
-            "Entries that the garbage collector has deleted, because they held the elements of \
-             large collections that no longer exist."
+            "Internal entries that the garbage collector has removed. A large collection stores \
+             its elements in such entries (parts), which become garbage when the collection is \
+             deleted."
         );
         describe_gauge!(
             BACKLOG,
-            "Large collections that no longer exist and whose elements the garbage collector has \
-             yet to delete, as far as its current round has found them."
+            "Deleted large collections whose elements are waiting for garbage collection. The \
+             count includes only the collections that the garbage collector has found so far."
         );
         counter!(DELETED_PARTS).increment(0);
         gauge!(BACKLOG).set(0);

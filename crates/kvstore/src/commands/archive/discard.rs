@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Permanently delete an abandoned history from an archive
+/// Permanently delete a history (timeline) that you no longer need from an archive
 ///
 /// Writes that exist only in this history are lost, so restore it first if you may need them.
 /// Objects that other histories need are kept. Within a minute, a running server stops reporting

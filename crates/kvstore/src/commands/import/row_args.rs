@@ -8,7 +8,7 @@ use crate::client_args::transfer::DialectArgs;
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct RowArgs {
-    /// Store each row as a JSON object, using this column as the key
+    /// Store each CSV or JSON row as a JSON object, using this column or field as the key
     ///
     /// For JSON rows, specify a field name or a JSON pointer such as `/Item/pk/S`.
     #[arg(long, value_name = "COLUMN", conflicts_with_all = ["from_redis", "with_metadata"], help_heading = "Input options")]
