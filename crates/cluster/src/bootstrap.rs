@@ -94,8 +94,9 @@ pub(crate) fn catch_up(
 }
 
 /// Returns this node's URL from its stored membership. A failed `recover` can leave a single-node
-/// membership that lists this node under a different ID. Such a membership has no log ID, and its
-/// only node is used regardless of `id`.
+/// membership that lists this node under a different ID. That membership was not created by a log
+/// entry, so its `log_id` is `None`. Any such membership lists only this node, so its URL is
+/// returned even if `id` does not match.
 pub(crate) fn own_url(state: &StateMachine, id: u64) -> Option<String> {
     let members = state.membership();
     let own = members.nodes().find(|(member, _)| **member == id || members.log_id().is_none());

@@ -1,10 +1,12 @@
 //! Defines `ClusterClock`, which determines when keys expire in a cluster. Each node advances it
 //! with its monotonic clock and corrects it every time it has polled the other members.
 //!
-//! The clock is corrected only if the system clocks of a majority of the voters are all ahead of it
-//! or all behind it. It therefore follows their median, and one wrong clock has no effect. It jumps
-//! forward if a majority agrees on the time. Otherwise it runs 50% faster or slower until it
-//! converges. It never runs backwards.
+//! The voters' system clocks move the cluster clock only if a majority of them are all ahead of it
+//! or all behind it. The cluster clock therefore follows their median, and one wrong system clock
+//! has no effect. If the cluster clock is behind and a majority agrees on the time, it jumps
+//! forward. Otherwise it runs 50% faster or slower until it converges, and it never runs backwards.
+//! A node also advances its cluster clock to at least the leader's cluster clock and the timestamp
+//! of the last applied entry.
 //!
 //! After a full outage, the first nodes to start may disagree on the time. The clock then starts
 //! from the earlier time. It may jump forward once a majority agrees, which shortens any TTLs that
@@ -43,6 +45,7 @@ struct ClusterClockState {
 /// The clock readings that are available to a node, in microseconds since the epoch.
 pub(crate) struct ClockReadings {
     /// The earliest and the latest possible value of the system clock of each voter that responds.
+    /// The two values differ by the round-trip time of the poll.
     pub(crate) voters: Vec<(i64, i64)>,
     pub(crate) majority: usize,
     /// The leader's cluster clock, if another node is the leader.

@@ -29,8 +29,10 @@ use crate::{
     },
 };
 
+/// The request was not executed, for example because the recipient is not the leader.
 const DECLINED: u8 = 0;
 const HANDLED: u8 = 1;
+/// The service tier dropped the request or did not respond in time, so the outcome is unknown.
 const UNANSWERED: u8 = 2;
 
 /// How long the leader waits for its service tier to respond. A transaction may wait for 10 seconds

@@ -71,8 +71,8 @@ pub(crate) struct LocalMember<E: Replica> {
     pub(crate) changing_voters: tokio::sync::Mutex<()>,
     /// The last leader whose log was checked for a fork (`divergence.rs`).
     pub(crate) checked_leader: Mutex<Option<RaftVote>>,
-    /// Set while low disk space leaves too few responding voters to form a majority. Only deletes
-    /// are accepted then.
+    /// Set while some voters are low on disk space and the other responding voters do not form a
+    /// majority. Only deletes are accepted then.
     pub(crate) quorum_shortage: Mutex<Option<DiskShortage>>,
     /// The memory budget for in-flight data.
     pub(crate) budget: Budget,

@@ -209,7 +209,8 @@ impl<E: Replica> ClusterStore<E> {
 impl<E: Replica> LocalMember<E> {
     fn archive_role(&self) -> ArchiveRole {
         // A former leader whose disk has stalled only learns about its successor by polling the
-        // other members. Only a leader includes the cluster time in its status.
+        // other members. The successor is recognized by the cluster time in its reply, because only
+        // a leader sends that field.
         let has_successor = self.contacts.last_round().iter().any(|other| {
             other.node.cluster_time.is_some() && other.node.term >= self.log.raft_log.term()
         });
@@ -423,7 +424,8 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn failed(&self) -> String {
-        // The state machine owns the sender, so this wait only ends if there is a failure.
+        // The channel stays open because the state machine owns its sender. This wait therefore
+        // ends only if there is a failure.
         let mut failure = self.member.state.failure();
         failure
             .wait_for(Option::is_some)

@@ -42,8 +42,9 @@ pub(crate) struct NodeStatus {
     pub(crate) term: u64,
     /// The node's system clock.
     pub(crate) wall: Timestamp,
-    /// The revision and timestamp that the node's applied entries have reached. Nodes with message
-    /// version 2 compare them with their own.
+    /// The revision and timestamp that the node's applied entries have reached. This field is sent
+    /// only for the benefit of nodes with message version 2, which compare it with their own
+    /// position.
     pub(crate) position: Position,
     /// The last committed entry that the node has on disk, if known.
     pub(crate) durable: Option<LogId>,
@@ -158,7 +159,8 @@ impl NodeStatus {
                 .unwrap_or(StoreState::Unreachable),
             problem: take_text(body)?,
             eligibility: match body.take_u8()? {
-                // Message version 2 reports a slow disk as 20.
+                // A node with message version 2 sends 20 if its disk is slow. In this version, a
+                // slow disk does not affect eligibility.
                 0 | 20 => LeaderEligibility::Eligible,
                 1..=30 => LeaderEligibility::Impaired,
                 31..=60 => LeaderEligibility::CannotWrite,

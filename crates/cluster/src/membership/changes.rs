@@ -2,9 +2,12 @@
 //!
 //! A new node first receives the data as a learner, and becomes a voter once it has caught up. A
 //! replacement is added in the same change that removes the lost node, so the cluster never has an
-//! extra voter. A change takes two steps (joint consensus), and between them the cluster needs a
-//! majority of both the old and the new voters. A change therefore starts only if both majorities
-//! respond, and any leader completes an unfinished second step.
+//! extra voter.
+//!
+//! A change takes two steps (joint consensus), and between them the cluster needs a majority of
+//! both the old and the new voters. A change therefore starts only if both majorities respond. If a
+//! change is interrupted after its first step, the current leader completes it, even if another
+//! leader started it.
 
 use std::{collections::BTreeSet, time::Duration};
 

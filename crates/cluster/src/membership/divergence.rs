@@ -53,8 +53,8 @@ impl<E: Replica> LocalMember<E> {
         )))
     }
 
-    /// Rejects a candidate that lacks entries that it once had or that are committed on this node,
-    /// regardless of the candidate's last term.
+    /// Rejects a candidate if its log has lost entries or lacks entries that are committed on this
+    /// node. This applies even if the candidate's last entry has a later term.
     pub(crate) fn check_candidate(&self, request: &VoteRequest<Types>) -> Result<(), String> {
         let (end, committed) = (request.last_log_id, self.committed());
         let lacks_committed =
@@ -170,7 +170,7 @@ impl<E: Replica> LocalMember<E> {
         (flushed.leader_id == committed.leader_id).then(|| flushed.min(committed))
     }
 
-    /// Records the last durable committed entry that each member reports, and that of this node.
+    /// Records, for this node and each of `members`, the last committed entry that it has on disk.
     pub(crate) fn record_log_ends<'a>(&self, members: impl Iterator<Item = &'a NodeStatus>) {
         members
             .map(|node| (node.id, node.durable))

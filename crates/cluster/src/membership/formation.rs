@@ -82,8 +82,8 @@ impl<E: Replica> LocalMember<E> {
     async fn try_add_configured_nodes(&self) -> Result<(), String> {
         let mut all = self.discover_nodes().await?;
         all.remove(&self.id);
-        // Send one snapshot at a time. The second pass checks that the first node is still caught
-        // up after the last one has received its data.
+        // Send one snapshot at a time. The second pass checks that the earlier learners are still
+        // caught up after the last learner has received its data.
         for (id, node) in all.iter().chain(&all) {
             self.add_learner(*id, &node.addr).await?;
         }

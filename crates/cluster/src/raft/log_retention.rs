@@ -9,10 +9,10 @@
 //! | Snapshot recipient | After the snapshot | `ChangeRetention` plus the data size |
 //! | Archive (leader only) | Not yet archived | `EmbeddedConfig::archive_retention_bytes` |
 //!
-//! The limit for followers depends on the data size because sending a snapshot is cheaper beyond
-//! that point. Followers, snapshot recipients and the archive may use at most half of the disk
-//! space above the free-space threshold. Close to the threshold, only the entries needed for a
-//! restart are retained.
+//! The limit for followers depends on the data size because a snapshot is cheaper to send than a
+//! log that is larger than the data. Followers, snapshot recipients and the archive may use at most
+//! half of the disk space above the free-space threshold. Close to the threshold, only the entries
+//! needed for a restart are retained.
 
 use std::{
     sync::Arc,
@@ -41,7 +41,7 @@ const SNAPSHOT_BYTES_MIN: u64 = 1 << 30;
 /// The idle limit is longer after a snapshot, because purging the log would waste the whole
 /// transfer.
 const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(60);
-/// How long to wait for Raft to register a snapshot. After a timeout, the next round tries again.
+/// How long to wait for Raft to build a snapshot. After a timeout, the next round tries again.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The current inputs to the retention policy.
@@ -115,9 +115,9 @@ impl<E: Replica> LocalMember<E> {
         };
         let purgeable_end =
             log.oldest_files_while(|file| !inputs.retains(file)).map_or(0, |file| file.end);
-        // Raft only purges entries that a snapshot covers. Request the snapshot in advance, even if
-        // there is nothing to purge yet, because a full disk blocks the state machine, which then
-        // cannot register a snapshot.
+        // Raft only purges entries that a snapshot covers. Request a snapshot even if there is
+        // nothing to purge yet, so that one exists before the disk fills up. A full disk blocks the
+        // state machine, which then cannot build a snapshot.
         let end = purgeable_end.min(self.snapshot_until(inputs.persisted.max(purgeable_end)).await);
         if let Some(last) =
             end.checked_sub(1).filter(|last| log.purged().is_none_or(|purged| purged.index < *last))
@@ -153,9 +153,9 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    /// Makes Raft register a snapshot that covers the first `end` entries, and returns the number
-    /// of entries that its snapshot covers. Raft only purges entries that are in a snapshot.
-    /// Creating one costs nothing, because the snapshot is just the live state.
+    /// Makes Raft build a snapshot that covers the first `end` entries, and returns the number of
+    /// entries that its snapshot covers. Raft only purges entries that are in a snapshot. Creating
+    /// one costs nothing, because the snapshot is just the live state.
     async fn snapshot_until(&self, end: u64) -> u64 {
         let known = || self.raft.metrics().borrow_watched().snapshot.next_index();
         if known() < end && self.raft.trigger().snapshot().await.is_ok() {

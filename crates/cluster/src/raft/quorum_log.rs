@@ -161,8 +161,8 @@ impl CommitLog for QuorumLog {
 
     fn purge(&self, persisted: u64, _: &ChangeRetention, shortfall_bytes: u64) -> bool {
         // Nothing is deleted here, because `log_retention.rs` deletes the log files. Only report
-        // whether flushing the storage engine would let it delete more, which is the case if a
-        // closed file contains entries that are not in SST files yet.
+        // whether flushing the storage engine would make more files deletable, which is the case if
+        // a closed file contains entries that are not in SST files yet.
         shortfall_bytes > 0 && self.raft_log.has_closed_file_from(persisted)
     }
 

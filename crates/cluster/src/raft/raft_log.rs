@@ -1,9 +1,9 @@
 //! The Raft log of a cluster node, stored in the format of the write-ahead log (`log::wal` in
 //! `kvstore-embedded`).
 //!
-//! Everything that is appended during a sync is written as a single record with a single sync. At
-//! most one record is therefore unsynced at any time, and recovery works as it does on a single
-//! node.
+//! Updates that arrive while a sync is in progress are queued, and are then written together as the
+//! next record. At most one record is therefore unsynced at any time, and recovery works as it does
+//! on a single node.
 //!
 //! ```text
 //! headers  format (3), vote, commit index, then the updates
@@ -11,10 +11,10 @@
 //! values   the values of all entries, concatenated
 //! ```
 //!
-//! An update keeps the log up to its previous entry and then appends its entries. This one
-//! operation represents an append, a truncation, a vote (no entries) and resuming after a snapshot
-//! (the previous entry is beyond the end of the log). Every record contains the vote and the commit
-//! index, so deleting old files never loses them.
+//! Each update names a previous entry. It discards everything after that entry and then appends the
+//! new entries. This one operation represents an append, a truncation, a vote (no entries) and
+//! resuming after a snapshot (the previous entry is beyond the end of the log). Every record
+//! contains the vote and the commit index, so deleting old files never loses them.
 
 mod backlog;
 mod contents;
@@ -76,7 +76,8 @@ impl Drop for RaftLogGuard {
 }
 
 /// Checks that a log is intact and finds its end. A node that has lost an entry or its vote would
-/// violate Raft's safety guarantees, so unlike a standalone node, it must not start.
+/// violate Raft's safety guarantees, so it must not start. A standalone node can be told to accept
+/// such a loss, but a cluster node cannot.
 fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(WalRecovery, AppliedPosition)> {
     let recovery = WalRecovery::read_all(dir, identity)?;
     let corrupt = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);

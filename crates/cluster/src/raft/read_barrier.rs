@@ -3,7 +3,7 @@
 //!
 //! The leader reports that commit position (the read index) once a majority has confirmed its
 //! leadership. Waiting reads are batched: one read index request is in flight at a time, and reads
-//! that arrive during it share the next request. The leader never relies on a lease, because the
+//! that arrive during it share the next request. Reads never rely on a leader lease, because the
 //! clock of a suspended machine stops and its lease would not expire.
 
 use std::sync::{Arc, atomic::Ordering};
@@ -112,8 +112,8 @@ impl<E: Replica> LocalMember<E> {
         self.commit_current_time(&writer, &[]).await.map(|ticked| ticked.max(committed))
     }
 
-    /// Commits an entry that carries the current time and stores `meta`, without using a revision.
-    /// Returns the number of applied entries, or `None` if the commit failed.
+    /// Commits an entry that carries the current time and stores `meta`, without advancing the
+    /// revision. Returns the number of applied entries, or `None` if the commit failed.
     pub(crate) async fn commit_current_time(
         &self,
         writer: &EngineWriter<E>,

@@ -23,8 +23,8 @@ use super::{
 };
 use crate::snapshot::RaftSnapshot;
 
-/// How long an append request waits for a backlog to clear. It is then rejected, so that the leader
-/// does not have to retain its log for this node.
+/// How long an append request waits for a backlog to clear. The request is then rejected, because
+/// the leader cannot purge entries that an in-flight request may need.
 const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a snapshot waits for pending log writes. This timeout is longer because a snapshot is
 /// expensive to resend.

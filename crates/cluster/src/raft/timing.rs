@@ -78,9 +78,9 @@ impl RaftTiming {
             // A follower whose log was rolled back must not crash the leader. Instead, the follower
             // detects the rollback and excludes itself from the cluster (see `divergence.rs`).
             allow_log_reversion: Some(true),
-            // Leader restore is disabled outside of mutation tests. With it, a restarted leader
-            // would continue in the same term, and could overwrite entries that a majority had
-            // synced but that it had lost itself.
+            // This option lets a restarted leader continue in the same term, and only mutation
+            // tests enable it. Such a leader may have lost entries that a majority has synced, and
+            // could then overwrite them.
             enable_leader_restore: Some(mutant::is_enabled("leads-on-after-a-restart")),
             ..Config::default()
         };

@@ -275,8 +275,9 @@ pub(crate) fn decode_write_reply<T: WireOutcome>(
     Ok((reply, applied))
 }
 
-/// Encodes an error as a tag, a number (the limit for `TooLarge`, otherwise 0), a message and, for
-/// a rejection, the reason code. A node that does not recognize the code falls back to the tag.
+/// Encodes an error as four fields: a tag for the kind of error, the limit for `TooLarge`
+/// (otherwise 0), a message, and the reason code of a rejection. A node that does not recognize the
+/// reason code can still tell from the tag whether the write may have been applied.
 fn put_error(out: &mut Vec<u8>, error: &StoreError) {
     let (tag, number, text, code) = match error {
         StoreError::Rejected(rejection) | StoreError::Unknown(rejection) => {

@@ -110,7 +110,7 @@ impl RaftNetworkV2<Types> for RaftClient {
                 .await
                 .map_err(|_| to_rpc_error(CallError::Lost))??
         } else {
-            // The connection detects a dead peer by its silence, so this call has no timeout.
+            // This call needs no timeout, because the connection closes if the peer goes silent.
             // However, Raft does not purge entries that an in-flight call may need, so the call
             // must be canceled if the leader stops retaining entries for this follower.
             tokio::select! {

@@ -6,7 +6,8 @@
 //!
 //! A reply has the same call number as its request. Calls from the accepting end have the top bit
 //! set. The accepting end makes calls only after the dialing end has offered to serve them, by
-//! sending a keepalive frame whose body is the purpose of the connection.
+//! sending a keepalive frame whose body is the connection's `ConnectionPurpose` (the kind of
+//! traffic that it carries).
 //!
 //! Both ends send keepalives. A connection that stays silent therefore indicates a suspended or
 //! failed node, while a large body on a slow network does not time out.

@@ -147,7 +147,8 @@ impl<E: Replica> LocalMember<E> {
     /// forever.
     ///
     /// Raft replies only after all pending entries have been synced. Without this shortcut, a slow
-    /// disk on a node that the quorum needs would make the leader lose its lease.
+    /// disk on a node that the quorum needs would let openraft's leader lease expire, and the
+    /// leader would then reject writes.
     ///
     /// The heartbeat must not be acknowledged if this node has already voted in a later term. The
     /// vote is therefore read in Raft's own task, after the heartbeat has arrived.

@@ -273,7 +273,7 @@ async fn wrong_clock_does_not_set_cluster_time_after_full_restart() {
         Item { key: Key::new("lease").expect("a key"), mutation, condition: None },
         None,
     ));
-    until("the lease is written", async || {
+    until("the entry with a TTL is written", async || {
         harness.node(wrong).write(Arc::clone(&lease)).await.is_ok()
     })
     .await;
@@ -298,7 +298,8 @@ pub(crate) struct ClusterFixture {
     clock: Arc<ManualClock>,
     cluster: AsyncMutex<Option<InProcessCluster>>,
     copies: AtomicUsize,
-    /// Clusters opened from copied directories. Their other nodes must be kept running.
+    /// Clusters opened from copied directories. The suite only gets a handle to the first node of
+    /// each, so this field keeps the remaining nodes running.
     others: AsyncMutex<Vec<InProcessCluster>>,
     dir: TempDir,
 }
@@ -368,8 +369,9 @@ impl Fixture for ClusterFixture {
         let copy =
             self.dir.path().join(format!("crash-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
         copy_dir(&self.root(), &copy)?;
-        // The directories are not copied atomically, so `LOG_ENDS` in a later copy may refer to
-        // entries that an earlier copy lacks.
+        // The directories are not copied atomically, so one node's `LOG_ENDS` may refer to entries
+        // that are missing from another node's copy. Delete these files, because that would look
+        // like a rollback.
         (0..NODES.len())
             .for_each(|node| drop(fs::remove_file(data_dir(&copy, node).join("LOG_ENDS"))));
         let cluster =

@@ -37,8 +37,9 @@ impl RaftLog {
         } else if contents.unsynced_bytes > UNSYNCED_BYTES_MAX {
             Some(BacklogCause::Unsynced)
         } else {
-            // Requiring unapplied entries to be in memory limits their total size. Otherwise, a
-            // node that is catching up would fill its disk with entries that it cannot delete yet.
+            // All unapplied entries must still be in the in-memory cache, which is bounded and
+            // therefore limits their total size. Without this limit, a node that is catching up
+            // would fill its disk with entries that it cannot delete yet.
             (unapplied >= UNAPPLIED_ENTRIES_MAX || unapplied > 0 && !contents.is_recent(applied))
                 .then_some(BacklogCause::Unapplied)
         }

@@ -268,7 +268,8 @@ impl LogContents {
         Some((from, self.locations.range(range.end..).next().map(|(_, location)| location.number)))
     }
 
-    /// Returns the closed files that are followed by more entries, oldest first.
+    /// Returns the closed files, oldest first. A file is omitted if no later file contains entries,
+    /// because its `end` is taken from the first entry in a later file.
     pub(super) fn files(&self) -> impl Iterator<Item = LogFile> {
         let all_bytes = self.open_bytes + self.closed.iter().map(|file| file.bytes).sum::<u64>();
         let (mut locations, mut bytes) = (self.locations.iter().peekable(), 0);

@@ -56,7 +56,7 @@ fn check_start(contents: &LogContents, range: &Range<u64>) -> io::Result<()> {
 }
 
 impl RaftLog {
-    /// Reads the entries of `range` that exist, from memory and from the files. Blocks if it has to
+    /// Reads the existing entries in `range` from memory and from the files. Blocks if it has to
     /// read the files.
     ///
     /// # Errors
@@ -116,7 +116,7 @@ impl RaftLog {
 }
 
 impl RaftLogReader<Types> for RaftLog {
-    /// Returns the entries of the range that exist. openraft only calls this during startup.
+    /// Returns the existing entries in `range`. openraft only calls this during startup.
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,

@@ -242,20 +242,21 @@ async fn read_before_log_start_does_not_return_later_entries() {
     assert!(log.read_chunk(4..10).is_err_and(|error| is_purged(&error)));
     assert!(
         log.entries_stream(4..10).await.try_collect::<Vec<_>>().await.is_err(),
-        "for the state machine"
+        "the state machine should get an error"
     );
     assert!(
         log.limited_get_log_entries(4, 10)
             .await
             .expect("no error, because an error would stop the node")
             .is_empty(),
-        "for a replication task"
+        "a replication task should get no entries"
     );
     assert_eq!(log.read_chunk(5..10).expect("readable").len(), 5);
 }
 
-/// Recovery must not assume that the log starts after the truncated entries, because that would
-/// leave a gap.
+/// The oldest remaining file starts at entry 6, but a later record in it truncates the log and
+/// rewrites it from entry 3. Recovery must not assume that the log starts at entry 6, because
+/// entries 3 to 5 would then be missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_keeps_entries_that_replace_truncated_start_of_oldest_file() {
     use openraft::storage::RaftLogStorage as _;

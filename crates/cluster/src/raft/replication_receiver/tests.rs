@@ -316,7 +316,7 @@ async fn applying_stops_at_entry_evaluated_on_different_state() {
     let node = TestFollower::start(dir.path()).await;
     let entries = [
         delete(1, 0, "first", 0),
-        delete(1, 1, "decided on another state", 0),
+        delete(1, 1, "evaluated on another state", 0),
         blank(1, 2),
         delete(1, 3, "last", 1),
     ];

@@ -32,8 +32,9 @@ impl FenceModel {
                 {
                     return None;
                 }
-                // The node must not agree twice in one epoch, because it has set markers in the
-                // instance that it agreed to first.
+                // A node agrees to reopen the fence with a specific Redis instance. It must not
+                // agree to a second instance in the same epoch, because its markers are in the
+                // first.
                 if node.agreed.is_some_and(|agreed| agreed.epoch >= agreement.epoch)
                     && self.flaw != FenceFlaw::AgreesTwiceInOneEpoch
                 {
@@ -44,8 +45,8 @@ impl FenceModel {
             }
             FenceAction::SendAgreement(index) => {
                 let node = &state.nodes[index];
-                // The first heartbeat to a new server may still carry the previous agreement. The
-                // next heartbeat withdraws it.
+                // The first heartbeat to a new database server may still carry the node's earlier
+                // agreement to reopen the fence. The next heartbeat withdraws that agreement.
                 let (agreed, is_new_server) =
                     (node.agreed, node.observed.server != state.fence.server);
                 state.rows[index] = agreed.map_or(FenceRow::Waiting, FenceRow::Agreed);

@@ -3,6 +3,10 @@
 //! model mirrors `redis_cache/fencing.rs`, `write_guard.rs`, `fence_keeper.rs` and the Lua scripts
 //! step by step, so update it whenever they change.
 //!
+//! The fence is a record in the backing store, and nodes may use the cache only while it is open.
+//! Read the module comment of `redis_cache` in `crates/postgres` first, because it describes the
+//! protocol and defines the terms epoch, lease, instance, marker and fill token.
+//!
 //! Each deliberate flaw omits one safeguard from the protocol. The checker must then find a stale
 //! read, which shows both that the safeguard is necessary and that the checker is effective.
 

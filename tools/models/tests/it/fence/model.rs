@@ -92,7 +92,7 @@ pub(super) enum FenceAction {
 }
 
 impl FenceModel {
-    /// Returns the data on which a script sent over this connection operates, or `None` if the
+    /// Returns the Redis data that a script can access through this connection, or `None` if the
     /// instance has changed.
     pub(super) fn script_target<'a>(
         &self,

@@ -10,8 +10,8 @@ pub(super) const WRITES: usize = 2;
 /// The first incarnation number of the second Redis process.
 pub(super) const SECOND_REDIS_INCARNATION: u8 = 100;
 
-/// Identifies a Redis instance by its incarnation, which changes whenever the Redis process
-/// restarts, and by an identifier that Redis stores with its data and loses when the data is lost.
+/// Identifies a Redis instance by two numbers. The first is its incarnation, which changes whenever
+/// the Redis process restarts. The second is stored in Redis, so it is lost together with the data.
 pub(super) type RedisInstanceId = (u8, u8);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -140,7 +140,7 @@ pub(super) enum ModelWriteState {
     /// The write has not started.
     None,
     /// The request to set the marker is in flight. If `wait_epoch` is set, the write then waits for
-    /// the leases from before that epoch.
+    /// the leases from before that epoch to expire.
     SettingMarker { node: u8, connection: RedisInstanceId, wait_epoch: Option<u8> },
     /// The marker may or may not be set, so the write needs the fence to be closed.
     Unprotected { node: u8, protected_by: Option<RedisInstanceId> },

@@ -11,7 +11,7 @@
 //! The model does not cover two cases:
 //!
 //! - A leader is deposed during a membership change.
-//! - The membership changes in a cluster that two nodes, A and B, bootstrapped concurrently.
+//! - Two nodes, A and B, bootstrap a cluster concurrently, and its membership is later changed.
 //!
 //! A concurrent bootstrap requires a disk to be lost and replaced within one discovery round. A and
 //! B then end up in one cluster and lose no writes. However, if A becomes the leader, B keeps the
