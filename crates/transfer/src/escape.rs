@@ -24,8 +24,10 @@ pub fn escape_json(json: &str) -> String {
 }
 
 /// Escapes a message that may contain untrusted text. Line breaks, tabs and existing backslash
-/// escapes are preserved. The binary bytes of a Redis key, field or element are shown as in
-/// [`show_binary`], even if that text was formatted with `Debug`.
+/// escapes are preserved.
+///
+/// Private-use characters that represent binary bytes are shown as in [`show_binary`]. This also
+/// applies if `Debug` formatting has already turned such a character into a `\u{...}` escape.
 pub fn escape_for_terminal(message: &str) -> String {
     let escaped =
         escape_except(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'));

@@ -31,8 +31,9 @@ pub(crate) const IMPORT_CELLS_MAX: usize = 16_384;
 pub(crate) const IMPORT_DECIMAL_PROBE_BYTES_MAX: u64 = 2 << 20;
 /// The maximum number of keys that are remembered to detect duplicates.
 pub(crate) const IMPORT_KEYS_COMPARED_MAX: usize = 3_000_000;
-/// The maximum size of a single object read from a pipe. It is spooled to a temporary file until it
-/// is complete.
+/// The maximum number of bytes that an import reads ahead in a pipe, for example to detect the
+/// format from the first JSON object. These bytes are spooled to a temporary file so that they can
+/// be read again.
 pub(crate) const IMPORT_SPOOL_BYTES_MAX: u64 = 16 << 30;
 /// The maximum number of document fields that get a column. A document with any other field is
 /// written to a single cell.

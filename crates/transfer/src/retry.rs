@@ -57,7 +57,7 @@ impl OutageTracker {
         }
     }
 
-    /// Sends a read until it succeeds or should not be retried.
+    /// Sends a read request, and retries it until it succeeds or [`Self::retry_delay`] gives up.
     pub(crate) async fn retry<T, F>(&self, read: impl Fn() -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,

@@ -21,7 +21,7 @@ use crate::load::RunDeadline;
 /// A sync that takes longer than this counts as a stall.
 const STALL_THRESHOLD: Duration = Duration::from_millis(5);
 /// The disk counts as stable if it spends at most this fraction of the time in stalls. The limit is
-/// well below 1%, at which stalls would determine p99.
+/// well below 1%, because stalls that took up 1% of the time would determine the p99 latency.
 const STALL_FRACTION_MAX: f64 = 0.001;
 const BLOCK_BYTES: usize = 4096;
 /// The file is small enough to fit in the page cache. It has more than one block so that no block

@@ -4,9 +4,9 @@
 //! type, the export starts that collection again.
 //!
 //! The lines of the abandoned attempt stay in the output, because a pipe cannot take them back. The
-//! export therefore writes a line that deletes the key after them. The `replace` flag of the next
-//! attempt is not enough, because an import skips the lines of that attempt if their expiry time
-//! has passed.
+//! export therefore follows them with a line that deletes the key. Relying on the `replace` flag of
+//! the next attempt would not be enough. An import skips expired lines, so if the new lines had
+//! expired, the elements from the abandoned attempt would remain.
 
 use std::sync::Arc;
 

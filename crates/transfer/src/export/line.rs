@@ -81,9 +81,11 @@ pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()
     Ok(())
 }
 
-/// Returns whether an NDJSON line is the entry of a collection whose elements are stored elsewhere.
+/// Returns whether an NDJSON line is the entry of a large collection. Such an entry does not
+/// contain the elements, because the server stores them in separate pages.
 pub(super) fn is_paged_collection(line: &[u8]) -> anyhow::Result<bool> {
-    // Searching is much faster than parsing, and it rules out all other entries.
+    // Only a line with one of kvstore's own media types can be a collection. Search for that text
+    // first, because searching is much faster than parsing.
     static MEDIA_TYPE_FIELD: LazyLock<Finder<'static>> =
         LazyLock::new(|| Finder::new(b"\"content_type\":\"application/vnd.kvstore."));
     if MEDIA_TYPE_FIELD.find(line).is_none() {

@@ -5,9 +5,9 @@
 //! to a file first goes to a partial file (`partial_file.rs`), and its progress is saved in a state
 //! file (`state.rs`), so that an interrupted export can be resumed.
 //!
-//! Large collections are written after all other entries (`collections.rs`). An import loads them
-//! with appends, and the server cannot restore entries with their metadata once it has applied an
-//! append.
+//! Large collections are written after all other entries (`collections.rs`). This order matters
+//! because an import loads large collections with append requests. After the first append, the
+//! server can no longer restore entries with their metadata.
 
 mod collections;
 mod columns;

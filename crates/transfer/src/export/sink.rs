@@ -93,7 +93,8 @@ pub(super) struct CollectionLines {
     pub(super) end: Option<bool>,
 }
 
-/// The changes to make to the checkpoint when the current collection is complete.
+/// The progress of the collection that is being written. It is applied to the checkpoint only when
+/// the collection is complete.
 #[derive(Default)]
 struct CollectionProgress {
     file_bytes: u64,

@@ -97,8 +97,8 @@ pub(super) struct Batcher {
     bytes_read: Box<dyn Fn() -> u64 + Send>,
 }
 
-/// The kind of the last line that was not blank. The lines around an invalid line are the only way
-/// to tell whether it is part of a collection, in which case it must not be skipped.
+/// The kind of the last line that was not blank. An invalid line must not be skipped if it is part
+/// of a collection, and only the neighboring lines can show whether that is the case.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PreviousLine {
     Append,
@@ -282,8 +282,8 @@ impl Batcher {
         self.on_invalid == OnInvalid::Skip
     }
 
-    /// Hashes bytes and advances the offset without storing them, for example for a line that is
-    /// too long to buffer.
+    /// Adds input bytes to the hash of the pending batch and advances the offset, without adding an
+    /// item. This is used, for example, for a line that is too long to buffer.
     pub(super) fn advance(&mut self, raw: &[u8]) {
         self.pending.hasher.update(raw);
         self.offset += raw.len() as u64;
@@ -375,7 +375,8 @@ impl Batcher {
     }
 
     /// Stops the import if an invalid line may belong to a collection. Skipping such a line could
-    /// leave a gap. If it is the first line, the others would be appended to the key's old value.
+    /// leave a gap in the collection. If the collection's first line were skipped, the remaining
+    /// lines would extend the key's old value instead of replacing it.
     fn check_collection_has_no_gap(&mut self, parsed: &ParsedLine<'_>) -> anyhow::Result<()> {
         let reason = match (parsed, self.previous_line) {
             (ParsedLine::Blank, _) => return Ok(()),

@@ -37,7 +37,8 @@ pub(super) enum SplitResult {
     Record,
     /// A final line without a line break.
     LastLine,
-    /// A record that exceeds the length limit. It has been consumed if invalid lines are skipped.
+    /// A record that exceeds the length limit. The splitter has read past this record, unless the
+    /// import stops at invalid lines.
     TooLong,
     /// The input ended inside an array.
     Truncated,

@@ -2,8 +2,8 @@
 //!
 //! Unless the separator is configured, it is taken from the first unambiguous number, such as
 //! `12,5`. A number such as `1.250` is ambiguous, because the point could also mark thousands. The
-//! import therefore first reads ahead to look for an unambiguous number, which is called the probe.
-//! An ambiguous number determines the separator only if the probe finds none.
+//! import therefore first reads ahead to look for an unambiguous number. This pass is called the
+//! probe. An ambiguous number determines the separator only if the probe finds no unambiguous one.
 
 use std::cell::{Cell, OnceCell};
 

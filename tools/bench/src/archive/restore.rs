@@ -143,8 +143,9 @@ async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -
     server.process.stop().await.map(drop)
 }
 
-/// Moves the log from `data_dir`, which contains the writes, into `old_copy`, which was copied
-/// before the writes. A server that starts on `old_copy` then replays all of the writes.
+/// Moves the write-ahead log from `data_dir` into `old_copy`. `old_copy` is a copy of the data
+/// directory from before [`write_after_snapshot`] ran, so a server that starts on it replays all of
+/// that function's writes.
 fn move_log(data_dir: &Path, old_copy: &Path) -> Result<()> {
     let log = PathBuf::from(DATABASE).join("wal");
     fs::remove_dir_all(old_copy.join(&log))?;

@@ -36,8 +36,8 @@ impl MemoryRecorder {
         self.peak_outside_rounds = self.sampler.take_peak();
     }
 
-    /// Starts the rounds of a new workload. The peak since the previous round is not attributed to
-    /// any round.
+    /// Starts the rounds of a new workload. Memory usage between the previous round and this call
+    /// counts toward `peak_outside_rounds`.
     pub(super) fn begin_workload(&mut self, load: &'static str) {
         self.peak_outside_rounds = self.peak_outside_rounds.max(self.sampler.take_peak());
         self.workload_peaks.push((load, Vec::new()));

@@ -1,7 +1,8 @@
 //! Measures random reads on a data set larger than memory.
 //!
-//! The first run uses the unthrottled disk, so a fast disk makes it CPU-bound. The second run
-//! limits the read IOPS. Its target applies to the requests per second divided by that limit.
+//! The first run uses the unthrottled disk, so it is CPU-bound if the disk is fast. The second run
+//! limits the read IOPS. The performance target applies to the second run's requests per second
+//! divided by the IOPS limit.
 
 use anyhow::Result;
 

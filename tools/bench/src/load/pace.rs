@@ -94,8 +94,8 @@ impl RunDeadline {
         nanos(at.saturating_duration_since(self.start)) >= self.end_nanos.load(Ordering::Relaxed)
     }
 
-    /// Extends the run so that it lasts twice as long as it had lasted at time `from`. Returns
-    /// `false` and changes nothing if [`RunDeadline::stop_now`] ended the run.
+    /// Extends the run to twice the time between its start and `from`. Returns `false` and changes
+    /// nothing if the run was already extended or if [`RunDeadline::stop_now`] ended it.
     pub(super) fn extend(&self, from: Instant) -> bool {
         let end = nanos(from.saturating_duration_since(self.start)).saturating_mul(2);
         self.end_nanos

@@ -20,7 +20,7 @@ const THREADS: &str = "2";
 const LOG_SAMPLING_RATE: &str = "0.1";
 /// The number of transactions per client in a smoke test.
 const SMOKE_TEST_TRANSACTIONS: &str = "10";
-/// Extra time that is added to the timeout for connecting and finishing.
+/// Extra time that the timeout allows for pgbench to connect and to finish.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(60);
 
 /// A pgbench script and its database.

@@ -37,8 +37,9 @@ enum HttpParserState {
     Trailer,
 }
 
-/// The result of one parser step, or `None` if more input is needed. It contains the number of
-/// bytes consumed and the next state, which is `None` at the end of the response.
+/// The result of one parser step, which is the number of bytes consumed and the next state. The
+/// next state is `None` at the end of the response. The whole result is `None` if more input is
+/// needed.
 type ParseStep = Option<(usize, Option<HttpParserState>)>;
 
 impl ResponseParser {

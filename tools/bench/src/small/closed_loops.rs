@@ -221,14 +221,20 @@ fn evaluate_targets(group: &str, report: &mut BenchReport) -> Result<()> {
         let ratio = report.ratio(load, ["kvstore", peer], *connections);
         let ratio =
             ratio.with_context(|| format!("{load} was not measured on both kvstore and {peer}"))?;
-        let more_ratios = more_ratios(load, peer, *connections, report);
-        report.evaluate(*target, ratio.median(), format!("{ratio}{more_ratios}"));
+        let note = redis_benchmark_note(load, peer, *connections, report);
+        report.evaluate(*target, ratio.median(), format!("{ratio}{note}"));
     }
     Ok(())
 }
 
-/// Formats additional ratios for the report.
-fn more_ratios(load: &str, peer: &str, connections: usize, report: &BenchReport) -> String {
+/// Formats kvstore's speedup over Redis as measured by redis-benchmark, for the details of a
+/// target. Returns an empty string if there is no such comparison.
+fn redis_benchmark_note(
+    load: &str,
+    peer: &str,
+    connections: usize,
+    report: &BenchReport,
+) -> String {
     let ratio_to =
         |other| report.ratio(load, ["kvstore", other], connections).map(|ratio| ratio.median());
     match (load, peer) {

@@ -26,8 +26,8 @@ use crate::{
 
 /// The metric that counts the bytes written by compaction.
 const COMPACTION_BYTES_METRIC: &str = "kvstore_engine_compaction_bytes_total";
-/// The metrics for running background work. The preloaded data is in SST files once no flush is
-/// running.
+/// The metric that counts the flushes in progress. When it reaches 0 after the preload, the
+/// preloaded data is in SST files.
 const RUNNING_FLUSHES_METRIC: &str = "kvstore_engine_running_flushes";
 const RUNNING_COMPACTIONS_METRIC: &str = "kvstore_engine_running_compactions";
 const GIB: f64 = (1_u64 << 30) as f64;
@@ -46,7 +46,8 @@ const PROBE_PAUSE: Duration = Duration::from_millis(10);
 
 /// The number of keys that the background stream writes in batches.
 const STREAM_KEYS: u64 = 150_000;
-/// The values are small enough to be stored in the same SST files as the measured PUTs.
+/// This is below the size at which values go to blob files, so the stream's values are stored in
+/// the same SST files as those of the measured PUTs.
 const STREAM_VALUE_BYTES: usize = 4_000;
 const STREAM_ITEMS: usize = 16;
 const STREAM_PER_SECOND: f64 = 128.0;

@@ -123,7 +123,7 @@ pub(super) struct CollectionCopy<'a, 'w> {
     pub(super) writer: &'a mut RedisWriter<'w>,
     pub(super) key: &'a RedisKey,
     pub(super) kind: CollectionKind,
-    /// Whether to ask if the fields of a hash have TTLs.
+    /// Whether to run HPTTL on the fields of a hash, to find out if any of them has a TTL.
     pub(super) checks_field_ttls: bool,
 }
 

@@ -73,8 +73,9 @@ pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<JsonDumpLayout> {
     let (mut wrappers, mut item_fields) = (0_u64, Vec::new());
     while let Some(name) = json.next_field().ok()? {
         let is_item_field = ["db", "key", "ttl", "type", "value", "size"].contains(&name.as_str());
-        // In a dump, any other field holds an object. Check this before reading the value, which
-        // could be a huge array with all the rows of another format.
+        // In a dump, a field that is not listed above must be a Redis key whose value is an object.
+        // Check this before reading the value, which could be a huge array with all the rows of
+        // another format.
         if !is_item_field && json.peek().ok()? != Some(b'{') {
             return None;
         }

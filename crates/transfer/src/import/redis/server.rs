@@ -217,8 +217,9 @@ impl RedisSource {
         Ok(others)
     }
 
-    /// Copies strings with one MGET. A cluster rejects that command for keys in different slots, so
-    /// every key without a value is added to `others`.
+    /// Copies strings with one MGET. Any key for which MGET returns no value is added to `others`,
+    /// so that `copy_others` tries it again. This applies to all of the keys if MGET fails, as it
+    /// does in a cluster when the keys are in different slots.
     fn fetch_strings(
         &mut self,
         keys: Vec<RedisKey>,
@@ -405,8 +406,8 @@ fn has_field(info: &str, field: &str) -> bool {
     info.lines().any(|line| line.trim() == field)
 }
 
-/// Returns whether Redis reports expiry times, which it does since version 7, and whether its clock
-/// agrees with the local one.
+/// Returns whether expiry times can be copied as they are. This requires PEXPIRETIME, which was
+/// added in Redis 7, and a Redis clock that agrees with the local one.
 fn has_expiry_times(connection: &mut RedisConnection) -> anyhow::Result<bool> {
     // Send PEXPIRETIME without a key. Only a server that supports the command replies with "wrong
     // number of arguments".

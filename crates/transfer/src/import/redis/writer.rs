@@ -293,7 +293,8 @@ impl RedisVisitor for RedisWriter<'_> {
             self.batcher.end_collection();
             Ok(())
         } else if collection.elements.is_empty() && last_id.is_none() {
-            // Only a stream can be empty, so the key was deleted while it was being read.
+            // Redis has no empty collections other than streams. This one has no elements, so its
+            // key must have been deleted while it was being read.
             self.push(ParsedLine::Blank)
         } else {
             self.push_inline(collection, last_id)

@@ -272,7 +272,8 @@ impl<'a> ColumnLayout<'a> {
                 json::string(&STANDARD.encode(&value))
             }
             Ok(document) => {
-                // A cell such as `1.250` is valid JSON even if the point marks thousands.
+                // A cell such as `1.250` is valid JSON even if the point marks thousands, so check
+                // the number against the file's decimal separator.
                 if exported.is_none() && is_number(document) {
                     self.numbers.parse(document).map_err(|reason| {
                         self.header.cell_error(self.value.unwrap_or_default(), &reason)

@@ -1,5 +1,5 @@
 //! Recognizes and reports the rows of a CSV file that do not contain data: titles, repeated headers
-//! and the line under a header.
+//! and the row of dashes that underlines a header.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::{
 /// The number of rows that were skipped for each reason, and the first few row numbers.
 pub(super) struct SkippedRows<'a> {
     header: &'a CsvHeader,
-    /// The column names in the form of [`comparable`].
+    /// The column names, normalized by [`comparable`].
     names: Vec<String>,
     reasons: BTreeMap<&'static str, (u64, Vec<String>)>,
 }

@@ -156,7 +156,7 @@ pub(super) async fn metric(server: &Kvstore, name: &str) -> Result<f64> {
 }
 
 /// Returns the number of cache hits and the total number of reads that could have been hits.
-pub(super) async fn hits(server: &Kvstore) -> Result<(f64, f64)> {
+pub(super) async fn cache_hits_and_reads(server: &Kvstore) -> Result<(f64, f64)> {
     let hits = metric(server, "kvstore_cache_hits_total").await?;
     let others = metric(server, "kvstore_cache_misses_total").await?
         + metric(server, "kvstore_cache_bypassed_total").await?;

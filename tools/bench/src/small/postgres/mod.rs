@@ -8,7 +8,7 @@ mod deployment;
 
 use anyhow::{Context, Result};
 
-use self::deployment::{BenchDeployment, hits, metric};
+use self::deployment::{BenchDeployment, cache_hits_and_reads, metric};
 use super::{bench::StandardBench, closed_loops::workload_spec};
 use crate::{
     load::{
@@ -117,9 +117,9 @@ async fn measure_cached(
         contenders_for_servers(CACHED_GET, get, &[(CACHED, deployment.cached.load_target())]);
     let redis = RedisBenchmark::new(deployment.redis.load_target(), RedisBenchmarkTest::RandomGet);
     contenders.push(Contender::new(REDIS_BENCHMARK, CACHED_GET, LoadRunner::Redis(redis)));
-    let before = hits(&deployment.cached).await?;
+    let before = cache_hits_and_reads(&deployment.cached).await?;
     run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
-    let after = hits(&deployment.cached).await?;
+    let after = cache_hits_and_reads(&deployment.cached).await?;
     let hit_rate = (after.0 - before.0) / (after.1 - before.1).max(1.0);
     // A smoke test only checks that there are some hits.
     if hit_rate < if bench.is_quick() { 0.01 } else { HIT_RATE_MIN } {

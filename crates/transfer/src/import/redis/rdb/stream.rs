@@ -63,7 +63,7 @@ fn read_node(
         for _ in 0..count {
             let pair = [names.as_mut().unwrap_or(&mut node).bytes()?, node.bytes()?];
             if flags & FLAG_DELETED == 0 {
-                // Count a minimum size for each string, because an empty one occupies far more
+                // Even an empty string counts toward the size limit, because it occupies far more
                 // bytes in memory than in the listpack.
                 size += pair.iter().map(|part| part.len().max(size_of_val(&pair))).sum::<usize>();
                 ensure!(
