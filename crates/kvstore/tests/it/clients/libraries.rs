@@ -83,7 +83,7 @@ fn javascript_client_test_suite_passes() {
     expect_exit(&run(command, b""), 0);
 }
 
-/// Repeats the tests whose names show that they use the change feed.
+/// Runs the client's change feed tests again, this time on PostgreSQL. They are selected by name.
 #[test]
 fn javascript_client_follows_the_change_feed_on_postgres() {
     let mut command = Command::new("node");
@@ -103,7 +103,7 @@ fn python_client_test_suite_passes() {
     expect_exit(&run(command, b""), 0);
 }
 
-/// Repeats the tests whose names show that they use the change feed.
+/// Runs the client's change feed tests again, this time on PostgreSQL. They are selected by name.
 #[test]
 fn python_client_follows_the_change_feed_on_postgres() {
     let mut command = Command::new(python_environment().join("bin/python"));

@@ -136,8 +136,8 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     server.stop();
 }
 
-/// Signs in to the open page of `examples/next-todos`, and checks that its list shows the changes
-/// of the page and of another client.
+/// Signs in to `examples/next-todos`, which the browser must already have loaded. Then checks that
+/// the list shows both the changes made in the browser and those made by another client.
 fn exercise_todo_board(browser: &Browser, server: &ServerProcess) {
     browser.wait(
         "hydration",

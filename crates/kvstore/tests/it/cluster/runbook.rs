@@ -20,7 +20,8 @@ use crate::support::{
 const MANUAL_PAGE: &str = include_str!("../../../../../docs/operations/cluster.md");
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// Returns the heading and the text of each procedure in a part of the page.
+/// Returns the heading and the text of each procedure (a `###` section) in `part`, which is all or
+/// part of [`MANUAL_PAGE`].
 fn procedures(part: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
     part.split("\n### ")
         .skip(1)

@@ -146,8 +146,8 @@ fn old_cluster_is_recoverable_from_one_node_or_a_backup() {
     }
 }
 
-/// A member that is down may still run an older version. Until that member has been seen, it must
-/// remain possible to downgrade the other members.
+/// A member that is down may still have an older version. Until the leader has learned that
+/// member's version, it must remain possible to downgrade the other members.
 #[test]
 fn old_cluster_enables_collections_only_when_all_members_have_been_seen() {
     let (set, dir) =

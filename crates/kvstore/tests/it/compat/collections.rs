@@ -66,8 +66,8 @@ pub(super) fn write_collections(server: &ServerProcess) {
             write(&format!("HSET {size}:hash f{number:04} {element}"));
         }
     }
-    // Check that the collections are paged. The listing shows a B+tree reference for only four of
-    // the five, because it shows a paged hash as a JSON object.
+    // Check that the collections are paged. The listing shows a B+tree reference for the list, the
+    // set, the sorted set and the stream. It shows the paged hash as a JSON object instead.
     let heads = server.http_get("/kv-store/v1/kv/?prefix=paged");
     assert_eq!(heads.matches("tree").count(), 4, "{heads}");
     assert_collections_intact(server);

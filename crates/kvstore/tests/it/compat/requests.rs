@@ -175,8 +175,8 @@ impl RecordedLine for RecordedExchange {
         let (recorded_status, current_status) =
             (self.status.unwrap_or_default(), current.status.unwrap_or_default());
         if recorded_status != current_status {
-            // A route or method that did not exist before may now reject the request for another
-            // reason.
+            // If the route or method did not exist when the request was recorded, a later version
+            // may have added it. Any status except a server error is then compatible.
             let was_unknown_route_or_method = recorded_status == 405
                 || self.answer.as_ref().and_then(RecordedBody::json).is_some_and(|json| {
                     json.get("type").is_some_and(|kind| kind == UNKNOWN_PATH_PROBLEM_TYPE)

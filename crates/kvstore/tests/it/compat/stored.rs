@@ -71,8 +71,8 @@ pub(super) fn open_embedded_store(
     open_embedded(&EmbeddedConfig::new(data_dir), clock).map_err(|error| error.to_string())
 }
 
-/// Asserts that a store contains exactly these entries, both before and after its idempotent writes
-/// are retried.
+/// Asserts that a store contains exactly the entries in the file `entries`, both before and after
+/// the writes in the data set's `repeats.ndjson` are retried.
 #[track_caller]
 fn assert_intact<O: Future<Output = Arc<dyn Store>>>(
     set: &str,
@@ -246,7 +246,8 @@ fn every_format_has_a_data_set() {
     )
     .expect("migrations");
     let newest = u32::try_from(migrations.count()).expect("a small number of migrations");
-    // Formats 3 and 5 belong to cluster nodes.
+    // Only cluster nodes write formats 3 and 5, so their data sets are named `cluster-N-*` instead
+    // of `format-N`.
     let formats = [1, 2, 4, DATA_FORMAT].map(|format| format!("format-{format}")).into_iter();
     let formats = formats.chain(["cluster-5-stopped".into(), format!("collections-{DATA_FORMAT}")]);
     let required =

@@ -70,8 +70,8 @@ fn example_app_supports_login_live_updates_and_picture_jobs(backend: Backend) {
         text(&server.client(&["get", "digest:picture:ada"], b"").stdout).starts_with(digest)
     });
 
-    // The guesses are sequential, because the limiter may reject too many concurrent ones when one
-    // of its intervals ends.
+    // Send the wrong passwords one at a time. If concurrent attempts straddle the end of one of the
+    // rate limiter's intervals, the limiter may allow fewer attempts than its limit.
     browser.run(
         "const guess = { method: 'POST', body: JSON.stringify({ name: 'ada', password: 'guess' }) };
          window.statuses = [];

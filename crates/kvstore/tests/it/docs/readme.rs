@@ -31,8 +31,8 @@ const SKIP_MARKER: &str = "<!-- not run: ";
 const DOCUMENTED_ADDRESS: &str = "127.0.0.1:8000";
 const SECOND_SERVER_MARKER: &str = "<!-- test: second server -->";
 const SECOND_URL: &str = "http://127.0.0.1:8001";
-/// Units of measurements that vary between runs. A number that is followed by one of these units is
-/// not compared.
+/// A number that is followed by one of these units is not compared, because it is a measurement
+/// that varies between runs.
 const UNITS: &[&str] = &["B", "KiB", "MiB", "GiB", "bytes", "files", "records", "s", "ms"];
 /// Size units, which are not compared because the same output can use different units in different
 /// runs.

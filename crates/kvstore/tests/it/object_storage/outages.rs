@@ -61,8 +61,8 @@ fn full_storage_blocks_no_writes_and_archive_catches_up_later() {
     assert_eq!(bucket.restored_keys(), ["a", "b", "c"]);
 }
 
-/// Only write requests change the bucket, so killing the server after each one covers every
-/// possible state.
+/// Kills the server after the first write request of a snapshot upload, then after the second, and
+/// so on. This covers every possible state of the bucket, because only write requests change it.
 #[test]
 fn snapshot_upload_is_atomic_if_the_server_is_killed() {
     let mut bucket = BucketFixture::new();

@@ -103,7 +103,7 @@ fn link_signed_by_one_node_streams_changes_from_another() {
 }
 
 #[test]
-fn feed_that_is_off_names_the_cause_and_invalidates_earlier_cursors() {
+fn disabled_feed_reports_the_cause_and_invalidates_earlier_cursors() {
     let database = TestDatabase::create();
     let server = database.start_node(&[]);
     let earlier = cursor(&changes(&server, ""));

@@ -67,7 +67,7 @@ fn wait_for_writes(writers: &[BackgroundWriter], mut meanwhile: impl FnMut()) {
 
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
-fn migration_fails_no_write_and_the_feed_has_the_writes_of_earlier_nodes() {
+fn writes_of_earlier_nodes_succeed_during_the_migration_and_appear_in_the_feed() {
     let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
         .expect("KVSTORE_TEST_EARLIER_BINARY is set to the path of the earlier binary");
     let start_earlier = |url: &str| {

@@ -33,7 +33,7 @@ pub(super) fn authenticate(server: &ServerProcess, token: &str) -> RespClient {
 }
 
 #[test]
-fn nothing_is_served_without_a_token_and_none_is_logged() {
+fn commands_require_a_token_and_tokens_are_never_logged() {
     let dir = TempDir::new().expect("a directory");
     let server = start_with_root_token(&dir);
     let mut wire = RespClient::connect(&server);

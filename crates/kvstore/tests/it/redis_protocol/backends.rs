@@ -58,7 +58,8 @@ fn nodes_share_keys(servers: &[ServerProcess]) {
     }
 }
 
-/// The rejections that a stalled node causes even if the leader stays the same.
+/// The reason codes of the rejections that a stalled node causes. They reveal a stall that does not
+/// lead to an election and therefore leaves the Raft term unchanged.
 const STALL_REASONS: [&str; 5] =
     ["no_leader", "no_majority", "leader_unreachable", "node_behind", "write_stalled"];
 

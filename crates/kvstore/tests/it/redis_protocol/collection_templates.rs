@@ -152,8 +152,8 @@ pub(super) fn choices(placeholder: &str) -> Option<(&'static str, &'static str)>
     })
 }
 
-/// Returns the script that a placeholder stands for. Its first two arguments are a command's name
-/// and a key.
+/// Returns the script that a placeholder stands for. The script's first two arguments are a
+/// command's name and a key.
 pub(super) fn script(placeholder: &str) -> Option<&'static str> {
     Some(match placeholder {
         "%append" => {

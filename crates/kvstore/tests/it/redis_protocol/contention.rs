@@ -27,7 +27,7 @@ fn scripts_with_undeclared_keys_do_not_starve() {
 /// HTTP clients keep overwriting the counter. The SETRANGE commands make the pipeline so slow that
 /// it nearly always conflicts with those HTTP writes.
 #[test]
-fn a_conflict_on_one_key_fails_no_command_of_a_pipeline() {
+fn pipelined_commands_all_succeed_despite_a_conflict_on_one_key() {
     let (server, _dir) = start(&[]);
     let (mut wire, pipeline) = (
         RespClient::connect(&server),

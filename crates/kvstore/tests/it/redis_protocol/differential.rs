@@ -195,7 +195,8 @@ fn random_commands_match_redis_in_resp3() {
     compare(port(&server), "3", CommandMix::Everything, 2, 50_000);
 }
 
-/// Compares `commands` commands on collections, half of them in each version of the protocol.
+/// Sends random collection commands to this server and to Redis, and compares the replies.
+/// `commands` is their total number. Half of them use RESP2 and half use RESP3.
 fn compare_collections(mix: CommandMix, first_seed: u64, commands: usize) {
     let has_small_pages = mix == CommandMix::CheckedCollections;
     let pages: &[&str] = if has_small_pages { &SMALL_PAGES } else { &[] };

@@ -213,7 +213,7 @@ impl CommandGenerator {
                 b"*", b"a*", b"?", b"[a-f]*", b"[^a]?", b"h\\*", b"*\xff*", b"\xc3*", b"h\xc3*",
                 b"u*r*1", b"[", b"[]", b"x",
             ],
-            // A hash with such a value is large enough that the server caches its parsed form
+            // A 600-byte value makes a hash large enough that the server caches the parsed hash
             // during a transaction.
             "%long" => &[&[b'l'; 600]],
             "%k" => {

@@ -73,7 +73,8 @@ fn messages_are_not_in_listings_exports_or_the_unfiltered_feed(backend: Backend)
     let (server, _storage) = backend.start(&LISTEN);
     let (mut wire, start) = (RespClient::connect(&server), cursor(&server));
     assert_eq!(wire.query("MSET a 1 z 2"), "+OK");
-    // A message exists for only one second, so publish new ones before each check.
+    // A published message is stored as an entry that expires after one second, so publish new
+    // messages before each check.
     let mut publish =
         || assert_eq!(wire.query("PUBLISH news 1; PUBLISH news 2; PUBLISH other 3"), ":0; :0; :0");
     for path in ["kv/", "kv/?limit=2", "kv/?delimiter=:", "kv/?preview=10"] {
@@ -131,7 +132,8 @@ fn the_data_browser_shows_keys_under_the_prefix_but_no_messages(backend: Backend
     assert_eq!(wire.query("SET pubsub:first 1"), "+OK");
     browser.open(&format!("{}/kv-store/admin/#p=pubsub:", server.url));
     wait_for(&browser, "first");
-    // A message would be visible for only a second, so the page records everything that it shows.
+    // A published message expires after one second, so it would appear only briefly. Make the page
+    // record everything that it shows.
     browser.run(
         "new MutationObserver(() => window.shown += \
          document.body.innerText).observe(document.body, { childList: true, subtree: true })",

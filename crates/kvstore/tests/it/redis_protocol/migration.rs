@@ -216,7 +216,7 @@ fn database_pattern_and_prefix_select_and_rename_keys() {
 }
 
 #[test]
-fn everything_that_is_not_copied_exactly_is_named() {
+fn import_reports_everything_that_it_cannot_copy_exactly() {
     let mut source = RealRedis::start();
     let long = "q".repeat(300);
     source.wire.query(&format!(
@@ -318,7 +318,8 @@ fn json_dumps_keep_databases_types_and_expiry_times() {
     let appended =
         br#"{"db":1,"key":"a","ttl":-1,"type":"string","value":"1"} {"key":"b","value":"2"}"#;
     assert_eq!(import(&server, &["-"], appended, 0).0, "2 entries stored\n");
-    // These objects are the values of an ordinary map.
+    // These inputs resemble Redis dumps but must be imported as ordinary maps of keys to JSON
+    // objects. The first has `--format map`, and the second has a type that Redis does not have.
     import(&server, &["-", "--format", "map"], map, 0);
     let mixed = br#"{"title":{"type":"string","value":"x"},"size":{"type":"int","value":3}}"#;
     import(&server, &["-"], mixed, 0);

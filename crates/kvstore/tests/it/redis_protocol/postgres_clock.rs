@@ -57,8 +57,8 @@ fn expiry_commands_follow_the_database_clock_on_a_node_that_is_ahead() {
     let replies = wire.query(&format!("SET dated v PXAT {soon}; PEXPIRETIME dated"));
     assert!(replies == format!("+OK; :{soon}") || now_ms() >= soon - TOLERANCE_MS, "{replies}");
 
-    // This TTL is shorter than the key's remaining TTL, so `GT` must reject it. A node that added
-    // it to its own clock would wrongly compute a later expiry time.
+    // The new TTL is shorter than the key's remaining TTL, so `GT` must reject it. If the node
+    // computed the new expiry time from its own clock, that time would wrongly be the later one.
     let shorter = expiry - now_ms() - 3_000;
     integer(&mut wire, &format!("PEXPIRE k {shorter} GT"));
     assert!(integer(&mut wire, "PEXPIRETIME k") >= expiry, "PEXPIRE GT shortened the lifetime");

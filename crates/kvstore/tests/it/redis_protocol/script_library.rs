@@ -1,5 +1,5 @@
-//! Tests the libraries of Lua scripts. `cmsgpack` and `bit` are compared with a real Redis. The
-//! other tests cover details that depend on the version or on the number format.
+//! Tests the Lua libraries that scripts can use. `cmsgpack` and `bit` are compared with a real
+//! Redis. The other tests cover details that depend on the version or on the number format.
 
 use kvstore_testkit::RedisServer;
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -114,8 +114,8 @@ fn cmsgpack_unpacks_like_redis() {
         inputs.push(input);
     }
     inputs.extend([b"\x81\xC0\x01".into(), b"\x81\xCA\x7F\xC0\x00\x00\x01".into()]);
-    // Redis reports an invalid table key without a position in the script. Use `pcall`, because
-    // kvstore then omits the position too.
+    // Redis's error for an invalid table key has no script position. kvstore's error has one unless
+    // `pcall` calls the function directly, so use `pcall` to make the two errors equal.
     let mut expressions: Vec<String> =
         inputs.iter().map(|input| format!("pcall(cmsgpack.unpack, {})", literal(input))).collect();
     let stream = literal(b"\x01\xC0\x92\x02\x03\xA1x");

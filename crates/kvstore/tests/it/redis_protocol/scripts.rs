@@ -153,7 +153,8 @@ fn script_errors_count_toward_the_reply_size_limit() {
     );
 }
 
-/// At some count between 3,000 and 10,000, the arguments fill the script's initial heap.
+/// The script's initial heap fills up somewhere between 3,000 and 10,000 arguments. The test steps
+/// through that range, because the script must work on both sides of that boundary.
 #[test]
 fn script_with_thousands_of_arguments_works_at_every_heap_size() {
     let (server, _dir) = start(&[]);

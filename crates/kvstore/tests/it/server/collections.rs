@@ -17,8 +17,8 @@ use crate::{
     support::running::{ServerProcess, expect_exit, text},
 };
 
-/// The keys directly before and after the reserved range. `HIGH` is the percent-encoded form of
-/// their first two characters.
+/// The keys directly before and after the key range that is reserved for parts. `HIGH` is the
+/// percent-encoded form of their first two characters.
 const BEFORE_PARTS: &str = "\u{10ffff}\u{10ffff}kv-part9";
 const AFTER_PARTS: &str = "\u{10ffff}\u{10ffff}kv-part;";
 const HIGH: &str = "%F4%8F%BF%BF%F4%8F%BF%BF";
@@ -211,8 +211,8 @@ fn paged_hash_can_be_patched() {
         assert_eq!(status(&response), "200", "{response}");
         assert_eq!(get(&server, "kv/hash/")["value"], object, "{line}");
 
-        // The retry must be recognized both directly after the patch and after the key has been
-        // replaced with a new paged hash.
+        // Repeat the request with the same idempotency key. The server must recognize the retry
+        // both directly after the patch and after the key has been replaced with a new paged hash.
         for is_paged in [false, true] {
             if is_paged {
                 object = create_hash(&server);
@@ -258,8 +258,10 @@ fn many_large_hashes_neither_block_the_feed_nor_exceed_the_limit_of_a_read() {
     server.stop();
 }
 
+/// A cursor into a small set would be a position. Removing a member between two requests would
+/// shift that position, and the reader would miss another member.
 #[test]
-fn small_set_is_one_page_so_that_a_removal_cannot_hide_a_member() {
+fn small_set_is_returned_in_one_response_regardless_of_the_limit() {
     let dir = TempDir::new().expect("a directory");
     let server = ServerProcess::start(&dir.path().join("data"), &[]);
     call(&server, "POST elements/set/", &json!({ "type": "set", "elements": ["a", "b", "c"] }));

@@ -57,6 +57,8 @@ fn startup_warns_about_a_budget_that_cannot_fit() {
     assert!(log.contains("512 MiB is too large for the cgroup limit of 256 MiB"), "{log}");
 }
 
+/// `6379` uses the host of the HTTP listener, whereas `:6379` means loopback. The second form
+/// causes a warning if the HTTP listener is not on loopback.
 #[test]
 fn bare_redis_port_uses_the_http_host_and_a_leading_colon_warns() {
     for (listen, redis, expected, warns) in [

@@ -100,8 +100,8 @@ fn curl_openssl_and_the_cli_connect_over_https() {
         r#"{"value": "in secret"}"#,
     ]);
     assert!(expect_exit(&put, 0).contains(r#""version":1"#));
-    // Send three requests on one connection. The second one is handled by hyper instead of the fast
-    // path.
+    // Send three requests on one connection. The server's HTTP fast path does not support the
+    // second request and passes it to hyper, so both code paths run over TLS.
     let raw = format!("{url}?raw=true");
     let page = expect_exit(&fixture.curl(&["-w", "%{num_connects};", &url, &raw, &url]), 0);
     assert_eq!(page.matches("in secret").count(), 3, "{page}");
@@ -131,7 +131,8 @@ fn curl_openssl_and_the_cli_connect_over_https() {
     expect_exit(&untrusting, 7);
     assert!(text(&untrusting.stderr).contains("--ca-file"), "{}", text(&untrusting.stderr));
 
-    // A container's health check identifies the server by its configured certificate.
+    // Inside a container, the health check trusts the server because the server presents the
+    // certificate in `KVSTORE_TLS_CERT`.
     let mut health_check = kvstore(&["health"]);
     health_check
         .env("KVSTORE_LISTEN", server.url.trim_start_matches("https://"))

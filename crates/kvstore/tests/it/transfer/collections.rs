@@ -133,7 +133,8 @@ fn store_long_list(server: &ServerProcess) {
 }
 
 /// Exports to a pipe and calls `change` after the first line of each attempt. The rest of the first
-/// page does not fit into the pipe, so the export cannot request the second page before that.
+/// page does not fit into the pipe, so the export cannot request the second page until `change` has
+/// returned.
 fn export_while(server: &ServerProcess, mut change: impl FnMut(u32)) -> (String, Output) {
     let mut command = kvstore(&["export", "--url", &server.url]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -179,8 +180,9 @@ fn list_that_changes_during_an_export_is_read_again() {
     import(export_while(&source, |_| drop(source.client(&["delete", "jobs"], b""))));
     expect_exit(&target.client(&["get", "jobs"], b""), 1);
 
-    // The export restarts the list because its TTL changes, and the import skips the second attempt
-    // as expired. The elements from the first attempt must not remain in the target.
+    // The export writes the list a second time because its TTL changes. The test backdates the
+    // expiry time of that second copy, so the import skips it as expired. The elements of the first
+    // copy must not remain in the target.
     store_long_list(&source);
     let expire = || drop(call(&source, "PATCH kv/jobs/", &json!({ "ttl": 86_400 })));
     let (lines, output) =
@@ -249,7 +251,8 @@ fn resumed_import_does_not_repeat_an_append() {
         let input: String = (0..count).map(line).chain(["invalid\n".into()]).collect();
         expect_exit(&server.client(&import, input.as_bytes()), 2);
     };
-    // Restoring an older state has the same effect as a crash before the state was saved.
+    // Put an older state file back, to simulate an import that crashed before it saved its
+    // progress.
     import_until(5);
     let older_state = std::fs::read(&state_file).expect("a state");
     import_until(15);

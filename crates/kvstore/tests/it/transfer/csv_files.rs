@@ -76,7 +76,8 @@ fn sorted(entries: &Value) -> Vec<Value> {
     entries
 }
 
-/// The real import reads a pipe and the dry run reads a file, so that both ways are covered.
+/// The real import reads a pipe and the dry run reads a file, so that both kinds of input are
+/// tested.
 #[test]
 fn each_case_imports_its_entries_or_reports_the_cause_like_its_dry_run() {
     let (server, dir) = server();

@@ -49,8 +49,8 @@ fn django_rows_are_imported_after_a_failed_delete() {
     assert_move_succeeds_after_failed_deletes(1);
 }
 
-/// Each failed request uses up a revision, so the store's revision sequence is already higher than
-/// every imported revision.
+/// Each failed delete uses up a revision. When the import starts, the store's revision sequence is
+/// therefore already higher than every imported revision.
 #[test]
 fn django_rows_are_imported_after_more_failed_deletes_than_their_revisions() {
     assert_move_succeeds_after_failed_deletes(HIGHEST_VERSION * 2);

@@ -29,9 +29,9 @@ fn put_with_ttl(server: &ServerProcess, key: &str, seconds: &str) -> String {
     entry.get("expires_at").and_then(Value::as_str).expect("an expiry").to_owned()
 }
 
-/// An entry that expires before the import is resumed must not be revived. The remaining TTLs in an
-/// already stored batch have also changed by then, but that batch must not be stored again, because
-/// other clients may have written to its keys.
+/// An entry that expires before the import is resumed must not be revived. A batch that was already
+/// stored is resent with shorter TTLs, so it no longer matches the original request. It still must
+/// not be stored again, because other clients may have written to its keys.
 #[test]
 fn entries_that_expire_before_resuming_are_not_revived() {
     let dir = TempDir::new().expect("a directory");

@@ -28,8 +28,8 @@ fn open(mut stream: TcpStream, request: &str) -> (BufReader<TcpStream>, String) 
 }
 
 fn wait_until_closed(reader: BufReader<TcpStream>) {
-    // An open event stream sends a few bytes at regular intervals, so the read timeout never fires
-    // and the wait needs its own deadline.
+    // If the server wrongly keeps an event stream open, it sends a few bytes at regular intervals.
+    // The socket's read timeout would then never fire, so this loop has its own deadline.
     let mut bytes = reader.bytes();
     let closed = kvstore_testkit::wait_until("the server closes the connection", DEADLINE, || {
         Ok(bytes.next().transpose()?.is_none())

@@ -29,7 +29,7 @@ fn parts_are_hidden_from_all_commands(backend: Backend) {
     let (server, _storage) = backend.start(&flags("60000"));
     let mut wire = RespClient::connect(&server);
     create_all(&mut wire, "");
-    // Keys on both sides of the reserved range remain ordinary keys.
+    // Keys just below and above the range that is reserved for parts remain ordinary keys.
     let (below, above) = ("\u{10ffff}\u{10ffff}a", "\u{10ffff}\u{10ffff}z");
     succeed(&mut wire, &format!("MSET {below} 1 {above} 1"));
     let keys = format!("[hash list set stream zset {below} {above}]");

@@ -24,8 +24,9 @@ fn new_waiter(server: &ServerProcess, observer: &mut RespClient, commands: &str)
     block(RespClient::connect(server), observer, commands)
 }
 
-/// Returns a blocked client that keeps the node watching the change feed. When a node starts to
-/// watch, it wakes the oldest client of every key, which would disturb some tests.
+/// Returns a client that stays blocked, so that the node keeps watching the change feed. A node
+/// starts to watch when a client blocks, and it then wakes the longest-waiting client on every key.
+/// That extra wake-up would disturb some tests.
 fn keep_watching(server: &ServerProcess, observer: &mut RespClient) -> RespClient {
     let waiter = new_waiter(server, observer, "BLPOP never 0");
     let mut probe = new_waiter(server, observer, "BLPOP probe 0");

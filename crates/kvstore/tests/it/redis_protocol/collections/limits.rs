@@ -40,7 +40,8 @@ fn remove_in_batches(wire: &mut RespClient, kind: &str, length: usize) {
     assert_eq!(wire.query(first).trim_matches(['[', ']']), element(removed));
 }
 
-/// With small pages, each element needs several entries, so the collections can be smaller.
+/// With small pages, each element takes several entries, so fewer elements are needed to exceed a
+/// transaction's limit on entries.
 #[test]
 fn range_removals_beyond_the_transaction_limit_continue_in_batches() {
     let (server, _dir) = start(&SMALL_PAGES);
@@ -55,7 +56,7 @@ fn range_removals_beyond_the_transaction_limit_continue_in_batches() {
 
 #[test]
 #[ignore = "takes a minute; run it with `make test-redis`"]
-fn long_run_keeps_the_last_elements_if_two_clients_trim_in_batches() {
+fn concurrent_batched_trims_keep_the_last_elements() {
     let (server, _dir) = start(&SMALL_PAGES);
     let mut wire = RespClient::connect(&server);
     for (kind, length, trim, count) in [
@@ -76,7 +77,7 @@ fn long_run_keeps_the_last_elements_if_two_clients_trim_in_batches() {
 
 #[test]
 #[ignore = "takes a minute; run it with `make test-redis`"]
-fn long_run_removes_half_a_million_members_with_one_command() {
+fn one_command_removes_half_a_million_members() {
     let (server, _dir) = start(&[]);
     remove_in_batches(&mut RespClient::connect(&server), "zset", 500_000 + PAGED_LENGTH);
 }

@@ -177,7 +177,8 @@ fn follower_runs_a_script_that_only_it_has_loaded(nodes: &[&ServerProcess]) {
             format!("+OK; +QUEUED; [:{}]", length + 1)
         );
     }
-    // `EVAL` also loads its script on the node that the client is connected to.
+    // The leader executes an `EVAL` that is sent to a follower, but the follower must cache the
+    // script too, so that `EVALSHA` then works there. `SCRIPT LOAD` only obtains the hash here.
     let sha = leader.query("SCRIPT LOAD return(redis.call('INCR',KEYS[1]))");
     assert_eq!(
         follower.query(&format!("EVAL return(redis.call('INCR',KEYS[1])) 1 n; EVALSHA {sha} 1 n")),

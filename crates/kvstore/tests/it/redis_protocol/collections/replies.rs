@@ -1,4 +1,5 @@
-//! Tests replies that random commands rarely reach, or that differ in the installed Redis 7.0.
+//! Tests replies that the differential tests do not cover, either because their random commands
+//! rarely produce them or because the installed Redis 7.0 replies differently from Redis 7.2.
 
 use std::{collections::BTreeSet, process::Command};
 
@@ -17,7 +18,8 @@ test_each_backend!(string_reads_reject_collections);
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// `GET` and `MGET` have fast paths for single commands, for pipelines and for cached entries.
+/// `GET` and `MGET` have separate fast paths for single commands, for pipelines and for cached
+/// entries. Each path must check the key's type.
 fn string_reads_reject_collections(backend: Backend) {
     let (server, storage) = backend.start(&flags("60000"));
     let mut wire = RespClient::connect(&server);

@@ -69,7 +69,8 @@ fn failed_script_keeps_the_other_changes_of_its_transaction() {
     }
 }
 
-/// Only a paged hash returns its fields on several pages of `HSCAN`.
+/// Returns whether a hash is stored as a paged collection. `HSCAN` returns any other hash in a
+/// single reply with the cursor 0, regardless of `COUNT`.
 fn is_paged(wire: &mut RespClient, key: &str) -> bool {
     !wire.query(&format!("HSCAN {key} 0 COUNT 1")).starts_with("[0 ")
 }

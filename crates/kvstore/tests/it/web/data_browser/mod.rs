@@ -98,8 +98,8 @@ fn keys(server: &ServerProcess) -> String {
     expect_exit(&server.client(&["list", "--keys-only"], b""), 0)
 }
 
-/// Folders must be listed first. The list loads 100 rows at a time, so in key order a folder could
-/// be hidden after many plain keys.
+/// Folders must be listed first. The list loads 100 rows at a time, so a folder that sorted after
+/// many plain keys would not appear until the user scrolled down.
 #[test]
 fn folders_are_listed_first_and_search_matches_substrings() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -81,7 +81,7 @@ fn selector_shows_one_database_and_is_kept_in_the_url(backend: Backend) {
     wire.query("SET hidden 1; SELECT 0; SET b 1");
     wait_for_rows(&browser, &["z", "db2x", "db16:x", "b", "a"]);
     wait_for_texts(&browser, "#total", &["5 keys"]);
-    assert!(!has_element(&browser, "delete-range"), "it would delete the other databases too");
+    assert!(!has_element(&browser, "delete-range"), "a range delete would include other databases");
     assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);
     server.stop();
@@ -101,7 +101,7 @@ fn separator_follows_the_data_and_search_accepts_patterns() {
     wait_for_rows(&browser, &["user:1:mail", "user:1:name", "user:2:name"]);
     browser.paste_into("#search", "*:*:name");
     wait_for_rows(&browser, &["user:1:name", "user:2:name"]);
-    assert!(!has_element(&browser, "delete-range"), "it would delete keys that do not match");
+    assert!(!has_element(&browser, "delete-range"), "a range delete would ignore the pattern");
     browser.paste_into("#search", "user:?");
     wait_for(&browser, "its only wildcard is *.");
     browser.paste_into("#search", "er:1");
@@ -111,7 +111,8 @@ fn separator_follows_the_data_and_search_accepts_patterns() {
     wire.query("DEL user:1:mail");
     wait_for_rows(&browser, &["user:", "superuser:1", "user:1:name", "user:2:name"]);
 
-    // The colons in a timestamp must not outweigh the slash before them.
+    // The page infers the folder separator from the key names. It must choose `/` here, although
+    // the timestamps after the slashes contain colons.
     wire.query("FLUSHALL; MSET logs/10:00 a logs/11:00 b user:1 c");
     browser.open_tab(&format!("{}/kv-store/admin/#o=newest", server.url));
     wait_for_rows(&browser, &["logs/", "user:1"]);
