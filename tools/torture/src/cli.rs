@@ -64,7 +64,7 @@ enum TortureSubcommand {
     /// Test a Raft cluster with node and network failures.
     Cluster(cluster::ClusterTortureCommand),
     /// Run a job queue while servers are killed and leadership changes. Meanwhile, other clients
-    /// rename and delete collections to test their garbage collection.
+    /// rename and delete collections to test the garbage collector.
     Queues(queues::QueuesTortureCommand),
     /// Run a cluster with one deliberate bug at a time, and check that every bug is detected.
     /// Requires a server built with the `mutants` feature.

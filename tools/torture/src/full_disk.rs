@@ -26,9 +26,9 @@ const DISK_MIB: u64 = 320;
 const THRESHOLD_MIB: &str = "96";
 const VALUE_BYTES: usize = 1 << 20;
 
-/// The size of a file that takes up disk space before the test fills the store. Deleting the file
-/// raises the free space above the threshold, regardless of how much space the store itself has
-/// freed.
+/// The size of a file that takes up disk space before the test starts writing values. Deleting the
+/// file raises the free space above the threshold, regardless of how much space the store itself
+/// has freed.
 const BALLAST_BYTES: usize = 64 << 20;
 
 /// The number of puts within which the free-space threshold must be reached.

@@ -157,9 +157,10 @@ pub(crate) fn keys(ops: &[JournalOperation]) -> BTreeSet<&str> {
 /// without power sends no responses.
 ///
 /// In this simulation the process keeps running briefly, and Linux may report success for a sync
-/// that the file system shutdown interrupted. This happens if the ext4 transaction no longer
-/// exists, because the kernel function `jbd2_complete_transaction` then returns without checking
-/// for an aborted ext4 journal.
+/// that the file system shutdown interrupted. A sync calls the kernel function
+/// `jbd2_complete_transaction` to wait for the ext4 transaction that last changed the file. If that
+/// transaction no longer exists, the function returns success without checking whether the ext4
+/// journal was aborted.
 pub(crate) fn discard_acks_after(cut_at: Instant, ops: &mut [JournalOperation]) {
     for op in ops {
         if matches!(op.outcome, ObservedOutcome::Applied { completed_at, .. } if completed_at > cut_at)

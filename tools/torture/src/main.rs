@@ -9,8 +9,8 @@
 //! store. A watcher rebuilds the same contents from the change feed, and `feed` compares the
 //! changes themselves with the journal. `linear` checks single-key histories, and `transactions`
 //! checks multi-key histories. The server is treated as a black box, so the tests interact only
-//! with its process and its protocols. The exception is the test of the change feed on PostgreSQL,
-//! which delays and counts commits in the database.
+//! with its process and its protocols. The PostgreSQL change feed test is an exception, because it
+//! connects directly to the database to delay and count commits.
 //!
 //! All processes, mounts and files are removed at the end, except that logs and data are kept if a
 //! test fails.

@@ -176,7 +176,7 @@ impl RoundRunner {
         Ok(scan.contents)
     }
 
-    /// Verifies the requests that the last check retried.
+    /// Verifies the effects of the retries that were sent by the last call to [`Self::check`].
     pub(crate) async fn check_retries(
         &mut self,
         client: &Client,

@@ -52,8 +52,8 @@ struct RebuiltState {
     /// again.
     may_resync: bool,
     resyncs: u64,
-    /// The received puts. They are recorded only if `may_resync` is set. A watcher with a
-    /// `transcript` records every change there instead.
+    /// The received puts. They are recorded here only if `may_resync` is set and there is no
+    /// `transcript`, because a transcript already contains every change.
     stream: PutStream,
     transcript: Option<Transcript>,
     progress: WatcherProgress,
@@ -75,8 +75,8 @@ pub(crate) enum OnLostCursor {
 pub(crate) struct WatcherProgress {
     pub(crate) from_own: u64,
     pub(crate) from_others: u64,
-    /// How often the watcher has switched nodes and received a page with the previous node's
-    /// cursor.
+    /// How many times the watcher has successfully resumed on one node from a cursor that another
+    /// node issued.
     pub(crate) moves: u64,
 }
 
@@ -327,8 +327,8 @@ impl RebuiltState {
             Change::Expired(key, revision) => {
                 *expired += 1;
                 let removed = self.entries.remove(key.as_str());
-                // A resync does not return entries that have already expired, so their removal may
-                // refer to an unknown key.
+                // A resync does not return entries that have already expired, so the feed may later
+                // report the expiration of a key that is not in the rebuilt state.
                 let was_hidden = removed.is_none() && self.resyncs > 0;
                 let is_valid = removed.as_ref().map(|entry| entry.revision) == Some(revision);
                 // If there is a transcript, the `feed` module checks the expirations later.

@@ -40,8 +40,9 @@ pub(super) enum Termination {
     MachineLost,
 }
 
-/// Returns `count` rounds. Each cycle contains every combination of storage condition and
-/// termination, plus six long rounds, in random order.
+/// Returns `count` rounds. The plan repeats a list of rounds and shuffles it each time. The list
+/// has one round for every combination of storage condition and termination, and one for each of
+/// the six other scenarios, which take longer.
 pub(super) fn plan(count: u32) -> impl Iterator<Item = ArchiveRound> {
     let shuffled = || {
         let terminations = [

@@ -66,8 +66,9 @@ impl RestoreVerifier {
         self.compare_restored(journal, expected).await
     }
 
-    /// Restores an abandoned history (a branch of the archive that no server continues), verifies
-    /// that it contains every write in `journal`, and then deletes it from the archive.
+    /// Restores an abandoned history, which is a branch of the archive that no server continues.
+    /// Verifies that the restored store contains every write in `journal`, and then deletes the
+    /// history from the archive.
     pub(super) async fn recover_and_discard(
         &mut self,
         history: &str,

@@ -83,7 +83,8 @@ pub(super) async fn write_until_log_purged(
     )
 }
 
-/// Writes the cold values and purges them from the log, unless that has already been done.
+/// Writes the cold values, and then writes ballast until every node has purged the cold values from
+/// its log. Does nothing if the cluster already has them.
 pub(super) async fn ensure_cold_values(deployment: &mut ClusterDeployment) -> anyhow::Result<()> {
     if !deployment.has_cold_values {
         let all = deployment.all();

@@ -21,8 +21,8 @@ use crate::workload::request;
 pub(super) struct ClusterDeployment {
     machines: Vec<ClusterNode>,
     pub(super) peaks: PeakUsage,
-    /// For each fault from which the cluster must recover automatically, the measured times until
-    /// it accepted writes again.
+    /// For each fault from which the cluster must recover automatically, the duration of each write
+    /// outage that the fault caused.
     pub(super) outages: BTreeMap<ClusterFault, Vec<Duration>>,
     /// Whether the cold values exist only in SST files and no longer in the log, so that a new node
     /// needs a Raft snapshot.
@@ -94,8 +94,8 @@ impl ClusterDeployment {
     }
 
     /// Starts a node and passes it the list of current member addresses. That list must have three
-    /// or five entries, so when the spare machine is started, its own address takes the place of
-    /// the first member's.
+    /// or five entries. The spare machine's own address would make the list too long, so its list
+    /// omits the first member.
     pub(super) async fn start_node(&mut self, index: usize) -> anyhow::Result<()> {
         let urls: Vec<_> = self
             .machines

@@ -80,7 +80,7 @@ pub(super) enum ClusterFault {
     /// Loses a majority permanently and runs `cluster recover`, making the first attempt fail.
     MajorityLost,
     /// Rolls the data directories of all nodes but one back to older copies. The remaining node
-    /// must raise the divergence alarm.
+    /// must report that the leader lacks acknowledged writes.
     #[value(alias = "majority-put-back")]
     MajorityRolledBack,
     /// Keeps a node down until the others have purged the log entries that it needs.

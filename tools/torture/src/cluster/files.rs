@@ -69,9 +69,9 @@ impl NodeDataDir {
 
     /// Replaces the storage engine's files with those of a saved copy, and leaves the log
     /// unchanged.
-    pub(super) async fn replace_database_from(&self, image: &Self) -> anyhow::Result<()> {
+    pub(super) async fn replace_database_from(&self, copy: &Self) -> anyhow::Result<()> {
         fs::remove_dir_all(self.0.join(self.database_dir_name()?))?;
-        copy_dir(&image.0.join(image.database_dir_name()?), &self.0.join(self.database_dir_name()?))
+        copy_dir(&copy.0.join(copy.database_dir_name()?), &self.0.join(self.database_dir_name()?))
             .await
     }
 

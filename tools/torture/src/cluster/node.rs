@@ -42,7 +42,7 @@ pub(super) struct ClusterNode {
     pub(super) clock: ClockControl,
     pub(super) files: NodeDataDir,
     /// The directory for a saved copy of the node's files.
-    pub(super) image: NodeDataDir,
+    pub(super) saved_copy: NodeDataDir,
     /// The output of the most recent process. `earlier_log` has the output of all previous
     /// processes.
     log: PathBuf,
@@ -99,7 +99,7 @@ impl ClusterNode {
             syncs: SyncControl(trigger),
             clock,
             files: NodeDataDir(launch.data_dir.clone()),
-            image: NodeDataDir(setup.scratch.join(format!("{name}.image"))),
+            saved_copy: NodeDataDir(setup.scratch.join(format!("{name}.image"))),
             log: setup.scratch.join(format!("{name}.log")),
             earlier_log: setup.scratch.join(format!("{name}.earlier.log")),
             name,

@@ -23,8 +23,8 @@ impl RequestRate {
         RecordingPlan { pause_max: self.pause_max(plan.tasks, 0.4), ..plan }
     }
 
-    /// A transaction client sends two requests per pause. Its pauses are therefore computed for a
-    /// tenth of the rate, which gives transactions a fifth of the requests.
+    /// Transactions get a fifth of the rate. The share passed to `pause_max` is half of that,
+    /// because a transaction client sends two requests per pause.
     pub(super) fn transaction_pause_max(self) -> Duration {
         self.pause_max(transactions::TASKS, 0.1)
     }

@@ -30,8 +30,9 @@ const STEPS_PER_ROUND: usize = 2;
 /// How long the load runs before each fault.
 const WARM_UP: Duration = Duration::from_millis(400);
 
-/// A single fault may leave no node able to respond, so `during_faults` is zero here. Instead,
-/// `DURING_FAULTS_MIN` sets the minimum number of successes during faults for the whole run.
+/// The minimum coverage of each round. It requires no successes during faults, because a round's
+/// faults may leave no node able to respond. `DURING_FAULTS_MIN` sets that minimum for the whole
+/// run instead.
 const COVERAGE_MIN: Coverage = Coverage { successes: 50, during_faults: 0 };
 const DURING_FAULTS_MIN: usize = 10;
 const COMMITS_MIN: usize = 5;
@@ -137,8 +138,8 @@ impl ClusterRun {
         for node in self.deployment.members() {
             anyhow::ensure!(
                 !node.has_logged("data differs from the leader's"),
-                "{} skipped a log entry because its data differs from the state against which the \
-                 leader evaluated that entry",
+                "{} skipped a log entry because the node's data differs from the data that the \
+                 leader had when it created the entry",
                 node.name
             );
             anyhow::ensure!(!node.has_logged("panicked"), "{} panicked", node.name);

@@ -106,8 +106,8 @@ fn check_streams(streams: &[PutStream], ops: &[JournalOperation]) -> anyhow::Res
         let agrees = if *follows_a_gap { longest.ends_with(puts) } else { longest == puts };
         anyhow::ensure!(
             agrees,
-            "the watcher on node-{number} received other puts than the watcher with the longest \
-             stream: it has {} puts, and the longest stream has {}",
+            "the watcher on node-{number} disagrees with the longest stream of puts: the watcher \
+             received {} puts, and the longest stream has {}",
             puts.len(),
             longest.len()
         );
@@ -174,6 +174,6 @@ mod tests {
         assert!(check(&[(&[1, 2, 4], false)]).contains("was not applied"));
         assert!(check(&[(&[1, 2, 2], false)]).contains("twice"));
         assert!(check(&[(&[2, 1], false)]).contains("out of order"));
-        assert!(check(&[(&[1, 2, 3], false), (&[1, 2], false)]).contains("other puts"));
+        assert!(check(&[(&[1, 2, 3], false), (&[1, 2], false)]).contains("disagrees"));
     }
 }

@@ -20,8 +20,8 @@ const KEY: &str = "disk-pressure/health";
 /// The result of monitoring the health endpoint.
 #[derive(Debug, Default)]
 pub(super) struct HealthObservations {
-    /// How often the health endpoint reported that writes are not accepted, and the writes just
-    /// before and after that report were indeed rejected.
+    /// How often the health endpoint correctly reported that writes are not accepted. A report
+    /// counts as correct if the writes just before and after it were rejected.
     pub(super) rejections_reported: u64,
     pub(super) violation: Option<String>,
 }

@@ -15,8 +15,8 @@ pub(super) struct DiskPressureStats {
     pub(super) expired: u64,
     /// Requests that got a 503 or 507 response.
     pub(super) rejected: u64,
-    /// How often the health endpoint reported that writes are not accepted, and the writes just
-    /// before and after that report were indeed rejected.
+    /// How often the health endpoint correctly reported that writes are not accepted. A report
+    /// counts as correct if the writes just before and after it were rejected.
     pub(super) rejections_reported: u64,
     /// The longest time from freeing space until every kind of request had succeeded.
     pub(super) slowest_recovery: Duration,

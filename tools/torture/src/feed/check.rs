@@ -148,9 +148,11 @@ fn check_real_time_order(changes: &[UniqueChange<'_>], findings: &mut Findings) 
     late
 }
 
-/// Checks that each change is possible after the previous change of the same key. This also finds
-/// missed expirations and missed writes that had no response, because the next put then has an
-/// unexpected version. The changes at the positions in `late` have already been reported.
+/// Checks that each change is possible after the previous change of the same key. The changes at
+/// the positions in `late` have already been reported.
+///
+/// This also finds missed changes that the journal cannot confirm, namely expirations and writes
+/// without a response. If the feed omits one, the next put of that key has an unexpected version.
 fn check_key_histories(
     transcript: &Transcript,
     changes: &[UniqueChange<'_>],

@@ -1,11 +1,12 @@
 //! Matches the deletes in a transcript with the delete requests in the journal.
 //!
-//! A delete has no value that names its request, and its response has no revision. A request can
-//! therefore match any delete of the same key, as long as the request's timing is consistent with
-//! the puts before and after that delete. The check looks for an assignment that uses every delete
-//! and every acknowledged request. It goes through the deletes in feed order, and assigns to each
-//! the matching request with the earliest acknowledgment (earliest deadline first). This finds such
-//! an assignment if one exists.
+//! A put in the feed has a value that identifies its request, but a delete has no value. Revisions
+//! cannot link a delete to its request either, because the response to a delete request has no
+//! revision. A request can therefore match any delete of the same key, as long as the request's
+//! timing is consistent with the puts before and after that delete. The check looks for an
+//! assignment that uses every delete and every acknowledged request. It goes through the deletes in
+//! feed order, and assigns to each the matching request with the earliest acknowledgment (earliest
+//! deadline first). This finds such an assignment if one exists.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -70,11 +71,11 @@ struct DeleteRequest {
 
 struct ReceivedDelete {
     revision: u64,
-    /// A matching request must have completed after this time, which is the latest invocation of
-    /// the puts that precede the delete in the feed.
+    /// The time by which all puts before this delete in the feed had been invoked. A matching
+    /// request must have completed after this time.
     completed_after: u64,
-    /// A matching request must have been invoked before this time, which is the earliest
-    /// acknowledgment of the puts that follow the delete in the feed.
+    /// The earliest time at which any put after this delete in the feed was acknowledged. A
+    /// matching request must have been invoked before this time.
     invoked_before: u64,
 }
 

@@ -53,22 +53,23 @@ pub(super) fn expected_writes<'a>(
                 (write.presence, write.revision) = (Presence::Required, revision);
                 write.completed = write.completed.min(completed);
             }
-            // A retry is recorded as not applied only if the server replayed the response, which
-            // proves that an earlier attempt was applied.
+            // For a retry, `NotApplied` means that the server replayed the original response
+            // instead of applying the write again. This proves that an earlier attempt was applied.
             ObservedOutcome::NotApplied if is_retry => write.presence = Presence::Required,
             ObservedOutcome::NotApplied => write.presence = Presence::Forbidden,
             ObservedOutcome::Unknown => {}
         }
     }
-    excuse_gaps(&mut writes, transcript);
+    mark_optional_in_gaps(&mut writes, transcript);
     writes
 }
 
-/// Marks a write as optional unless it is known to precede or follow each gap.
+/// Marks every write that may lie within a gap as optional. A write is outside a gap only if it is
+/// known to precede or follow that gap.
 ///
 /// Write A precedes a gap if the watcher received some put B before the gap, and A was acknowledged
 /// before B began. A write follows a gap if it began after the watcher had resynchronized.
-fn excuse_gaps(writes: &mut ExpectedWrites<'_>, transcript: &Transcript) {
+fn mark_optional_in_gaps(writes: &mut ExpectedWrites<'_>, transcript: &Transcript) {
     for gap in &transcript.gaps {
         let invocations =
             transcript.changes.iter().take(gap.position).filter_map(|change| match change.kind {

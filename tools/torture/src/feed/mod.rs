@@ -134,7 +134,8 @@ impl NodeWatchers {
         );
         violations.extend(findings.list.into_iter().map(|(_, text)| text));
         if !violations.is_empty() {
-            // A failed test prints only its violations, so the counts must be among them.
+            // A failed test prints only its violations, so add the summary to that list to keep the
+            // counts visible.
             violations.insert(0, summary.clone());
         }
         FeedReport { violations, summary, expirations }

@@ -19,7 +19,8 @@ use crate::workload::{LoadConfig, RunningLoad};
 /// share none can overtake each other.
 const KEYS: u32 = 1_000;
 
-/// Small values let the database retain the whole feed, so that its commits can be counted.
+/// Values are small so that the whole feed stays within the retention limit. The test counts the
+/// commits in the database, so none of them may be purged.
 const VALUE_BYTES_MAX: usize = 100;
 
 /// When each node is killed and restarted, as percentages of the total number of changes.

@@ -10,8 +10,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::block_in_place;
 
-/// The trigger is deferred, so it pauses a transaction after all of its changes have been logged.
-/// The pause exceeds the interval at which nodes look for new commits.
+/// Creates a trigger that pauses random transactions. The trigger is deferred, so it runs after all
+/// of a transaction's changes have been logged. The pause exceeds the interval at which nodes look
+/// for new commits, so later transactions can reach the feed first.
 const PAUSE_COMMITS: &str = "
     CREATE FUNCTION torture_pause() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
         PERFORM pg_sleep(0.03 + random() * 0.12);

@@ -43,7 +43,8 @@ pub(super) async fn rename(
     steps: &AtomicU64,
     stopped: &AtomicBool,
 ) -> anyhow::Result<Vec<ChurnedCollection>> {
-    // No name is used twice, so a delayed request finds no key to change.
+    // A `RENAME` with an unknown outcome may still run after its retry. No name is used twice, so
+    // its source key no longer exists by then and it has no effect.
     let name = |step: u64| format!("renamed:{}:{step}", kind.name());
     let mut collection =
         ChurnedCollection { key: name(0), kind, generation: 0, may_be_gone: false };

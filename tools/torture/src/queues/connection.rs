@@ -42,8 +42,9 @@ impl QueueConnection {
         }
     }
 
-    /// Repeats a request only while it was certainly not applied. Returns `None` if its outcome is
-    /// unknown, in which case it may even take effect after later requests.
+    /// Sends a request, and retries it only if the previous attempt is known not to have been
+    /// applied. Returns `None` if the outcome is unknown. In that case, the request may still take
+    /// effect, even after later requests.
     pub(super) async fn send_at_most_once<T: FromRedisValue>(
         &mut self,
         request: &Pipeline,

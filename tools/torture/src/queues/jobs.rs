@@ -29,7 +29,8 @@ const JOBS_PER_PUSH_MAX: usize = 8;
 const BLOCK_SECONDS: &str = "0.5";
 const IDLE_PAUSE: Duration = Duration::from_millis(5);
 
-/// The script is safe to repeat, because it records only a job that is still being processed.
+/// The script is safe to repeat, because it does nothing if the job is no longer in the processing
+/// list.
 const FINISH_SCRIPT: &str = "local number, job, score = unpack(ARGV)
     if redis.call('LREM', KEYS[1], 1, job) == 0 then return 0 end
     redis.call('SADD', KEYS[2], number)
@@ -80,7 +81,8 @@ pub(super) async fn work(
             finish(&mut connection, &processing, number, ledger).await?;
             continue;
         }
-        // A move whose reply was lost has left its job in the processing list.
+        // If the reply to a `BLMOVE` was lost, the job may be in the processing list without this
+        // worker knowing. Finish any such jobs.
         let abandoned: Vec<String> =
             connection.send(command(("LRANGE", &processing, 0, -1))).await?;
         for job in abandoned {
@@ -108,8 +110,9 @@ pub(super) async fn verify(
         recorded.push(number.parse().with_context(|| format!("the stream contains {number:?}"))?);
     }
     let duplicates = ledger.lock().check(&recorded, &waiting)?;
-    // The results are written atomically, so the stream determines the other collections. This
-    // includes the order of the set, which returns its members in the order of their insertion.
+    // A job is added to all result collections atomically, so they must contain the same jobs as
+    // the stream. The set must also match the stream's order, because it returns its members in
+    // insertion order.
     let mut seen = HashSet::new();
     recorded.retain(|number| seen.insert(*number));
     for (key, kind) in RESULTS.into_iter().filter(|(key, _)| *key != STREAM) {

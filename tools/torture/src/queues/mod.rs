@@ -33,8 +33,8 @@ use crate::summary::{TestReport, TortureSummary};
 const JOBS_DEFAULT: usize = 100_000;
 const FAULTS_DEFAULT: usize = 20;
 const PAGE_BYTES_DEFAULT: u32 = 256;
-/// `run_rounds` injects each fault after at least an eighth of the round's jobs. This minimum keeps
-/// an eighth from rounding down to almost no jobs.
+/// The minimum number of jobs in a round. `run_rounds` divides each round into eighths to time the
+/// fault, and this minimum gives each eighth at least two jobs.
 const JOBS_PER_FAULT_MIN: usize = 16;
 /// The maximum number of jobs that wait in the queue.
 const BACKLOG_MAX: usize = 2_000;

@@ -62,7 +62,7 @@ impl QueueWorkload {
             clients.spawn(async move {
                 let steps = shared.renames.get(number).context("no such client")?;
                 let result = churn::rename(connection, kind, steps, &shared.stopped).await;
-                result.with_context(|| format!("the client with a renamed {} failed", kind.name()))
+                result.with_context(|| format!("the client that renames a {} failed", kind.name()))
             });
         }
         for number in 0..RECREATORS {

@@ -3,7 +3,7 @@
 //! lost writes, resurrected values and partial batches.
 //!
 //! Puts to a key are ordered by revision. Delete responses have no revision, so deletes are ordered
-//! by real time: a request that was sent after another one's response comes after it.
+//! by real time. Request B comes after request A if B was sent after A's response arrived.
 //!
 //! A request without a response may have taken effect at any time before the crash, or not at all.
 //! The first check after the crash accepts either outcome. The state that it reads becomes the

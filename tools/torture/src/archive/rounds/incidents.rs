@@ -24,9 +24,10 @@ impl ArchiveRounds {
         self.catch_up(client).await
     }
 
-    /// Rolls the data directory back to an older copy. Then checks that the writes missing from the
-    /// copy can be restored from the archive, and deletes them from the archive. Returns the server
-    /// that runs on the copy.
+    /// Rolls the data directory back to an older copy. The writes that are missing from the copy
+    /// become an abandoned history in the archive. Checks that this history can be restored, and
+    /// then discards it so that the health endpoint stops reporting it. Returns the server that
+    /// runs on the copy.
     pub(super) async fn roll_back(&mut self, server: ServerUnderTest) -> Result<ServerUnderTest> {
         let (data_dir, image) = (self.launch.data_dir.clone(), self.second_server.data_dir.clone());
         self.terminate(server, Termination::Shutdown).await?;
@@ -58,9 +59,9 @@ impl ArchiveRounds {
         Ok(server)
     }
 
-    /// Runs a restored second server alongside the first until both report the conflict. Then
-    /// checks that the second server's writes can be restored from the archive, and deletes them
-    /// from the archive.
+    /// Runs a restored second server alongside the first until both report the conflict. After the
+    /// second server stops, its writes are an abandoned history in the archive. Checks that this
+    /// history can be restored, and then discards it.
     pub(super) async fn overlap(&mut self, client: &Client) -> Result<()> {
         remove_if_present(&self.second_server.data_dir)?;
         self.restores.restore_into(&self.second_server.data_dir).await?;

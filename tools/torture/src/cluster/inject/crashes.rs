@@ -18,8 +18,9 @@ const SETTLE_TIME: Duration = Duration::from_millis(100);
 /// Long enough for a slow node to fall behind by several commit groups.
 const LAG_TIME: Duration = Duration::from_millis(600);
 
-/// How long to wait for a node to delete a full log file. A node that takes longer is waiting for a
-/// flush, so the test continues without the purge.
+/// How long to wait for a node to delete a full log file. A node must keep the file until its
+/// entries are flushed to SST files, which may take longer. In that case, the test kills the nodes
+/// without waiting for the purge.
 const PURGE_WAIT: Duration = Duration::from_secs(3);
 
 /// Longer than the heartbeat timeout, and close to the longest sync that the default election
@@ -86,9 +87,10 @@ pub(super) async fn kill_after_purge(
     let all = deployment.all();
     let mut closed = ballast::fill_log_file(deployment, &all, &[node]).await?;
     // Kill the nodes twice, because only the second kill can expose a premature purge. The first
-    // log file ends with ballast, which is flushed immediately, so purging that file too early
-    // would lose nothing. The restart closes another log file, which ends with small entries that
-    // are not yet flushed.
+    // log file ends with ballast, which is flushed to SST files immediately, so purging that file
+    // too early would lose nothing. The next log file ends with small writes, such as the probe
+    // below, which are not flushed yet. The first restart closes that file, so a faulty node could
+    // purge it before the second kill.
     for _ in 0..2 {
         let deadline = Instant::now() + PURGE_WAIT;
         while closed.iter().any(|file| file.exists()) && Instant::now() < deadline {

@@ -21,7 +21,7 @@ pub(super) async fn roll_back_directory(
     index: usize,
 ) -> anyhow::Result<()> {
     let id = operator::member_id(deployment, index).await?;
-    save_images(deployment, &[index]).await?;
+    save_copies(deployment, &[index]).await?;
     let original_leader = deployment.leader().await?;
     // The leader can detect the rollback only if the node loses an entry that it has acknowledged.
     // Write twice, because by the time the node has applied the second write, the leader has
@@ -35,7 +35,7 @@ pub(super) async fn roll_back_directory(
     for other in deployment.all_except(&[index]) {
         deployment.wait_until_serving(other).await?;
     }
-    restore_images(deployment, &[index]).await?;
+    restore_copies(deployment, &[index]).await?;
     let node = deployment.node(index)?;
     let serves = eventually("the health endpoint to report the rolled-back log", async || {
         let health = node.probe.health().await?.document.to_string();
@@ -44,7 +44,8 @@ pub(super) async fn roll_back_directory(
         }
         node.check_serving().await.map(|()| true).context(health)
     });
-    // Only the leader that received the acknowledgment can detect the rollback.
+    // Only the leader that received the acknowledgment can detect the rollback. The node may
+    // therefore serve requests if it was that leader itself, or if the leader has changed.
     let is_acceptable = !serves.await?
         || original_leader.index == index
         || deployment.leader().await? != original_leader;
@@ -61,13 +62,13 @@ pub(super) async fn roll_back_database(
     index: usize,
 ) -> anyhow::Result<()> {
     let id = operator::member_id(deployment, index).await?;
-    save_images(deployment, &[index]).await?;
+    save_copies(deployment, &[index]).await?;
     write(deployment, index).await?;
     ballast::write_until_log_purged(deployment, &deployment.all()).await?;
     deployment.kill_nodes(&[index]).await?;
     let node = deployment.node(index)?;
-    node.files.replace_database_from(&node.image).await?;
-    node.image.remove()?;
+    node.files.replace_database_from(&node.saved_copy).await?;
+    node.saved_copy.remove()?;
     let started = deployment.start_node(index).await;
     let startup_error = started
         .err()
@@ -80,22 +81,23 @@ pub(super) async fn roll_back_database(
 }
 
 /// Rolls back all nodes except `survivor`, so that they elect a leader that is missing a write. The
-/// survivor must raise the divergence alarm, and is then replaced.
+/// survivor must raise the divergence alarm, which means that it reports the missing write and
+/// stops serving requests. It is then replaced.
 pub(super) async fn roll_back_majority(
     deployment: &mut ClusterDeployment,
     survivor: usize,
 ) -> anyhow::Result<()> {
     let (id, others) =
         (operator::member_id(deployment, survivor).await?, deployment.all_except(&[survivor]));
-    save_images(deployment, &others).await?;
-    // Write twice. After a restart, the survivor must still know that the first write is committed,
-    // and that fact is persisted only with a later log entry.
+    save_copies(deployment, &others).await?;
+    // After a restart, the survivor must still know that the first write is committed. Write twice,
+    // because a node persists the commit of an entry only along with a later log entry.
     for _ in 0..2 {
         write(deployment, survivor).await?;
     }
     deployment.node_mut(survivor)?.stop().await?;
     deployment.kill_nodes(&others).await?;
-    restore_images(deployment, &others).await?;
+    restore_copies(deployment, &others).await?;
     deployment.put(&others, LOST_KEY, &Bytes::from_static(b"without the survivor")).await?;
     for other in &others {
         deployment.wait_until_serving(*other).await?;
@@ -160,22 +162,22 @@ pub(super) async fn recover(
 
 /// Waits until all nodes have every acknowledged write, then stops the given nodes, copies their
 /// directories and restarts them.
-async fn save_images(deployment: &mut ClusterDeployment, nodes: &[usize]) -> anyhow::Result<()> {
+async fn save_copies(deployment: &mut ClusterDeployment, nodes: &[usize]) -> anyhow::Result<()> {
     deployment.wait_until_all_serving().await?;
     deployment.kill_nodes(nodes).await?;
     for index in nodes {
         let node = deployment.node(*index)?;
-        node.files.copy_to(&node.image).await?;
+        node.files.copy_to(&node.saved_copy).await?;
     }
     deployment.start_nodes(nodes).await?;
     deployment.wait_until_all_serving().await
 }
 
-async fn restore_images(deployment: &mut ClusterDeployment, nodes: &[usize]) -> anyhow::Result<()> {
+async fn restore_copies(deployment: &mut ClusterDeployment, nodes: &[usize]) -> anyhow::Result<()> {
     for index in nodes {
         let node = deployment.node(*index)?;
-        node.image.copy_to(&node.files).await?;
-        node.image.remove()?;
+        node.saved_copy.copy_to(&node.files).await?;
+        node.saved_copy.remove()?;
     }
     deployment.start_nodes(nodes).await
 }
