@@ -36,8 +36,9 @@ pub fn open_postgres_with_clock(
 }
 
 /// Wraps a store in a Redis cache, which is used as soon as Redis is available. If any node has a
-/// cache, nodes without one must use this wrapper too, so that the others learn about their writes.
-/// This must be called inside a Tokio runtime.
+/// cache, nodes without one must use this wrapper too. It disables the cache on all nodes, because
+/// a node without Redis cannot invalidate cached entries. This must be called inside a Tokio
+/// runtime.
 ///
 /// # Errors
 /// Returns [`OpenError::Cache`] if the URL is invalid.

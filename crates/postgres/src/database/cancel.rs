@@ -39,9 +39,10 @@ impl Drop for CancelOnDrop<'_> {
         };
         let target = self.target.clone();
         runtime.spawn(async move {
-            // The connection task normally exits after the next response, so wait for that first.
-            // If the task is still running at the deadline, the server is probably waiting for a
-            // lock, and the statement must be canceled.
+            // The client has been dropped, so the connection task exits as soon as the server
+            // responds to the pending statement. Wait for that first. If the task is still running
+            // at the deadline, the server is probably waiting for a lock, and the statement must be
+            // canceled.
             let deadline = Instant::now() + Duration::from_millis(DATABASE_LOCK_MS_MAX);
             while !task.is_finished() && Instant::now() < deadline {
                 tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_POLL_MS)).await;

@@ -108,9 +108,9 @@ impl PostgresState {
                 drop(pooled);
             }
             // The allocated revisions may have been issued before, so advance the sequence and
-            // retry. That does not help if the sequence is already ahead and this session has
-            // cached old values of it. In that case, a later attempt with `LockMode::Rows`
-            // succeeds, because it discards the cached values.
+            // retry. That does not help if the shared sequence is high enough but this session
+            // still draws lower values from its sequence cache. In that case, a later attempt with
+            // `LockMode::Rows` succeeds, because that mode also runs DISCARD SEQUENCES.
             self.advance_revisions(greatest.unwrap_or_default()).await?;
             return Err(conflict());
         }
@@ -208,8 +208,9 @@ impl PostgresState {
             let upserts = join_all(chunks.iter().map(|chunk| async {
                 connection.query_one(&statements.upsert, &chunk.parameters()).await
             }));
-            // These inserts run after the upserts, so that the transaction already holds its row
-            // locks when they take their step numbers from the sequence (see `feed/mod.rs`).
+            // Log the changes that the feed's triggers cannot see. Each insert draws a step number,
+            // which orders this commit in the feed (see `feed/mod.rs`). The inserts run after the
+            // upserts, because the transaction must hold its row locks when it draws those numbers.
             let logged = join_all(hidden.iter().map(|chunk| async {
                 connection.execute(&statements.feed_insert, &chunk.parameters()).await
             }));

@@ -64,9 +64,9 @@ impl DatabaseConnection {
         self.in_one_transaction(TransactionKind::Write, statement, "ROLLBACK").await
     }
 
-    /// Runs statements in one transaction in which the planner avoids sequential scans. The size of
-    /// their tables can change much faster than the statistics, so a plan that was cached for an
-    /// empty table would otherwise be used for a large one.
+    /// Runs statements in one transaction in which the planner avoids sequential scans. A table can
+    /// grow long before its statistics are updated, so a plan that was cached while the table was
+    /// empty would otherwise scan all of it.
     pub(super) async fn with_index_scans<T>(
         &self,
         kind: TransactionKind,

@@ -232,7 +232,7 @@ impl managed::Manager for ConnectionManager {
         let result = Box::pin(self.connect()).await;
         match &result {
             Ok(_) => self.availability.record_response(),
-            // The tables are locked, so the database is reachable.
+            // A conflict such as a lock timeout does not mean that the database is unreachable.
             Err(ConnectError::Database(error)) if is_conflict(error) => {}
             // Other connections may still be open.
             Err(error) if error.is_too_many_connections() => {}

@@ -16,7 +16,8 @@ use super::{
     target::EstablishedConnection,
 };
 
-/// Locks autovacuum out of the feed's tables. Requests continue while this lock waits.
+/// Locks autovacuum out of the feed's tables. This lock mode does not block reads or writes, even
+/// while the statement is waiting for the lock.
 const LOCK_OUT_FEED_VACUUM: &str =
     "LOCK TABLE kv_changes, kv_commits IN SHARE UPDATE EXCLUSIVE MODE";
 

@@ -56,9 +56,10 @@
 //!
 //! All nodes use the database's clock. The store clock, which decides expiry, is the later of that
 //! clock and a time that is saved in the database, so setting the database's clock back cannot
-//! revive an entry that a client has seen as expired (`time.rs`). The timestamps of a row increase
-//! regardless of the clock. A row whose timestamps are ahead of the clock does not affect other
-//! rows, because the store clock follows the database's clock and not the highest timestamp.
+//! revive an entry that a client has seen as expired (`time.rs`). Each write gives a row a later
+//! timestamp than it had before, even if the database's clock was set back. A row's timestamp can
+//! therefore be ahead of the store clock. That does not make other rows expire early, because row
+//! timestamps never advance the store clock.
 //!
 //! A writer reads the time before it locks a row. The row could therefore expire in between, and a
 //! reader could see it as expired just before the writer commits a change that treats it as live.
@@ -70,9 +71,9 @@
 //!   and takes a share lock on the row, which waits for any such writer. It treats the key as
 //!   missing only if the revision is still the same.
 //!
-//! Neither rule is needed for a row that expired longer ago than a transaction can last, once the
-//! saved time has reached its expiry time. While the database is read-only, the rules cannot be
-//! followed, and expiry depends only on the clock.
+//! Neither rule is needed if the saved time has reached a row's expiry time and the row has been
+//! expired for longer than any transaction can last. While the database is read-only, the rules
+//! cannot be followed, and expiry depends only on the clock.
 //!
 //! # Unknown outcomes
 //!

@@ -11,8 +11,9 @@
 //! - A batch that changes nothing is treated as if it ran at the time of the snapshot. If it
 //!   depends both on keys that the group changes and on keys that it does not, no single point in
 //!   time is valid, so the batch is deferred to the next group.
-//! - A recently expired key is missing only if no writer still treats it as live, so it is also
-//!   written if an outcome depends on it.
+//! - Another writer may still treat a recently expired key as live. If an outcome depends on such a
+//!   key being missing, the key is written as a tombstone, so that the group cannot commit if that
+//!   writer has changed the row.
 //!
 //! Only the final state of each key is written, so the plan also lists the changes that the change
 //! feed's triggers cannot see.
@@ -71,9 +72,9 @@ struct PlannedKeyState {
     current: Option<Header>,
     /// The value that the group has written, if any.
     value: Option<Value>,
-    /// The revision of the current state. `stamp` is its timestamp, which the next write must
-    /// exceed.
+    /// The revision of the current state.
     revision: Revision,
+    /// The timestamp of the current state. The next write must get a later timestamp.
     stamp: Timestamp,
     is_changed: bool,
     must_write: bool,
@@ -167,9 +168,9 @@ impl<'a> CommitPlan<'a> {
             .filter(|header| header.is_live(self.now.at) && !header.is_live(stamp))
         {
             // The batch is evaluated at `stamp`, which is later than the last timestamp of each of
-            // its keys. If the clock was set back, one key can push `stamp` into the future. Hide
-            // the expiry of entries that are still live now, so that they are not treated as
-            // expired.
+            // its keys. If the clock was set back, such a timestamp can be in the future, and then
+            // so is `stamp`. Hide the expiry of entries that are still live now, so that they are
+            // not treated as expired.
             header.expires_at = None;
         }
         let idempotency_key = batch.idempotency().map(|(key, _)| key);

@@ -10,9 +10,10 @@
 //! write. Nodes in both modes can share a database. PgBouncer needs neither
 //! `max_prepared_statements` nor `ignore_startup_parameters`.
 //!
-//! If a node uses session mode behind a transaction pooler, its prepared statements fail. However,
-//! PgBouncer can track prepared statements since version 1.21, and does so by default since 1.24.
-//! Requests then succeed, but the node's session settings leak to other clients.
+//! If a node uses session mode behind a transaction pooler, the result depends on whether the
+//! pooler tracks prepared statements. If it does not, the node's prepared statements fail. If it
+//! does, requests succeed, but the node's session settings leak to other clients. PgBouncer can
+//! track prepared statements since version 1.21, and does so by default since 1.24.
 
 use std::{fmt, str::FromStr, sync::LazyLock};
 

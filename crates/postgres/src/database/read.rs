@@ -174,7 +174,7 @@ impl PostgresState {
             return Ok(None);
         }
         match self.confirm_in_chunks(just_expired).await {
-            // As in `read`, no new write can change the rows.
+            // The database is read-only, so no new write can change the rows (see `read`).
             Err(error) if error.rejection_reason() == Some(RejectionReason::DatabaseReadOnly) => {
                 Ok(None)
             }

@@ -315,8 +315,9 @@ impl PageBuilder {
             || self.entries.iter().all(|entry| entry.value.is_some())
     }
 
-    /// Returns the single time against which all rows of the page are checked for expiry. It is not
-    /// earlier than the time at which the first rows that can expire were read.
+    /// Returns the single time against which all rows of the page are checked for expiry. The first
+    /// query that returns a row with an expiry time determines this time, which is the latest clock
+    /// reading in that result.
     fn now(&mut self, rows: &[Row], time: &PostgresStoreClock) -> Result<ClockReading, StoreError> {
         if let Some(now) = self.now {
             return Ok(now);

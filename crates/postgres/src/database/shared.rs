@@ -123,8 +123,9 @@ impl PostgresState {
     /// expired. A writer that treats such an entry as live has either locked its row already or
     /// reads the saved time before it commits.
     ///
-    /// Callers that are waiting share the next statement. The timeout includes that wait, because a
-    /// commit does not return while a synchronous standby is unavailable.
+    /// A node runs one such statement at a time. Callers that arrive in the meantime wait, and one
+    /// further statement saves the latest of their times. The timeout includes this wait, because
+    /// the running statement can block for as long as a synchronous standby is unavailable.
     pub(super) async fn save_expiry(&self, at: Timestamp) -> Result<(), StoreError> {
         if at <= self.time.saved() {
             return Ok(());

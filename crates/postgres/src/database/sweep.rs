@@ -1,6 +1,6 @@
-//! The expiry sweeper. It turns expired entries into tombstones, and removes old tombstones and
-//! idempotency records. It continues without a pause while there is a backlog, because it must keep
-//! up with the fastest writer.
+//! The expiry sweeper. It *reclaims* rows, which means that it turns expired entries into
+//! tombstones and removes old tombstones. It also removes old idempotency records. It continues
+//! without a pause while there is a backlog, because it must keep up with the fastest writer.
 //!
 //! Every node may sweep, and a row that is written concurrently is left unchanged. The sweeper also
 //! monitors the database's clock, which it reads in every round anyway.

@@ -1,5 +1,5 @@
 //! Table-level locks. All waits for them are short, because later reads and writes queue behind a
-//! waiting lock.
+//! statement that is waiting for a conflicting lock.
 
 use std::time::{Duration, Instant};
 
@@ -19,8 +19,9 @@ const ADVISORY_LOCK_KEY: i64 = 0x006b_7673_746f_7265;
 pub(super) const SET_VACUUM_LOCK_TIMEOUT: &str = "SELECT set_config('lock_timeout', (2 * \
     setting::bigint)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout'";
 
-/// Locks out autovacuum until the transaction ends. Reads and writes continue while this lock
-/// waits, and a stronger lock acquired afterwards does not have to wait for autovacuum.
+/// Locks out autovacuum until the transaction ends. This lock mode does not block reads or writes,
+/// even while the statement is waiting for the lock. A stronger lock acquired afterwards does not
+/// have to wait for autovacuum.
 pub(super) const LOCK_OUT_VACUUM: &str = "LOCK TABLE kv IN SHARE UPDATE EXCLUSIVE MODE";
 
 /// Begins a transaction that holds the advisory lock for schema changes. The lock belongs to the

@@ -241,8 +241,8 @@ impl WriteQueueWorker {
                         self.waiting.push_back(next);
                     }
                 }
-                // If the database stalls, withdrawn batches could stay queued for a long time, and
-                // their memory no longer counts against any budget.
+                // Remove withdrawn batches periodically. If the database stalls, they would
+                // otherwise stay queued and hold memory that no longer counts against any budget.
                 _ = sweep_timer.tick(), if !self.waiting.is_empty() => self.waiting.retain(|pending| !pending.claim.is_withdrawn()),
                 _ = &mut stopped, if !is_stopped => {
                     is_stopped = true;

@@ -126,8 +126,9 @@ pub(super) struct CacheWorker {
     metrics: CacheMetrics,
     /// The markers to remove. They are kept while Redis is unavailable.
     unmarks: Vec<(Key, Arc<str>)>,
-    /// The pause before the next removals. It is zero while Redis responds, because the markers of
-    /// large writes would otherwise accumulate.
+    /// The pause before the next attempt to remove markers. It is `UNMARK_RETRY_INTERVAL` while
+    /// Redis is unavailable. It is zero while Redis responds, because the markers of large writes
+    /// would otherwise accumulate.
     unmark_delay: Duration,
 }
 

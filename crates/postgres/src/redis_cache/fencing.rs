@@ -64,8 +64,8 @@ struct FencingState {
     unresolved_keys: usize,
     /// Writes that did not fit into `unresolved` may take effect until this time.
     untracked_until: Option<BootInstant>,
-    /// The epoch in which this node is keeping the fence closed by not agreeing to open it, and the
-    /// time since which it has done so.
+    /// Set while this node keeps the fence closed by withholding its agreement. It contains the
+    /// fence's epoch and the time since which the fence is known to be closed.
     closed: Option<(u64, BootInstant)>,
     agreed: Option<FenceAgreement>,
     /// The most recent epoch in which the fence was seen closed, and when that was first seen.
@@ -116,8 +116,9 @@ impl FenceTracker {
         is_effective.then(|| (state.register(ProtectionKind::Marked(Arc::clone(instance))), since))
     }
 
-    /// Registers `write`, or a new write if it is `None`, as unprotected, and returns the time
-    /// since which the fence has been closed. Returns `None` if the fence must be closed first.
+    /// Registers a write as unprotected, and returns the time since which the fence has been
+    /// closed. If `write` is `None`, the write gets a new ID. Returns `None` if the fence must be
+    /// closed first.
     pub(super) fn register_unprotected(
         &self,
         write: Option<WriteId>,
@@ -184,8 +185,8 @@ impl FenceTracker {
         self.state.lock().closed = None;
     }
 
-    /// Records a reading of the fence. If it is open in a later epoch than the one in which this
-    /// node kept it closed, it was opened without this node.
+    /// Records a reading of the fence. If the fence is open in a later epoch than the one in
+    /// `closed`, other nodes have opened it without this node's agreement, so `closed` is cleared.
     pub(super) fn observe_fence(&self, fence: &Fence, now: BootInstant) {
         let mut state = self.state.lock();
         if !fence.open

@@ -8,7 +8,7 @@ pub(super) enum CacheState {
     /// Redis is unavailable, so all reads go to the backing store.
     Off = 0,
     /// Redis is available but the fence is closed, so all reads go to the backing store.
-    Closed = 1,
+    FenceClosed = 1,
     /// Reads are served from the cache.
     On = 2,
 }
@@ -17,7 +17,7 @@ impl CacheState {
     pub(super) const fn as_str(self) -> &'static str {
         match self {
             Self::Off => "off",
-            Self::Closed => "closed",
+            Self::FenceClosed => "closed",
             Self::On => "on",
         }
     }

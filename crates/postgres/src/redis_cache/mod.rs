@@ -12,8 +12,8 @@
 //! record in the backing store (`crates/storage/src/backing_store.rs`). The fence is either open or
 //! closed, and nodes may use the cache only while it is open. Its *epoch* is a counter that
 //! increases whenever it opens or closes. The fence also names the Redis *instance* in use. An
-//! instance is one incarnation of a Redis process together with an identifier that is lost when its
-//! data is lost.
+//! instance is identified by the run ID of the Redis process and a random ID that is stored in
+//! Redis. A restart or a flush therefore creates a new instance.
 //!
 //! Each node *joins* the fence by registering itself in it, and then reads the fence periodically.
 //! A node trusts each reading for a limited time, which it measures on its monotonic clock. Such a
@@ -29,8 +29,8 @@
 //! Before a write reaches the backing store, one script sets an invalidation marker on its keys and
 //! deletes their cached entries and fill tokens (`write_guard.rs`). The marker is removed once the
 //! outcome is known, even if the caller has stopped waiting. If the outcome is unknown, the marker
-//! stays for longer than any transaction can last. A write that ends with an unknown outcome (HTTP 504)
-//! therefore keeps its keys out of the cache, but a write whose client disconnects does not,
+//! stays for longer than any transaction can last. A write that ends with an unknown outcome (HTTP
+//! 504) therefore keeps its keys out of the cache, but a write whose client disconnects does not,
 //! because the node still learns the outcome.
 //!
 //! A fill succeeds only if the token issued for its cache miss still exists and the key has no
@@ -41,15 +41,15 @@
 //! fence, which advances the epoch, and waits for all earlier leases to expire before it writes.
 //! While this node keeps the fence closed, its later unprotected writes do not have to wait again.
 //!
-//! While the fence is closed, a node sets markers in the instance to which it is connected. If that
-//! is not the instance that was last in use, the marker does not invalidate what other nodes may
-//! still read, so the write also waits for the leases to expire.
+//! While the fence is closed, a node sets markers in the instance to which it is connected. If the
+//! fence was last open with a different instance, other nodes may still be reading from that old
+//! instance, where the marker has no effect. The write then also waits for the leases to expire.
 //!
 //! # Reopening the fence
 //!
-//! A node agrees to open a new epoch with an instance once none of its in-flight writes is
-//! unprotected and all of their markers are in that instance (`fencing.rs`). The fence opens when
-//! every node has agreed to the same epoch and instance (`fence_keeper.rs`).
+//! A node agrees to open a new epoch with an instance once all of the node's in-flight writes are
+//! protected by markers in that instance (`fencing.rs`). The fence opens when every node has agreed
+//! to the same epoch and instance (`fence_keeper.rs`).
 //!
 //! A write therefore cannot lose its protection unnoticed. If Redis is flushed or restarts with old
 //! data, the markers are gone, but nothing is filled until every node has finished its in-flight

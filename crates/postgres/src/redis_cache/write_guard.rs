@@ -99,8 +99,9 @@ impl CacheCoordinator {
         let has_joined = match operation {
             FenceOperation::Close | FenceOperation::Heartbeat { agreed: None } => true,
             // This heartbeat stored the node's agreement to reopen the fence. If the server has
-            // changed, that agreement refers to the previous server's fence, so it must be
-            // withdrawn before the node counts as joined.
+            // changed, the agreement was meant for the previous server's fence but is now stored on
+            // the new server. The node counts as joined only after a later heartbeat has withdrawn
+            // it.
             FenceOperation::Heartbeat { .. } => !is_other_server,
             _ => false,
         };
@@ -134,7 +135,7 @@ impl CacheCoordinator {
             .lease
             .get()
             .is_some_and(|lease| lease.is_valid(&connection, &self.times, BootInstant::now()));
-        if is_valid { CacheState::On } else { CacheState::Closed }
+        if is_valid { CacheState::On } else { CacheState::FenceClosed }
     }
 
     pub(super) fn since_heartbeat(&self) -> Option<Duration> {
@@ -167,9 +168,9 @@ impl CacheCoordinator {
         Err(RejectionReason::DatabaseUnavailable.caused_by("the database server keeps changing"))
     }
 
-    /// Acquires the lock for a fence operation that concurrent writes share. The wait is limited,
-    /// because the backing store may not be responding. Each queued write would then have to wait
-    /// for the operations of all earlier writes to time out.
+    /// Acquires the lock for a fence operation that concurrent writes share. The wait has a
+    /// timeout. Without one, if the backing store stopped responding, each queued write would have
+    /// to wait for the operations of all earlier writes to time out.
     async fn lock_fence(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, StoreError> {
         let waited = tokio::time::timeout(
             Duration::from_millis(CACHE_FENCE_OPERATION_MS_MAX),
@@ -310,8 +311,9 @@ pub(super) struct PendingCacheWrite {
 }
 
 impl CacheWriteGuard for PendingCacheWrite {
-    /// Besides being tied to one server incarnation, the guard expires after a while, because the
-    /// other nodes may remove this node from the fence if it stalls.
+    /// The guard is valid only on the server incarnation for which it was created. It also expires
+    /// after twice `heartbeat_age_max`, because the other nodes may remove a stalled node from the
+    /// fence.
     fn is_valid_for(&self, server: u64) -> bool {
         if self.write.server != server {
             // Make the next write join the new server first.

@@ -40,7 +40,7 @@ fn large_batch_is_applied_while_another_node_writes_one_of_its_keys() {
 }
 
 #[test]
-fn cached_revisions_fail_no_write_and_are_rejected_at_startup() {
+fn sequence_caching_keeps_writes_working_but_is_rejected_at_startup() {
     run(async {
         let database = Database::new().await;
         let nodes = [database.node().await, database.node_with(database.pooled_config()).await];

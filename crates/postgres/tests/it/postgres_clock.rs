@@ -68,25 +68,25 @@ async fn try_lock(node: &dyn Store, name: &str) -> bool {
 fn lock_stays_exclusive_after_clock_is_set_back() {
     run(async {
         let harness = ClockHarness::new().await;
-        let older = harness.node(None).await;
-        assert!(try_lock(&*older, "before").await);
+        let first = harness.node(None).await;
+        assert!(try_lock(&*first, "before").await);
         harness.step_back();
-        let younger = harness.node(None).await;
-        assert!(try_lock(&*younger, "lock").await, "the lock is free");
-        assert!(!try_lock(&*older, "lock").await, "the lock is held");
-        assert_eq!(value(&*older, "lock").await.expect("a read").as_deref(), Some("v"));
+        let second = harness.node(None).await;
+        assert!(try_lock(&*second, "lock").await, "the lock is free");
+        assert!(!try_lock(&*first, "lock").await, "the lock is held");
+        assert_eq!(value(&*first, "lock").await.expect("a read").as_deref(), Some("v"));
         // The other key in the batch has a timestamp from before the clock was set back.
         let both = vec![
             Item { condition: Some(Condition::Absent), ..put_with_ttl("lock", 10) },
             put_with_ttl("before", 10),
         ];
         assert!(
-            matches!(write(&*younger, both).await, Outcome::ConditionFailed(_)),
+            matches!(write(&*second, both).await, Outcome::ConditionFailed(_)),
             "the lock is held"
         );
         harness.clock.advance(Duration::from_secs(10));
-        assert!(try_lock(&*older, "lock").await, "the lock has expired");
-        assert!(!try_lock(&*younger, "lock").await, "the lock is held again");
+        assert!(try_lock(&*first, "lock").await, "the lock has expired");
+        assert!(!try_lock(&*second, "lock").await, "the lock is held again");
     });
 }
 
@@ -94,12 +94,12 @@ fn lock_stays_exclusive_after_clock_is_set_back() {
 fn sweeper_keeps_live_entries_after_clock_is_set_back() {
     run(async {
         let harness = ClockHarness::new().await;
-        let older = harness.node(EAGER_RECLAIM_INTERVAL).await;
-        write(&*older, vec![put_with_ttl("before", 3_600)]).await;
+        let first = harness.node(EAGER_RECLAIM_INTERVAL).await;
+        write(&*first, vec![put_with_ttl("before", 3_600)]).await;
         harness.step_back();
-        let younger = harness.node(None).await;
-        write(&*younger, vec![put_with_ttl("live", 10)]).await;
-        write(&*younger, vec![put_with_ttl("short", 1)]).await;
+        let second = harness.node(None).await;
+        write(&*second, vec![put_with_ttl("live", 10)]).await;
+        write(&*second, vec![put_with_ttl("short", 1)]).await;
         assert_eq!(harness.unreclaimed_keys(), "before live short");
         harness.clock.advance(Duration::from_secs(2));
         let swept = async {
@@ -107,7 +107,7 @@ fn sweeper_keeps_live_entries_after_clock_is_set_back() {
                 kvstore_testkit::pause().await;
             }
         };
-        tokio::time::timeout(DEADLINE, swept).await.expect("the older node sweeps");
+        tokio::time::timeout(DEADLINE, swept).await.expect("the first node sweeps");
         assert_eq!(harness.unreclaimed_keys(), "before live");
     });
 }
@@ -116,14 +116,14 @@ fn sweeper_keeps_live_entries_after_clock_is_set_back() {
 fn expired_entry_stays_expired_on_all_nodes_after_clock_is_set_back() {
     run(async {
         let harness = ClockHarness::new().await;
-        let older = harness.node(None).await;
-        write(&*older, vec![put_with_ttl("read", 10)]).await;
-        write(&*older, vec![put_with_ttl("later", 60)]).await;
+        let first = harness.node(None).await;
+        write(&*first, vec![put_with_ttl("read", 10)]).await;
+        write(&*first, vec![put_with_ttl("later", 60)]).await;
         harness.clock.advance(Duration::from_secs(11));
-        assert_eq!(value(&*older, "read").await.expect("a read"), None);
+        assert_eq!(value(&*first, "read").await.expect("a read"), None);
         harness.step_back();
-        let younger = harness.node(None).await;
-        for node in [&older, &younger] {
+        let second = harness.node(None).await;
+        for node in [&first, &second] {
             assert_eq!(value(&**node, "read").await.expect("a read"), None);
             let if_present =
                 Item { condition: Some(Condition::Present), ..put_with_ttl("read", 10) };

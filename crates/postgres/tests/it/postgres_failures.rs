@@ -146,13 +146,15 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
     });
 }
 
-/// The proxy's modes. `FORWARD` passes everything through. The next four close the connection at
-/// the next COMMIT (`COMMIT_*`) or at the next statement that contains `MARKER` (`STATEMENT_*`),
-/// either before it reaches the database (`*_LOST`) or after (`*_SENT`).
+/// The proxy's default mode, which passes everything through.
 pub(crate) const FORWARD: u8 = 0;
+/// Closes the connection before the next COMMIT reaches the database.
 const COMMIT_LOST: u8 = 1;
+/// Closes the connection after the next COMMIT has reached the database.
 const COMMIT_SENT: u8 = 2;
+/// Closes the connection before the next statement that contains `MARKER` reaches the database.
 const STATEMENT_LOST: u8 = 3;
+/// Closes the connection after the next statement that contains `MARKER` has reached the database.
 const STATEMENT_SENT: u8 = 4;
 /// Keeps the connection open but corrupts the next BEGIN, so that the database rejects it.
 const BEGIN_CORRUPTED: u8 = 5;

@@ -135,8 +135,9 @@ fn migration_through_a_pooler_does_not_leak_a_lock() {
             .await
             .expect("a task")
             .expect("a pooler");
-        // The pooler uses its sessions in rotation. For at least one of these session counts, the
-        // first and last transactions of a migration run in different sessions.
+        // A lock leaks only if the first and last transactions of a migration run in different
+        // sessions. The pooler uses its sessions in rotation, so one session count could put both
+        // in the same session by chance. The test therefore tries two counts.
         for sessions in [4, 5] {
             let direct = postgres.create_database().expect("a database");
             let url = pooler.url(direct.rsplit('/').next().expect("a name"));

@@ -104,7 +104,8 @@ async fn counter(database: &Database, query: &str) -> usize {
 }
 
 /// If no entry had a TTL at the last ANALYZE, the planner believes that the expiry index is empty.
-/// A sweep that scans the index holds its row locks for seconds.
+/// It may then choose to scan the whole index, which would make a sweep hold its row locks for
+/// seconds.
 #[test]
 fn sweep_reads_only_its_own_rows_when_keys_begin_to_expire() {
     run(async {

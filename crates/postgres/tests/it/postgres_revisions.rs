@@ -121,7 +121,7 @@ fn revisions_are_not_reused_after_a_restore() {
         let lost = write(&*node, "k").await;
         restore(&postgres, dump.path(), database_name(&other));
         let elsewhere = write(&*open(&other).await, "k").await;
-        assert!(elsewhere > lost, "{elsewhere} in another database, after {lost}");
+        assert!(elsewhere > lost, "the copy assigned revision {elsewhere} after revision {lost}");
         // The node keeps running during this restore, which drops and recreates the sequence. The
         // node has only verified the old sequence, so it must notice the replacement.
         restore(&postgres, dump.path(), database_name(&url));
@@ -134,7 +134,7 @@ fn revisions_are_not_reused_after_a_restore() {
             }
         };
         let in_place = timeout(DEADLINE, in_place).await.expect("writes resume");
-        assert!(in_place > lost, "{in_place} in the same database, after {lost}");
+        assert!(in_place > lost, "revision {in_place} was assigned after the lost revision {lost}");
     });
 }
 

@@ -95,7 +95,8 @@ impl PostgresState {
     ) -> Result<Segment, StoreError> {
         let FeedCursor { record, changes: revision, .. } = query.after;
         let (after, until, revision) = (bigint(record), bigint(until), bigint(revision));
-        // PostgreSQL rejects NUL in a string. No key contains it, so pass null, which matches none.
+        // PostgreSQL rejects strings that contain a NUL character. No key contains one, so replace
+        // such a prefix with SQL NULL, which matches no key.
         let prefix = Some(&*query.prefix).filter(|prefix| !prefix.contains('\0'));
         let (limit, with_values) =
             (bigint(query.limit as u64), query.projection == Projection::Full);

@@ -27,8 +27,8 @@ pub(in crate::database) struct ChangeFeed {
     shared: Arc<PostgresState>,
     pub(super) tail: Arc<RecentChanges>,
     task: BackgroundTask,
-    /// Pages may use half of the memory for responses, so that stalled watchers leave memory for other
-    /// requests.
+    /// The memory budget for feed pages. It is half of the store's budget, so that stalled watchers
+    /// leave memory for other requests.
     budget: Budget,
     /// Limits the readers that query the tables, so that they cannot occupy the whole pool.
     queries: Semaphore,

@@ -12,7 +12,7 @@ pub(super) struct CommitId {
 }
 
 impl CommitId {
-    /// Returns the last commit that the cursor has read completely.
+    /// Returns the last commit that lies entirely before the cursor.
     pub(super) const fn before(cursor: &FeedCursor) -> Self {
         Self { position: cursor.record, stamp: cursor.run }
     }
@@ -22,14 +22,14 @@ impl CommitId {
         FeedCursor { record: self.position, run: self.stamp, ..FeedCursor::default() }
     }
 
-    /// Returns a cursor that points into this commit, just after the changes up to `revision`.
-    /// `previous` must have read the whole previous commit. The new cursor includes this commit's
-    /// timestamp, because a failover can lose this commit and keep the previous one.
+    /// Returns a cursor that points into this commit, just after the changes up to `revision`. The
+    /// cursor `previous` must point past the end of the preceding commit. The new cursor includes
+    /// this commit's timestamp, because a failover can lose this commit and keep the preceding one.
     pub(super) const fn within(self, previous: &FeedCursor, revision: Revision) -> FeedCursor {
         FeedCursor { changes: revision.0, place: (self.stamp, 0), ..*previous }
     }
 
-    /// Returns whether a cursor that has read the previous commit can continue with this commit. If
+    /// Returns whether a cursor that is past the preceding commit can continue with this commit. If
     /// the cursor points into the middle of a commit, the timestamps must match.
     pub(super) const fn continues(self, cursor: &FeedCursor) -> bool {
         cursor.changes == 0 || cursor.place.0 == self.stamp
@@ -76,7 +76,7 @@ impl Segment {
         self.commits.last().map_or(self.start, |commit| commit.id)
     }
 
-    /// Returns the commits that the cursor has not read completely, or `None` if the cursor does
+    /// Returns the commits that lie wholly or partly after the cursor, or `None` if the cursor does
     /// not point into this segment.
     pub(super) fn after(&self, cursor: &FeedCursor) -> Option<&[Commit]> {
         let read = usize::try_from(cursor.record.checked_sub(self.start.position)?).ok()?;

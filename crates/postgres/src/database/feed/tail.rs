@@ -234,8 +234,8 @@ impl RecentChanges {
 }
 
 /// Doubles the timeout after a call that ran out of time. Otherwise a backlog that is too large for
-/// one call, for example after hours in which only nodes of an earlier version ran, would stop the
-/// feed forever.
+/// one call would stop the feed forever. Such a backlog can build up if only nodes of an earlier
+/// version run for several hours, because they do not number commits.
 fn next_timeout<T>(
     extended: Option<Duration>,
     elapsed: Duration,

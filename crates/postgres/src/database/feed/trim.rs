@@ -81,7 +81,8 @@ impl PeriodicJob for FeedTrimmer {
         let is_full_check = self.rounds.is_multiple_of(ROUNDS_PER_FULL_CHECK);
         self.rounds = self.rounds.wrapping_add(1);
         if is_full_check {
-            // A failover or a new history may have brought back lower positions.
+            // After a failover or the start of a new history, the log may contain positions below
+            // `first_kept`.
             self.first_kept = 0;
             self.publish_age().await?;
         }

@@ -250,7 +250,8 @@ async fn write_and_verify(
     longest
 }
 
-/// A write waits about a second for leases to expire. The rest allows for a stalled machine.
+/// The longest time that a write and its read may take. A write waits only about a second for
+/// leases to expire, but the limit is higher in case the test machine stalls.
 const STALL: Duration = Duration::from_secs(15);
 
 #[tokio::test(flavor = "multi_thread")]

@@ -67,22 +67,23 @@ async fn serves_without_cache_if_redis_is_in_cluster_mode() {
 async fn documented_acl_is_sufficient_and_narrower_acl_disables_cache() {
     let redis = start(&[]);
     let page = include_str!("../../../../../docs/operations/postgres.md");
-    let listed = page
+    let documented = page
         .lines()
         .find_map(|line| line.strip_prefix("ACL SETUSER kvstore "))
         .expect("the manual should contain the ACL rule");
-    for (name, rules) in [("whole", listed.to_owned()), ("fewer", listed.replace("~kvm:* ", ""))] {
-        assert_eq!(name == "whole", rules == listed, "the rule should include the marker keys");
+    let narrower = documented.replace("~kvm:* ", "");
+    assert_ne!(narrower, documented, "the rule should include the marker keys");
+    for (name, rules) in [("documented", documented), ("narrower", narrower.as_str())] {
         let arguments: Vec<_> =
             ["ACL", "SETUSER", name].into_iter().chain(rules.split(' ')).collect();
         redis_command::<()>(&redis, &arguments).await;
     }
     let url = |name: &str| redis.url().replace("redis://", &format!("redis://{name}:secret@"));
     let backing_store = MemoryBackingStore::new();
-    let node = CachedTestNode::start_and_wait(&backing_store, &url("whole")).await;
+    let node = CachedTestNode::start_and_wait(&backing_store, &url("documented")).await;
     node.put("k", "v").await;
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
-    assert_serves_without_cache(&url("fewer")).await;
+    assert_serves_without_cache(&url("narrower")).await;
 }
 
 /// Starts a server that replies to everything with `reply`, which may be empty, and returns its

@@ -13,7 +13,7 @@ use crate::{
 };
 
 #[test]
-fn open_overtaken_and_aborted_transactions_neither_delay_nor_hide_changes() {
+fn idle_slow_and_aborted_transactions_neither_delay_nor_hide_changes() {
     run(async {
         let database = Database::new().await;
         let node = database.node().await;
