@@ -4,8 +4,8 @@
 //! kvstore needs version 3 of mimalloc, because large blocks are usually freed by a different
 //! thread than the one that allocated them. For example, a RocksDB flush frees the memory that the
 //! commit thread allocated. Version 3 frees such a block immediately. Version 2 defers the free to
-//! the owning thread, which only processes deferred frees on every hundredth page allocation. That
-//! is too late for blocks of several megabytes.
+//! the owning thread, which only processes deferred frees on every hundredth page allocation. With
+//! blocks of several megabytes, a lot of unused memory accumulates in the meantime.
 
 use std::ffi::{c_int, c_long};
 

@@ -35,7 +35,8 @@ pub(crate) fn default_budget_mb() -> u64 {
     })
 }
 
-/// Returns the largest budget, in bytes, that leaves enough of a limit for everything else.
+/// Returns the largest recommended budget, in bytes, under the memory limit `limit`. A quarter of
+/// the limit is left for memory that the budget does not cover, such as the page cache.
 pub(crate) const fn recommended_budget_max(limit: u64) -> u64 {
     limit / 4 * 3
 }

@@ -52,7 +52,8 @@ pub(crate) struct ServerArgs {
     ///
     /// If `KVSTORE_TLS_CERT` is set, as in the server's container, commands also trust a local
     /// server that presents that certificate. `kvstore health` queries the server at
-    /// `KVSTORE_LISTEN` even if it does not trust the certificate, but then omits the token.
+    /// `KVSTORE_LISTEN` even if that server's certificate is not trusted. In that case, the command
+    /// does not send the token.
     #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE", help_heading = "Connection options")]
     ca_file: Option<PathBuf>,
 

@@ -28,8 +28,9 @@ use crate::{
 /// consistent, but the export as a whole is not a snapshot. It includes every key that exists for
 /// the whole duration of the export.
 ///
-/// Large collections come last, as lines with an `append` field. CSV cannot hold them, so a CSV
-/// export fails if its range contains one.
+/// A list, set, sorted set or stream is stored in pages once it exceeds 128 elements or 4 KiB.
+/// These large collections are exported last, as lines with an `append` field. CSV cannot hold
+/// them, so a CSV export fails if its range contains one.
 #[derive(Debug, Args)]
 pub(super) struct ExportCommand {
     /// Output file, or `-` for stdout [default: stdout]
@@ -61,9 +62,9 @@ pub(super) struct ExportCommand {
 
     /// Write a CSV column for each field of the JSON values, which requires reading the range twice
     ///
-    /// The `kv:value` column holds values that are not JSON objects. It also holds documents that
-    /// do not fit into columns. Only the first 1,000 field names in the export get a column, and a
-    /// field must fit within Excel's limit of 32,767 characters per cell. A document that is
+    /// The `kv:value` column holds values that are not JSON objects. It also holds the whole
+    /// document if one of its fields has no column or exceeds Excel's limit of 32,767 characters
+    /// per cell. Only the first 1,000 field names in the export get a column. A document that is
     /// reimported from columns keeps its field order but loses its whitespace.
     #[arg(long, help_heading = "CSV options")]
     columns: bool,

@@ -26,8 +26,8 @@ use crate::{
 /// Read the value of one or more keys
 ///
 /// For a list, set, sorted set or stream, the command prints each element as a line of JSON. With
-/// `--output`, it prints the key's own entry instead. A large collection stores its elements
-/// separately, so they do not appear in that output.
+/// `--output`, it prints the stored entry instead of the individual elements. The entry of a large
+/// collection contains its length but no elements, because they are stored separately.
 ///
 /// Several keys are read from one snapshot and printed one per line, as `kvstore list` prints them.
 /// If any of them is missing, the command prints the others and exits with 1.

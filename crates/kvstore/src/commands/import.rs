@@ -40,9 +40,10 @@ use crate::{
 pub(super) struct ImportCommand {
     /// Input file, or `-` for stdin
     ///
-    /// NDJSON is stored as it arrives, even from a pipe. A single JSON object could be the first of
-    /// many rows, so the command checks the whole input first. It therefore reads a file twice, or
-    /// buffers piped input in a temporary file.
+    /// NDJSON is stored as it arrives, even from a pipe. If the input appears to be a single JSON
+    /// object, the command checks all of it before storing anything, because that object could be
+    /// the first of many rows. In that case, the command reads a file twice, or buffers piped input
+    /// in a temporary file.
     #[arg(required_unless_present = "from_redis")]
     file: Option<PathBuf>,
 
@@ -65,8 +66,8 @@ pub(super) struct ImportCommand {
 
     /// Import the keys of this Redis server instead of a file
     ///
-    /// The import copies all databases, or only one if the URL ends in its number. Every key keeps
-    /// its database, type and expiry time.
+    /// If the URL ends in a database number, the import copies only that database. Otherwise, it
+    /// copies all databases. Every key keeps its database, type and expiry time.
     ///
     /// For `rediss://` URLs, the certificates in `--ca-file` are also trusted. If the Redis server
     /// belongs to a cluster with several masters, the command warns you and exits with code 2,

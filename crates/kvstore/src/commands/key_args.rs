@@ -98,14 +98,14 @@ impl KeySyntaxArgs {
 pub(super) struct KeyRangeArgs {
     /// Include only keys with this prefix, which is not a pattern
     #[arg(value_name = "PREFIX")]
-    below: Option<String>,
+    positional_prefix: Option<String>,
 
     /// Include only keys with this prefix (an alternative to the PREFIX argument)
     #[arg(
         long,
         short,
         value_name = "PREFIX",
-        conflicts_with = "below",
+        conflicts_with = "positional_prefix",
         help_heading = "Key range options"
     )]
     prefix: Option<String>,
@@ -149,6 +149,6 @@ impl KeyRangeArgs {
     }
 
     fn prefix(&self) -> Option<&str> {
-        self.prefix.as_deref().or(self.below.as_deref())
+        self.prefix.as_deref().or(self.positional_prefix.as_deref())
     }
 }

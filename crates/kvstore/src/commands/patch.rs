@@ -54,7 +54,7 @@ impl PatchArgs {
 }
 
 /// Like [`explain_write`], for a write that may contain a patch. The usual advice for status 409 is
-/// to retry, which does not help if the patch does not fit the value.
+/// to retry, which does not help if the patch cannot be applied to the current value.
 pub(super) fn explain_patch(error: ClientError) -> anyhow::Error {
     if !is_problem(&error, ":patch-does-not-fit") {
         return explain_write(error);

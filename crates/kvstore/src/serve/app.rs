@@ -153,8 +153,8 @@ async fn serve_store(
         service.token_cache().set_root(token);
     }
 
-    // A cluster node cannot reach its peers until it is serving, so it loads the tokens with a
-    // stale read.
+    // A cluster node loads the tokens with a stale read. A linearizable read needs a quorum, and
+    // the node cannot reach its peers until it is serving.
     service
         .reload_tokens(if peer_handler.is_some() {
             Consistency::Stale

@@ -85,8 +85,8 @@ impl PeerClients {
         Ok(Box::new(stream))
     }
 
-    /// Connects over HTTPS instead. The membership keeps the `http://` URL of a node that was added
-    /// before it had a certificate.
+    /// Connects over HTTPS to a peer that rejected plain HTTP. This is needed if the peer joined
+    /// the cluster before it had a certificate, because the membership still has its `http://` URL.
     async fn connect_tls(&self, url: &str) -> io::Result<(Client, Upgraded)> {
         let client = self.client(&url.replacen("http://", "https://", 1))?;
         let stream = client.link().await?;

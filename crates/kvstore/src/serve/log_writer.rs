@@ -15,8 +15,8 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::serve::systemd::{logs_to_journal, priority};
 
-/// How long a line waits for a slow reader. After a timeout, later lines do not wait until the
-/// reader has caught up.
+/// How long a line waits for a slow reader. After a timeout, further lines are dropped immediately
+/// for as long as stderr remains unwritable.
 const WAIT_MAX: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 

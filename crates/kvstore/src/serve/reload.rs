@@ -1,5 +1,5 @@
-//! Signals when files should be reloaded: on SIGHUP, or when their content changes. It does not
-//! interpret the files.
+//! Tells the caller to reload a set of files when SIGHUP arrives or their content changes. The
+//! caller parses the files.
 //!
 //! Kubernetes and certbot replace files without sending a signal. The files are polled, because
 //! file system notifications miss swapped symbolic links and changes on network mounts.

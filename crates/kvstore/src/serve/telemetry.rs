@@ -44,8 +44,9 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Returns filter directives that apply the levels of the cluster's former log targets to
-/// `kvstore_cluster`. Each directive is followed by a comma.
+/// Returns a `kvstore_cluster` directive with the same level for each `kvstore_embedded` or
+/// `kvstore_embedded::cluster` directive in `filter`. Each returned directive is followed by a
+/// comma.
 ///
 /// The cluster used to be a module of `kvstore_embedded`, and existing filters must keep matching
 /// its log events. If several directives have the same target, the last one wins. The directive

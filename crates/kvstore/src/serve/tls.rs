@@ -111,8 +111,8 @@ pub(crate) fn certificate_file(settings: &ServerSettings) -> Option<PathBuf> {
     settings.certificate().map(|(certificate, _)| certificate.to_owned()).or(self_signed)
 }
 
-/// Returns the names that a self-signed certificate must cover, regardless of the host that the
-/// server runs on.
+/// Returns the names that a self-signed certificate must cover. The host name is not required,
+/// because it changes with every new container.
 fn required_names(address: SocketAddr) -> Vec<String> {
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
     if !address.ip().is_unspecified() && !address.ip().is_loopback() {

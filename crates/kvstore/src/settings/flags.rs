@@ -171,8 +171,8 @@ pub(crate) struct ServerSettings {
     /// Enable HTTPS for testing, with a self-signed certificate created in the data directory
     ///
     /// The certificate, `tls/cert.pem`, is valid for `localhost`, the listen address and the host
-    /// name. The server reuses it and replaces it a month before it expires. Delete `tls/` if the
-    /// host name changes.
+    /// name. The server reuses the certificate across restarts, and replaces it at startup if it
+    /// expires within a month. Delete `tls/` if the host name changes.
     #[arg(long, help_heading = TLS)]
     pub(crate) tls_self_signed: bool,
 
@@ -262,8 +262,9 @@ pub(crate) struct ServerSettings {
     ///
     /// Reads and deletes continue to work. If the disk or a quota is completely exhausted, deletes
     /// can fail too. The server keeps a reserve of disk space (`RESERVE`) and inodes
-    /// (`RESERVED_INODES/`) in its data directory, and releases it when the disk is full, including
-    /// at startup. If the reserve is not enough, the server exits with code 3 without losing data.
+    /// (`RESERVED_INODES/`) in its data directory. It releases the reserve when the disk is full,
+    /// including at startup. If the reserve is not enough, the server exits with code 3 without
+    /// losing data.
     #[arg(long, env = "KVSTORE_FREE_SPACE_FLOOR_MB", value_name = "MIB", default_value_t = limits::FREE_SPACE_FLOOR_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) free_space_floor_mb: u64,
@@ -272,13 +273,14 @@ pub(crate) struct ServerSettings {
     ///
     /// With PostgreSQL, every node trims the shared log, so the lowest value of any node applies.
     ///
-    /// A cluster leader retains extra log for a lagging follower that still accepts entries at
-    /// least every 5 seconds, and for a node that is catching up from a Raft snapshot. For a
-    /// lagging follower, this extra log is limited to the size of the stored data or 128 MiB,
-    /// whichever is larger. For a node that is catching up from a snapshot, the limit is the size
-    /// of the data or 1 GiB, whichever is larger. The extra log also uses at most half of the free
-    /// disk space in excess of `--free-space-floor-mb`. When free space falls to within 80 MiB of
-    /// that threshold, a cluster node keeps only the log files that it needs to restart.
+    /// A cluster leader can retain more log than this in two cases. For a lagging follower that
+    /// still accepts entries at least every 5 seconds, the extra log is limited to the size of the
+    /// stored data or 128 MiB, whichever is larger. For a node that is catching up from a Raft
+    /// snapshot, the limit is the size of the stored data or 1 GiB, whichever is larger.
+    ///
+    /// In both cases, the extra log uses at most half of the free disk space above
+    /// `--free-space-floor-mb`. When free space falls to within 80 MiB of that threshold, a cluster
+    /// node keeps only the log files that it needs to restart.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_mb: u64,
@@ -324,11 +326,12 @@ pub(crate) struct ServerSettings {
     /// Use the unit s, m, h, d or w. A number without a unit means seconds.
     ///
     /// The server compresses new log records and uploads them within this time, or as soon as 8 MiB
-    /// is waiting. After startup or a leader change, the lag can be longer, because the server
-    /// first lists the location with one request per 1,000 objects. On a new leader, the lag in the
-    /// health field `archive.behind_seconds` is an estimate until this listing finishes. If the
-    /// last upload was more than `--archive-every` ago, the server uploads the next write
-    /// immediately.
+    /// is waiting. If the last upload was more than `--archive-every` ago, the server uploads the
+    /// next write immediately.
+    ///
+    /// After startup or a leader change, the lag can be longer, because the server first lists the
+    /// location with one request per 1,000 objects. On a new leader, the lag in the health field
+    /// `archive.behind_seconds` is an estimate until this listing finishes.
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_every: Option<u64>,
 
@@ -336,8 +339,8 @@ pub(crate) struct ServerSettings {
     /// the archive, or 7d]
     ///
     /// Use the unit s, m, h, d or w. A number without a unit means seconds. The server keeps the
-    /// newest snapshot that is older than this period and everything after it, and it always keeps
-    /// at least two snapshots. It deletes only objects that kvstore wrote.
+    /// newest snapshot that is older than this period, and everything written after that snapshot.
+    /// It always keeps at least two snapshots, and deletes only objects that kvstore wrote.
     #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_keep: Option<u64>,
 

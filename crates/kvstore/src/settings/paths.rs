@@ -1,8 +1,9 @@
 //! Handles shell syntax in the path arguments of all commands, whether they come from flags,
 //! variables or the settings file. `~` is expanded, and other syntax is rejected.
 //!
-//! A path that exists under its literal name is always used unchanged. It may be the data directory
-//! of an existing installation, and any other choice would serve an empty store.
+//! A path that exists under its literal name is used unchanged, because it may be the data
+//! directory of an existing installation. If that path were expanded, the server would start with
+//! an empty store. The only exception is an empty directory whose expanded path also exists.
 
 use std::{
     any::TypeId,
@@ -45,7 +46,7 @@ pub(crate) fn with_path_expansion(command: Command) -> Command {
 
 /// Expands `~` but rejects nothing. A client reads the server's settings to find the server's
 /// address. The client may run in another directory, where the server's relative paths do not
-/// exist.
+/// exist. Strict expansion would then reject a valid path whose name looks like shell syntax.
 pub(super) fn with_lenient_path_expansion(command: Command) -> Command {
     let parser = PathBufValueParser::new().map(|path| expand(path.clone()).unwrap_or(path));
     command.mut_args(|argument| {

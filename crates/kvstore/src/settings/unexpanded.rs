@@ -92,7 +92,9 @@ pub(super) fn literal_value_warning(name: &str, syntax: ShellSyntax) -> String {
     format!("{name} {syntax} and is used as it is; if that is a mistake, {}", syntax.advice())
 }
 
-/// Shows the absolute path, because a command such as `rm -r ~` would hit the home directory.
+/// Returns a warning for a directory whose literal name contains shell syntax, such as `~`. The
+/// warning shows the absolute path, because a user who tried to remove that directory with
+/// `rm -r ~` would delete their home directory instead.
 fn literal_path_warning(name: &str, path: &Path) -> Option<String> {
     let syntax = ShellSyntax::find_in_path(path)?;
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());

@@ -57,12 +57,12 @@ impl ArchiveDiscardCommand {
             format_time(plan.last_upload)
         );
         if plan.is_newest {
-            let check = "Discard it only if the server's health response reports a missing_writes \
+            let advice = "Discard it only if the server's health response reports a missing_writes \
                 problem for this history";
             writeln!(
                 io::stderr(),
                 "warning: history {history} is the most recently written one, so it may belong to \
-                 the running server. {check}"
+                 the running server. {advice}"
             )?;
         }
         if !self.yes

@@ -161,7 +161,7 @@ mod tests {
         for (number, from) in (0..).zip(&started) {
             assert_eq!(*from, pacer.start + due_time(number, 1_000.0), "{number}");
         }
-        assert!(pacer.elapsed() >= due_time(99, 1_000.0), "the last one began before it was due");
+        assert!(pacer.elapsed() >= due_time(99, 1_000.0), "the last operation started early");
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! Checks the Redis cache if `REDIS_URL` is set. An unavailable cache only reduces performance, but
-//! the cache must never evict invalidation markers.
+//! Checks the Redis cache if `REDIS_URL` is set. An unavailable cache only reduces performance.
+//! Redis must not evict keys, because the cache relies on invalidation markers stored in Redis to
+//! avoid serving stale values.
 
 use indicatif::BinaryBytes;
 use kvstore_postgres::RedisFacts;

@@ -119,8 +119,8 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// Every container gets a different host name. Regenerating the certificate for that would
-    /// break clients that trust the previous one.
+    /// Every container gets a different host name. Regenerating the certificate for each new host
+    /// name would break clients that trust the previous certificate.
     #[test]
     fn certificate_is_regenerated_for_a_new_address_but_not_a_new_host_name() {
         let dir = tempfile::TempDir::new().expect("a directory");

@@ -203,9 +203,9 @@ fn wrong_archive_path_error_suggests_the_correct_path() {
     }
 }
 
-/// A restore skips a large range of revision numbers, and a Unix timestamp that is read as a
-/// revision falls within that range. Passing one to `--at` must not silently return the state as of
-/// that restore.
+/// A restored store skips a large range of revision numbers. If a user later passes a Unix
+/// timestamp to `--at`, it is read as a revision in that range. The command must fail instead of
+/// silently restoring the last revision before the skipped range.
 #[test]
 fn unix_timestamp_is_not_mistaken_for_a_revision() {
     let fixture = ArchiveFixture::new();
@@ -236,7 +236,7 @@ fn unix_timestamp_is_not_mistaken_for_a_revision() {
     assert!(!text(&fixture.restore("exact", &["--at", &revision]).stderr).contains("warning"));
 }
 
-/// The page must not show a green "healthy" status while archiving is failing.
+/// The data browser must not show a green "healthy" status while archiving is failing.
 #[test]
 fn data_browser_shows_archive_problems() {
     let fixture = ArchiveFixture::new();

@@ -82,9 +82,10 @@ fn archive_continues_after_failover_and_after_cluster_restore() {
 }
 
 /// A point-in-time restore abandons the records after that point. A cluster that is created from
-/// the restored store writes more records at startup than were abandoned. Even so, the cluster's
-/// history must not be treated as a continuation of the abandoned records. Otherwise `--at` would
-/// return the state that the cluster started from instead of the abandoned state.
+/// the restored store writes more records at startup than were abandoned, so its log position is
+/// past the end of the abandoned records. Even so, the cluster's history must not be treated as
+/// their continuation. Otherwise `--at` would return the state that the cluster started from
+/// instead of the abandoned state.
 #[test]
 fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
     let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));

@@ -1,5 +1,5 @@
-//! Tests that archived writes that are missing from the server are reported, and that they are kept
-//! until an operator discards them.
+//! Tests servers that lack some of the writes in their archive. Those writes must be reported, and
+//! must stay in the archive until an operator discards them.
 
 use std::path::Path;
 
@@ -148,8 +148,8 @@ fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
         ),
         0,
     );
-    // Only one record is missing, which is fewer than the number of records that a new cluster
-    // adds.
+    // The stale data lacks only one record. A new cluster writes more records than that at startup,
+    // so comparing only the ends of the logs would not reveal the missing write.
     let server = fixture.serve("data");
     put(&server, "k", "2");
     server.stop();

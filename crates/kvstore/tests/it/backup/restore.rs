@@ -157,7 +157,7 @@ fn restore_does_not_replace_a_store_that_only_appears_unused() {
     fs::rename(&log, &aside).expect("the log is moved away");
     assert!(
         restore_error(&backup_dir, &killed, 3).contains("already contains data"),
-        "the high-water mark must reveal the write, even without the log"
+        "the MARK file must show that a write was acknowledged, even without the log"
     );
     let _ = fs::remove_dir_all(&log);
     fs::rename(&aside, &log).expect("the log is moved back");
@@ -229,7 +229,8 @@ fn corrupt_backup_is_rejected_and_the_file_is_named() {
     assert!(stderr.contains("kvstore-backup.json") && stderr.contains("checksum"), "{stderr}");
 }
 
-/// Reporting only that a file is missing would not help the user find the cause.
+/// If the files of two backups are mixed up, the error must suggest that cause instead of only
+/// reporting a missing file.
 #[test]
 fn files_from_another_store_are_identified_in_the_error() {
     let (dir, server, backup_dir) = server_with_backup();

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    patch_commands::{reports, succeeds},
+    patch_commands::{expect_stderr, succeeds},
     terminal::on_a_terminal,
 };
 use crate::{
@@ -42,15 +42,18 @@ fn get_and_delete_accept_several_keys() {
     }
     assert_eq!(succeeds(&server, "get b a"), "b\t[2]\na\t1\\n2\n");
     assert_eq!(succeeds(&server, "get a b c -o json"), succeeds(&server, "list -o json"));
-    assert_eq!(reports(&server, "get x c y", 1, r#"2 keys do not exist: "x", "y""#), "c\t3\n");
-    reports(&server, "get a b -o raw", 2, "exactly one key");
-    reports(&server, &format!("get{}", " a".repeat(1_001)), 2, "the limit is 1000");
-    reports(&server, "delete a b --if-match 1", 2, "exactly one key");
+    assert_eq!(
+        expect_stderr(&server, "get x c y", 1, r#"2 keys do not exist: "x", "y""#),
+        "c\t3\n"
+    );
+    expect_stderr(&server, "get a b -o raw", 2, "exactly one key");
+    expect_stderr(&server, &format!("get{}", " a".repeat(1_001)), 2, "the limit is 1000");
+    expect_stderr(&server, "delete a b --if-match 1", 2, "exactly one key");
     for _ in 0..2 {
         let deleted = succeeds(&server, "delete a b a --idempotency-key once");
         assert_eq!(deleted, "deleted \"a\"\ndeleted \"b\"\n");
     }
-    let deleted = reports(&server, "delete a c -o json", 1, r#""kind":"key-not-found""#);
+    let deleted = expect_stderr(&server, "delete a c -o json", 1, r#""kind":"key-not-found""#);
     assert!(deleted.contains(r#""key":"c""#) && deleted.lines().count() == 1, "{deleted}");
     assert_eq!(succeeds(&server, "count"), "0\n");
     server.stop();
@@ -67,7 +70,7 @@ fn pattern_that_matches_nothing_gets_a_hint() {
         ("count user:?", "patterns are not supported", "0\n"),
         ("delete --prefix user:*", "omit the *", "deleted 0 keys\n"),
     ] {
-        assert_eq!(reports(&server, line, 0, hint), stdout, "{line}");
+        assert_eq!(expect_stderr(&server, line, 0, hint), stdout, "{line}");
     }
     assert!(on_a_terminal(&server, "list 'user:*'").contains("omit the *"));
     assert_eq!(text(&server.client(&["list", "user:*", "-o", "json"], b"").stderr), "");
@@ -103,10 +106,10 @@ fn binary_names_are_shown_as_escapes_and_can_be_addressed() {
     assert!(on_a_terminal(&server, "list id: -o json").contains(stored));
     assert_eq!(succeeds(&server, &format!("get {stored}")), "41");
 
-    reports(&server, r"get id:\x81\x00", 1, "add --escaped");
-    reports(&server, r"list id:\x81", 0, "add --escaped");
-    reports(&server, r"get -e id:\x82", 1, r#"the key "id:\x82" does not exist"#);
-    reports(&server, r"get -e id:\x8", 2, r"at \x8 is invalid");
+    expect_stderr(&server, r"get id:\x81\x00", 1, "add --escaped");
+    expect_stderr(&server, r"list id:\x81", 0, "add --escaped");
+    expect_stderr(&server, r"get -e id:\x82", 1, r#"the key "id:\x82" does not exist"#);
+    expect_stderr(&server, r"get -e id:\x8", 2, r"at \x8 is invalid");
     assert_eq!(succeeds(&server, r"incr --escaped id:\x81\x00"), "42\n");
     assert_eq!(succeeds(&server, r"count -e id:\x81"), "1\n");
     assert!(succeeds(&server, r"put -e id:\x81\x00 7").starts_with(r#"updated "id:\x81\x00" "#));

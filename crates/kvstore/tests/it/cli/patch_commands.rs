@@ -15,7 +15,12 @@ pub(super) fn succeeds(server: &ServerProcess, line: &str) -> String {
 
 /// Like [`succeeds`], but asserts the exit code and a part of stderr.
 #[track_caller]
-pub(super) fn reports(server: &ServerProcess, line: &str, code: i32, message: &str) -> String {
+pub(super) fn expect_stderr(
+    server: &ServerProcess,
+    line: &str,
+    code: i32,
+    message: &str,
+) -> String {
     let output = server.client(&line.split(' ').collect::<Vec<_>>(), b"");
     assert!(text(&output.stderr).contains(message), "{line}: {}", text(&output.stderr));
     expect_exit(&output, code)
@@ -54,7 +59,7 @@ fn json_value_can_be_stored_and_merged() {
         (r#"merge user {},"ttl":1"#, 2, "not valid JSON"),
         ("merge user", 2, "<PATCH>"),
     ] {
-        reports(&server, line, code, message);
+        expect_stderr(&server, line, code, message);
     }
     assert_eq!(entry(&server, "get user"), merged);
     server.stop();
@@ -75,10 +80,10 @@ fn incr_prints_the_new_number() {
     assert_eq!(succeeds(&server, "incr text"), "42\n");
 
     succeeds(&server, "put word hello");
-    reports(&server, "incr word", 2, "not a 64-bit integer");
-    reports(&server, "incr n 9223372036854775807", 2, "overflow");
-    reports(&server, "incr n 1.5", 2, "invalid value");
-    reports(&server, "incr missing --if-match *", 8, "does not exist");
+    expect_stderr(&server, "incr word", 2, "not a 64-bit integer");
+    expect_stderr(&server, "incr n 9223372036854775807", 2, "overflow");
+    expect_stderr(&server, "incr n 1.5", 2, "invalid value");
+    expect_stderr(&server, "incr missing --if-match *", 8, "does not exist");
     let batch = server.client(&["batch"], br#"{"key":"word","increment":1}"#);
     expect_exit(&batch, 2);
     assert!(text(&batch.stderr).contains("inspect the value"), "{}", text(&batch.stderr));
@@ -103,8 +108,8 @@ fn expire_changes_only_the_ttl() {
     }
     let changed = entry(&server, "expire text 90");
     assert!(changed["expires_at"].is_string() && changed.get("value").is_none(), "{changed}");
-    reports(&server, "expire missing 1h", 1, "does not exist");
-    reports(&server, "expire text 0", 2, "`never` removes");
-    reports(&server, "expire text 1h --if-match 1", 8, "read the key again");
+    expect_stderr(&server, "expire missing 1h", 1, "does not exist");
+    expect_stderr(&server, "expire text 0", 2, "`never` removes");
+    expect_stderr(&server, "expire text 1h --if-match 1", 8, "read the key again");
     server.stop();
 }
