@@ -86,8 +86,8 @@ struct ClockProbation {
     confirmed: Timestamp,
     /// Microseconds until the system clock is trusted.
     remaining_micros: i64,
-    /// The last revision before this startup. Later entries were written under the current clock,
-    /// so that clock also decides when they expire.
+    /// The last revision before this startup. An entry with a later revision may be deleted during
+    /// probation, because the same clock set its expiry time and found it expired.
     startup_revision: Revision,
 }
 

@@ -31,8 +31,7 @@ impl Default for ChangeRetention {
 pub struct EmbeddedConfig {
     pub data_dir: PathBuf,
     pub memory: MemoryPlan,
-    /// The share of the in-flight memory budget that is reserved for responses. Reads are charged
-    /// against it.
+    /// The limit on the memory that responses in progress may use. Reads are charged against it.
     pub budget: Budget,
     /// The free-space threshold below which all writes except deletes are rejected.
     pub min_free_space_bytes: u64,

@@ -42,8 +42,8 @@ pub struct PrefetchedHeaders {
     pub as_of: Revision,
     /// The stored header of each item's key, including expired entries.
     pub headers: Vec<Option<Header>>,
-    /// The current values of the keys that the batch patches. They hold the memory reservation for
-    /// building the patched values.
+    /// The current values of the keys that the batch patches. Each value carries a reservation for
+    /// the memory that applying its patch needs, and releases it on drop.
     pub values: HashMap<Key, Value>,
 }
 

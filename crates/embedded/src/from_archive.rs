@@ -78,9 +78,10 @@ impl<T: StorageEngine> ArchiveRestore<T> {
         let unwritable = |source| BackupError::Write { path: root.clone(), source };
         replay.map_or(Ok(()), ArchiveReplay::finish).map_err(startup_error)?;
         let access_document = read_only::access_document::<T>(&target.database())?;
-        // Another store may have been restored from the same archive and run without archiving. The
-        // archive has no record of the revisions that such a store used. The random offset keeps
-        // the revisions of the two stores apart.
+        // The new store continues above the highest revision in the archive. Another store that was
+        // restored from this archive, and ran without archiving, would have continued from the same
+        // revision. Add a random offset, so that the two stores are unlikely to issue the same
+        // revisions.
         let offset = getrandom::u64().map_err(|error| unwritable(io::Error::other(error)))?
             % RESTORED_REVISIONS_RANDOM_MAX;
         let lineage = Lineage {

@@ -6,8 +6,10 @@
 pub(crate) const SCAN_CACHED_RECORDS_MAX: usize = 1_000;
 /// The memory for inspecting a database that is not being served, in MiB.
 pub const CHECK_MEMORY_MB: u64 = 256;
-/// The approximate limit on how much log startup must replay, enforced by flushing write buffers at
-/// this size. Replaying it takes well under a second.
+/// The amount of log that startup is expected to replay at most, which determines the size of the
+/// disk space reserve. It equals the size of RocksDB's largest write buffer, because a full buffer
+/// is flushed and its records no longer need to be replayed. Replaying this much log takes well
+/// under a second.
 pub(crate) const LOG_BYTES_MAX: u64 = 64 << 20;
 /// How long a commit group may run before the node reports that writes are stalled.
 pub(crate) const WRITE_STALL_SECONDS: u64 = 30;
@@ -32,8 +34,8 @@ pub(crate) const RESTORED_REVISIONS_RANDOM_MAX: u64 = 100_000_000_000;
 /// The number of flushes after which a checkpoint or a restore fails if the last write is still not
 /// durable in the storage engine.
 pub(crate) const FLUSHES_MAX: u32 = 10;
-/// The revisions that a store skips if the tail of its log was unreadable. This is more than one
-/// log segment can hold.
+/// The number of revisions that a store skips if the tail of its log was unreadable. It is meant to
+/// exceed the number of revisions in a log segment.
 pub(crate) const TRUNCATED_REVISIONS_SKIPPED: u64 = 1_000_000;
 /// The maximum number of entries that one in-memory read may return on an async worker. Larger
 /// reads run on a reader thread.
@@ -49,7 +51,7 @@ pub(crate) const SCAN_THREADS: usize = 8;
 /// The number of threads that read changes from the log. They form a separate pool because all
 /// watchers must catch up at once after a restart, and that must not delay list requests.
 pub(crate) const CHANGES_THREADS: usize = 2;
-/// The time slice that a lagging watcher gets on one of those threads.
+/// The time slice that a lagging watcher gets on one of the [`CHANGES_THREADS`].
 pub(crate) const CHANGES_SLICE_MS_MAX: u64 = 20;
 /// The minimum number of records read per time slice, so that a busy machine does not return pages
 /// with a single change.

@@ -141,8 +141,9 @@ pub fn contains_store(data_dir: &Path) -> bool {
     data_dir::contains_store::<RocksStorage>(data_dir)
 }
 
-/// Returns the archive names of a standalone store and of the stores that it descends from. The
-/// list is empty if the directory contains no store. Blocks.
+/// Returns the names that identify a standalone store and its ancestors in an archive. An ancestor
+/// is an earlier store whose data this store took over, for example through a restore. The list is
+/// empty if the directory contains no store. Blocks.
 #[must_use]
 pub fn archive_names(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).unwrap_or_default();
@@ -163,8 +164,9 @@ pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
     read_only::last_record::<RocksStorage>(data_dir)
 }
 
-/// Returns the record and revision to which a store was restored from an archive, and the history
-/// that the restore abandoned. Blocks.
+/// Returns the record and revision to which a store was restored from an archive. If the restore
+/// stopped before the end of the archive, the result also names the last record that it left out.
+/// Blocks.
 #[must_use]
 pub fn restore_point(data_dir: &Path) -> Option<RestorePoint> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?;

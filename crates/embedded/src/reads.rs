@@ -35,8 +35,8 @@ pub struct EngineReader<E: Engine> {
     scans: ReaderThreads,
     /// The pool for watchers that have fallen behind.
     changes: ReaderThreads,
-    /// The pool for the access document, because tokens would be rejected if its read were stuck
-    /// behind client reads.
+    /// The pool for reading the access document, which holds the API tokens. If that read had to
+    /// wait behind client reads, valid tokens would be rejected.
     tokens: ReaderThreads,
     read_hits: MemoryHitRate,
     many_hits: MemoryHitRate,
@@ -76,7 +76,8 @@ impl<E: Engine> EngineReader<E> {
         readers.run(size, move || read(&engine)).await
     }
 
-    /// Prefetches on the request's own task what the committer would otherwise have to read.
+    /// Reads the headers and values that a batch needs before it is queued, so that the committer
+    /// does not have to wait for the disk.
     pub(crate) async fn prefetch(
         &self,
         batch: &Arc<WriteBatch>,

@@ -80,8 +80,8 @@ pub trait Replica: Engine {
     /// Returns the free-space threshold below which only deletes are accepted.
     fn min_free_bytes(&self) -> u64;
 
-    /// Returns the log that is retained because it has not been archived yet, if an archive is
-    /// configured.
+    /// Returns the limits that determine which unarchived log records must be kept, or `None` if no
+    /// archive is configured.
     fn retained_for_archive(&self) -> Option<RetainedLog>;
 
     /// Replaces this node's data with another node's snapshot, which must be inside the data

@@ -122,8 +122,9 @@ impl StoreClock {
     /// Unfreezes the clock once the group is visible. `last` is the most recently assigned
     /// timestamp.
     pub(crate) fn end_group(&self, last: Timestamp) {
-        // The group may end with rejected batches, which were evaluated at `last.next()`. Advance
-        // to that time, because reads must not use an earlier one.
+        // A rejected batch is evaluated at the next timestamp but does not consume it. If the group
+        // ended with such a batch, a client has seen the state at `last.next()`, so later reads
+        // must not use an earlier time.
         let resume_at = packed(last.next()).max(self.state.load(Ordering::Relaxed) & !FROZEN);
         self.state.store(resume_at, Ordering::Release);
     }

@@ -196,9 +196,10 @@ impl DataDirectory {
         }
     }
 
-    /// Converts the directory into that of a node that bootstraps a cluster under `id`. `origin` is
-    /// the name under which the store has been archived so far, and `end` is the store's last
-    /// record. The change takes effect when the new identity file is durable.
+    /// Prepares the directory to bootstrap a cluster from its data, with `id` as the ID in its new
+    /// identity file. `origin` is the name under which the store has been archived so far, and
+    /// `end` is the store's last record. The change takes effect when the new identity file is
+    /// durable.
     pub(crate) fn bootstrap_cluster(
         &self,
         id: &str,

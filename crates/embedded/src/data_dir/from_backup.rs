@@ -89,7 +89,8 @@ impl RestoreDestination {
             Self { root: root.to_owned(), identity, created_root, finished: false, _lock: lock };
         write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n")
             .map_err(unusable)?;
-        // The directory counts as the old store until its identity file is deleted.
+        // Delete the previous store's identity file before its data, because startup ignores the
+        // `RESTORING` marker if an identity file exists.
         remove_if_exists(&root.join("IDENTITY")).map_err(unusable)?;
         reserve::release(root).map_err(unusable)?;
         archive_retention::remove_progress_file(root);

@@ -9,9 +9,9 @@
 //! | Contains no collections | 2 | 3 |
 //! | May contain collections | 4 | 5 |
 //!
-//! The formats in the last two rows use the same files. They have different numbers to keep older
-//! versions out, because those would list the internal entries of a collection as ordinary keys or
-//! delete them.
+//! The formats in the last two rows use the same files. The numbers differ so that versions without
+//! collections refuse to open a directory that may contain one. Such a version would list the
+//! internal entries of a collection as ordinary keys or delete them.
 
 use std::{
     fs::{self, File},
@@ -72,11 +72,11 @@ pub enum TokenPolicy {
     Keep,
 }
 
-/// The earlier stores that this data descends from. It determines whether this store may continue
-/// their archive.
+/// The earlier stores that this data descends from. The lineage determines whether this store may
+/// continue their archive.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Lineage {
-    /// The archive names of the earlier stores.
+    /// The names that identify the earlier stores in an archive.
     pub(crate) origins: Vec<String>,
     /// The last record that was restored from an archive, identified by the ID that it has in the
     /// archive.

@@ -82,8 +82,9 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
             (Some(cluster), _) => {
                 RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id }
             }
-            // A restored database keeps the ID that the original store gave to the last restored
-            // record. The archive may use a different ID, so return the one saved by the restore.
+            // This is the last restored record. The database may know it by the original store's
+            // local ID, which differs from its ID in the archive if that store was a cluster.
+            // Return the ID from the archive, which the restore saved.
             (None, Some(continued)) if continued.number == id.number => continued,
             (None, _) => id,
         }
@@ -109,7 +110,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
             .continued
             .filter(|_| is_origin(self.lineage.origins.first()))
             .map(|record| record.number);
-        // `cluster init` and `cluster recover` each add one record that the origin never had.
+        // `cluster init` and `cluster recover` each append one record before they bootstrap the
+        // cluster. That record was not inherited from the earlier store, so subtract it.
         restored.or(self
             .bootstrap_record
             .filter(|_| is_origin(self.lineage.origins.last()))

@@ -159,7 +159,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let before = std::mem::replace(&mut *self.tip.write(), tip);
         if tip.position.stamp < before.position.stamp {
             // The clock moved back, so new idempotency records may sort before the ones that were
-            // already deleted.
+            // already deleted. The next search for expired records must start from the beginning to
+            // find them.
             self.idempotency_deleted_until.store(0, Ordering::Relaxed);
         } else if let Some(IdempotencyChange::Evicted { stamp, .. }) =
             record.idempotency_changes.last()
@@ -279,7 +280,8 @@ impl Drop for DatabaseDir {
     }
 }
 
-/// Returns the tip as of the last write to the storage engine.
+/// Returns the ID of the last log record that was written to the storage engine, and the store's
+/// counters after that record.
 pub(crate) fn stored_tip(storage: &impl StorageEngine) -> Result<AppliedLogTip, EngineError> {
     decode_tip(storage.get(Table::Meta, POSITION_KEY, None, ReadMode::Cached)?.as_deref())
 }
@@ -294,8 +296,8 @@ pub(crate) fn stored_meta(
         .map(Bytes::copy_from_slice))
 }
 
-/// Decodes a stored tip. A storage engine that was never written to has none, which yields the
-/// default.
+/// Decodes a stored [`AppliedLogTip`]. A storage engine that was never written to has none, which
+/// yields the default.
 pub(crate) fn decode_tip(stored: Option<&[u8]>) -> Result<AppliedLogTip, EngineError> {
     Ok(stored.map(AppliedLogTip::decode).transpose()?.unwrap_or_default())
 }

@@ -32,7 +32,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         limit: usize,
     ) -> Result<Vec<ExpiredEntry>, EngineError> {
         if let Err(error) = self.write_back(WhenFull::Fail) {
-            // If write-back fails, deletes would fail too, so a stale index does no harm.
+            // Without write-back, the expiry index lacks the latest writes. That does no harm,
+            // because `reclaim` deletes nothing until write-back succeeds.
             tracing::debug!(%error, "the latest writes are not in the expiry index yet");
         }
         let lower = after.map(|after| key_after(&expiry_index_key(after))).unwrap_or_default();

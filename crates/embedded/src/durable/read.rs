@@ -124,9 +124,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         }
     }
 
-    /// Caches the result of a lookup unless the value is stored out of line. Returns the value if
-    /// the record exists and stores it inline. Missing and expired keys are cached too, because a
-    /// write often follows such a read.
+    /// Caches the result of a lookup unless the value is stored out of line. Returns the value, or
+    /// `None` if the key is missing or its value is out of line. Missing and expired keys are
+    /// cached too, because a write often follows such a read.
     fn fill_cache(
         &self,
         ticket: &FillTicket,

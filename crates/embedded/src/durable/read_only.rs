@@ -54,7 +54,8 @@ pub(crate) fn applied_position<T: StorageEngine>(
         .map_err(|error| OpenError::Corrupt(error.to_string()))
 }
 
-/// Returns the tip of the storage engine in this directory, ignoring any log.
+/// Returns the [`AppliedLogTip`] that the storage engine in this directory has saved, without
+/// replaying any log.
 pub(crate) fn tip<T: StorageEngine>(path: &Path) -> Result<AppliedLogTip, OpenError> {
     stored_tip(&T::open_read_only(path, TIP_MEMORY_MB)?)
         .map_err(|error| OpenError::Corrupt(error.to_string()))

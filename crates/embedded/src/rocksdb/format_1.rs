@@ -354,8 +354,8 @@ impl Format1Migration<'_> {
                     bytes += u64::from(size);
                     write.put_cf(requests, &queued, size.to_le_bytes());
                 }
-                // This queue entry is stale, because the key was reused after its record expired
-                // and has a later queue entry.
+                // This queue entry is stale. Its record expired, and reusing the idempotency key
+                // created a new record with its own queue entry.
                 _ => write.delete_cf(requests, &queued),
             }
             self.put_if_large(&mut write)?;

@@ -24,7 +24,8 @@ const MANIFEST_PREALLOCATED_BYTES: usize = 64 << 10;
 const BLOB_BYTES_MIN: u64 = 64 << 10;
 /// The oldest fraction of blob files from which compaction relocates live values.
 const BLOB_FILES_COLLECTED: f64 = 0.75;
-/// If more than this fraction of those files is garbage, a compaction is forced.
+/// A compaction is forced if more than this fraction of the data in the oldest blob files is
+/// garbage. [`BLOB_FILES_COLLECTED`] determines which files count as the oldest.
 const BLOB_GARBAGE_MAX: f64 = 0.3;
 /// A level 0 file count that is never reached, which disables RocksDB's own write stalls.
 const LEVEL_0_FILES_UNLIMITED: i32 = 1 << 20;
@@ -87,8 +88,9 @@ impl SharedResources {
         let column_family_options = Options::default().get_options_from_string(INSERT_HINT)?;
         let mut options = Options::default();
         if files.keep_preallocated {
-            // This must come before the other settings, because `get_options_from_string` returns
-            // new options that do not keep alive the objects that were set on the old ones.
+            // This must come before the other settings. `get_options_from_string` returns a new
+            // `Options` value, which would not keep objects such as `env` and the write buffer
+            // manager alive if they had already been set.
             options = options.get_options_from_string("allow_fallocate=false")?;
         }
         options.set_env(&env);
@@ -188,7 +190,8 @@ impl SharedResources {
         options.add_compact_on_deletion_collector_factory(16 << 10, 8 << 10, 0.5);
         if name == VALUES {
             // Compaction holds one block of each input file in memory, and there may be dozens of
-            // files. Without blob files, each block could be 16 MiB.
+            // files. A value is never split across blocks, so without blob files a 16 MiB value
+            // would need a 16 MiB block.
             options.set_enable_blob_files(true);
             options.set_min_blob_size(BLOB_BYTES_MIN);
             options.set_blob_compression_type(DBCompressionType::Lz4);

@@ -46,6 +46,7 @@ pub(crate) struct CachedEntry {
     pub(crate) value: Value,
 }
 
+/// The cached state of a key, which is either its entry or the fact that it does not exist.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct CachedKeyState {
     /// The log record that last changed the key, or 0 if the entry was read from the storage
@@ -53,9 +54,9 @@ pub(crate) struct CachedKeyState {
     record: u64,
     /// `None` if the key does not exist.
     pub(crate) entry: Option<CachedEntry>,
-    /// Whether the earlier changes of the same log record had already exceeded `record_weight_max`.
-    /// Such a state has zero weight, which keeps it out of the eviction lists. Otherwise, every
-    /// eviction would have to skip over it while it is pinned.
+    /// Whether this change came after its log record had used up its share of the cache
+    /// (`record_weight_max`). The change then counts as zero bytes, which keeps it out of the
+    /// eviction lists. Otherwise, every eviction would have to skip over it while it is pinned.
     is_excess: bool,
 }
 

@@ -27,7 +27,7 @@ pub struct WriteSet {
     /// For each idempotency key, the index of its last change in `idempotency_changes`.
     latest_idempotency_changes: HashMap<IdempotencyKey, usize>,
     pub(super) meta: Vec<(String, Vec<u8>)>,
-    /// The tip after the last record, or `None` if the set is empty.
+    /// The ID of the last record and the store's counters after it, or `None` if the set is empty.
     pub(crate) tip: Option<AppliedLogTip>,
     bytes: usize,
 }

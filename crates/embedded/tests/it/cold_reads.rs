@@ -86,8 +86,8 @@ async fn cold_read_does_not_load_the_entire_sst_index() {
     }
     let bytes_per_read =
         (stat(&*engine, "engine_last_level_read_bytes_total") - before) / u64::from(READS);
-    // Less than half a block per read would mean that the reads were served from memory or from
-    // other levels.
+    // Less than half a block per read would mean that the reads were served from memory or from SST
+    // files above the last level, which this metric does not count.
     assert!(
         bytes_per_read > 2_000,
         "only {bytes_per_read} bytes per read came from the last level"

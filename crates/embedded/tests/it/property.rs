@@ -168,12 +168,12 @@ impl StorePair {
     /// which is never reopened. To keep the two in step, both stores first receive a write, which
     /// persists the current time.
     async fn reopen(&mut self) -> Result<(), TestCaseError> {
-        let batch = self.requests.marker();
+        let batch = self.requests.put_to_unused_key();
         let expected =
             self.model.write(Arc::clone(&batch)).await.expect("the model should accept the write");
         let found =
             self.embedded.write(batch).await.expect("the embedded store should accept the write");
-        prop_assert_eq!(found, expected, "the outcome of the marker");
+        prop_assert_eq!(found, expected, "the outcome of the write before reopening");
         self.embedded.shutdown().await.expect("a shutdown");
         let Self { model, .. } = self;
         // Drop the old store to unlock its directory.

@@ -209,8 +209,8 @@ const fn batch_revision(change: &KeyChange) -> Option<Revision> {
 }
 
 /// Returns whether a record directly follows a cursor. The cursor's `run` field is the incarnation
-/// of the last record that was read, even partially. That is this record if the cursor points
-/// inside it, and its predecessor otherwise.
+/// of the last record that was read, even partially. If the cursor points inside record `id`, `run`
+/// must therefore match that record. Otherwise, `run` must match the preceding record.
 const fn is_next(from: &FeedCursor, id: RecordId, predecessor_incarnation: u64) -> bool {
     id.number == from.record + 1
         && from.run == if from.changes > 0 { id.incarnation } else { predecessor_incarnation }

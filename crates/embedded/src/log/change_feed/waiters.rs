@@ -163,8 +163,8 @@ impl FeedWaiters {
         }
     }
 
-    /// Wakes all watchers at `after` and discards their matches, so that each one must read the log
-    /// itself.
+    /// Wakes all watchers and discards their matches, so that each one must read the log itself.
+    /// The watchers that were asleep resume from the cursor `after`.
     pub(super) fn interrupt(&mut self, after: FeedCursor) {
         let read_at = Instant::now();
         let prefixes =

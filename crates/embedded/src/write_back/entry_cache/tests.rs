@@ -30,7 +30,8 @@ impl StripeLock for LoomMutex<u64> {
     }
 }
 
-/// A model of one key, with its value in the storage engine and its cached value and write number.
+/// A model of one key. `engine` is its value in the storage engine. `cache` holds its cached value
+/// together with the number of the write that stored that value.
 struct CachedKeyModel {
     gate: FillGate<LoomMutex<u64>>,
     engine: AtomicUsize,

@@ -233,7 +233,7 @@ impl RequestBuilder {
     }
 
     /// Returns a put to a key that no other step writes.
-    pub(super) fn marker(&self) -> Arc<WriteBatch> {
+    pub(super) fn put_to_unused_key(&self) -> Arc<WriteBatch> {
         let mutation = Mutation::Put { value: Value::default(), ttl: None };
         Arc::new(WriteBatch::one(
             Item { key: Key::new("reopened").expect("a valid key"), mutation, condition: None },
