@@ -4,9 +4,12 @@
 //!
 //! ```text
 //! stored/cluster-N-stopped/  data format N: three nodes that started empty, and a backup
-//! stored/cluster-N-killed/   three nodes that grew from one; the third has missed all writes
-//! changes.ndjson             a request with a cursor from before the writes
+//! stored/cluster-N-killed/   a single node that grew to three; the third was killed before any
+//!                            data was written
 //! ```
+//!
+//! Each of these directories also contains `changes.ndjson`, a recorded change feed request whose
+//! cursor was obtained before any data was written.
 
 use std::{
     collections::HashMap,

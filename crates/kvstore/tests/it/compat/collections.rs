@@ -67,7 +67,8 @@ pub(super) fn write_collections(server: &ServerProcess) {
         }
     }
     // Check that the collections are paged. The listing shows a B+tree reference for the list, the
-    // set, the sorted set and the stream. It shows the paged hash as a JSON object instead.
+    // set, the sorted set and the stream. The hash is not counted, because the listing shows it as
+    // a JSON object even if it is paged.
     let heads = server.http_get("/kv-store/v1/kv/?prefix=paged");
     assert_eq!(heads.matches("tree").count(), 4, "{heads}");
     assert_collections_intact(server);

@@ -183,7 +183,7 @@ fn commands_match_the_december_recording() {
     assert_commands_match("commands/2026-12-21.ndjson", Vec::new());
 }
 
-/// `$PLACE` is the location of the oldest archive fixture.
+/// The recorded commands refer to the location of the oldest archive fixture as `$PLACE`.
 #[test]
 fn archive_commands_match_their_recording() {
     let dir = TempDir::new().expect("a directory");

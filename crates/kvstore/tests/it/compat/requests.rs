@@ -296,7 +296,7 @@ pub(super) fn send_all(recording: &str, url: &str) {
     }
 }
 
-/// Returns the requests of a recording that have an idempotency key, as a new recording.
+/// Returns a copy of a recording that contains only the requests with an idempotency key.
 pub(super) fn idempotent_requests(recording: &str) -> String {
     let repeatable = exchanges(recording)
         .into_iter()

@@ -4,8 +4,9 @@
 //! ```text
 //! stored/format-N/    data directories of a `stopped` and a `killed` server, a `backup` of the
 //!                     stopped one, and their entries
-//! stored/archive-V/   an archive that version V wrote (`place`), with its final entries
-//!                     (`cluster`) and its entries at an earlier time (`single`)
+//! stored/archive-V/   `place.tar.zst` is an archive that version V wrote, first as a single node
+//!                     and then as a cluster. `single.ndjson` and `cluster.ndjson` contain the
+//!                     entries at the end of each phase.
 //! stored/postgres-N/  a database `dump`, its entries and, from schema 4 on, a `cursor` of its
 //!                     change feed
 //! repeats.ndjson      retries of the writes that have idempotency keys
@@ -166,9 +167,10 @@ fn archives_of_all_versions_restore_intact() {
 #[test]
 fn databases_of_all_schemas_open_intact_and_have_a_change_feed() {
     let postgres = PostgresServer::shared().expect("PostgreSQL starts");
-    // Use up the low transaction IDs. The change feed detects a restored dump by comparing a row's
-    // `xmin` with the transaction ID in its `numbered_by` column. If the restore happened to get
-    // that same ID, the database would look like a physical copy and would accept the old cursors.
+    // The change feed detects a restored dump because a row's `xmin` then differs from the
+    // transaction ID in its `numbered_by` column. The dumps contain low transaction IDs, so use
+    // those up first. Otherwise the restore could get the same ID by chance, and the database would
+    // look like a physical copy and accept the old cursors.
     let skip_ids = "DO $$ BEGIN WHILE pg_current_xact_id() < '2000' LOOP COMMIT; END LOOP; END $$";
     postgres.sql("postgres", skip_ids).expect("the transaction IDs are used up");
     for set in data_sets("postgres-") {
@@ -198,7 +200,7 @@ pub(super) fn load_dump(postgres: &PostgresServer, set_dir: &Path) -> String {
     let dump = String::from_utf8(tarball::read(&set_dir.join("dump.sql.zst"))).expect("SQL");
     let dump_dir = TempDir::new().expect("a directory");
     let path = dump_dir.path().join("dump.sql");
-    // Older versions of psql do not support these commands.
+    // Remove the `\restrict` and `\unrestrict` commands, which older versions of psql reject.
     let lines = dump
         .lines()
         .filter(|line| !line.starts_with("\\restrict") && !line.starts_with("\\unrestrict"));

@@ -235,8 +235,8 @@ fn assert_responses_are_not_compressed(example: &ExampleDeployment) {
 }
 
 /// Restarts two nodes in turn while clients write and read through the proxy over keep-alive
-/// connections. Set `with_retries` for nginx, because a reload closes its keep-alive connections
-/// even if a request is just arriving.
+/// connections. Set `with_retries` for nginx. Its example reloads nginx for each restart, and a
+/// reload closes keep-alive connections even if a request is just arriving.
 async fn assert_planned_restarts_lose_no_request(example: &ExampleDeployment, with_retries: bool) {
     let stop = CancellationToken::new();
     let mut load = JoinSet::new();

@@ -24,8 +24,8 @@ fn with_journal(mut command: Command, journal: &Path) -> Command {
     command
 }
 
-/// `journalctl -p err` relies on the priorities, and the startup banner must not appear between the
-/// JSON lines.
+/// Each line must start with a syslog priority such as `<4>`, because `journalctl -p err` filters
+/// by it. The startup banner must not appear between the JSON lines.
 #[test]
 fn journal_contains_only_json_lines_with_priorities() {
     let dir = TempDir::new().expect("a directory");

@@ -95,7 +95,8 @@ fn writes_of_earlier_nodes_succeed_during_the_migration_and_appear_in_the_feed()
     wait_for_writes(&writers, || {});
     let new_node = database.start_node(&["--migrate", "check"]);
     let mut position = cursor(&changes(&new_node, ""));
-    // Each writer may have had one write in flight, which can be on either side of the cursor.
+    // Each writer may have had one write in flight when the cursor was obtained. That write may or
+    // may not appear in the feed, but every later write must appear.
     let first_after_cursor: Vec<_> =
         writers.iter().map(|writer| writer.acknowledged() + 1).collect();
     let mut seen = Vec::new();

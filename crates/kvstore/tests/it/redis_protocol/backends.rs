@@ -58,8 +58,8 @@ fn nodes_share_keys(servers: &[ServerProcess]) {
     }
 }
 
-/// The reason codes of the rejections that a stalled node causes. They reveal a stall that does not
-/// lead to an election and therefore leaves the Raft term unchanged.
+/// The reason codes of the rejections that a stalled node causes. A change of the Raft term reveals
+/// an election, but only these rejections reveal a stall that does not lead to one.
 const STALL_REASONS: [&str; 5] =
     ["no_leader", "no_majority", "leader_unreachable", "node_behind", "write_stalled"];
 

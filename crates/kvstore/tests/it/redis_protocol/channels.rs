@@ -164,7 +164,8 @@ fn a_large_batch_of_messages_reaches_a_subscriber_that_reads(backend: Backend) {
     }
 }
 
-/// Matching these patterns against the channel takes many seconds.
+/// A script publishes to a channel whose name must be matched against 10,000 long patterns. Without
+/// a time limit, that would take many seconds.
 #[test]
 fn slow_pattern_matching_times_out_and_delays_no_other_client() {
     let (server, _dir) = start(&[]);

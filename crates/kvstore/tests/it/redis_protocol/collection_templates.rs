@@ -186,8 +186,9 @@ pub(super) fn script(placeholder: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns commands that read everything that is stored for a key: the length, the order, the
-/// ranks, and the member index for all members that ever occur.
+/// Returns commands that read everything that is stored for a key: the length, the order and the
+/// ranks. They also look up every member that the generator can produce, which checks the index
+/// that finds an element by its member name.
 pub(super) fn checks(key: &[u8]) -> Option<&'static str> {
     Some(match key {
         b"l1" | b"l2" => "LLEN @|LRANGE @ 0 -1|LINDEX @ %far",

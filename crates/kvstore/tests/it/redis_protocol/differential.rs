@@ -118,8 +118,8 @@ fn pair_replies(
 }
 
 /// Sends `commands` random commands in pipelines of varying lengths, and asserts that every reply
-/// matches Redis's reply. Tracks the greatest length seen for each of the five collection types,
-/// and returns the smallest of those lengths.
+/// matches Redis's reply. Returns the greatest length that all five collection types have reached,
+/// so that the caller can check that the collections grew large enough.
 pub(super) fn compare(
     our_port: u16,
     version: &str,
@@ -234,7 +234,8 @@ fn long_run_with_small_pages_matches_redis() {
     compare_collections(CommandMix::CheckedCollections, 105, 250_000);
 }
 
-/// Each string is a pipeline. A `+` marks a command that produces one additional reply.
+/// Each string is a pipeline. A `+` after a command's name is not sent. It tells the test to read
+/// one more reply, because commands such as `SUBSCRIBE a b` send one reply per channel.
 const FIXED_PIPELINES: &[&str] = &[
     "SUBSCRIBE+ a b; PSUBSCRIBE a*; PING; PING x; GET k; SUBSCRIBE a; UNSUBSCRIBE a; UNSUBSCRIBE; \
      PUNSUBSCRIBE x; PUNSUBSCRIBE; UNSUBSCRIBE; PING",

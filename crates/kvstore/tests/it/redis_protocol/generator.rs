@@ -122,7 +122,7 @@ impl CommandGenerator {
         commands
     }
 
-    /// Returns the number of distinct members.
+    /// Returns the size of the pool from which generated commands choose collection members.
     const fn members(&self) -> usize {
         match self.mix {
             CommandMix::Everything => 24,

@@ -12,8 +12,8 @@ fn transaction(commands: impl Iterator<Item = String>) -> Vec<CommandArgs> {
         .collect()
 }
 
-/// If each command parsed and serialized the hash, this would exceed the time limit of a
-/// transaction many times over.
+/// If each command parsed and serialized the whole hash, the transaction would exceed its time
+/// limit many times over.
 #[test]
 fn thousands_of_commands_on_one_hash_fit_into_a_transaction() {
     let (server, _dir) = start(&[]);

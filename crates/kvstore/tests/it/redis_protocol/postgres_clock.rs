@@ -29,7 +29,8 @@ fn integer(wire: &mut RespClient, command: &str) -> i64 {
     number.ok_or(&reply).expect("an integer")
 }
 
-/// Each check allows for the time that has passed in the database, because a machine can be slow.
+/// Commands can take long on a slow machine, so the checks read the database's clock instead of
+/// assuming that no time has passed.
 #[test]
 fn expiry_commands_follow_the_database_clock_on_a_node_that_is_ahead() {
     let (database, dir) = (TestDatabase::create(), TempDir::new().expect("a directory"));

@@ -103,7 +103,8 @@ fn cmsgpack_unpacks_like_redis() {
             [&[marker][..], &[0xFE; 8]].concat(),
         ]);
     }
-    // This resembles the arguments of a BullMQ job. The inputs are its prefixes and mutations.
+    // `job` resembles the packed arguments of a BullMQ job. Test it truncated at every length, and
+    // with one random byte changed.
     let job = b"\x96\xA5bull:\xC0\xCB\x42\x79\x3A\x10\x20\x30\x40\x00\xDE\x00\x02\xA1a\xC3\xA1b\
         \x92\xD1\xFF\x00\xCA\x3F\xC0\x00\x00\xD9\x02id\xCF\x00\x00\x01\x93\xA1\x02\x03\x04";
     inputs.extend((0..=job.len()).map(|length| job.iter().copied().take(length).collect()));

@@ -220,8 +220,9 @@ fn a_script_in_use_is_not_evicted_by_other_scripts() {
     }
 }
 
-/// A script starts on an async worker, and restarts on a blocking thread if it turns out to be slow
-/// or to need more data. The script must not be able to notice the restart, even with `pcall`.
+/// A script starts on an async worker. It restarts on a blocking thread if it turns out to be slow,
+/// to need much memory, or to read data other than its declared keys. The script must not be able
+/// to notice the restart, even with `pcall`.
 #[test]
 fn script_that_moves_to_a_thread_writes_only_once() {
     let (server, _dir) = start(&[]);

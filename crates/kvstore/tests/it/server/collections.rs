@@ -17,10 +17,10 @@ use crate::{
     support::running::{ServerProcess, expect_exit, text},
 };
 
-/// The keys directly before and after the key range that is reserved for parts. `HIGH` is the
-/// percent-encoded form of their first two characters.
+/// The keys directly before and after the key range that is reserved for parts.
 const BEFORE_PARTS: &str = "\u{10ffff}\u{10ffff}kv-part9";
 const AFTER_PARTS: &str = "\u{10ffff}\u{10ffff}kv-part;";
+/// The two U+10FFFF characters at the start of those keys, percent-encoded.
 const HIGH: &str = "%F4%8F%BF%BF%F4%8F%BF%BF";
 
 /// Sends a request with a JSON body, unless the body is null. Returns the raw response. HTTP/1.0
@@ -258,8 +258,8 @@ fn many_large_hashes_neither_block_the_feed_nor_exceed_the_limit_of_a_read() {
     server.stop();
 }
 
-/// A cursor into a small set would be a position. Removing a member between two requests would
-/// shift that position, and the reader would miss another member.
+/// A small set is not paginated, because its cursor could only be an offset. If a member were
+/// removed between two requests, the later members would shift and the reader would miss one.
 #[test]
 fn small_set_is_returned_in_one_response_regardless_of_the_limit() {
     let dir = TempDir::new().expect("a directory");

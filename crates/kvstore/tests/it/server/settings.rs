@@ -143,7 +143,8 @@ fn commands_use_the_server_address_from_the_environment() {
     server.stop();
 }
 
-/// Ignoring an empty value here would disable authentication or serve a different, empty store.
+/// If the server treated these empty variables as unset, it would disable authentication or serve a
+/// different, empty store.
 #[test]
 fn empty_token_or_storage_variable_is_rejected() {
     for name in ["KVSTORE_TOKEN", "KVSTORE_STORAGE", "KVSTORE_DATABASE_URL"] {

@@ -180,9 +180,9 @@ fn list_that_changes_during_an_export_is_read_again() {
     import(export_while(&source, |_| drop(source.client(&["delete", "jobs"], b""))));
     expect_exit(&target.client(&["get", "jobs"], b""), 1);
 
-    // The export writes the list a second time because its TTL changes. The test backdates the
-    // expiry time of that second copy, so the import skips it as expired. The elements of the first
-    // copy must not remain in the target.
+    // Set a TTL on the list during the export, so that the export writes the list a second time.
+    // Then backdate the expiry time of that second copy, so that the import skips it as expired.
+    // The elements of the first copy must not remain in the target.
     store_long_list(&source);
     let expire = || drop(call(&source, "PATCH kv/jobs/", &json!({ "ttl": 86_400 })));
     let (lines, output) =

@@ -29,9 +29,10 @@ fn put_with_ttl(server: &ServerProcess, key: &str, seconds: &str) -> String {
     entry.get("expires_at").and_then(Value::as_str).expect("an expiry").to_owned()
 }
 
-/// An entry that expires before the import is resumed must not be revived. A batch that was already
-/// stored is resent with shorter TTLs, so it no longer matches the original request. It still must
-/// not be stored again, because other clients may have written to its keys.
+/// An entry that expires before the import is resumed must not be revived. A resumed import may
+/// also resend a batch that was already stored. Its TTLs are shorter by then, so it differs from
+/// the original request. It still must not be stored again, because other clients may have written
+/// to its keys.
 #[test]
 fn entries_that_expire_before_resuming_are_not_revived() {
     let dir = TempDir::new().expect("a directory");
@@ -77,8 +78,9 @@ fn entry(n: usize, updated_at: &str) -> String {
     )
 }
 
-/// A resumed import must resend the batch without the rejected entry. Otherwise the server does not
-/// recognize it as a retry and reports a conflicting write.
+/// The server rejects one entry, so the import stores the batch without it and is then killed. The
+/// resumed import must leave out the same entry when it resends the batch. Otherwise the server
+/// does not recognize the batch as a retry and reports a conflicting write.
 #[test]
 fn metadata_import_that_skipped_an_entry_resumes_after_a_kill() {
     let dir = TempDir::new().expect("a directory");

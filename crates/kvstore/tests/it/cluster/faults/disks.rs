@@ -88,8 +88,8 @@ fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() 
     );
 }
 
-/// Starts a server on a private file system and fills two log files. Then waits until the server
-/// has freed enough space for a third log file to fit without crossing the free-space threshold.
+/// Starts a server on a small private file system and fills two log files. The server must then
+/// delete old log files until it can create another one without crossing the free-space threshold.
 fn assert_log_leaves_space_for_next_file(is_cluster: bool) {
     const FREE_SPACE_THRESHOLD_MIB: u64 = 64;
     let nodes = ClusterLayout::new(3);

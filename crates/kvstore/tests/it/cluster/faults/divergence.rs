@@ -14,7 +14,8 @@ const ALARM: &str = "this node has diverged from its cluster";
 /// The index of a spare node that is never started. Its data directory holds a disk image of node 1.
 const IMAGE_NODE: usize = 3;
 
-/// Returns the last log index of each member, as recorded by `node`.
+/// Returns, for each member, the index of the last committed entry that `node` knows the member has
+/// had on disk. Nodes use these indexes to detect a rolled-back disk.
 fn known_log_ends(harness: &FaultHarness, node: usize) -> Vec<u64> {
     let ends = fs::read_to_string(harness.nodes.data(node).join("LOG_ENDS")).unwrap_or_default();
     ends.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
@@ -35,7 +36,8 @@ fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
     harness.copy_data(2, 4);
     harness.put(1, "last");
     ALL.into_iter().for_each(|node| harness.kill(node));
-    // The vote request races with the next status poll, so repeat the scenario several times.
+    // Nodes poll each other's status periodically. Once the network is up, node 1 may receive a
+    // vote request before or after the next poll, so repeat the scenario several times.
     for _ in 0..4 {
         harness.copy_data(IMAGE_NODE, 1);
         harness.copy_data(4, 2);

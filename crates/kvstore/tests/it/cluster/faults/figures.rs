@@ -87,7 +87,7 @@ fn cluster_with_slow_syncs_recovers_from_a_full_restart() {
             ALL.into_iter().for_each(|node| harness.slow_syncs(node, 0));
             // Keep the nodes disconnected and their syncs fast until all of them have started. They
             // start one after another, so slow syncs during startup would stagger their election
-            // timers.
+            // timers. That would make the election easier than after a simultaneous restart.
             harness.proxies.iter().for_each(|proxy| proxy.refuse());
             ALL.into_iter().for_each(|node| harness.start(node));
             ALL.into_iter().for_each(|node| harness.slow_syncs(node, sync_ms));

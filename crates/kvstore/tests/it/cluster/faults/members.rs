@@ -136,9 +136,10 @@ fn cluster_add_does_not_count_an_unreachable_learner_as_a_voter() {
     );
 }
 
-/// Moves a follower to machine 3 by copying its data directory, writes through the moved node, and
-/// stops it. After the copy, `retire` is called with the index of the follower's original machine.
-/// Returns the indexes of the leader and of that original machine.
+/// Stops a follower and copies its data directory to machine 3. Then calls `retire` with the index
+/// of the original machine, so that the test can decide what happens to the old copy. Finally
+/// starts the node on machine 3, writes through it, and stops it. Returns the indexes of the leader
+/// and of the original machine.
 fn move_follower(
     harness: &mut FaultHarness,
     retire: impl FnOnce(&mut FaultHarness, usize),

@@ -25,8 +25,8 @@ fn new_waiter(server: &ServerProcess, observer: &mut RespClient, commands: &str)
 }
 
 /// Returns a client that stays blocked, so that the node keeps watching the change feed. A node
-/// starts to watch when a client blocks, and it then wakes the longest-waiting client on every key.
-/// That extra wake-up would disturb some tests.
+/// starts to watch when the first client blocks, and it then wakes the longest-waiting client on
+/// every key. This function triggers that extra wake-up early, so that it cannot disturb the test.
 fn keep_watching(server: &ServerProcess, observer: &mut RespClient) -> RespClient {
     let waiter = new_waiter(server, observer, "BLPOP never 0");
     let mut probe = new_waiter(server, observer, "BLPOP probe 0");

@@ -91,8 +91,9 @@ fn no_part_remains_however_a_collection_is_removed() {
     eventually("the backlog is empty", || metric(&server, "kvstore_collector_backlog") == 0);
 }
 
-/// The collector runs without a pause. Each worker repeatedly makes a collection look like garbage
-/// for a moment, and then verifies it.
+/// The collector runs continuously while clients rename collections, delete and recreate them, and
+/// remove their TTLs just before they expire. Each of these can make a live collection's parts look
+/// like garbage for a moment.
 fn renamed_persisted_and_recreated_collections_survive(backend: Backend) {
     let (server, storage) = backend.start(&flags("1"));
     // On PostgreSQL, the collector of a second node shares no key locks with the writers.

@@ -14,7 +14,8 @@ use crate::{
 const TOO_MANY_ENTRIES: &str = "-ERR a transaction can use at most 100000";
 
 /// Creates a collection, and removes all but the last `PAGED_LENGTH` of its elements with one
-/// command. That is too much for a transaction, but must succeed outside one.
+/// command. Inside `MULTI`, that command must fail because it exceeds a transaction's limits. On
+/// its own, it must succeed.
 fn remove_in_batches(wire: &mut RespClient, kind: &str, length: usize) {
     for start in (0..length).step_by(2_000) {
         let commands = add(kind, kind, start..length.min(start + 2_000));

@@ -57,7 +57,8 @@ const WRITES: &str = "LPUSH k a; RPUSH k a; LMOVE list k LEFT LEFT; BRPOPLPUSH l
     SMOVE set k a; ZADD k 1 a; ZINCRBY k 1 a; XADD k 9 f v; HSET k f v; HSETNX k f v; HINCRBY k n \
     1; HINCRBYFLOAT k n 1; APPEND k a; SETRANGE k 1 a; INCR k; INCRBYFLOAT k 1; SETNX k a; MSETNX \
     k a; SET k a; BITFIELD k SET u8 0 1";
-/// These commands treat a hash as JSON text.
+/// Writes that also return a string value. They are not tested on hashes, because kvstore reads a
+/// hash as JSON text whereas Redis returns an error.
 const STRING_READS: &str = "GETSET k a; SET k a GET; SET k a NX GET; GETDEL k; GETEX k EX 900";
 
 #[test]

@@ -51,7 +51,8 @@ fn call(wire: &mut RespClient, arguments: &str) -> String {
 fn selector_shows_one_database_and_is_kept_in_the_url(backend: Backend) {
     let (server, _storage) = backend.start(&["--redis-listen", "127.0.0.1:0"]);
     let (mut wire, browser) = (RespClient::connect(&server), Browser::start());
-    // These keys sort before, between and after the other databases.
+    // All of these keys belong to database 0. They sort before, between and after the `dbN:`
+    // prefixes under which the other databases store their keys.
     wire.query("MSET a 1 db16:x 1 db2x 1 z 1");
     open(&browser, &server);
     wait_for_rows(&browser, &["db16:", "a", "db2x", "z"]);
