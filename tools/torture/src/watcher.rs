@@ -30,7 +30,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
-/// How long a watcher reads from another node before it tries its own node again.
+/// A watcher's own node is the first node passed to `watch_any`. After switching to another node,
+/// the watcher reads from that node for this long before it tries its own node again.
 const RETURN_AFTER: Duration = Duration::from_millis(500);
 
 /// Follows the change feed and keeps the state rebuilt from it.
@@ -52,8 +53,9 @@ struct RebuiltState {
     /// again.
     may_resync: bool,
     resyncs: u64,
-    /// The received puts. They are recorded here only if `may_resync` is set and there is no
-    /// `transcript`, because a transcript already contains every change.
+    /// The received puts, which the cluster test compares across watchers. Only a watcher created
+    /// by [`FeedWatcher::resyncing`] records them. A watcher created by [`FeedWatcher::recording`]
+    /// records every change in `transcript` instead.
     stream: PutStream,
     transcript: Option<Transcript>,
     progress: WatcherProgress,

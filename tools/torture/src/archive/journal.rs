@@ -49,10 +49,10 @@ pub(super) enum ExpectedWrites {
     Until(Timestamp),
     /// The store must contain all writes acknowledged before this time, and none sent after it.
     At(Timestamp),
-    /// The store must contain no write with a revision above `last`. It must contain every write
-    /// that was acknowledged before `sent`, which is when the write with revision `last` was sent.
-    /// That write itself may be missing, because its commit group is restored either completely or
-    /// not at all.
+    /// The store was restored to revision `last`, whose write was sent at time `sent`. The store
+    /// must contain every write acknowledged before `sent`, and no write with a revision above
+    /// `last`. Revision `last` itself may be missing, because a commit group is restored either
+    /// completely or not at all, and its group may also contain later revisions.
     Revision { last: u64, sent: Timestamp },
 }
 

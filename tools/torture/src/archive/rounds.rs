@@ -60,7 +60,7 @@ pub(super) struct ArchiveRounds {
     acknowledged: usize,
     /// The longest period of writes that a restore was missing while the storage was healthy.
     longest_loss: Duration,
-    /// The second server of an overlapping deployment.
+    /// The second server in the `Overlap` scenario, in which two servers write to the same archive.
     second_server: LaunchConfig,
     /// The longest time that the health endpoint took to report an incident.
     slowest_report: Duration,

@@ -23,8 +23,9 @@ impl RequestRate {
         RecordingPlan { pause_max: self.pause_max(plan.tasks, 0.4), ..plan }
     }
 
-    /// Transactions get a fifth of the rate. The share passed to `pause_max` is half of that,
-    /// because a transaction client sends two requests per pause.
+    /// Transactions get a fifth of the rate. `pause_max` assumes that a client pauses once per
+    /// request, but a transaction client pauses once for every two requests (a read and a commit).
+    /// The share passed to `pause_max` is therefore only a tenth.
     pub(super) fn transaction_pause_max(self) -> Duration {
         self.pause_max(transactions::TASKS, 0.1)
     }

@@ -30,9 +30,9 @@ const STEPS_PER_ROUND: usize = 2;
 /// How long the load runs before each fault.
 const WARM_UP: Duration = Duration::from_millis(400);
 
-/// The minimum coverage of each round. It requires no successes during faults, because a round's
-/// faults may leave no node able to respond. `DURING_FAULTS_MIN` sets that minimum for the whole
-/// run instead.
+/// The minimum coverage of each round. A round may pass even if no operation succeeded during its
+/// faults, because those faults may leave no node able to respond. Instead, the whole run must have
+/// at least `DURING_FAULTS_MIN` such operations.
 const COVERAGE_MIN: Coverage = Coverage { successes: 50, during_faults: 0 };
 const DURING_FAULTS_MIN: usize = 10;
 const COMMITS_MIN: usize = 5;
@@ -138,8 +138,7 @@ impl ClusterRun {
         for node in self.deployment.members() {
             anyhow::ensure!(
                 !node.has_logged("data differs from the leader's"),
-                "{} skipped a log entry because the node's data differs from the data that the \
-                 leader had when it created the entry",
+                "{} skipped a log entry because its data has diverged from the leader's data",
                 node.name
             );
             anyhow::ensure!(!node.has_logged("panicked"), "{} panicked", node.name);

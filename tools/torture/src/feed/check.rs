@@ -199,7 +199,8 @@ fn can_follow(previous: Option<&ReceivedChange>, change: &ReceivedChange) -> boo
     match change.kind {
         ChangeKind::Put { version, .. } => version == entry.map_or(0, |(version, ..)| version) + 1,
         ChangeKind::Delete => entry.is_some(),
-        // A store that looks empty may still contain expired entries from an earlier run.
+        // An expiration may be the first change of a key, because a store that looks empty may
+        // still contain expired entries from an earlier run.
         ChangeKind::Expire => {
             previous.is_none()
                 || entry

@@ -52,7 +52,8 @@ pub(super) fn check_deletes(
     }
 }
 
-/// The completion time of a request that does not have to appear in the feed.
+/// The completion time given to a request that may be missing from the feed, for example because
+/// its outcome is unknown. Such a request sorts last, so required requests are matched first.
 const NEVER: u64 = u64::MAX;
 
 #[derive(Default)]
@@ -71,10 +72,10 @@ struct DeleteRequest {
 
 struct ReceivedDelete {
     revision: u64,
-    /// The time by which all puts before this delete in the feed had been invoked. A matching
+    /// The latest invocation time among the puts that precede this delete in the feed. A matching
     /// request must have completed after this time.
     completed_after: u64,
-    /// The earliest time at which any put after this delete in the feed was acknowledged. A
+    /// The earliest acknowledgment time among the puts that follow this delete in the feed. A
     /// matching request must have been invoked before this time.
     invoked_before: u64,
 }

@@ -76,7 +76,8 @@ impl NodeWatchers {
         let expected = format!("the watcher of node-{} to {expected}", node + 1);
         let reached = eventually(&expected, async || match self.progress(node) {
             Ok(progress) if !is_reached(progress) => anyhow::bail!("it is at {progress:?}"),
-            // A watcher that has failed makes no more progress.
+            // Stop waiting if the condition holds. Also stop if the watcher has failed, because it
+            // will make no more progress.
             result => Ok(result.map(drop)),
         });
         reached.await?

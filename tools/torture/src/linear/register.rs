@@ -49,8 +49,8 @@ impl Register {
     /// The initial state of a key.
     pub(super) const EMPTY: Register = Register::Absent { above: 0 };
 
-    /// Returns the state after `call`, invoked at time `invoked`, completed with `outcome`. Returns
-    /// `None` if that outcome is invalid in this state.
+    /// Applies a `call` that was invoked at time `invoked` and completed with `outcome`. Returns
+    /// the resulting state, or `None` if that outcome is invalid in this state.
     pub(super) fn apply(
         self,
         call: RegisterCall,

@@ -146,7 +146,8 @@ impl<'a> LinearizationSearch<'a> {
     }
 
     /// Pushes the state in which the entry expires before all remaining operations. This is
-    /// possible if its TTL elapsed before the first of their responses.
+    /// possible if the entry's TTL has elapsed by `earliest_response`, which is the earliest
+    /// response time among those operations.
     fn push_expired(&mut self, state: &SearchState, step: usize, earliest_response: u64) {
         if let Some(register) = state.register.expired(earliest_response) {
             let mut state = state.clone();

@@ -15,8 +15,8 @@ use crate::wait::eventually;
 use crate::watcher::OnLostCursor;
 use crate::workload::{LoadConfig, RunningLoad};
 
-/// With this many keys, concurrent transactions often share a key, but not always. Only those that
-/// share none can overtake each other.
+/// With this many keys, concurrent transactions often share a key, but not always. Two transactions
+/// can overtake each other only if they have no key in common.
 const KEYS: u32 = 1_000;
 
 /// Values are small so that the whole feed stays within the retention limit. The test counts the

@@ -43,8 +43,9 @@ pub(super) async fn rename(
     steps: &AtomicU64,
     stopped: &AtomicBool,
 ) -> anyhow::Result<Vec<ChurnedCollection>> {
-    // A `RENAME` with an unknown outcome may still run after its retry. No name is used twice, so
-    // its source key no longer exists by then and it has no effect.
+    // A `RENAME` with an unknown outcome may still run after its retry has succeeded. Such a late
+    // `RENAME` has no effect, because the retry has removed the source key and no name is used
+    // twice.
     let name = |step: u64| format!("renamed:{}:{step}", kind.name());
     let mut collection =
         ChurnedCollection { key: name(0), kind, generation: 0, may_be_gone: false };
@@ -112,7 +113,8 @@ impl ChurnedCollection {
         result.with_context(|| format!("the collection {} is incomplete", self.key))
     }
 
-    /// Returns `None` as soon as a write has an unknown outcome.
+    /// Creates the collection, checks it, and then deletes it, overwrites it or lets it expire.
+    /// Stops and returns `None` as soon as a write has an unknown outcome.
     async fn create_and_remove(
         &self,
         connection: &mut QueueConnection,

@@ -113,7 +113,8 @@ impl RequestFailure {
         match errors.as_deref().and_then(<[_]>::first).map(|(_, error)| error.code()) {
             Some("TRYAGAIN" | "CLUSTERDOWN") => Self::NotApplied,
             Some("UNKNOWN") => Self::Unknown,
-            // A stalled machine can make any transaction exceed its time limit.
+            // This error is not a violation, because a stalled machine can make any transaction
+            // exceed its time limit.
             _ if error.to_string().contains("ran for too long") => Self::NotApplied,
             _ => Self::Unexpected,
         }

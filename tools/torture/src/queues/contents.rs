@@ -19,9 +19,9 @@ pub(super) enum RedisType {
     Stream,
 }
 
-/// An element and its value. The value is the score in a sorted set and the field's value in a
-/// hash, and it is empty for the other types. A stream entry has one field, whose value counts as
-/// the element.
+/// An element and its associated value. The pair is (member, score) for a sorted set, and (field,
+/// value) for a hash. For the other types, the second string is empty. A stream stores each element
+/// in an entry with a single field.
 pub(super) type ElementPair = (String, String);
 
 impl RedisType {

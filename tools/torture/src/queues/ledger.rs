@@ -53,7 +53,9 @@ impl JobLedger {
         Ok(())
     }
 
-    /// Returns a job's producer, unless the job may be in the queue twice and thus out of order.
+    /// Returns a job's producer, so that a worker can check that each producer's jobs arrive in
+    /// order. Returns `None` if the job may have been duplicated, because a duplicate can arrive
+    /// out of order.
     pub(super) fn producer_if_unique(&self, number: usize) -> Option<usize> {
         self.jobs.get(number).filter(|job| job.unknown_writes == 0).map(|job| job.producer)
     }

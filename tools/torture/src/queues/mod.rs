@@ -110,8 +110,8 @@ async fn run_deployment(
 
 /// Divides the jobs into one round per fault, and returns a summary of the faults. Each fault is
 /// injected while the workers are busy. The producers push the last quarter of the round's jobs
-/// only after the fault, so that every kind of work must succeed both before and after the fault,
-/// however fast the machine is.
+/// only after the fault. Jobs are therefore pushed and finished both before and after the fault,
+/// however fast the machine is. The churn clients must also make progress before and after it.
 async fn run_rounds(
     deployment: &mut QueueDeployment,
     workload: &mut QueueWorkload,

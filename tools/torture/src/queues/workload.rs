@@ -29,7 +29,8 @@ pub(super) struct QueueWorkload {
 
 struct QueueProgress {
     ledger: Mutex<JobLedger>,
-    /// The completed steps of each client.
+    /// The number of steps that each churn client has completed. In `renames`, a step is one
+    /// rename. In `recreations`, a step is creating a collection and removing it again.
     renames: [AtomicU64; RedisType::ALL.len()],
     recreations: [AtomicU64; RECREATORS],
     stopped: AtomicBool,

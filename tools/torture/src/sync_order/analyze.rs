@@ -21,7 +21,7 @@ pub(super) struct TraceAnalysis {
 struct TracedLogFile {
     /// The data of each completed write.
     written: Vec<String>,
-    /// The number of writes that completed syncs cover.
+    /// The number of writes that are covered by a completed sync.
     synced: usize,
     /// For each sync in progress, the number of writes that had completed when it started. The map
     /// key is a pointer to the call's arguments in the trace text, which uniquely identifies the

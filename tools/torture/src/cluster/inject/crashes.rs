@@ -12,7 +12,7 @@ use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::node::SyncControl;
 use crate::cluster::plan::FaultParams;
 
-/// The time after which a process paused by SIGSTOP has no sync in progress.
+/// How long to wait after SIGSTOP so that any sync that the process had already started can finish.
 const SETTLE_TIME: Duration = Duration::from_millis(100);
 
 /// Long enough for a slow node to fall behind by several commit groups.
@@ -87,10 +87,10 @@ pub(super) async fn kill_after_purge(
     let all = deployment.all();
     let mut closed = ballast::fill_log_file(deployment, &all, &[node]).await?;
     // Kill the nodes twice, because only the second kill can expose a premature purge. The first
-    // log file ends with ballast, which is flushed to SST files immediately, so purging that file
-    // too early would lose nothing. The next log file ends with small writes, such as the probe
-    // below, which are not flushed yet. The first restart closes that file, so a faulty node could
-    // purge it before the second kill.
+    // log file ends with ballast, which is flushed to SST files immediately, so purging it too
+    // early would lose nothing. The second log file ends with small writes, such as the probe
+    // below, which are not flushed yet. The restart after the first kill closes the second file. A
+    // faulty node then purges that file too early, and the second kill loses the small writes.
     for _ in 0..2 {
         let deadline = Instant::now() + PURGE_WAIT;
         while closed.iter().any(|file| file.exists()) && Instant::now() < deadline {

@@ -90,8 +90,9 @@ pub(super) async fn roll_back_majority(
     let (id, others) =
         (operator::member_id(deployment, survivor).await?, deployment.all_except(&[survivor]));
     save_copies(deployment, &others).await?;
-    // After a restart, the survivor must still know that the first write is committed. Write twice,
-    // because a node persists the commit of an entry only along with a later log entry.
+    // Write twice, because the survivor must still know after a restart that the first write is
+    // committed. A node persists the fact that an entry is committed only when it appends a later
+    // log entry.
     for _ in 0..2 {
         write(deployment, survivor).await?;
     }

@@ -155,9 +155,10 @@ pub(super) async fn snapshot_from_corrupt_leader(
     let added = OperatorAction::Add { url: deployment.node(spare)?.url() }
         .complete(deployment, healthy)
         .await;
-    // If a compaction finds corruption on the new node, that node exits, and the membership change
-    // fails because two of four nodes are down. Check for logged corruption before checking
-    // `added`, so that the test reports the cause of that failure.
+    // If a compaction finds corruption on the new node, that node exits. The corrupt leader may
+    // have exited too, and with two of four nodes down, the membership change fails. Check for
+    // logged corruption before checking `added`, so that the test reports the cause of that
+    // failure.
     anyhow::ensure!(
         deployment.node(spare)?.times_logged(CORRUPTION_FOUND) == found_before,
         "a new node received the leader's corrupt data"
