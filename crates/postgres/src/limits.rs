@@ -6,9 +6,9 @@
 /// of these limits:
 ///
 /// - A write obtains its `CacheWriteGuard`, which permits it to start, at most
-///   `CACHE_HEARTBEAT_AGE_MS_MAX` after the node's last heartbeat, and must start within twice
-///   `CACHE_HEARTBEAT_AGE_MS_MAX` after that.
-/// - It must reach the database within `DATABASE_ARRIVAL_MS_MAX`.
-/// - It runs for at most `DATABASE_STATEMENT_MS_MAX`.
+///   `CACHE_HEARTBEAT_AGE_MS_MAX` after the node's last heartbeat.
+/// - The guard expires after twice `CACHE_HEARTBEAT_AGE_MS_MAX`, so the write must start by then.
+/// - The write must reach the database within `DATABASE_ARRIVAL_MS_MAX`.
+/// - Its statement runs for at most `DATABASE_STATEMENT_MS_MAX`.
 /// - The database waits for its COMMIT for at most `DATABASE_IDLE_IN_TRANSACTION_MS_MAX`.
 pub(crate) const CACHE_NODE_REMOVAL_MS: u64 = 100_000;

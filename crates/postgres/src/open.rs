@@ -35,10 +35,11 @@ pub fn open_postgres_with_clock(
     Box::pin(PostgresStore::open(config, TimeSource::Injected(clock)))
 }
 
-/// Wraps a store in a Redis cache, which is used as soon as Redis is available. If any node has a
-/// cache, nodes without one must use this wrapper too. It disables the cache on all nodes, because
-/// a node without Redis cannot invalidate cached entries. This must be called inside a Tokio
-/// runtime.
+/// Wraps a store in a Redis cache, which is used as soon as Redis is available. This function must
+/// be called inside a Tokio runtime.
+///
+/// If any node has a cache, nodes without Redis must use this wrapper too. Such a node cannot
+/// invalidate cached entries, so its wrapper disables the cache on all nodes while it runs.
 ///
 /// # Errors
 /// Returns [`OpenError::Cache`] if the URL is invalid.

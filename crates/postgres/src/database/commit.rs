@@ -208,9 +208,10 @@ impl PostgresState {
             let upserts = join_all(chunks.iter().map(|chunk| async {
                 connection.query_one(&statements.upsert, &chunk.parameters()).await
             }));
-            // Log the changes that the feed's triggers cannot see. Each insert draws a step number,
-            // which orders this commit in the feed (see `feed/mod.rs`). The inserts run after the
-            // upserts, because the transaction must hold its row locks when it draws those numbers.
+            // Log the changes that the feed's triggers cannot see. Each insert draws a number from
+            // the sequence that orders commits in the feed (see `feed/mod.rs`). The inserts run
+            // after the upserts have locked the rows, so a later writer of the same key always
+            // draws a higher number.
             let logged = join_all(hidden.iter().map(|chunk| async {
                 connection.execute(&statements.feed_insert, &chunk.parameters()).await
             }));

@@ -227,8 +227,8 @@ impl managed::Manager for ConnectionManager {
     type Error = ConnectError;
 
     async fn create(&self) -> Result<DatabaseConnection, ConnectError> {
-        // Box the future, because otherwise every query's future would reserve space for three
-        // copies of it.
+        // Any query may have to open a connection, so its future contains this one. Without the
+        // box, every query's future would reserve space for three copies of the `connect` future.
         let result = Box::pin(self.connect()).await;
         match &result {
             Ok(_) => self.availability.record_response(),

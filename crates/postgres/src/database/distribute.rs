@@ -4,8 +4,9 @@
 //! Only `kv` is distributed, by key. The other tables and the sequence stay on the coordinator, to
 //! which all nodes connect, because every write needs the same few rows from them. Citus commits an
 //! `INSERT ... SELECT` such as `upsert.sql` in two phases, so a write and its idempotency record
-//! are atomic even if the coordinator crashes. An `INSERT ... VALUES` would be committed on its
-//! worker first.
+//! are atomic even if the coordinator crashes. An `INSERT ... VALUES` would be committed on the
+//! worker before the coordinator commits, so a crash in between could leave the write without its
+//! record.
 
 use std::time::{Duration, Instant};
 

@@ -83,9 +83,9 @@ pub(crate) const DATABASE_CLOSE_MS_MAX: u64 = 5_000;
 pub(crate) const TOMBSTONE_SECONDS: u64 = 600;
 /// How long the row of an expired entry is kept after it was swept. This is shorter than
 /// `TOMBSTONE_SECONDS`, because a workload in which all keys expire leaves such a row for every
-/// key. The row must outlast any write that has read the key but has not yet locked the row. That
-/// interval is at most the sum of `DATABASE_RESPONSE_MS_MAX`, `DATABASE_ARRIVAL_MS_MAX` and
-/// `DATABASE_STATEMENT_MS_MAX`, and this constant is twice that sum.
+/// key. The row must not be removed between the time when a write reads it and the time when that
+/// write locks it. That interval is at most the sum of `DATABASE_RESPONSE_MS_MAX`,
+/// `DATABASE_ARRIVAL_MS_MAX` and `DATABASE_STATEMENT_MS_MAX`, and this constant is twice that sum.
 pub(crate) const EXPIRED_TOMBSTONE_SECONDS: u64 = 120;
 /// The maximum number of connections that a lagging sweeper uses. This is twice as many as the
 /// writers use, because the sweeper changes each expired row twice. It first turns the row into a

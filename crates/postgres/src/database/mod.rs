@@ -16,7 +16,9 @@
 //!
 //! # Writes
 //!
-//! Writes are optimistic and are committed in groups (`write_queue.rs`, `write_group.rs`):
+//! Each write is a *batch* of items that are applied atomically. Concurrent batches are combined
+//! into a *group* and committed together (`write_queue.rs`, `write_group.rs`). A group uses
+//! optimistic concurrency control:
 //!
 //! 1. The group reads its rows without locking them. The result is the group's snapshot.
 //! 2. `kvstore_types::evaluate` evaluates the batches in order, and each sees the changes of the
@@ -55,11 +57,13 @@
 //! # Time
 //!
 //! All nodes use the database's clock. The store clock, which decides expiry, is the later of that
-//! clock and a time that is saved in the database, so setting the database's clock back cannot
-//! revive an entry that a client has seen as expired (`time.rs`). Each write gives a row a later
-//! timestamp than it had before, even if the database's clock was set back. A row's timestamp can
-//! therefore be ahead of the store clock. That does not make other rows expire early, because row
-//! timestamps never advance the store clock.
+//! clock and the *saved time*, a timestamp that is stored in the database (`time.rs`). Before a
+//! node reports an entry as expired, it raises the saved time to that entry's expiry time. Setting
+//! the database's clock back therefore cannot revive an entry that a client has seen as expired.
+//!
+//! Each write gives a row a later timestamp than it had before, even if the database's clock was
+//! set back. A row's timestamp can therefore be ahead of the store clock. That does not make other
+//! rows expire early, because row timestamps never advance the store clock.
 //!
 //! A writer reads the time before it locks a row. The row could therefore expire in between, and a
 //! reader could see it as expired just before the writer commits a change that treats it as live.

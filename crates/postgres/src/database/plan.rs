@@ -168,9 +168,9 @@ impl<'a> CommitPlan<'a> {
             .filter(|header| header.is_live(self.now.at) && !header.is_live(stamp))
         {
             // The batch is evaluated at `stamp`, which is later than the last timestamp of each of
-            // its keys. If the clock was set back, such a timestamp can be in the future, and then
-            // so is `stamp`. Hide the expiry of entries that are still live now, so that they are
-            // not treated as expired.
+            // its keys. If the clock was set back, `stamp` can therefore be in the future. An entry
+            // that is live now could then look expired at `stamp`, so hide its expiry time from the
+            // evaluation.
             header.expires_at = None;
         }
         let idempotency_key = batch.idempotency().map(|(key, _)| key);

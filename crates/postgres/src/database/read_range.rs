@@ -63,26 +63,24 @@ impl PostgresState {
         Err(RejectionReason::Contention.into())
     }
 
-    /// Makes one attempt to read a page. Returns `None` if the first key had just expired and was
-    /// then changed, so that the page would make no progress.
+    /// Makes one attempt to read a page. If a recently expired key turns out to have changed, the
+    /// page ends before that key. Returns `None` if it was the first key examined, because the page
+    /// would then make no progress.
     async fn try_read_page(
         &self,
         scan: &RangeQuery,
     ) -> Result<Option<ReservedRead<Page>>, QueryError> {
         let applied = self.applied();
         let bounds = ScanBounds::new(scan);
-        // With sharding, a single query would transfer too much, because each shard would return
-        // enough values for a whole page.
-        let is_header_only_or_unsharded =
-            scan.projection == Projection::Header || !self.pool.is_distributed();
-        // The filter is applied in this process, so a single query with a filter would transfer
-        // many values only to discard them.
-        let is_header_only_or_unfiltered =
-            scan.projection == Projection::Header || scan.filter.is_none();
-        let builder = if is_header_only_or_unsharded && is_header_only_or_unfiltered {
-            self.build_in_one_query(scan, &bounds).await?
-        } else {
+        // A single query can transfer too many values. With sharding, each shard would return
+        // enough values for a whole page. With a filter, many values would only be discarded,
+        // because the filter is applied in this process.
+        let would_read_excess_values = scan.projection != Projection::Header
+            && (self.pool.is_distributed() || scan.filter.is_some());
+        let builder = if would_read_excess_values {
             None
+        } else {
+            self.build_in_one_query(scan, &bounds).await?
         };
         let mut builder = match builder {
             Some(builder) => builder,

@@ -1,10 +1,13 @@
 //! Restores entries with all their metadata in one transaction, provided that the store's last
 //! revision is the expected one.
 //!
-//! The last revision is the last value issued by the sequence, whether or not it was applied. A
-//! rejected write therefore counts as a concurrent write, which errs on the safe side. The restore
-//! locks the table and then checks the last revision. This check detects any write that allocated
-//! its revision before the table was locked. All other writes are ordered after the restore.
+//! The last revision is the last value issued by the sequence, and even a write that is rejected
+//! uses up a value. A rejected write can therefore make a restore fail as if the store had changed,
+//! which errs on the safe side.
+//!
+//! The restore locks the table and then checks the last revision. This check detects any write that
+//! allocated its revision before the table was locked. All other writes are ordered after the
+//! restore.
 //!
 //! Rejected writes do not count if the store has never held a row. They may have used up some
 //! revisions, but no client has seen those revisions. Such a store therefore accepts a restore that

@@ -120,8 +120,9 @@ impl PostgresState {
     }
 
     /// Saves the time `at`, which must be in the past, so that entries that expired by then stay
-    /// expired. A writer that treats such an entry as live has either locked its row already or
-    /// reads the saved time before it commits.
+    /// expired. A concurrent writer may still treat such an entry as live. If that writer has
+    /// already locked the row, the reader's share lock waits for it. Otherwise the writer sees the
+    /// saved time before it commits, and starts over.
     ///
     /// A node runs one such statement at a time. Callers that arrive in the meantime wait, and one
     /// further statement saves the latest of their times. The timeout includes this wait, because

@@ -104,8 +104,9 @@ impl PostgresStore {
             last_conflict_at: Mutex::new(None),
             lock_retry: tokio::sync::Mutex::default(),
         });
-        // Check the sequence at startup, so that a new database is recognized as empty and its
-        // revisions start at 1. If this fails, the first write tries again.
+        // Check the sequence before any write has used it, so that the revisions of a new database
+        // start at 1. Once it has been used, this check cannot rule out a rollback and skips ahead
+        // (`revisions.rs`). If the check fails here, the first write repeats it.
         if is_connected && shared.advance_revisions(Revision(0)).await.is_err() {
             tracing::debug!("the database does not accept writes yet");
         }

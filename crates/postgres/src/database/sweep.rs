@@ -46,8 +46,9 @@ pub(super) struct Sweeper {
     clock: ClockMonitor,
     idempotency_bytes: u64,
     rounds_until_size_check: u32,
-    /// The expiry time at which the next search starts. This skips the index entries of reclaimed
-    /// rows, which a long transaction such as `pg_dump` keeps alive.
+    /// The expiry time at which the next search starts. Starting there skips the index entries of
+    /// reclaimed rows. Vacuum cannot remove those entries while a long transaction such as
+    /// `pg_dump` is open.
     search_from: i64,
     /// Idempotency records with this timestamp or an earlier one must be removed to stay within the
     /// size limit.
@@ -87,7 +88,8 @@ impl Sweeper {
         }
     }
 
-    /// Does the work that is due once a second, and returns the current instant.
+    /// Closes idle connections and counts down to the next size check and the next full search.
+    /// This runs about once a second, even during a backlog. Returns the start time of the round.
     fn begin_round(&mut self) -> Instant {
         self.shared.pool.trim();
         self.rounds_until_size_check = self.rounds_until_size_check.saturating_sub(1);

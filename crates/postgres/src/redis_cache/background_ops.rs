@@ -2,9 +2,9 @@
 //! of finished writes.
 //!
 //! Each pipeline sends marker removals and evictions before fills, regardless of the order in which
-//! they were queued. This cannot cache stale data, because a write deletes the tokens of all
-//! earlier fills of its keys. If too many operations are queued, fills are dropped, which is always
-//! safe for a cache.
+//! they were queued. A fill that started before a write can therefore run after the write's marker
+//! has been removed. That fill cannot cache stale data, because setting the marker deleted its
+//! token. If too many operations are queued, fills are dropped, which is always safe for a cache.
 
 use std::{
     sync::{

@@ -140,9 +140,9 @@ impl FenceKeeper {
         if fence.open || fence.epoch != agreement.epoch {
             return;
         }
-        let waits_for: Vec<_> =
+        let pending_nodes: Vec<_> =
             fence.nodes.iter().filter(|node| node.agreed.as_ref() != Some(&agreement)).collect();
-        if waits_for.is_empty() {
+        if pending_nodes.is_empty() {
             if let Ok(fence) =
                 coordinator.run_fence_operation(FenceOperation::Open(agreement)).await
                 && fence.open
@@ -152,9 +152,9 @@ impl FenceKeeper {
             }
             return;
         }
-        let waits_for: Vec<_> =
-            waits_for.into_iter().map(|node| (node.node, node.heartbeats)).collect();
-        self.remove_dead_nodes(&waits_for).await;
+        let pending_nodes: Vec<_> =
+            pending_nodes.into_iter().map(|node| (node.node, node.heartbeats)).collect();
+        self.remove_dead_nodes(&pending_nodes).await;
     }
 
     /// Sets the markers of writes with an unknown outcome in the new instance, so that their keys
@@ -170,10 +170,10 @@ impl FenceKeeper {
 
     /// Removes nodes whose heartbeats have stopped for so long that none of their writes can still
     /// be in flight.
-    async fn remove_dead_nodes(&mut self, waits_for: &[(NodeId, u64)]) {
+    async fn remove_dead_nodes(&mut self, pending_nodes: &[(NodeId, u64)]) {
         let now = BootInstant::now();
-        self.last_heartbeats.retain(|node, _| waits_for.iter().any(|(other, _)| other == node));
-        for (node, heartbeats) in waits_for {
+        self.last_heartbeats.retain(|node, _| pending_nodes.iter().any(|(other, _)| other == node));
+        for (node, heartbeats) in pending_nodes {
             let seen = self.last_heartbeats.entry(*node).or_insert((*heartbeats, now));
             if seen.0 != *heartbeats {
                 *seen = (*heartbeats, now);

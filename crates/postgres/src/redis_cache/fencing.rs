@@ -47,7 +47,7 @@ pub(super) struct WriteId {
     pub(super) server: u64,
 }
 
-/// The state of this node's writes and of its agreement.
+/// The state of this node's writes and of its agreement to reopen the fence.
 #[derive(Debug, Default)]
 pub(super) struct FenceTracker {
     state: Mutex<FencingState>,
@@ -143,7 +143,8 @@ impl FenceTracker {
         {
             return None;
         }
-        // The fence has never been open in the first epoch, so no leases exist.
+        // A fence that is still in its first epoch has never been open, so there are no leases to
+        // wait for.
         let seen =
             state.seen_closed.filter(|(epoch, _)| *epoch == fence.epoch).map(|(_, since)| since);
         let at =

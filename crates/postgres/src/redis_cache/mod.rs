@@ -39,7 +39,8 @@
 //!
 //! If a node cannot confirm that it set the marker, the write is *unprotected*. The node closes the
 //! fence, which advances the epoch, and waits for all earlier leases to expire before it writes.
-//! While this node keeps the fence closed, its later unprotected writes do not have to wait again.
+//! The fence cannot reopen without this node's agreement (see below). Until the node agrees, its
+//! later unprotected writes therefore do not have to wait again.
 //!
 //! While the fence is closed, a node sets markers in the instance to which it is connected. If the
 //! fence was last open with a different instance, other nodes may still be reading from that old
@@ -47,9 +48,10 @@
 //!
 //! # Reopening the fence
 //!
-//! A node agrees to open a new epoch with an instance once all of the node's in-flight writes are
-//! protected by markers in that instance (`fencing.rs`). The fence opens when every node has agreed
-//! to the same epoch and instance (`fence_keeper.rs`).
+//! A node *agrees* to reopen the fence by sending the current epoch and its Redis instance with a
+//! heartbeat. It does so only when all of its in-flight writes are protected by markers in that
+//! instance (`fencing.rs`). The fence opens when every node has agreed to the same epoch and
+//! instance (`fence_keeper.rs`).
 //!
 //! A write therefore cannot lose its protection unnoticed. If Redis is flushed or restarts with old
 //! data, the markers are gone, but nothing is filled until every node has finished its in-flight

@@ -81,8 +81,8 @@ impl CacheCoordinator {
                 .await
             {
                 Ok(Ok(fence)) => fence,
-                // A fence operation is not a client's write. It is always safe to retry, so report
-                // an unknown outcome as a rejection.
+                // Report an unknown outcome as a rejection, because a fence operation is always
+                // safe to retry and is not the client's write.
                 Ok(Err(StoreError::Unknown(rejection))) => {
                     return Err(rejection.reason.caused_by(rejection.cause.unwrap_or_default()));
                 }
@@ -98,10 +98,10 @@ impl CacheCoordinator {
         }
         let has_joined = match operation {
             FenceOperation::Close | FenceOperation::Heartbeat { agreed: None } => true,
-            // This heartbeat stored the node's agreement to reopen the fence. If the server has
-            // changed, the agreement was meant for the previous server's fence but is now stored on
-            // the new server. The node counts as joined only after a later heartbeat has withdrawn
-            // it.
+            // This heartbeat carried the node's agreement to reopen the fence. If it reached a new
+            // server, it stored an agreement that was meant for the previous server, and that could
+            // let the fence open too early. In that case, the node does not count as joined until a
+            // later heartbeat has withdrawn the agreement.
             FenceOperation::Heartbeat { .. } => !is_other_server,
             _ => false,
         };
@@ -151,8 +151,8 @@ impl CacheCoordinator {
                 self.since_heartbeat().is_some_and(|age| age <= self.times.heartbeat_age_max)
             })
         };
-        // The first heartbeat to a new server may only withdraw an earlier agreement, so allow
-        // several attempts.
+        // Allow several attempts, because the first heartbeat to a new server does not count as
+        // joining if it carries an agreement that was meant for the previous server.
         for _ in 0..3 {
             if let Some(lease) = fresh() {
                 return Ok(lease);

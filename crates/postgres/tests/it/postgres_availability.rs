@@ -84,7 +84,8 @@ fn pooled_node_does_not_depend_on_the_search_path() {
     });
 }
 
-/// If each read made its own attempt, the ten reads would exceed the deadline of the test.
+/// Reading an expired key saves its expiry time, and that commit waits for the standby. If each
+/// read waited for its own commit in turn, the ten reads would exceed the deadline of the test.
 #[test]
 fn reads_share_one_wait_for_a_missing_standby() {
     run(async {

@@ -136,8 +136,9 @@ fn migration_through_a_pooler_does_not_leak_a_lock() {
             .expect("a task")
             .expect("a pooler");
         // A lock leaks only if the first and last transactions of a migration run in different
-        // sessions. The pooler uses its sessions in rotation, so one session count could put both
-        // in the same session by chance. The test therefore tries two counts.
+        // sessions. The pooler uses its sessions in rotation, so with a particular number of
+        // sessions, both transactions could get the same one. The test therefore runs with four
+        // sessions and with five.
         for sessions in [4, 5] {
             let direct = postgres.create_database().expect("a database");
             let url = pooler.url(direct.rsplit('/').next().expect("a name"));

@@ -45,8 +45,9 @@ async fn wait_for_blocked_session(postgres: &PostgresServer, database: &str) {
     timeout(DEADLINE, waits).await.expect("a session waits for a row");
 }
 
-/// Returns SQL that installs a trigger through which another session updates each row just before
-/// it is written, unless the row is locked.
+/// Returns SQL that installs a trigger to simulate a competing writer. Just before a row is
+/// written, the trigger updates that row from another session. The update fails if the row is
+/// locked.
 fn race_trigger_sql(postgres: &PostgresServer, database: &str) -> String {
     let connection_string =
         format!("host=127.0.0.1 port={} user=postgres dbname={database}", postgres.port());

@@ -54,8 +54,8 @@ impl PostgresState {
     /// Numbers the transactions that have committed, and returns the end of the log. A read-only
     /// database cannot number commits, so it returns the last commit that already has a number.
     ///
-    /// A backlog can only be numbered in one statement, so the caller may allow more time than
-    /// other statements get.
+    /// One statement must number the whole backlog, which can take longer than the usual timeout.
+    /// If `extended` is set, it replaces that timeout.
     pub(super) async fn advance_log(
         &self,
         extended: Option<Duration>,

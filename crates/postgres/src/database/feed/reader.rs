@@ -123,8 +123,8 @@ impl ChangeFeed {
         Ok(PageRead { page: page.finish(), has_more })
     }
 
-    /// Returns `None` if the cursor does not point into the recent commits. Only the tables can
-    /// tell whether such a cursor is valid.
+    /// Selects a page of changes from the recent commits in memory. Returns `None` if the cursor
+    /// does not point into those commits. Only the tables can tell whether such a cursor is valid.
     fn select_from_memory<'a>(
         &self,
         query: &'a FeedQuery,
@@ -150,7 +150,8 @@ impl ChangeFeed {
         Ok(Some(page))
     }
 
-    /// Also returns whether the log continues after the commits that were examined.
+    /// Selects a page of changes from the tables, without their values. Also returns whether the
+    /// log continues after the commits that were examined.
     async fn select_from_tables<'a>(
         &self,
         query: &'a FeedQuery,

@@ -29,8 +29,9 @@ impl CommitId {
         FeedCursor { changes: revision.0, place: (self.stamp, 0), ..*previous }
     }
 
-    /// Returns whether a cursor that is past the preceding commit can continue with this commit. If
-    /// the cursor points into the middle of a commit, the timestamps must match.
+    /// Returns whether reading can resume in this commit from `cursor`, which must be past the
+    /// preceding commit. A cursor that points into the middle of a commit must have this commit's
+    /// timestamp, because otherwise it belongs to another commit at the same position.
     pub(super) const fn continues(self, cursor: &FeedCursor) -> bool {
         cursor.changes == 0 || cursor.place.0 == self.stamp
     }

@@ -127,8 +127,9 @@ impl RecentChanges {
         CallNumber(self.started_calls.load(Ordering::SeqCst) + 1)
     }
 
-    /// Returns the end of the log according to `call` or a later call. If another node is slow to
-    /// number commits, the call can time out while it waits for the lock. The call is then retried.
+    /// Waits until the call of `kv_advance()` with the number `call`, or a later one, has finished,
+    /// and returns the end of the log that it found. A call is retried if it times out because
+    /// another node holds the function's advisory lock.
     pub(super) async fn end(&self, call: CallNumber) -> Result<LogEnd, StoreError> {
         let until = Instant::now() + Duration::from_millis(DATABASE_LOCK_RETRY_MS_MAX);
         let mut result = self.result_of(call).await;

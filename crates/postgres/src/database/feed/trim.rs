@@ -19,7 +19,8 @@ use crate::database::{
     shared::PostgresState,
 };
 
-/// A log that does not grow is trimmed once in this many rounds, because its commits still age.
+/// Once in this many rounds, the log is checked from its beginning. This happens even if the log
+/// has not grown, because its commits may have exceeded the age limit.
 const ROUNDS_PER_FULL_CHECK: u32 = 15;
 
 pub(in crate::database) struct FeedTrimmer {

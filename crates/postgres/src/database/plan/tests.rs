@@ -95,7 +95,8 @@ fn no_op_batches_write_nothing() {
     );
 }
 
-/// The second batch would depend on one key as of the commit and on another key as of the snapshot.
+/// The second batch sees `a` as the group will commit it, but `b` as it was in the snapshot. Those
+/// two states may never exist at the same time.
 #[test]
 fn no_op_depending_on_both_group_and_snapshot_is_deferred() {
     let fails = |name: &str| Item { condition: Some(Condition::Absent), ..put(name) };

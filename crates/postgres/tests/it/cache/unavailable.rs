@@ -61,8 +61,8 @@ async fn serves_without_cache_if_redis_is_in_cluster_mode() {
     .await;
 }
 
-/// The ACL rule in the manual must be sufficient. A user with access to fewer keys must be detected
-/// before the first write.
+/// The ACL rule in the manual must be sufficient. If the Redis user has access to fewer keys, the
+/// node must notice that when it connects, and must run without the cache.
 #[tokio::test(flavor = "multi_thread")]
 async fn documented_acl_is_sufficient_and_narrower_acl_disables_cache() {
     let redis = start(&[]);

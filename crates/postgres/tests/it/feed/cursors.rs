@@ -126,9 +126,9 @@ fn trimming_by_age_keeps_the_cursor_of_an_idle_reader() {
             write(&*node, [put_item("k", value, 0)]).await;
         }
         end(&*node).await;
-        // Make the commits two days old. Also set `numbered_by` to this transaction, because
-        // `kv_advance()` discards the log as a restored copy if `numbered_by` differs from the
-        // row's `xmin`.
+        // Make the commits two days old. Also set `numbered_by` to this transaction, so that it
+        // still equals each row's `xmin`. Otherwise `kv_advance()` would conclude that the log was
+        // restored from a dump, and would discard it.
         database.sql(
             "UPDATE kv_commits SET stamp = stamp - 48 * 3600e6::bigint, numbered_by = \
              pg_current_xact_id()",
