@@ -9,7 +9,7 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 
-use super::parts_codec::{
+use super::value_codec::{
     BodyReader, DecodeResult, put_optional_header, put_patch, put_patch_conflict, put_value,
     take_optional_header, take_patch, take_patch_conflict, take_ttl,
 };

@@ -5,7 +5,7 @@ pub(crate) mod batch_codec;
 pub(crate) mod handshake;
 pub(crate) mod messages;
 pub(crate) mod network;
-mod parts_codec;
 pub(crate) mod peer_connection;
 pub(crate) mod peers;
 mod request_handler;
+mod value_codec;
