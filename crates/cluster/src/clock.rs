@@ -1,12 +1,12 @@
 //! Defines `ClusterClock`, which determines when keys expire in a cluster. Each node advances it
 //! with its monotonic clock and corrects it every time it has polled the other members.
 //!
-//! The voters' system clocks move the cluster clock only if a majority of them are all ahead of it
-//! or all behind it. The cluster clock therefore follows their median, and one wrong system clock
-//! has no effect. If the cluster clock is behind and a majority agrees on the time, it jumps
-//! forward. Otherwise it runs 50% faster or slower until it converges, and it never runs backwards.
-//! A node also advances its cluster clock to at least the leader's cluster clock and the timestamp
-//! of the last applied entry.
+//! The cluster clock follows the median of the voters' system clocks. It is corrected only if a
+//! majority of those clocks is ahead of it, or if a majority is behind it, so one wrong system
+//! clock has no effect. If the cluster clock is behind and a majority agrees on the time, the
+//! cluster clock jumps forward. Otherwise it runs 50% faster or slower until it converges, and it
+//! never runs backwards. A node also advances its cluster clock to at least the leader's cluster
+//! clock and the timestamp of the last applied entry.
 //!
 //! After a full outage, the first nodes to start may disagree on the time. The clock then starts
 //! from the earlier time. It may jump forward once a majority agrees, which shortens any TTLs that
@@ -37,7 +37,7 @@ pub(crate) struct ClusterClock {
 struct ClusterClockState {
     /// `None` until the first correction. Until then, the clock reflects only this machine's time.
     corrected_at: Option<Instant>,
-    /// The latest time that was reported or stored.
+    /// The latest time that `now` has returned. It keeps the cluster time from running backwards.
     latest: Timestamp,
     problem: Option<String>,
 }

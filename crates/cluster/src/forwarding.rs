@@ -1,4 +1,5 @@
-//! Carries opaque requests from a follower to the leader's service tier, and their responses back.
+//! Carries opaque requests from a follower to the leader, and their responses back. The leader
+//! passes them to its service tier (`kvstore-service`), the layer that runs on top of the store.
 //!
 //! A request's topic selects the part of the service tier that handles it, such as Redis commands.
 //! The service tier produces the response, and the leader wraps that response in a reply:

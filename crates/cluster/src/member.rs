@@ -40,8 +40,7 @@ use crate::{
     },
 };
 
-/// The maximum time for which the response to a forwarded write waits for this node to apply the
-/// write too.
+/// How long this node waits to apply a forwarded write locally before it responds anyway.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 /// A callback that returns the reason why this node cannot accept new connections, or `None` if it

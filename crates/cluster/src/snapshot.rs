@@ -1,9 +1,10 @@
 //! Raft snapshots, which bring a node up to date if it needs entries that have been purged from the
 //! log.
 //!
-//! A snapshot is a database checkpoint. It is only created when a node needs it, so it may contain
-//! more entries than Raft announced. The sender therefore reads the metadata from the checkpoint
-//! itself. The sender waits for the reply to each message before it sends the next one:
+//! A snapshot is a database checkpoint. When Raft builds a snapshot, it only records the last
+//! applied entry. The checkpoint is created later, when a node needs it, so it may also contain
+//! newer entries. The sender therefore reads the metadata from the checkpoint itself. The sender
+//! waits for the reply to each message before it sends the next one:
 //!
 //! ```text
 //! offer   size of the SST files                    the receiver checks its free disk space

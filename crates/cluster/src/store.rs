@@ -321,9 +321,10 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn may_collect_garbage(&self) -> bool {
-        // Only the leader collects garbage, just as only the leader deletes expired keys. Unlike a
-        // standalone node, it needs no check of the clock. A cluster's clock never moves back, so
-        // an expired key stays expired.
+        // Only the leader collects garbage, just as only the leader deletes expired keys. A
+        // standalone node must also check that its clock will not move back, because a key that
+        // looks expired could become live again. The cluster clock never moves back, so that check
+        // is not needed here.
         self.member.local_writer().is_some()
     }
 

@@ -48,8 +48,9 @@ impl MemberContacts {
         self.round.lock().clone()
     }
 
-    /// Returns how far `applied` is behind the highest count from the previous round. This excludes
-    /// in-flight entries, so a healthy node has a lag of 0 even under load.
+    /// Returns how far `applied` is behind the highest count from the previous round. A healthy
+    /// node has had time to apply those entries, so its lag is 0 even under load. The count from
+    /// the latest round would include entries that are still in flight.
     pub(crate) fn lag(&self, applied: u64) -> Option<u64> {
         self.max_applied.lock().map(|[earlier, _]| earlier.saturating_sub(applied))
     }

@@ -159,8 +159,8 @@ impl NodeStatus {
                 .unwrap_or(StoreState::Unreachable),
             problem: take_text(body)?,
             eligibility: match body.take_u8()? {
-                // A node with message version 2 sends 20 if its disk is slow. In this version, a
-                // slow disk affects eligibility only once it counts as stalled.
+                // A node with message version 2 sends 20 if its disk is slow. Treat that node as
+                // eligible, because a slow disk affects eligibility only once it counts as stalled.
                 0 | 20 => LeaderEligibility::Eligible,
                 1..=30 => LeaderEligibility::Impaired,
                 31..=60 => LeaderEligibility::CannotWrite,

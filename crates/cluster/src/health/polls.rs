@@ -56,10 +56,10 @@ impl<E: Replica> LocalMember<E> {
             .filter(|node| node.cluster == cluster || cluster == 0);
         self.record_log_ends(members.clone());
         // A member's log end is the last committed entry that it is known to have had on disk (see
-        // `log_ends.rs`). While there is no usable leader, also adopt the log ends that the other
-        // nodes have recorded for their peers. A vote request from this node includes the
-        // recipient's recorded log end, so a voter whose log was rolled back can detect that it has
-        // lost entries.
+        // `log_ends.rs`). Each vote request includes the recipient's log end, so that a voter whose
+        // log was rolled back can detect that it has lost entries. While there is no usable leader,
+        // this node may send vote requests, so it also adopts the log ends that the other nodes
+        // have recorded.
         let reports = members
             .clone()
             .filter(|node| node.eligibility < LeaderEligibility::Excluded)

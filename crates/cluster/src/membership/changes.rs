@@ -223,8 +223,8 @@ impl<E: Replica> LocalMember<E> {
     }
 
     /// Adds a node as a learner and waits until it has caught up. openraft's own wait is not
-    /// sufficient, because it ends while up to 5,000 entries are missing, which may be the whole
-    /// log.
+    /// sufficient, because it counts a learner as caught up even if the learner lacks up to 5,000
+    /// entries, which may be the whole log.
     pub(crate) async fn add_learner(&self, id: u64, url: &str) -> Result<(), String> {
         // A learner that restarted with an empty directory has a new id, so its former id will
         // never respond again.

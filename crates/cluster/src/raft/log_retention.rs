@@ -31,8 +31,8 @@ use super::{
 };
 use crate::member::LocalMember;
 
-/// The minimum amount of log that may be retained for a follower in addition to the change
-/// retention, even if the store is small.
+/// The retention limit for a follower is the change retention plus the data size. If the store is
+/// smaller than this many bytes, this value is used in place of the data size.
 const FOLLOWER_BYTES_MIN: u64 = 128 << 20;
 /// No log is retained for a follower that has not accepted entries for this long.
 const FOLLOWER_IDLE_MAX: Duration = Duration::from_secs(5);

@@ -23,8 +23,9 @@ use super::{
 };
 use crate::snapshot::RaftSnapshot;
 
-/// How long an append request waits for a backlog to clear. The request is then rejected, because
-/// the leader cannot purge entries that an in-flight request may need.
+/// How long an append request waits for a backlog to clear before it is rejected. The leader cannot
+/// purge entries that an in-flight request may need, so an unlimited wait could fill the leader's
+/// disk.
 const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a snapshot waits for pending log writes. This timeout is longer because a snapshot is
 /// expensive to resend.

@@ -2,7 +2,9 @@
 //! `divergence.rs` can look up the term of a purged entry.
 //!
 //! The list is stored as LEB128 pairs of term and index. The first kvstore version that supported
-//! clusters did not maintain it, so the list is reset when a gap is detected.
+//! clusters did not maintain it, so the list may lack the terms in which the node ran that version.
+//! When a new term starts, the list is therefore cleared unless it ends with the previous entry's
+//! term.
 
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::EngineError;

@@ -103,10 +103,11 @@ impl<E: Replica> LocalMember<E> {
             VOTE | PRE_VOTE => {
                 let (request, known_end) =
                     messages::decode_vote(&body).map_err(malformed_request)?;
-                // Skip the rollback check for a pre-vote while this node is serving. After the
-                // history has forked (see `divergence.rs`), a pre-vote from a returning node of the
-                // old history must not stop the nodes that are serving. The returning node raises
-                // the divergence alarm itself.
+                // Skip the rollback check for a pre-vote while this node is serving. After a fork
+                // (see `divergence.rs`), a node with the old history may return and send a log end
+                // that this node never reached. The check would then raise the divergence alarm
+                // here and stop a working node. Instead, the returning node raises the alarm on
+                // itself.
                 if kind == VOTE || !self.is_ready() {
                     self.check_log_end(known_end)?;
                 }

@@ -38,8 +38,8 @@ async fn store_with_values() -> ClusterHarness {
     harness
 }
 
-/// Starts the node that has the data and an empty node. The first keeps trying to add the second
-/// until the returned task set is dropped.
+/// Starts two nodes. The first has the data, and the second is empty. The first keeps trying to add
+/// the second until the returned task set is dropped.
 async fn add_second(harness: &mut ClusterHarness, valve: &Valve) -> JoinSet<()> {
     let first = |launch: &mut NodeOptions| {
         single_node(launch);

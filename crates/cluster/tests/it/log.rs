@@ -148,8 +148,8 @@ async fn retained_changes_survive_idle_period() {
     );
 }
 
-/// Restarts a node with a copy of its database from before part of its log was purged, and returns
-/// the startup error.
+/// Copies a node's database and then makes the node purge newer entries from its log. Restarts the
+/// node with the old copy and returns the startup error.
 async fn startup_error_with_older_database(
     harness: &mut ClusterHarness,
     change: impl Fn(&mut NodeOptions),

@@ -1,5 +1,6 @@
-//! Tests that a new cluster enables collections at once, remembers that, and rejects older nodes.
-//! The tests `compat::cluster` and `cluster::upgrade` of the binary cover upgrades.
+//! Tests that a new cluster enables collections immediately, keeps them enabled after a restart,
+//! and rejects older nodes. The tests `compat::cluster` and `cluster::upgrade` of the binary cover
+//! upgrades.
 
 use std::{fs, io, sync::Arc};
 

@@ -27,7 +27,7 @@ const CHUNK_BYTES: u64 = 1 << 20;
 /// A closed log file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogFile {
-    /// The index after the last entry that is purged when this file is deleted.
+    /// Deleting this file requires purging all entries before this index.
     pub(crate) end: u64,
     /// The total size of the older files.
     pub(crate) earlier_bytes: u64,

@@ -33,8 +33,8 @@ impl FenceModel {
                     return None;
                 }
                 // A node agrees to reopen the fence with a specific Redis instance. It must not
-                // agree to a second instance in the same epoch, because its markers are in the
-                // first.
+                // agree to a second instance in the same epoch, because the first agreement could
+                // still open the fence while the node sets its markers in the second instance.
                 if node.agreed.is_some_and(|agreed| agreed.epoch >= agreement.epoch)
                     && self.flaw != FenceFlaw::AgreesTwiceInOneEpoch
                 {

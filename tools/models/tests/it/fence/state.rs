@@ -30,7 +30,8 @@ pub(super) struct FenceModelState {
     pub(super) writes: [ModelWriteState; WRITES],
     pub(super) reads_left: u8,
     pub(super) faults_left: u8,
-    /// Whether a read returned a value older than its `min_value`.
+    /// Whether a read returned a value that was lost in a failover, or one that is older than the
+    /// value that was committed when the read began.
     pub(super) stale: bool,
 }
 
