@@ -11,9 +11,9 @@ pub(crate) enum Exit {
     /// problem.
     NotFoundOrUnhealthy = 1,
     /// The usage or settings are invalid, or the server or object storage rejected a request.
-    /// `restore` also uses this code if the archive does not contain the requested time, or if you
-    /// must choose between timelines with `--history`. With `--if-new`, the code also means that
-    /// the archive has newer writes than the data directory.
+    /// `restore` also uses this code if the archive does not contain the requested time, if you
+    /// must choose between timelines with `--history`, or if `--if-new` finds that the archive has
+    /// newer writes than the data directory.
     Error = 2,
     /// A directory is in use, is not writable, is on a full disk, does not belong to kvstore, or
     /// was written by a newer version.

@@ -65,8 +65,8 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
             }
             _ => return Vec::new(),
         };
-        // The limits of ancestor cgroups apply too. In a container, the path may refer to the
-        // host's hierarchy and not exist.
+        // Read every ancestor too, because its limit also applies. Skip missing directories,
+        // because in a container, `path` may name a cgroup that is only visible on the host.
         let inner = base.join(path.trim_start_matches('/'));
         inner
             .ancestors()

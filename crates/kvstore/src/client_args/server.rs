@@ -51,9 +51,8 @@ pub(crate) struct ServerArgs {
     /// PEM file with the CA or server certificates to trust [default: the system's CA certificates]
     ///
     /// If `KVSTORE_TLS_CERT` is set, as in the server's container, commands also trust a local
-    /// server that presents that certificate. `kvstore health` queries the server at
-    /// `KVSTORE_LISTEN` even if that server's certificate is not trusted. In that case, the command
-    /// does not send the token.
+    /// server that presents that certificate. If the server at `KVSTORE_LISTEN` has an untrusted
+    /// certificate, `kvstore health` still queries that server but does not send the token.
     #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE", help_heading = "Connection options")]
     ca_file: Option<PathBuf>,
 

@@ -30,8 +30,9 @@ pub(crate) struct DialectArgs {
 
     /// CSV decimal separator [default: a comma if the delimiter is a semicolon, otherwise a point]
     ///
-    /// All numbers of an import must use the same separator. Without this option, the first
-    /// unambiguous number decides, and the default applies only if there is none.
+    /// All numbers of an import must use the same separator. Without this option, an import takes
+    /// the separator from the first unambiguous number. It uses the default only if it finds no
+    /// such number.
     #[arg(long, value_name = "CHAR", help_heading = "CSV options")]
     pub(crate) decimal: Option<DecimalSeparatorArg>,
 }

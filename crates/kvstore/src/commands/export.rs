@@ -62,10 +62,10 @@ pub(super) struct ExportCommand {
 
     /// Write a CSV column for each field of the JSON values, which requires reading the range twice
     ///
-    /// The `kv:value` column holds values that are not JSON objects. It also holds the whole
-    /// document if one of its fields has no column or exceeds Excel's limit of 32,767 characters
-    /// per cell. Only the first 1,000 field names in the export get a column. A document that is
-    /// reimported from columns keeps its field order but loses its whitespace.
+    /// Only the first 1,000 field names in the export get a column. The `kv:value` column holds
+    /// values that are not JSON objects. A JSON object is also written to `kv:value` in full if one
+    /// of its fields has no column or exceeds Excel's limit of 32,767 characters per cell. An
+    /// object that is reimported from columns keeps its field order but loses its whitespace.
     #[arg(long, help_heading = "CSV options")]
     columns: bool,
 

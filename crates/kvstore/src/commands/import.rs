@@ -40,10 +40,10 @@ use crate::{
 pub(super) struct ImportCommand {
     /// Input file, or `-` for stdin
     ///
-    /// NDJSON is stored as it arrives, even from a pipe. If the input appears to be a single JSON
-    /// object, the command checks all of it before storing anything, because that object could be
-    /// the first of many rows. In that case, the command reads a file twice, or buffers piped input
-    /// in a temporary file.
+    /// NDJSON is stored as it arrives, even from a pipe. A JSON object at the start of the input
+    /// can be either a map of keys to values or the first of many rows. Before importing it as a
+    /// map, the command therefore checks the whole input. To do so, it reads a file twice, or
+    /// buffers piped input in a temporary file.
     #[arg(required_unless_present = "from_redis")]
     file: Option<PathBuf>,
 
@@ -94,8 +94,8 @@ pub(super) struct ImportCommand {
     ///
     /// An import records its progress in `FILE.import-state` and deletes that state file when it
     /// finishes. If the state file exists, idempotency keys ensure that no batch is applied twice.
-    /// If it is missing, `--resume` imports everything again. Entries keep their `expires_at` time,
-    /// and those that expire before they are imported are skipped.
+    /// Without a state file, `--resume` imports everything again. Resuming later does not extend an
+    /// entry's `expires_at` time, so entries that have expired in the meantime are skipped.
     #[arg(long)]
     resume: bool,
 

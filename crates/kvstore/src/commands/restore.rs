@@ -86,8 +86,9 @@ pub(super) struct RestoreCommand {
     /// Do nothing if the data directory already contains a store or the archive is empty
     ///
     /// If the directory holds a single-node store and the archive has newer writes, the command
-    /// exits with code 2. If it cannot check this within 15 seconds, it warns and succeeds, so that
-    /// an outage of the archive does not prevent a restart.
+    /// exits with code 2. If the comparison with the archive fails or takes more than 15 seconds,
+    /// the command prints a warning and succeeds, so that an outage of the archive does not prevent
+    /// a restart.
     #[arg(long)]
     if_new: bool,
 

@@ -160,8 +160,9 @@ fn setting_row(setting: &Arg) -> [String; 5] {
     [flag, variable, name_in_file, default, description]
 }
 
-/// Returns the help with the possible values appended, and the default. Defaults that clap does not
-/// apply are part of the help text.
+/// Returns an argument's description and its default. The description is the help text followed by
+/// the possible values. If the help text contains `[default: ...]`, that part is removed and
+/// returned as the default, because clap does not know such defaults.
 fn description_and_default(
     argument: &Arg,
     help: Option<&clap::builder::StyledStr>,

@@ -73,9 +73,9 @@ fn belongs_to_data_dir_or_backup(dir: &Path, data_dir: &Path) -> bool {
     is_in_data_dir || BackupDir::is_backup(dir) || find_enclosing_dir(&dir.join("files")).is_some()
 }
 
-/// Returns the reason why this node must not bootstrap a new cluster, if there is one. If the
-/// location already contains an archive, a new cluster would serve an empty store in place of the
-/// lost one. The archive is only contacted on the first startup with a given location.
+/// Checks whether this node may bootstrap a new cluster, and returns the reason if it must not. If
+/// the location already contains an archive, a new cluster would serve an empty store in place of
+/// the archived store. The archive is only contacted on the first startup with a given location.
 pub(crate) async fn bootstrap_blocker(
     archive: Option<&ArchiveHandle>,
     settings: &ServerSettings,

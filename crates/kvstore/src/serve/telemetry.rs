@@ -44,14 +44,15 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Returns a `kvstore_cluster` directive with the same level for each `kvstore_embedded` or
-/// `kvstore_embedded::cluster` directive in `filter`. Each returned directive is followed by a
-/// comma.
+/// Makes log filters that name `kvstore_embedded` also select the events of `kvstore_cluster`.
+/// Existing filters rely on this, because the cluster code used to be part of `kvstore_embedded`.
 ///
-/// The cluster used to be a module of `kvstore_embedded`, and existing filters must keep matching
-/// its log events. If several directives have the same target, the last one wins. The directive
-/// derived from `kvstore_embedded::cluster` therefore comes after the one from `kvstore_embedded`,
-/// and the caller must put the result before `filter`.
+/// For each `kvstore_embedded` or `kvstore_embedded::cluster` directive in `filter`, the result
+/// contains a `kvstore_cluster` directive with the same level, followed by a comma.
+///
+/// If several directives have the same target, the last one wins. The directive derived from
+/// `kvstore_embedded::cluster` therefore comes after the one from `kvstore_embedded`, and the
+/// caller must put the result before `filter`.
 fn cluster_aliases(filter: &str) -> String {
     let suffixes =
         ["kvstore_embedded", "kvstore_embedded::cluster"].into_iter().flat_map(|target| {

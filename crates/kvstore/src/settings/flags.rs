@@ -249,11 +249,12 @@ pub(crate) struct ServerSettings {
 
     /// Maximum number of open connections
     ///
-    /// The server also allows at most 16 connections per MiB of `--memory-mb`, so the default
-    /// budget lowers the limit to 8,192. When the limit is reached, a new connection replaces the
-    /// one that has been idle longest. If none has been idle for at least a second, it replaces the
-    /// connection whose client has stalled longest mid-request or mid-response. If all connections
-    /// are busy, the new one can use the health endpoints but gets 503 for everything else.
+    /// The server allows no more than 16 connections per MiB of `--memory-mb`, even if this setting
+    /// is higher. With the default budget, that is 8,192 connections. When the limit is reached,
+    /// the server makes room for a new connection by closing the one that has been idle longest. If
+    /// no connection has been idle for at least a second, the server closes the one whose client
+    /// has stalled longest mid-request or mid-response. If all connections are busy, the new one
+    /// can use the health endpoints but gets 503 for everything else.
     #[arg(long, env = "KVSTORE_MAX_CONNECTIONS", value_name = "N", default_value_t = limits::CONNECTIONS_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) max_connections: usize,
@@ -273,10 +274,11 @@ pub(crate) struct ServerSettings {
     ///
     /// With PostgreSQL, every node trims the shared log, so the lowest value of any node applies.
     ///
-    /// A cluster leader can retain more log than this in two cases. For a lagging follower that
-    /// still accepts entries at least every 5 seconds, the extra log is limited to the size of the
-    /// stored data or 128 MiB, whichever is larger. For a node that is catching up from a Raft
-    /// snapshot, the limit is the size of the stored data or 1 GiB, whichever is larger.
+    /// A cluster leader can retain extra log for a lagging follower and for a node that is catching
+    /// up from a Raft snapshot. The follower must still accept entries at least every 5 seconds,
+    /// and its extra log is limited to the size of the stored data or 128 MiB, whichever is larger.
+    /// For the node that is catching up, the limit is the size of the stored data or 1 GiB,
+    /// whichever is larger.
     ///
     /// In both cases, the extra log uses at most half of the free disk space above
     /// `--free-space-floor-mb`. When free space falls to within 80 MiB of that threshold, a cluster
@@ -326,8 +328,8 @@ pub(crate) struct ServerSettings {
     /// Use the unit s, m, h, d or w. A number without a unit means seconds.
     ///
     /// The server compresses new log records and uploads them within this time, or as soon as 8 MiB
-    /// is waiting. If the last upload was more than `--archive-every` ago, the server uploads the
-    /// next write immediately.
+    /// is waiting. If this much time has already passed since the last upload, the server uploads
+    /// the next write immediately.
     ///
     /// After startup or a leader change, the lag can be longer, because the server first lists the
     /// location with one request per 1,000 objects. On a new leader, the lag in the health field

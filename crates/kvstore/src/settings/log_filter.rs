@@ -1,5 +1,6 @@
-//! Validates the log filter and converts it to the syntax of the `EnvFilter` in `tracing`.
-//! `EnvFilter` would treat an unknown level as a module name and then log nothing else.
+//! Validates the log filter and converts it to the syntax of the `EnvFilter` in `tracing`. Without
+//! validation, `EnvFilter` would treat a misspelled level as a module name and disable logging for
+//! all other modules.
 
 use anyhow::bail;
 use tracing_subscriber::filter::LevelFilter;

@@ -3,7 +3,8 @@
 //!
 //! A path that exists under its literal name is used unchanged, because it may be the data
 //! directory of an existing installation. If that path were expanded, the server would start with
-//! an empty store. The only exception is an empty directory whose expanded path also exists.
+//! an empty store. However, if the literal path is an empty directory and the expanded path also
+//! exists, the expanded path is used.
 
 use std::{
     any::TypeId,
@@ -44,9 +45,12 @@ pub(crate) fn with_path_expansion(command: Command) -> Command {
     })
 }
 
-/// Expands `~` but rejects nothing. A client reads the server's settings to find the server's
-/// address. The client may run in another directory, where the server's relative paths do not
-/// exist. Strict expansion would then reject a valid path whose name looks like shell syntax.
+/// Expands `~` but rejects nothing. A client uses this when it reads the server's settings to find
+/// the server's address.
+///
+/// Strict expansion accepts a path that looks like shell syntax only if that path exists. The
+/// client may run in another directory, where the server's relative paths do not exist, so strict
+/// expansion could reject valid settings.
 pub(super) fn with_lenient_path_expansion(command: Command) -> Command {
     let parser = PathBufValueParser::new().map(|path| expand(path.clone()).unwrap_or(path));
     command.mut_args(|argument| {
@@ -102,8 +106,8 @@ fn missing_part(path: &Path) -> PathBuf {
     missing.map_or_else(|| path.to_owned(), |missing| Path::new(".").join(missing))
 }
 
-/// Returns `false` only if the path certainly does not exist. A directory that this user cannot
-/// enter may contain the store.
+/// Returns `false` only if the path certainly does not exist. After any other error, such as a
+/// denied permission, the path counts as existing, because it may contain the store.
 fn may_exist(path: &Path) -> bool {
     !fs::symlink_metadata(path)
         .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))

@@ -60,8 +60,9 @@ pub(super) fn diagnose_redis(settings: &ServerSettings, is_serving: bool) -> Opt
     let holder = proc::holder_of_port(address.port());
     let by = holder.as_ref().map_or(String::new(), |process| format!(" by {process}"));
     let detail = format!("{address} is in use{by}");
-    // The port is fine if the running server holds it. If that server belongs to another user, both
-    // holders are `None`, which also counts as a match.
+    // The port is fine if the process that listens on it is the running kvstore server. Another
+    // user's process cannot be identified, so both lookups return `None` for that user's server.
+    // This also counts as a match.
     Some(if is_serving && holder == proc::holder_of_port(settings.listen.port()) {
         Diagnosis::ok(REDIS_CHECK, detail)
     } else {

@@ -21,9 +21,10 @@ pub(super) struct RowArgs {
 
     /// Prefix to add to every key
     ///
-    /// Redis keys normally stay in their databases. A prefix such as `db5:` instead moves the keys
-    /// of one database to database 5. The source is the database in the Redis URL, or database 0 if
-    /// the URL names none.
+    /// In an import from Redis, each key normally keeps its database number. A prefix such as
+    /// `db5:` instead copies the database that the Redis URL names into database 5. If the URL
+    /// names none, only database 0 is copied into database 5. The keys of other databases then keep
+    /// their database number and get the prefix in their names.
     #[arg(long, short, value_name = "PREFIX", help_heading = "Input options")]
     pub(super) prefix: Option<String>,
 

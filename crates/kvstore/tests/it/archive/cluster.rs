@@ -81,10 +81,12 @@ fn archive_continues_after_failover_and_after_cluster_restore() {
     );
 }
 
-/// A point-in-time restore abandons the records after that point. A cluster that is created from
-/// the restored store writes more records at startup than were abandoned, so its log position is
-/// past the end of the abandoned records. Even so, the cluster's history must not be treated as
-/// their continuation. Otherwise `--at` would return the state that the cluster started from
+/// A point-in-time restore abandons the records after that point, and `--at` must still be able to
+/// restore them.
+///
+/// In this test, a cluster is created from the restored store. It writes more records at startup
+/// than were abandoned, so its log extends past the abandoned records. If the archive concluded
+/// that the cluster's log includes those records, `--at` would return the cluster's initial state
 /// instead of the abandoned state.
 #[test]
 fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {

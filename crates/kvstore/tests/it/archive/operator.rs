@@ -127,8 +127,8 @@ fn deleted_files_or_log_objects_are_noticed_and_replaced_under_writes() {
 #[test]
 fn a_shutdown_replaces_objects_that_were_deleted_since_the_last_verification() {
     let fixture = ArchiveFixture::new();
-    // With an upload interval this long, the archive is verified only every 40 seconds
-    // (`VERIFY_INTERVAL`), so the test ends before the first periodic verification.
+    // The verification interval grows with `--archive-every`, up to 40 seconds (`VERIFY_INTERVAL`).
+    // With `--archive-every 1h`, the test therefore ends before the first periodic verification.
     let server = ServerProcess::start(
         Path::new(&fixture.path("data")),
         &["--archive", &fixture.location(), "--archive-every", "1h", "--drain-ms", DRAIN_MS],
