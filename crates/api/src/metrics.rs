@@ -84,8 +84,8 @@ fn describe() {
     describe_counter!(
         "kvstore_requests_total",
         "Completed HTTP requests. A series normally appears only after its first response. \
-         However, the series for status 503 on reads and writes, and for 504 and 507 on writes, \
-         start at 0 when the server starts, so that alerts can detect the first error."
+         However, some series exist from startup with the value 0, so that alerts can detect the \
+         first error: status 503 for reads, and 503, 504 and 507 for writes."
     );
     describe_histogram!(
         "kvstore_request_duration_seconds",

@@ -57,8 +57,8 @@ reasons! {
     /// concurrency or use batches.
     TooManyRequests     "too_many_requests"    Overloaded  "too many requests are in flight"
     /// The server is at its connection limit. A new connection gets this error if there is no idle
-    /// connection for it to replace. An existing connection gets it if the client stopped sending
-    /// the request body and the server closed the connection to free a slot for a new one.
+    /// connection for it to replace. The server also sends this error to a client that has stalled
+    /// while sending a request body, and then closes that connection to free its slot.
     ///
     /// Shrink client connection pools, or raise `--max-connections` and `--memory-mb`.
     TooManyConnections  "too_many_connections" Overloaded  "too many connections are open"
@@ -68,8 +68,7 @@ reasons! {
     /// Share one watcher per process, or raise `--max-connections` and `--memory-mb`.
     TooManyListeners    "too_many_listeners"   Overloaded  "too many clients are watching for \
         changes"
-    /// The memory reserved for request bodies and for responses that clients have not read yet is
-    /// used up.
+    /// The server has run out of memory for request bodies and unread responses.
     ///
     /// Raise `--memory-mb`, use smaller batches and pages, or find the clients that read slowly.
     MemoryFull          "memory_full"          Overloaded  "the memory budget for in-flight \

@@ -107,8 +107,8 @@ pub(crate) fn describe_metrics() {
     );
     metrics::describe_counter!(
         "kvstore_cluster_misplaced_total",
-        "Raft log entries that this node could not apply, because its data differs from the data \
-         on which the leader evaluated the write. Each one raises the divergence alarm."
+        "Raft log entries that this node could not apply because its data differs from the \
+         leader's. Each one raises the divergence alarm."
     );
     metrics::describe_gauge!(
         "kvstore_cluster_diverged",

@@ -52,8 +52,8 @@ const STALENESS_CHECK_MAX: Duration = Duration::from_secs(15);
 
 /// Create a data directory from a backup or an archive
 ///
-/// The restore verifies the checksum of every file and assigns a new store identity. It does not
-/// start a server.
+/// The restore verifies the checksum of every file and gives the restored store a new ID. It does
+/// not start a server.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct RestoreCommand {

@@ -7,11 +7,11 @@ use super::{assert_page, code_list, parse_sources, string_literal, table};
 use crate::{client_args::server::ServerArgs, commands::Cli, exit::Exit, settings::ServerSettings};
 
 const COMMANDS_INTRODUCTION: &str = "# Commands\n\n\
- This page summarizes each option. Run `kvstore COMMAND --help` for details.\n\n\
- With `-o json`, a command reports an error as one line of JSON on stderr, with the \
- fields `kind`, `detail` and `exit`. If the server responded, `status`, `title` and \
- `request_id` describe its response. Usage errors are always plain text. On stdout, \
- `import`, `backup`, `restore` and `check` finish with a JSON summary.\n\n";
+    This page summarizes each option. Run `kvstore COMMAND --help` for details.\n\n\
+    With `-o json`, a command reports an error as one line of JSON on stderr, with the fields \
+    `kind`, `detail` and `exit`. If the server responded, `status`, `title` and `request_id` \
+    describe its response. Usage errors are always plain text. With `-o json`, `import`, \
+    `backup`, `restore` and `check` also print a final JSON summary on stdout.\n\n";
 
 const RETRIES: &str = "Commands retry a request after a lost connection or status 429, 502, 503 \
     or 504, but only if it is a read, has an idempotency key, or was certainly not applied. The \

@@ -97,17 +97,17 @@ pub(crate) struct ServerSettings {
 
     /// Maximum number of database connections from this node
     ///
-    /// The node closes connections that are unused for a minute. If `max_connections` or the role's
-    /// `CONNECTION LIMIT` is lower than this setting, requests wait for an open connection.
-    /// `kvstore doctor` compares these limits.
+    /// The node closes connections that are unused for a minute. If PostgreSQL's `max_connections`
+    /// or the role's `CONNECTION LIMIT` is lower than this setting, requests wait until an existing
+    /// connection is free. `kvstore doctor` compares these limits.
     #[arg(long, env = "KVSTORE_DATABASE_CONNECTIONS", value_name = "N", default_value_t = limits::DATABASE_CONNECTIONS_MAX_DEFAULT)]
     #[arg(help_heading = POSTGRES)]
     pub(crate) database_connections: usize,
 
     /// Pooling mode: `session`, or `transaction` for a pooler such as PgBouncer in transaction mode
     ///
-    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`. If a
-    /// read runs outside a transaction and takes too long, the node cancels it.
+    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`. In
+    /// this mode, the node itself cancels a slow read that runs outside a transaction.
     #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = PoolingMode::default().as_str())]
     #[arg(help_heading = POSTGRES)]
     pub(super) database_pooling: String,
@@ -262,10 +262,10 @@ pub(crate) struct ServerSettings {
     /// Free-space threshold in MiB, below which puts fail with status 507
     ///
     /// Reads and deletes continue to work. If the disk or a quota is completely exhausted, deletes
-    /// can fail too. The server keeps a reserve of disk space (`RESERVE`) and inodes
-    /// (`RESERVED_INODES/`) in its data directory. It releases the reserve when the disk is full,
-    /// including at startup. If the reserve is not enough, the server exits with code 3 without
-    /// losing data.
+    /// can fail too. In its data directory, the server reserves disk space with a file named
+    /// `RESERVE`, and inodes with a directory named `RESERVED_INODES/`. It releases the reserve
+    /// when the disk is full, including at startup. If the reserve is not enough, the server exits
+    /// with code 3 without losing data.
     #[arg(long, env = "KVSTORE_FREE_SPACE_FLOOR_MB", value_name = "MIB", default_value_t = limits::FREE_SPACE_FLOOR_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) free_space_floor_mb: u64,
@@ -303,8 +303,9 @@ pub(crate) struct ServerSettings {
     /// Existing directory for scheduled backups, preferably on another disk
     ///
     /// Scheduled backups require embedded storage. Backup names contain the time and the store ID,
-    /// as in `kvstore-20261222T044546Z-0a35aadf`. If you rename a backup, the server never deletes
-    /// it. The schedule survives restarts, and failed backups are retried.
+    /// as in `kvstore-20261222T044546Z-0a35aadf`. The server deletes old backups beyond
+    /// `--backup-keep`, unless you rename them. The schedule survives restarts, and failed backups
+    /// are retried.
     #[arg(long, env = "KVSTORE_BACKUP_DIR", value_name = "DIR", help_heading = BACKUP)]
     pub(super) backup_dir: Option<PathBuf>,
 

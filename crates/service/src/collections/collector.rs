@@ -40,9 +40,8 @@ impl Service {
     pub(super) async fn run_collector(&self) {
         describe_counter!(
             DELETED_PARTS,
-            "Internal entries that the garbage collector has removed. A large collection stores \
-             its elements in such entries (parts), which become garbage when the collection is \
-             deleted."
+            "Parts of deleted collections that the garbage collector has removed. A large \
+             collection stores its elements in several hidden entries, called parts."
         );
         describe_gauge!(
             BACKLOG,

@@ -113,7 +113,7 @@ pub(super) struct BenchCommand {
     #[arg(long, value_name = "PREFIX", default_value = "bench/", value_parser = parse_prefix, help_heading = "Records options")]
     prefix: String,
 
-    /// Reuse the records from an earlier run with `--keep`, and do not delete them
+    /// Reuse the records that an earlier `--keep` run left behind, and do not delete them
     #[arg(long, conflicts_with = "replace", help_heading = "Records options")]
     no_load: bool,
 
