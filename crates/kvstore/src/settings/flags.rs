@@ -274,11 +274,11 @@ pub(crate) struct ServerSettings {
     ///
     /// With PostgreSQL, every node trims the shared log, so the lowest value of any node applies.
     ///
-    /// A cluster leader can retain extra log for a lagging follower and for a node that is catching
-    /// up from a Raft snapshot. The follower must still accept entries at least every 5 seconds,
-    /// and its extra log is limited to the size of the stored data or 128 MiB, whichever is larger.
-    /// For the node that is catching up, the limit is the size of the stored data or 1 GiB,
-    /// whichever is larger.
+    /// A cluster leader retains extra log in two cases. The first is a lagging follower, as long as
+    /// that follower makes progress at least every 5 seconds. The leader then keeps up to 128 MiB
+    /// or the size of the stored data, whichever is larger. The second is a node that needs a Raft
+    /// snapshot. The leader then keeps up to 1 GiB or the size of the stored data, whichever is
+    /// larger.
     ///
     /// In both cases, the extra log uses at most half of the free disk space above
     /// `--free-space-floor-mb`. When free space falls to within 80 MiB of that threshold, a cluster
@@ -329,8 +329,8 @@ pub(crate) struct ServerSettings {
     /// Use the unit s, m, h, d or w. A number without a unit means seconds.
     ///
     /// The server compresses new log records and uploads them within this time, or as soon as 8 MiB
-    /// is waiting. If this much time has already passed since the last upload, the server uploads
-    /// the next write immediately.
+    /// is waiting. If the last upload was more than `--archive-every` ago, the server uploads the
+    /// next write immediately.
     ///
     /// After startup or a leader change, the lag can be longer, because the server first lists the
     /// location with one request per 1,000 objects. On a new leader, the lag in the health field
@@ -341,9 +341,10 @@ pub(crate) struct ServerSettings {
     /// How far back you can restore from the archive, at least 1h [default: the value recorded in
     /// the archive, or 7d]
     ///
-    /// Use the unit s, m, h, d or w. A number without a unit means seconds. The server keeps the
-    /// newest snapshot that is older than this period, and everything written after that snapshot.
-    /// It always keeps at least two snapshots, and deletes only objects that kvstore wrote.
+    /// Use the unit s, m, h, d or w. A number without a unit means seconds. An archive consists of
+    /// periodic snapshots of all data and the log between them. The server keeps the last snapshot
+    /// from before this period began, and everything after it. It always keeps at least two
+    /// snapshots, and deletes only objects that kvstore wrote.
     #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_keep: Option<u64>,
 
