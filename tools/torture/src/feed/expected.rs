@@ -64,7 +64,7 @@ pub(super) fn expected_writes<'a>(
     writes
 }
 
-/// Marks every write that may lie within a gap as optional. A write is outside a gap only if it is
+/// Marks every write that may be within a gap as optional. A write is outside a gap only if it is
 /// known to precede or follow that gap.
 ///
 /// Write A precedes a gap if the watcher received some put B before the gap, and A was acknowledged

@@ -12,7 +12,7 @@ pub(super) struct CommitId {
 }
 
 impl CommitId {
-    /// Returns the last commit that lies entirely before the cursor.
+    /// Returns the last commit that is entirely before the cursor.
     pub(super) const fn before(cursor: &FeedCursor) -> Self {
         Self { position: cursor.record, stamp: cursor.run }
     }
@@ -77,7 +77,7 @@ impl Segment {
         self.commits.last().map_or(self.start, |commit| commit.id)
     }
 
-    /// Returns the commits that lie wholly or partly after the cursor, or `None` if the cursor does
+    /// Returns the commits that are wholly or partly after the cursor, or `None` if the cursor does
     /// not point into this segment.
     pub(super) fn after(&self, cursor: &FeedCursor) -> Option<&[Commit]> {
         let read = usize::try_from(cursor.record.checked_sub(self.start.position)?).ok()?;
