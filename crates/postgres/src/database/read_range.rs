@@ -39,6 +39,9 @@ use super::{
 
 /// The factor by which the number of requested rows grows with each query of a filtered scan.
 const ROWS_GROWTH: usize = 16;
+/// The time limit cannot end a scan before it has examined this many rows. The first queries of a
+/// page can be tiny, so a slow database would otherwise need thousands of pages for one search.
+const ROWS_BEFORE_TIME_LIMIT: usize = 1_000;
 
 /// A string that is greater than every key.
 static AFTER_ALL_KEYS: LazyLock<String> = LazyLock::new(|| "\u{10ffff}".repeat(KEY_CHARS_MAX + 1));
@@ -150,7 +153,7 @@ impl PostgresState {
             if builder.add(rows, &self.time)? == NeedsMoreRows::No || is_end {
                 break;
             }
-            if builder.is_over_time() {
+            if builder.examined >= ROWS_BEFORE_TIME_LIMIT && builder.is_over_time() {
                 builder.next = builder.last.clone();
                 break;
             }

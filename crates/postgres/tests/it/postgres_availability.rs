@@ -1,5 +1,5 @@
 //! Tests that requests succeed, or fail promptly, despite other nodes, other clients of the
-//! database and a missing standby.
+//! database, a slow network and a missing standby.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -8,9 +8,9 @@ use std::{
 
 use futures_util::future::join_all;
 use kvstore_postgres::{PoolingMode, open_postgres};
-use kvstore_storage::{RejectionReason, StoreError};
-use kvstore_testkit::{PgBouncer, PoolMode};
-use kvstore_types::{FeedQuery, Projection};
+use kvstore_storage::{RejectionReason, StoreError, limits::SCAN_TIME_MS_MAX};
+use kvstore_testkit::{PgBouncer, PoolMode, Proxy, TrafficDirection, TrafficFlow};
+use kvstore_types::{Consistency, FeedQuery, KeyFilter, KeyRange, Projection, RangeQuery};
 use tokio::task::block_in_place;
 
 use crate::{
@@ -137,5 +137,26 @@ fn status_reports_the_writes_of_other_nodes_and_the_size_of_the_tables() {
         let revision = write(&*writer, [put_item("k", "v", 0)]).await;
         node.probe().await.expect("a probe");
         assert_eq!(Some(node.status().applied), revision);
+    });
+}
+
+/// Here the first query of each page uses up the page's whole time limit. If that ended the page, a
+/// search would advance by only two keys per request.
+#[test]
+fn search_advances_quickly_on_a_slow_database() {
+    run(async {
+        let database = Database::new().await;
+        let proxy = Proxy::start(database.server.port()).expect("a proxy");
+        let url = format!("postgres://postgres@127.0.0.1:{}/{}", proxy.port(), database.name);
+        let node = database.node_with(config_for(&url)).await;
+        write_many(&*node, "key-", 1_000, 0).await;
+        let latency = Duration::from_millis(SCAN_TIME_MS_MAX);
+        proxy.set(TrafficDirection::ToClient, TrafficFlow::Latency(latency));
+
+        let filter = Some(KeyFilter::contains("00999"));
+        let search = RangeQuery { filter, limit: 1, ..RangeQuery::of(KeyRange::all()) };
+        let page = node.read_range(&search, Consistency::Linearizable).await.expect("a page").value;
+        let found: Vec<_> = page.entries.iter().map(|entry| entry.key.as_str()).collect();
+        assert_eq!(found, ["key-00999"], "the page ended at {:?}", page.next);
     });
 }
