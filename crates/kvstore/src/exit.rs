@@ -16,7 +16,8 @@ pub(crate) enum Exit {
     /// newer writes than the data directory.
     Error = 2,
     /// A directory is in use, is not writable, is on a full disk, does not belong to kvstore, or
-    /// was written by a newer version.
+    /// was written by a newer version. This code is also used if an archive location contains no
+    /// archive.
     DataDir = 3,
     /// The data is corrupt. Restarting does not help, so restore a backup.
     Corrupt = 4,

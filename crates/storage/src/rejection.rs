@@ -56,9 +56,9 @@ reasons! {
     /// If request latency has risen, check the disk or database. Otherwise, reduce client
     /// concurrency or use batches.
     TooManyRequests     "too_many_requests"    Overloaded  "too many requests are in flight"
-    /// The server is at its connection limit. A new connection gets this error if there is no idle
-    /// connection for it to replace. The server also sends this error to a client that has stalled
-    /// while sending a request body, and then closes that connection to free its slot.
+    /// The server is at its connection limit. A new connection gets this error if the server has no
+    /// idle or stalled connection to close. The server also sends this error to a client that has
+    /// stalled while sending a request body, and then closes that connection to free its slot.
     ///
     /// Shrink client connection pools, or raise `--max-connections` and `--memory-mb`.
     TooManyConnections  "too_many_connections" Overloaded  "too many connections are open"

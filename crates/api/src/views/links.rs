@@ -40,7 +40,8 @@ pub(crate) struct LinkBody {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Link {
-    /// The path and query string, including the signature. It is valid on every node.
+    /// The path and query string, including the signature. It is valid on every node that has the
+    /// same root token.
     url: String,
 }
 

@@ -28,11 +28,13 @@ pub(crate) struct DialectArgs {
     #[arg(long, value_name = "CHAR", value_parser = parse_delimiter, help_heading = "CSV options")]
     pub(crate) delimiter: Option<u8>,
 
-    /// CSV decimal separator [default: a comma if the delimiter is a semicolon, otherwise a point]
+    /// CSV decimal separator [default: detected on import, else a comma if the delimiter is a
+    /// semicolon, else a point]
     ///
     /// All numbers of an import must use the same separator. Without this option, an import takes
-    /// the separator from the first unambiguous number. It uses the default only if it finds no
-    /// such number.
+    /// the separator from the first unambiguous number. If there is no such number, or if the
+    /// command is an export, the delimiter decides. A semicolon selects a decimal comma, and any
+    /// other delimiter selects a decimal point.
     #[arg(long, value_name = "CHAR", help_heading = "CSV options")]
     pub(crate) decimal: Option<DecimalSeparatorArg>,
 }

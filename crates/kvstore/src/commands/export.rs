@@ -28,9 +28,9 @@ use crate::{
 /// consistent, but the export as a whole is not a snapshot. It includes every key that exists for
 /// the whole duration of the export.
 ///
-/// A list, set, sorted set or stream is stored in pages once it exceeds 128 elements or 4 KiB.
-/// These large collections are exported last, as lines with an `append` field. CSV cannot hold
-/// them, so a CSV export fails if its range contains one.
+/// Lists, sets, sorted sets and streams that have grown past 128 elements or 4 KiB are exported
+/// last, as lines with an `append` field. CSV cannot hold these large collections, so a CSV export
+/// fails if its range contains one.
 #[derive(Debug, Args)]
 pub(super) struct ExportCommand {
     /// Output file, or `-` for stdout [default: stdout]

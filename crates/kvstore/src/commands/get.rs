@@ -25,9 +25,9 @@ use crate::{
 
 /// Read the value of one or more keys
 ///
-/// For a list, set, sorted set or stream, the command prints each element as a line of JSON. With
-/// `--output`, it prints the stored entry instead of the individual elements. The entry of a large
-/// collection contains its length but no elements, because they are stored separately.
+/// For a list, set, sorted set or stream, the command prints each element as a line of JSON. If you
+/// pass `--output` with any format, it prints a small collection as one value instead. For a
+/// collection that has grown past 128 elements or 4 KiB, `--output` prints only the length.
 ///
 /// Several keys are read from one snapshot and printed one per line, as `kvstore list` prints them.
 /// If any of them is missing, the command prints the others and exits with 1.

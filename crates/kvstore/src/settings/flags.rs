@@ -89,9 +89,9 @@ pub(crate) struct ServerSettings {
     /// `postgres://user:password@host:port/database?sslmode=verify-full`. Use either this URL or the `--postgres-*`
     /// settings.
     ///
-    /// If the URL lists several hosts (`postgres://db1,db2/kvstore`), the node tries them until one
-    /// accepts writes, starting with the last one that responded. It never uses a standby. Each
-    /// attempt may take 5 seconds, or the URL's `connect_timeout`.
+    /// If the URL lists several hosts (`postgres://db1,db2/kvstore`), the node looks for one that
+    /// accepts writes. It tries its most recently used host first, and then the others in order. It
+    /// never uses a standby. Each attempt may take 5 seconds, or the URL's `connect_timeout`.
     #[arg(long, env = "KVSTORE_DATABASE_URL", hide_env_values = true, value_name = "URL", help_heading = POSTGRES)]
     pub(crate) database_url: Option<String>,
 
@@ -106,8 +106,9 @@ pub(crate) struct ServerSettings {
 
     /// Pooling mode: `session`, or `transaction` for a pooler such as PgBouncer in transaction mode
     ///
-    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`. In
-    /// this mode, the node itself cancels a slow read that runs outside a transaction.
+    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`. A
+    /// single-statement read has no database timeout in this mode, so the node cancels the read if
+    /// it is slow.
     #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = PoolingMode::default().as_str())]
     #[arg(help_heading = POSTGRES)]
     pub(super) database_pooling: String,
@@ -224,10 +225,11 @@ pub(crate) struct ServerSettings {
     #[arg(help_heading = LIMITS)]
     pub(crate) max_value_bytes: usize,
 
-    /// Size in KiB above which a Redis write splits a hash into pages, or 0 to never split hashes
+    /// Maximum size in KiB of a Redis hash that is stored as one JSON document
     ///
-    /// Only hashes with more than 8 fields are split. Writing one field of a paged hash does not
-    /// rewrite the others. HTTP still shows the hash as one JSON object.
+    /// If a Redis write makes a hash larger than this, and the hash has more than 8 fields, the
+    /// server splits it into separately stored pages. Writing one field then no longer rewrites the
+    /// whole hash. Use 0 to never split hashes. HTTP still shows the hash as one JSON object.
     #[arg(long, env = "KVSTORE_HASH_DOCUMENT_MAX_KB", value_name = "KIB", default_value_t = limits::HASH_DOCUMENT_KB_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) hash_document_max_kb: usize,
@@ -250,11 +252,11 @@ pub(crate) struct ServerSettings {
     /// Maximum number of open connections
     ///
     /// The server allows no more than 16 connections per MiB of `--memory-mb`, even if this setting
-    /// is higher. With the default budget, that is 8,192 connections. When the limit is reached,
-    /// the server makes room for a new connection by closing the one that has been idle longest. If
-    /// no connection has been idle for at least a second, the server closes the one whose client
-    /// has stalled longest mid-request or mid-response. If all connections are busy, the new one
-    /// can use the health endpoints but gets 503 for everything else.
+    /// is higher. With the default budget, that is 8,192 connections. If a new connection would
+    /// exceed the limit, the server closes the connection that has been idle longest. If no
+    /// connection has been idle for at least a second, the server closes the one whose client has
+    /// stalled longest mid-request or mid-response. If no connection is idle or stalled, the new
+    /// one can use the health endpoints but gets 503 for everything else.
     #[arg(long, env = "KVSTORE_MAX_CONNECTIONS", value_name = "N", default_value_t = limits::CONNECTIONS_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) max_connections: usize,
@@ -263,9 +265,9 @@ pub(crate) struct ServerSettings {
     ///
     /// Reads and deletes continue to work. If the disk or a quota is completely exhausted, deletes
     /// can fail too. In its data directory, the server reserves disk space with a file named
-    /// `RESERVE`, and inodes with a directory named `RESERVED_INODES/`. It releases the reserve
-    /// when the disk is full, including at startup. If the reserve is not enough, the server exits
-    /// with code 3 without losing data.
+    /// `RESERVE`, and inodes with a directory named `RESERVED_INODES/`. When the disk is full, the
+    /// server releases this reserve so that it can still start and apply the writes in its log. If
+    /// it has too little space to start even then, it exits with code 3 without losing data.
     #[arg(long, env = "KVSTORE_FREE_SPACE_FLOOR_MB", value_name = "MIB", default_value_t = limits::FREE_SPACE_FLOOR_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) free_space_floor_mb: u64,
@@ -274,15 +276,14 @@ pub(crate) struct ServerSettings {
     ///
     /// With PostgreSQL, every node trims the shared log, so the lowest value of any node applies.
     ///
-    /// A cluster leader retains extra log in two cases. The first is a lagging follower, as long as
-    /// that follower makes progress at least every 5 seconds. The leader then keeps up to 128 MiB
-    /// or the size of the stored data, whichever is larger. The second is a node that needs a Raft
-    /// snapshot. The leader then keeps up to 1 GiB or the size of the stored data, whichever is
-    /// larger.
+    /// A cluster leader keeps extra log so that other nodes can catch up. For a lagging follower
+    /// that makes progress every 5 seconds, the extra log is limited to 128 MiB or the size of the
+    /// data set, whichever is larger. For a node that needs a Raft snapshot, the limit is 1 GiB or
+    /// the size of the data set, whichever is larger.
     ///
-    /// In both cases, the extra log uses at most half of the free disk space above
-    /// `--free-space-floor-mb`. When free space falls to within 80 MiB of that threshold, a cluster
-    /// node keeps only the log files that it needs to restart.
+    /// The extra log uses at most half of the free disk space above `--free-space-floor-mb`. If
+    /// less than 80 MiB is left above that threshold, a cluster node deletes all log files that
+    /// crash recovery does not need.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_mb: u64,
@@ -303,9 +304,9 @@ pub(crate) struct ServerSettings {
     /// Existing directory for scheduled backups, preferably on another disk
     ///
     /// Scheduled backups require embedded storage. Backup names contain the time and the store ID,
-    /// as in `kvstore-20261222T044546Z-0a35aadf`. The server deletes old backups beyond
-    /// `--backup-keep`, unless you rename them. The schedule survives restarts, and failed backups
-    /// are retried.
+    /// as in `kvstore-20261222T044546Z-0a35aadf`. The server keeps the newest `--backup-keep`
+    /// backups and deletes the rest. To protect a backup from deletion, rename it. The schedule
+    /// survives restarts, and failed backups are retried.
     #[arg(long, env = "KVSTORE_BACKUP_DIR", value_name = "DIR", help_heading = BACKUP)]
     pub(super) backup_dir: Option<PathBuf>,
 
@@ -326,15 +327,15 @@ pub(crate) struct ServerSettings {
 
     /// Maximum time that the archive may lag behind the store, up to 1d [default: 10s]
     ///
-    /// Use the unit s, m, h, d or w. A number without a unit means seconds.
+    /// Use the unit s, m, h or d. A number without a unit means seconds.
     ///
     /// The server compresses new log records and uploads them within this time, or as soon as 8 MiB
     /// is waiting. If the last upload was more than `--archive-every` ago, the server uploads the
     /// next write immediately.
     ///
-    /// After startup or a leader change, the lag can be longer, because the server first lists the
-    /// location with one request per 1,000 objects. On a new leader, the lag in the health field
-    /// `archive.behind_seconds` is an estimate until this listing finishes.
+    /// After startup or a leader change, the lag can be longer, because the server must first list
+    /// the objects in the archive, which takes one request per 1,000 objects. On a new leader, the
+    /// lag in the health field `archive.behind_seconds` is an estimate until this listing finishes.
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_every: Option<u64>,
 
@@ -342,16 +343,16 @@ pub(crate) struct ServerSettings {
     /// the archive, or 7d]
     ///
     /// Use the unit s, m, h, d or w. A number without a unit means seconds. An archive consists of
-    /// periodic snapshots of all data and the log between them. The server keeps the last snapshot
-    /// from before this period began, and everything after it. It always keeps at least two
-    /// snapshots, and deletes only objects that kvstore wrote.
+    /// periodic snapshots of all data and the log between them. The server keeps the newest
+    /// snapshot that is older than `--archive-keep`, and all later snapshots and log records. It
+    /// always keeps at least two snapshots, and deletes only objects that kvstore wrote.
     #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_keep: Option<u64>,
 
-    /// How long shutdown waits for in-flight requests, and then for the last archive upload, in
-    /// milliseconds
+    /// How long shutdown waits for in-flight requests, in milliseconds
     ///
-    /// If the last archive upload fails, the server exits with code 9.
+    /// The server then waits up to the same time again for the last archive upload. If that upload
+    /// fails, the server exits with code 9.
     #[arg(long, env = "KVSTORE_DRAIN_MS", value_name = "MS", default_value_t = limits::DRAIN_MS_MAX_DEFAULT, help_heading = GENERAL)]
     pub(crate) drain_ms: u64,
 
@@ -379,10 +380,10 @@ pub(crate) struct ServerSettings {
     #[arg(long, env = "KVSTORE_REDIS_PROTECT_DB0", value_parser = clap::builder::BoolishValueParser::new(), help_heading = ACCESS)]
     pub(crate) redis_protect_db0: bool,
 
-    /// Comma-separated names to accept in the Host header
+    /// Comma-separated host names or patterns to accept in the Host header
     ///
-    /// Loopback and the listen address are always accepted. A server without a token rejects other
-    /// names with status 421. The patterns are the same as for `--cors-origins`, but a pattern
+    /// Loopback and the listen address are always accepted. A server without a token responds to
+    /// any other host with status 421. Patterns use the syntax of `--cors-origins`, but a pattern
     /// without a port matches any port.
     #[arg(long, env = "KVSTORE_ALLOWED_HOSTS", value_name = "NAMES", value_delimiter = ',', help_heading = ACCESS)]
     pub(crate) allowed_hosts: Vec<String>,

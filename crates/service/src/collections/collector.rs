@@ -40,8 +40,8 @@ impl Service {
     pub(super) async fn run_collector(&self) {
         describe_counter!(
             DELETED_PARTS,
-            "Parts of deleted collections that the garbage collector has removed. A large \
-             collection stores its elements in several hidden entries, called parts."
+            "Hidden entries that the garbage collector has removed. A large collection stores its \
+             elements in such entries, which become garbage when the collection is deleted."
         );
         describe_gauge!(
             BACKLOG,

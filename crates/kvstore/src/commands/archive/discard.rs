@@ -20,8 +20,9 @@ use crate::{
 /// Permanently delete a history (timeline) that you no longer need from an archive
 ///
 /// Writes that exist only in this history are lost, so restore it first if you may need them.
-/// Objects that other histories need are kept. Within a minute, a running server stops reporting
-/// this history as a problem in its health response.
+/// Objects that other histories need are kept. If a running server lacks writes from this history,
+/// its health response reports `missing_writes`. That warning clears within a minute after you
+/// discard the history.
 #[derive(Debug, Args)]
 pub(super) struct ArchiveDiscardCommand {
     /// Archive location: `s3://BUCKET/PATH` or a directory
