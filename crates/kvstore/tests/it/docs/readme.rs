@@ -415,7 +415,7 @@ fn postgres_guide_examples_work() {
 #[test]
 fn remaining_pages_skip_only_known_examples() {
     assert_examples_work("docs/concepts.md", true, 0, 0);
-    assert_examples_work("docs/operations/security.md", true, 0, 5);
+    assert_examples_work("docs/operations/security.md", true, 0, 4);
     assert_examples_work("docs/operations/cluster.md", true, 0, 2);
     assert_examples_work("docs/operations/troubleshooting.md", true, 0, 0);
     assert_examples_work("docs/operations/upgrading.md", true, 0, 0);
