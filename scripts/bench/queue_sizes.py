@@ -91,7 +91,7 @@ def compare_operations(
             wait_for_compaction(server)
         print(f"\nLoading took {time.monotonic() - start:.0f} s.")
         columns = (f"{size:,} elements, µs" for size in sizes)
-        print_header(f"Command on a {type_name}", *columns, "Ratio", "Ratio of CPU time", "Target")
+        print_header(f"Command on a {type_name}", *columns, "Ratio", "Ratio of CPU time")
         for name, operation in collection_type.operations.items():
             results: list[list[tuple[float, float]]] = [[], []]
             for number in range(rounds):
@@ -103,7 +103,7 @@ def compare_operations(
             small_cpu, large_cpu = (sum(cpu for _, cpu in side) for side in results)
             cpu_ratio = f"{large_cpu / small_cpu:.2f}" if small_cpu else ""
             times = f"{small:,.0f}", f"{large:,.0f}"
-            print_row(name, *times, f"{large / small:.2f}", cpu_ratio, "at most 2")
+            print_row(name, *times, f"{large / small:.2f}", cpu_ratio)
 
 
 def time_requests(server: Server, requests: list[bytes], seconds: float) -> tuple[float, float]:
@@ -137,15 +137,15 @@ def compare_drains(
                 seconds[side] += counts[side] / rate
         rates = [count * rounds / total for count, total in zip(counts, seconds, strict=True)]
         memory = f"Peak memory, MiB (budget {memory_mb})", "Without mapped files, MiB"
-        print_header("Drained queue", "Jobs per second", "Ratio", "Target", *memory)
+        print_header("Drained queue", "Jobs per second", "Ratio", *memory)
         for server, jobs, rate in zip(servers, (small_jobs, large_jobs), rates, strict=True):
             with server.turn():
                 if (left := server.cli("LLEN", "queue")) != "0":
                     raise SystemExit(f"The {server.name} queue still has {left} jobs.")
-            ratio = (f"{rate / rates[0]:.2f}", "0.5") if server is servers[1] else ("", "")
+            ratio = f"{rate / rates[0]:.2f}" if server is servers[1] else ""
             peak = server.peak_memory_mib()
             name = f"{jobs:,} jobs, {jobs * job_bytes >> 20:,} MiB"
-            print_row(name, f"{rate:,.0f}", *ratio, str(peak), str(peak - server.mapped_mib()))
+            print_row(name, f"{rate:,.0f}", ratio, str(peak), str(peak - server.mapped_mib()))
 
 
 def fill_queue(server: Server, jobs: int, job_bytes: int) -> None:

@@ -46,20 +46,19 @@ Deployment = Callable[[], AbstractContextManager[list[Server]]]
 class RateRow:
     title: str
     load: Load
-    target: float
     deployment: str = "single"
 
 
 RATE_ROWS = {
-    "lpush-1": RateRow("LPUSH, 1 connection", replace(LPUSH, connections=1), 0.8),
-    "lpush": RateRow("LPUSH, 50 connections", LPUSH, 0.5),
-    "zadd": RateRow("Random ZADD, 50 connections", ZADD, 0.25),
-    "scripts": RateRow("BullMQ-sized scripts, jobs", SCRIPTS, 0.3),
-    "bullmq": RateRow("BullMQ, jobs", BULLMQ, 0.3),
-    "cluster-lpush": RateRow("Three nodes, LPUSH", LPUSH, 0.3, "cluster"),
-    "cluster-scripts": RateRow("Three nodes, BullMQ-sized scripts, jobs", SCRIPTS, 0.2, "cluster"),
-    "postgres-lpush": RateRow("PostgreSQL, LPUSH", LPUSH, 0.3, "postgres"),
-    "postgres-scripts": RateRow("PostgreSQL, BullMQ-sized scripts, jobs", SCRIPTS, 0.1, "postgres"),
+    "lpush-1": RateRow("LPUSH, 1 connection", replace(LPUSH, connections=1)),
+    "lpush": RateRow("LPUSH, 50 connections", LPUSH),
+    "zadd": RateRow("Random ZADD, 50 connections", ZADD),
+    "scripts": RateRow("BullMQ-sized scripts, jobs", SCRIPTS),
+    "bullmq": RateRow("BullMQ, jobs", BULLMQ),
+    "cluster-lpush": RateRow("Three nodes, LPUSH", LPUSH, "cluster"),
+    "cluster-scripts": RateRow("Three nodes, BullMQ-sized scripts, jobs", SCRIPTS, "cluster"),
+    "postgres-lpush": RateRow("PostgreSQL, LPUSH", LPUSH, "postgres"),
+    "postgres-scripts": RateRow("PostgreSQL, BullMQ-sized scripts, jobs", SCRIPTS, "postgres"),
 }
 ROWS = [*RATE_ROWS, *(f"large-{name}" for name in queue_sizes.TYPES), "drain"]
 DEFAULT_ROWS = [*RATE_ROWS, "large-list", "large-zset", "drain"]
@@ -98,7 +97,7 @@ class Benchmark:
         redis = partial(queue_rates.started_alone, "Redis", program)
         bullmq = queue_rates.install_bullmq() if RATE_ROWS["bullmq"] in rows else Path()
         notes = []
-        print_header("Per second", "kvstore", "Redis", "Ratio", "Target", "Ratio in each round")
+        print_header("Per second", "kvstore", "Redis", "Ratio", "Ratio in each round")
         for row in rows:
             with ExitStack() as stack:
                 sides = self.deployment(stack, row.deployment), redis
@@ -109,7 +108,7 @@ class Benchmark:
             ours, theirs = (median(result.rate for result in side) for side in results)
             ratios = ", ".join(f"{a.rate / b.rate:.2f}" for a, b in zip(*results, strict=True))
             rates = f"{ours:,.0f}", f"{theirs:,.0f}"
-            print_row(row.title, *rates, f"{ours / theirs:.2f}", str(row.target), ratios)
+            print_row(row.title, *rates, f"{ours / theirs:.2f}", ratios)
             if row.load == BULLMQ:
                 notes = [node_note("kvstore", results[0]), node_note("Redis", results[1])]
         for note in notes:

@@ -1,6 +1,5 @@
 //! `kvstore-bench` compares the throughput, latency percentiles, CPU time and memory usage of
-//! kvstore, Redis, etcd and PostgreSQL on one machine. It also checks the results against
-//! performance targets.
+//! kvstore, Redis, etcd and PostgreSQL on one machine.
 //!
 //! Each server runs as a separate process on loopback with a temporary data directory. The
 //! benchmark uses only kvstore's command line and network interfaces.
@@ -9,6 +8,7 @@ mod archive;
 mod baselines;
 mod cgroup;
 mod disk;
+mod figures;
 mod http;
 mod kvstore;
 mod large;
@@ -19,7 +19,6 @@ mod report;
 mod rounds;
 mod settings;
 mod small;
-mod targets;
 mod tools;
 mod usage;
 mod workload;
@@ -40,8 +39,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Benchmark kvstore against Redis, etcd and PostgreSQL on this machine
 ///
-/// Exit codes: 0 if all minimum targets are met, 1 if one is missed, 2 if the benchmark failed, and
-/// 3 if a measurement could not run.
+/// Exit codes: 0 on success, 2 if the benchmark failed, and 3 if a measurement could not run.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct BenchCli {

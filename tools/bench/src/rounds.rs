@@ -6,10 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::{
-    load::{
-        LoadPacing, LoadSample, LoadSpec, LoadTarget, WorkloadSpec, pgbench::Pgbench,
-        redis_benchmark::RedisBenchmark,
-    },
+    load::{LoadPacing, LoadSample, LoadSpec, LoadTarget, WorkloadSpec, pgbench::Pgbench},
     progress::progress,
     report::{BenchReport, Measurement, REQUESTS, RateUnit},
 };
@@ -17,7 +14,6 @@ use crate::{
 /// A load generator and its target.
 pub(crate) enum LoadRunner {
     BuiltIn(LoadTarget, WorkloadSpec),
-    Redis(RedisBenchmark),
     Pgbench(Pgbench),
 }
 
@@ -62,7 +58,6 @@ impl LoadRunner {
     pub(crate) const fn generator(&self) -> &'static str {
         match self {
             Self::BuiltIn(..) => "kvstore-bench",
-            Self::Redis(_) => "redis-benchmark",
             Self::Pgbench(_) => "pgbench",
         }
     }
@@ -78,7 +73,6 @@ impl LoadRunner {
                 };
                 load.run_for(time).await?.sample()
             }
-            Self::Redis(redis) => redis.run(connections, time).await,
             Self::Pgbench(pgbench) => pgbench.run(connections, time).await,
         }
     }

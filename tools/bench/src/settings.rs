@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use tempfile::TempDir;
 
-use crate::{report::RunPurpose, rounds::RoundSchedule};
+use crate::rounds::RoundSchedule;
 
 /// The connection counts at which workloads are measured.
 const CONNECTIONS: [usize; 3] = [1, 64, 256];
@@ -36,7 +36,7 @@ pub(crate) struct BenchSettings {
     /// Run a smoke test with one very short round and 64 connections. Its results are not
     /// representative
     #[arg(long, global = true)]
-    quick: bool,
+    pub(crate) quick: bool,
 
     /// Also write the results to this file as JSON
     #[arg(long, global = true, value_name = "FILE")]
@@ -93,10 +93,6 @@ impl BenchSettings {
             time,
             connections: &CONNECTIONS,
         }
-    }
-
-    pub(crate) const fn purpose(&self) -> RunPurpose {
-        if self.quick { RunPurpose::Try } else { RunPurpose::Judge }
     }
 
     /// Returns the settings to show at the top of the report.

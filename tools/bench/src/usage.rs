@@ -31,13 +31,13 @@ pub(crate) struct UsageMeter {
 impl UsageMeter {
     /// Starts a measurement.
     pub(crate) fn start(pid: u32) -> Result<Self> {
-        Ok(Self { pid, started: Instant::now(), server_time_at_start: ProcessTime::read(pid)?.own })
+        Ok(Self { pid, started: Instant::now(), server_time_at_start: process_time(pid)? })
     }
 
     /// Ends the measurement. `generator` is the CPU time that the load generator used during it.
     pub(crate) fn stop(&self, generator: Duration) -> Result<ResourceUsage> {
         let elapsed = self.started.elapsed().as_secs_f64();
-        let server = ProcessTime::read(self.pid)?.own.saturating_sub(self.server_time_at_start);
+        let server = process_time(self.pid)?.saturating_sub(self.server_time_at_start);
         let ProcessMemory { resident, anonymous } = ProcessMemory::read(self.pid)?;
         let cores = |time: Duration| time.as_secs_f64() / elapsed;
         Ok(ResourceUsage {
@@ -54,39 +54,19 @@ pub(crate) fn thread_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// Returns the CPU time of all child processes that have exited.
-pub(crate) fn children_time() -> Result<Duration> {
-    Ok(ProcessTime::read(std::process::id())?.children)
+/// Returns the combined user and system CPU time of a process.
+fn process_time(pid: u32) -> Result<Duration> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    parse_process_time(&text, clock_ticks_per_second())
+        .context("the process's stat file contains no CPU times")
 }
 
-/// The combined user and system CPU time of a process.
-#[derive(Debug, PartialEq, Eq)]
-struct ProcessTime {
-    own: Duration,
-    /// The CPU time of the children that the process has waited for.
-    children: Duration,
-}
-
-impl ProcessTime {
-    /// Reads `/proc/PID/stat`.
-    fn read(pid: u32) -> Result<Self> {
-        let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        Self::parse(&text, clock_ticks_per_second())
-            .context("the process's stat file contains no CPU times")
-    }
-
-    fn parse(stat: &str, ticks_per_second: u64) -> Option<Self> {
-        // The program name is in parentheses and may itself contain spaces and parentheses, so
-        // count the fields from the last closing parenthesis.
-        let (_, after) = stat.rsplit_once(") ")?;
-        let fields: Vec<&str> = after.split_whitespace().collect();
-        let sum = |first: usize| -> Option<Duration> {
-            let ticks: u64 = fields.get(first)?.parse::<u64>().ok()?
-                + fields.get(first + 1)?.parse::<u64>().ok()?;
-            Some(Duration::from_secs_f64(ticks as f64 / ticks_per_second as f64))
-        };
-        Some(Self { own: sum(11)?, children: sum(13)? })
-    }
+fn parse_process_time(stat: &str, ticks_per_second: u64) -> Option<Duration> {
+    // The program name is in parentheses and may itself contain spaces and parentheses, so count
+    // the fields from the last closing parenthesis.
+    let (_, after) = stat.rsplit_once(") ")?;
+    let ticks = |field| after.split_whitespace().nth(field)?.parse::<u64>().ok();
+    Some(Duration::from_secs_f64((ticks(11)? + ticks(12)?) as f64 / ticks_per_second as f64))
 }
 
 /// The memory usage of a process, in bytes.
@@ -147,12 +127,8 @@ mod tests {
     #[test]
     fn times_are_parsed_after_a_name_with_spaces() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194304 100 0 0 0 150 50 20 10 20 0 9 0 100 1000 50";
-        let seconds = |seconds: f64| Duration::from_secs_f64(seconds);
-        assert_eq!(
-            ProcessTime::parse(stat, 100),
-            Some(ProcessTime { own: seconds(2.0), children: seconds(0.3) })
-        );
-        assert_eq!(ProcessTime::parse("7 (a) S 1", 100), None);
+        assert_eq!(parse_process_time(stat, 100), Some(Duration::from_secs(2)));
+        assert_eq!(parse_process_time("7 (a) S 1", 100), None);
     }
 
     #[test]

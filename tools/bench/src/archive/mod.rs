@@ -28,7 +28,7 @@ pub(crate) async fn run(settings: &BenchSettings, sizes: &RestoreSizes) -> Resul
         "restored",
         format!("{} MB of values, and {} writes after the snapshot", sizes.data_mb, sizes.writes),
     ));
-    let mut report = BenchReport::new("archive", Machine::detect(), settings.purpose(), parameters);
+    let mut report = BenchReport::new("archive", Machine::detect(), parameters);
     if settings.is_selected("rates") {
         rates::measure(&binary, work_dir.path(), schedule, &mut report).await?;
     }

@@ -9,6 +9,7 @@ use anyhow::Result;
 
 use super::server::{STEP_TIMEOUT, wait_until_archived};
 use crate::{
+    figures,
     kvstore::{Kvstore, KvstoreConfig},
     load::{
         KeyDistribution, LoadOperation, LoadPacing, LoadSpec, WorkloadSpec, loader::BulkLoader,
@@ -16,7 +17,6 @@ use crate::{
     progress::progress,
     report::{BenchReport, median},
     rounds::RoundSchedule,
-    targets,
     workload::{BATCH_ITEMS, VALUE_BYTES, key_count},
 };
 
@@ -26,7 +26,7 @@ pub(super) async fn measure(
     schedule: RoundSchedule,
     report: &mut BenchReport,
 ) -> Result<()> {
-    let mut ratios = [(targets::ARCHIVE_GET, Vec::new()), (targets::ARCHIVE_PUT, Vec::new())];
+    let mut ratios = [(figures::ARCHIVE_GET, Vec::new()), (figures::ARCHIVE_PUT, Vec::new())];
     for round in 0..schedule.rounds {
         let archive_dir = tempfile::tempdir_in(work_dir)?;
         let (with, without) = (
@@ -45,12 +45,8 @@ pub(super) async fn measure(
             ratios.push(with / without);
         }
     }
-    for (target, ratios) in ratios {
-        report.evaluate(
-            target,
-            median(&ratios),
-            format!("median of the paired ratios {ratios:.2?}"),
-        );
+    for (figure, ratios) in ratios {
+        report.record(figure, median(&ratios), format!("median of the paired ratios {ratios:.2?}"));
     }
     Ok(())
 }

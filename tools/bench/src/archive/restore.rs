@@ -19,6 +19,7 @@ use tokio::process::Command;
 
 use super::server::{STEP_TIMEOUT, wait_until_archived};
 use crate::{
+    figures,
     kvstore::{Kvstore, KvstoreConfig},
     load::{
         KeyDistribution, LoadOperation, LoadPacing, LoadSpec, RunDeadline, WorkloadSpec,
@@ -26,7 +27,6 @@ use crate::{
     },
     progress::progress,
     report::{BenchReport, median},
-    targets,
     workload::{key_path, value},
 };
 
@@ -91,8 +91,8 @@ pub(super) async fn measure(
     let (mut copies, mut restores) = (
         Vec::new(),
         [
-            (targets::RESTORE_S3, location.as_ref(), Vec::new()),
-            (targets::RESTORE_DIRECTORY, directory.as_os_str(), Vec::new()),
+            (figures::RESTORE_S3, location.as_ref(), Vec::new()),
+            (figures::RESTORE_DIRECTORY, directory.as_os_str(), Vec::new()),
         ],
     );
     for _ in 0..rounds {
@@ -101,9 +101,9 @@ pub(super) async fn measure(
             times.push(time_restore(&mut server, entries, RestoreSource::Archive(location)).await?);
         }
     }
-    for (target, _, times) in restores {
+    for (figure, _, times) in restores {
         let detail = format!("{times:.1?} s compared with {copies:.1?} s; {download}");
-        report.evaluate(target, median(&times) / median(&copies), detail);
+        report.record(figure, median(&times) / median(&copies), detail);
     }
     Ok(())
 }

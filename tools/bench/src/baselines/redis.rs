@@ -21,8 +21,6 @@ use crate::{
 const LOADING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of commands per pipeline during loading.
 const LOADING_CHUNK: u64 = 1_000;
-/// The key that redis-benchmark uses without `-r`.
-const BENCHMARK_HOT_KEY: &str = "key:__rand_int__";
 
 /// A running server. Its data directory is removed when it is dropped.
 pub(crate) struct RedisPeer {
@@ -73,8 +71,6 @@ impl RedisPeer {
             reply.trim_end().len() == VALUE_BYTES,
             "Redis returned {reply} for a key that was loaded"
         );
-        let reply = connection.query(&format!("GET {BENCHMARK_HOT_KEY}\r\n"), 1).await?;
-        ensure!(reply.trim_end().len() == VALUE_BYTES, "Redis returned {reply} for the hot key");
         Ok(())
     }
 
@@ -85,9 +81,6 @@ impl RedisPeer {
 
 async fn load(port: u16) -> Result<()> {
     let mut connection = InlineRedisClient::open(port).await?;
-    connection
-        .set_all(std::iter::once((BENCHMARK_HOT_KEY.to_owned(), value(0, VALUE_BYTES))))
-        .await?;
     let numbers: Vec<u64> = (0..key_count()).collect();
     for chunk in numbers.chunks(usize::try_from(LOADING_CHUNK)?) {
         connection

@@ -7,8 +7,8 @@ use anyhow::Result;
 
 use crate::{
     cgroup::{Cgroup, MemorySampler},
+    figures,
     report::BenchReport,
-    targets,
 };
 
 /// Records the peaks of one cgroup, from loading to the last round.
@@ -51,13 +51,13 @@ impl MemoryRecorder {
         }
     }
 
-    /// Compares the peaks with the targets.
-    pub(super) fn evaluate(mut self, memory_mb: u64, report: &mut BenchReport) -> Result<()> {
+    /// Adds the peaks to the report.
+    pub(super) fn report(mut self, memory_mb: u64, report: &mut BenchReport) -> Result<()> {
         self.peak_outside_rounds = self.peak_outside_rounds.max(self.sampler.take_peak());
         let budget = (memory_mb << 20) as f64;
         let mib = |bytes: u64| bytes >> 20;
-        report.evaluate(
-            targets::LARGE_OOM,
+        report.record(
+            figures::LARGE_OOM,
             self.cgroup.oom_kills()? as f64,
             "from the cgroup's events",
         );
@@ -69,12 +69,12 @@ impl MemoryRecorder {
             mib(peak),
             mib(self.peak_outside_rounds)
         );
-        report.evaluate(targets::LARGE_MEMORY, peak as f64 / budget, detail);
+        report.record(figures::LARGE_MEMORY, peak as f64 / budget, detail);
 
         let Some(growth) =
             self.workload_peaks.iter().filter_map(|(_, rounds)| growth(rounds)).max()
         else {
-            report.not_run(targets::LARGE_GROWTH, "fewer than two rounds were run");
+            report.record_skipped(figures::LARGE_GROWTH.name, "fewer than two rounds were run");
             return Ok(());
         };
         let describe = |(load, rounds): &(&str, Vec<u64>)| {
@@ -82,8 +82,8 @@ impl MemoryRecorder {
             format!("{load} {} MiB", rounds.join(", "))
         };
         let descriptions: Vec<String> = self.workload_peaks.iter().map(describe).collect();
-        report.evaluate(
-            targets::LARGE_GROWTH,
+        report.record(
+            figures::LARGE_GROWTH,
             growth as f64 / budget,
             format!("peak of each round: {}", descriptions.join("; ")),
         );

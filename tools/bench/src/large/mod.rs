@@ -21,19 +21,13 @@ use crate::{
     machine::Machine,
     report::BenchReport,
     settings::{BenchSettings, RoundDefaults, free_bytes},
-    targets::{self, PerformanceTarget},
 };
 
 const DEFAULTS: RoundDefaults = RoundDefaults { rounds: 3, seconds: 15 };
 /// The disk space needed for [`DEFAULT_ENTRIES`], including temporary compaction files.
 const DISK_BYTES: u64 = 10 << 30;
 
-const READ_TARGETS: &[PerformanceTarget] = &[targets::LARGE_READS_DISK];
-const MEMORY_TARGETS: &[PerformanceTarget] =
-    &[targets::LARGE_OOM, targets::LARGE_MEMORY, targets::LARGE_GROWTH];
-const PUT_TARGETS: &[PerformanceTarget] = &[targets::LARGE_PUT, targets::LARGE_HOT_PUT];
-
-/// Runs the benchmark. Targets that could not be measured are reported with the reason.
+/// Runs the benchmark. If it fails, the report contains the reason.
 pub(crate) async fn run(
     settings: &BenchSettings,
     large: &LargeBenchCommand,
@@ -60,22 +54,10 @@ pub(crate) async fn run(
             large.disk_reads
         ),
     ));
-    let mut report = BenchReport::new("large", Machine::detect(), settings.purpose(), parameters);
-    if let Err(reason) = check_disk(&bench).and_then(|()| bench.cgroup("trial").map(drop)) {
-        not_run(&mut report, &[READ_TARGETS, MEMORY_TARGETS, PUT_TARGETS].concat(), &reason);
-        return Ok(report);
-    }
-    let (before, selected) =
-        (report.findings.len(), (settings.is_selected("reads"), settings.is_selected("puts")));
+    let mut report = BenchReport::new("large", Machine::detect(), parameters);
+    let selected = (settings.is_selected("reads"), settings.is_selected("puts"));
     if let Err(error) = measure(&bench, &mut report, selected).await {
-        let evaluated: Vec<&str> =
-            report.findings.iter().skip(before).map(|finding| finding.target.name).collect();
-        let remaining: Vec<PerformanceTarget> = [READ_TARGETS, MEMORY_TARGETS, PUT_TARGETS]
-            .concat()
-            .into_iter()
-            .filter(|target| !evaluated.contains(&target.name))
-            .collect();
-        not_run(&mut report, &remaining, &error);
+        report.record_skipped("large", format!("{error:#}"));
     }
     Ok(report)
 }
@@ -85,6 +67,7 @@ async fn measure(
     report: &mut BenchReport,
     (reads, puts): (bool, bool),
 ) -> Result<()> {
+    check_disk(bench)?;
     let cgroup = bench.cgroup("kvstore")?;
     let mut memory = memory::MemoryRecorder::start(Arc::clone(&cgroup));
     let outcome = async {
@@ -106,8 +89,8 @@ async fn measure(
         server.stop().await
     };
     let outcome = outcome.await;
-    // Evaluate memory even after a failure, because an OOM kill is the most likely cause.
-    memory.evaluate(bench.settings.memory_mb, report)?;
+    // Report memory even after a failure, because an OOM kill is the most likely cause.
+    memory.report(bench.settings.memory_mb, report)?;
     outcome
 }
 
@@ -122,10 +105,4 @@ fn check_disk(bench: &LargeBench<'_>) -> Result<()> {
         free >> 30
     );
     Ok(())
-}
-
-fn not_run(report: &mut BenchReport, targets: &[PerformanceTarget], reason: &anyhow::Error) {
-    for target in targets {
-        report.not_run(*target, format!("{reason:#}"));
-    }
 }

@@ -11,11 +11,11 @@ use super::{
     memory::MemoryRecorder,
 };
 use crate::{
+    figures,
     kvstore::Kvstore,
     load::{KeyDistribution, LoadOperation, LoadPacing, LoadSample, LoadSpec, WorkloadSpec},
     progress::progress,
     report::{BenchReport, Measurement, REQUESTS},
-    targets,
 };
 
 const CONNECTIONS: usize = 64;
@@ -69,14 +69,14 @@ pub(super) async fn measure(
 
     let ratio = large.ratio_to(&baseline);
     let rate = finite(ratio.median(), "the rate of PUT")?;
-    report.evaluate(targets::LARGE_PUT, rate, ratio.to_string());
+    report.record(figures::LARGE_PUT, rate, ratio.to_string());
     let p99 = finite(hot_large.p99_us / hot_baseline.p99_us, "p99 of PUT to hot keys")?;
     let detail = format!(
         "{:.2} ms compared with {:.2} ms, measured from the intended send times",
         hot_large.p99_us / 1e3,
         hot_baseline.p99_us / 1e3
     );
-    report.evaluate(targets::LARGE_HOT_PUT, p99, detail);
+    report.record(figures::LARGE_HOT_PUT, p99, detail);
     report.measurements.extend([large, baseline, hot_large, hot_baseline]);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Measures random reads on a data set larger than memory.
 //!
 //! The first run uses the unthrottled disk, so it is CPU-bound if the disk is fast. The second run
-//! limits the read IOPS. The performance target applies to the second run's requests per second
+//! limits the read IOPS. The headline figure is the second run's requests per second
 //! divided by the IOPS limit.
 
 use anyhow::Result;
@@ -12,11 +12,11 @@ use super::{
 };
 use crate::{
     cgroup::Cgroup,
+    figures::LARGE_READS_DISK,
     kvstore::Kvstore,
     load::{KeyDistribution, LoadOperation, LoadPacing, LoadSpec, WorkloadSpec},
     progress::progress,
     report::{BenchReport, Measurement, REQUESTS},
-    targets::LARGE_READS_DISK,
 };
 
 const WORKLOAD_NAME: &str = "random GET, larger than memory";
@@ -45,7 +45,7 @@ pub(super) async fn measure(
 
     let reads = bench.settings.disk_reads;
     if let Err(reason) = group.limit_disk_reads(Some(reads)) {
-        report.not_run(LARGE_READS_DISK, format!("{reason:#}"));
+        report.record_skipped(LARGE_READS_DISK.name, format!("{reason:#}"));
         return Ok(());
     }
     memory.begin_workload("reads with limited IOPS");
@@ -53,7 +53,7 @@ pub(super) async fn measure(
         rounds(bench, &load, &format!("{WORKLOAD_NAME}, {reads} disk reads per second"), memory)
             .await?;
     let rate = finite(limited.median, "the rate of reads")?;
-    report.evaluate(
+    report.record(
         LARGE_READS_DISK,
         rate / reads as f64,
         format!("{rate:.0} requests per second with {reads} IOPS"),

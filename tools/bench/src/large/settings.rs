@@ -3,13 +3,13 @@
 use clap::Args;
 
 pub(super) const DEFAULT_ENTRIES: u64 = 16_000_000;
-/// The read IOPS of the disk for which the targets were set.
+/// The read IOPS of the throttled disk.
 const DISK_READS: u64 = 18_000;
 
 /// The options of the `large` subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct LargeBenchCommand {
-    /// Number of entries to load. The targets apply only to the default
+    /// Number of entries to load
     #[arg(long, value_name = "N", default_value_t = DEFAULT_ENTRIES, value_parser = clap::value_parser!(u64).range(10_000..=1_000_000_000))]
     pub(super) entries: u64,
 

@@ -1,5 +1,4 @@
-//! Load generators: a built-in one for HTTP servers and Redis, and wrappers for redis-benchmark and
-//! pgbench.
+//! Load generators: a built-in one for HTTP servers and Redis, and a wrapper for pgbench.
 //!
 //! A closed loop measures throughput, and an open loop measures latency at a fixed rate. The
 //! built-in generator shares the CPUs with the server, so it is designed to use little CPU time. It
@@ -16,7 +15,6 @@ mod operation;
 mod pace;
 pub(crate) mod pgbench;
 mod reader;
-pub(crate) mod redis_benchmark;
 mod requests;
 mod timer;
 

@@ -1,16 +1,14 @@
-//! Defines the result of checking one performance target.
+//! Defines the measured value of a headline figure.
 
 use serde::Serialize;
 
-use crate::targets::{PerformanceTarget, TargetVerdict};
+use crate::figures::Figure;
 
-/// A performance target with its measured value and verdict.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct TargetResult {
+pub(crate) struct Finding {
     #[serde(flatten)]
-    pub(crate) target: PerformanceTarget,
-    pub(crate) figure: Option<f64>,
-    pub(crate) verdict: TargetVerdict,
-    /// The measurements that the figure is based on, or the reason why there is no figure.
+    pub(crate) subject: Figure,
+    pub(crate) figure: f64,
+    /// The measurements that the figure is based on.
     pub(crate) detail: String,
 }

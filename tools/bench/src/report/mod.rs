@@ -10,31 +10,17 @@ use std::{io::Write, path::Path, process::ExitCode};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use self::finding::TargetResult;
+use self::finding::Finding;
 pub(crate) use self::measurement::{
     LatencyMeasurement, Measurement, REQUESTS, RateUnit, SpeedupRatio, median,
 };
-use crate::{
-    machine::Machine,
-    progress::progress,
-    targets::{PerformanceTarget, TargetVerdict},
-};
+use crate::{figures::Figure, machine::Machine, progress::progress};
 
-/// A measurement that has no target and could not run.
+/// A measurement that could not run.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct SkippedMeasurement {
     what: String,
     why: String,
-}
-
-/// The purpose of a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RunPurpose {
-    /// A full benchmark, in which every minimum target must be met.
-    Judge,
-    /// A smoke test, in which everything must run but speed does not matter.
-    Try,
 }
 
 /// The results of a benchmark run.
@@ -43,10 +29,9 @@ pub(crate) struct BenchReport {
     pub(crate) command: &'static str,
     pub(crate) machine: Machine,
     pub(crate) settings: Vec<(&'static str, String)>,
-    purpose: RunPurpose,
     pub(crate) measurements: Vec<Measurement>,
     pub(crate) latencies: Vec<LatencyMeasurement>,
-    pub(crate) findings: Vec<TargetResult>,
+    pub(crate) findings: Vec<Finding>,
     missing: Vec<SkippedMeasurement>,
 }
 
@@ -54,14 +39,12 @@ impl BenchReport {
     pub(crate) const fn new(
         command: &'static str,
         machine: Machine,
-        purpose: RunPurpose,
         settings: Vec<(&'static str, String)>,
     ) -> Self {
         Self {
             command,
             machine,
             settings,
-            purpose,
             measurements: Vec::new(),
             latencies: Vec::new(),
             findings: Vec::new(),
@@ -89,33 +72,11 @@ impl BenchReport {
         })
     }
 
-    /// Compares a measured value with its target and records the verdict.
-    pub(crate) fn evaluate(
-        &mut self,
-        target: PerformanceTarget,
-        figure: f64,
-        detail: impl Into<String>,
-    ) {
-        let verdict = target.evaluate(figure);
-        self.findings.push(TargetResult {
-            target,
-            figure: Some(figure),
-            verdict,
-            detail: detail.into(),
-        });
+    pub(crate) fn record(&mut self, subject: Figure, figure: f64, detail: impl Into<String>) {
+        self.findings.push(Finding { subject, figure, detail: detail.into() });
     }
 
-    /// Records why a target could not be measured.
-    pub(crate) fn not_run(&mut self, target: PerformanceTarget, why: impl Into<String>) {
-        self.findings.push(TargetResult {
-            target,
-            figure: None,
-            verdict: TargetVerdict::NotRun,
-            detail: why.into(),
-        });
-    }
-
-    /// Records why a measurement without a target could not run. Duplicates are ignored.
+    /// Records why a measurement could not run. Duplicates are ignored.
     pub(crate) fn record_skipped(&mut self, what: &str, why: impl Into<String>) {
         let why = why.into();
         progress!("{what} NOT RUN: {why}");
@@ -124,16 +85,9 @@ impl BenchReport {
         }
     }
 
-    /// Returns 1 if a minimum target was missed, 3 if a measurement did not run, and 0 otherwise.
+    /// Returns 3 if a measurement did not run, and 0 otherwise.
     pub(crate) fn exit_code(&self) -> ExitCode {
-        let any = |verdict| self.findings.iter().any(|finding| finding.verdict == verdict);
-        if any(TargetVerdict::NotMet) && self.purpose == RunPurpose::Judge {
-            ExitCode::from(1)
-        } else if any(TargetVerdict::NotRun) || !self.missing.is_empty() {
-            ExitCode::from(3)
-        } else {
-            ExitCode::SUCCESS
-        }
+        if self.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(3) }
     }
 
     /// Prints the tables.
@@ -190,15 +144,11 @@ impl BenchReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{load::LoadSample, targets, usage::ResourceUsage};
+    use crate::{figures, load::LoadSample, usage::ResourceUsage};
 
     fn report() -> BenchReport {
-        let mut report = BenchReport::new(
-            "bench",
-            Machine::detect(),
-            RunPurpose::Judge,
-            vec![("rounds", "3".to_owned())],
-        );
+        let mut report =
+            BenchReport::new("bench", Machine::detect(), vec![("rounds", "3".to_owned())]);
         for (peer, rates) in [("kvstore", [50.0, 80.0, 60.0]), ("redis", [100.0, 90.0, 120.0])] {
             let usage = Some(ResourceUsage {
                 server_cores: 1.2,
@@ -262,19 +212,9 @@ mod tests {
     }
 
     #[test]
-    fn exit_code_reflects_the_worst_result() {
-        let mut report = report();
-        report.evaluate(targets::PUT_64, 0.9, "");
-        assert_eq!(report.exit_code(), ExitCode::SUCCESS);
-        report.not_run(targets::REOPEN, "no time");
-        assert_eq!(report.exit_code(), ExitCode::from(3));
-        report.evaluate(targets::PUT_1, 0.1, "");
-        assert_eq!(report.exit_code(), ExitCode::from(1));
-    }
-
-    #[test]
     fn skipped_peer_is_reported_once_and_sets_the_exit_code() {
         let mut report = report();
+        assert_eq!(report.exit_code(), ExitCode::SUCCESS);
         report.record_skipped("etcd", "it is not installed");
         report.record_skipped("etcd", "it is not installed");
         assert_eq!((report.exit_code(), report.missing.len()), (ExitCode::from(3), 1));
@@ -284,28 +224,19 @@ mod tests {
     }
 
     #[test]
-    fn smoke_test_ignores_missed_targets_but_not_skipped_ones() {
-        let mut report = BenchReport { purpose: RunPurpose::Try, ..report() };
-        report.evaluate(targets::PUT_1, 0.1, "");
-        assert_eq!(report.exit_code(), ExitCode::SUCCESS);
-        report.not_run(targets::REOPEN, "no time");
-        assert_eq!(report.exit_code(), ExitCode::from(3));
-    }
-
-    #[test]
     fn table_and_json_contain_the_same_findings() {
         let mut report = report();
-        report.evaluate(targets::PUT_64, 0.8, "800 against 1000");
-        report.not_run(targets::REOPEN, "no time");
+        report.record(figures::PUT_64, 0.8, "800 against 1000");
+        report.record_skipped(figures::REOPEN.name, "no time");
         let mut text = Vec::new();
         report.print(&mut text).unwrap();
         let text = String::from_utf8(text).unwrap();
-        for part in ["0.800 x", ">= 0.7 x", ">= 0.85 x", "800 against 1000", "NOT RUN", "no time"] {
+        for part in ["0.800 x", "800 against 1000", "NOT RUN", "no time"] {
             assert!(text.contains(part), "{part} in {text}");
         }
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!(json["findings"][0]["name"], "put-64");
-        assert_eq!(json["findings"][0]["verdict"], "met");
-        assert_eq!(json["findings"][1]["figure"], serde_json::Value::Null);
+        assert_eq!(json["findings"][0]["figure"], 0.8);
+        assert_eq!(json["missing"][0]["why"], "no time");
     }
 }

@@ -3,7 +3,7 @@
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 
 use super::{
-    finding::TargetResult,
+    finding::Finding,
     measurement::{LatencyMeasurement, Measurement},
 };
 use crate::usage::ResourceUsage;
@@ -79,20 +79,10 @@ pub(super) fn latencies(all: &[LatencyMeasurement]) -> Table {
     aligned(table, &[0, 2])
 }
 
-pub(super) fn findings(all: &[TargetResult]) -> Table {
-    let mut table = table(&["Target", "Measured", "Minimum", "Goal", "Verdict", "Details"]);
-    for finding in all {
-        let target = &finding.target;
-        table.add_row([
-            target.what.to_owned(),
-            finding.figure.map_or("-".to_owned(), |figure| {
-                format!("{figure:.3} {}", target.unit).trim_end().to_owned()
-            }),
-            target.format_bound(target.floor),
-            target.reach_for.map_or("-".to_owned(), |bound| target.format_bound(bound)),
-            finding.verdict.as_str().to_owned(),
-            finding.detail.clone(),
-        ]);
+pub(super) fn findings(all: &[Finding]) -> Table {
+    let mut table = table(&["Figure", "Measured", "Details"]);
+    for Finding { subject, figure, detail } in all {
+        table.add_row([subject.what, format!("{figure:.3} {}", subject.unit).trim_end(), detail]);
     }
     table
 }

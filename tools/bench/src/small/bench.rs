@@ -2,21 +2,17 @@
 
 use std::path::Path;
 
-use crate::{kvstore::KvstoreConfig, report::RunPurpose, rounds::RoundSchedule};
+use crate::{kvstore::KvstoreConfig, rounds::RoundSchedule};
 
 pub(super) struct StandardBench<'a> {
     pub(super) binary: &'a Path,
     pub(super) work_dir: &'a Path,
     pub(super) schedule: RoundSchedule,
-    pub(super) purpose: RunPurpose,
+    /// Whether this is a smoke test.
+    pub(super) is_quick: bool,
 }
 
 impl<'a> StandardBench<'a> {
-    /// Returns whether this is a smoke test.
-    pub(super) fn is_quick(&self) -> bool {
-        self.purpose == RunPurpose::Try
-    }
-
     /// Returns the configuration of a server with default settings.
     pub(super) const fn setup(&self) -> KvstoreConfig<'a> {
         KvstoreConfig {

@@ -21,12 +21,12 @@ use tokio::{
 
 use super::{bench::StandardBench, closed_loops::workload_spec, servers::start_loaded};
 use crate::{
+    figures,
     http::HttpClient,
     kvstore::Kvstore,
     load::{KeyDistribution, LoadOperation, LoadPacing, LoadSpec},
     progress::progress,
     report::{BenchReport, median},
-    targets,
     workload::{BASE, key, key_count, key_path},
 };
 
@@ -85,8 +85,8 @@ async fn one_watcher(
     let [p50, p99] =
         [0.5, 0.99].map(|quantile| latencies.value_at_quantile(quantile) as f64 / 1_000.0);
     let rate = latencies.len() as f64 / time.as_secs_f64();
-    report.evaluate(
-        targets::WATCH_LATENCY,
+    report.record(
+        figures::WATCH_LATENCY,
         p99,
         format!("p50 {p50:.2} ms; {rate:.0} changes per second, using long polling"),
     );
@@ -140,8 +140,8 @@ async fn many_watchers(
         ratios.push(with_watchers / without_watchers);
         rates.push(with_watchers);
     }
-    report.evaluate(
-        targets::MANY_WATCHERS,
+    report.record(
+        figures::MANY_WATCHERS,
         median(&ratios),
         format!(
             "{:.0} PUTs per second with watchers; each change goes to one watcher",

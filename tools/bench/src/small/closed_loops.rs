@@ -8,20 +8,15 @@ use anyhow::{Context, Result, bail};
 use super::{bench::StandardBench, servers::ComparedServers};
 use crate::{
     baselines::etcd,
-    load::{
-        BatchResponseMode, KeyDistribution, LoadOperation, LoadTarget, WorkloadSpec,
-        redis_benchmark::{RedisBenchmark, RedisBenchmarkTest},
-    },
+    figures::{self, Figure},
+    load::{BatchResponseMode, KeyDistribution, LoadOperation, LoadTarget, WorkloadSpec},
     report::{BenchReport, RateUnit},
     rounds::{Contender, LoadRunner, contenders_for_servers, run_interleaved},
-    targets::{self, PerformanceTarget},
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, key_count},
 };
 
 const PUT: &str = "durable PUT, random keys";
 const HOT_GET: &str = "GET, one hot key";
-/// The name under which Redis is reported when redis-benchmark generates the load.
-const REDIS_BENCHMARK: &str = "redis (redis-benchmark)";
 const REDIS_MSET: &str = "redis, MSET";
 const RANDOM_GET: &str = "GET, random keys";
 const BATCH: &str = "batch of 1,000, durable";
@@ -38,7 +33,7 @@ const MIXED_CONNECTIONS: &[usize] = &[64];
 pub(super) const MIX_HALF_READS: (&str, u32) = ("50 % GET, 50 % durable PUT, zipfian keys", 50);
 const MIX_MOSTLY_READS: (&str, u32) = ("95 % GET, 5 % durable PUT, zipfian keys", 95);
 
-/// Measures a group at each connection count and compares the results with its targets.
+/// Measures a group at each connection count.
 pub(super) async fn measure(
     group: &str,
     bench: &StandardBench<'_>,
@@ -46,7 +41,7 @@ pub(super) async fn measure(
     report: &mut BenchReport,
 ) -> Result<()> {
     let mut schedule = bench.schedule;
-    if group == "batch" && !bench.is_quick() {
+    if group == "batch" && !bench.is_quick {
         schedule.time = schedule.time.max(BATCH_TIME_MIN);
     }
     if group == "mixed" {
@@ -67,7 +62,7 @@ pub(super) async fn measure(
         }
     }
     servers.check().await?;
-    evaluate_targets(group, report)
+    record_figures(group, report)
 }
 
 pub(super) const fn workload_spec(operation: LoadOperation, keys: KeyDistribution) -> WorkloadSpec {
@@ -81,33 +76,21 @@ pub(super) fn mix(reads_percent: u32) -> WorkloadSpec {
 /// Returns the workloads of a group, each with the servers that run it.
 fn contenders(group: &str, servers: &ComparedServers) -> Result<Vec<Vec<Contender>>> {
     Ok(match group {
-        "hot-get" => {
-            vec![with_redis_benchmark(
-                contenders_for_servers(
-                    HOT_GET,
-                    workload_spec(LoadOperation::Get, KeyDistribution::One(HOT_KEY)),
-                    &servers.readers(),
-                ),
-                RedisBenchmarkTest::HotGet,
-                servers,
-            )]
-        }
-        "random-get" => {
-            let get = contenders_for_servers(
-                RANDOM_GET,
-                workload_spec(LoadOperation::Get, KeyDistribution::Uniform(key_count())),
-                &servers.readers(),
-            );
-            vec![with_redis_benchmark(get, RedisBenchmarkTest::RandomGet, servers)]
-        }
-        "put" => {
-            let put = contenders_for_servers(
-                PUT,
-                workload_spec(LoadOperation::Put, KeyDistribution::Uniform(key_count())),
-                &servers.writers(),
-            );
-            vec![with_redis_benchmark(put, RedisBenchmarkTest::Set, servers)]
-        }
+        "hot-get" => vec![contenders_for_servers(
+            HOT_GET,
+            workload_spec(LoadOperation::Get, KeyDistribution::One(HOT_KEY)),
+            &servers.readers(),
+        )],
+        "random-get" => vec![contenders_for_servers(
+            RANDOM_GET,
+            workload_spec(LoadOperation::Get, KeyDistribution::Uniform(key_count())),
+            &servers.readers(),
+        )],
+        "put" => vec![contenders_for_servers(
+            PUT,
+            workload_spec(LoadOperation::Put, KeyDistribution::Uniform(key_count())),
+            &servers.writers(),
+        )],
         "batch" => vec![batches(servers)],
         "pages" => {
             let mut pages = contenders_for_servers(
@@ -139,27 +122,6 @@ fn range_query_servers(servers: &ComparedServers) -> Vec<(&'static str, LoadTarg
     servers.writers().into_iter().filter(|(name, _)| *name != "redis").collect()
 }
 
-/// Adds a contender that measures Redis with redis-benchmark, the tool that Redis users know.
-fn with_redis_benchmark(
-    mut contenders: Vec<Contender>,
-    test: RedisBenchmarkTest,
-    servers: &ComparedServers,
-) -> Vec<Contender> {
-    if let Some(at) = contenders.iter().position(|contender| contender.peer == "redis") {
-        let load = contenders.get(at).map_or_else(String::new, |contender| contender.load.clone());
-        contenders.insert(at + 1, redis_benchmark(&load, test, servers));
-    }
-    contenders
-}
-
-fn redis_benchmark(load: &str, test: RedisBenchmarkTest, servers: &ComparedServers) -> Contender {
-    Contender::new(
-        REDIS_BENCHMARK,
-        load,
-        LoadRunner::Redis(RedisBenchmark::new(servers.redis.load_target(), test)),
-    )
-}
-
 fn batches(servers: &ComparedServers) -> Vec<Contender> {
     let contender = |peer, load: &str, server, unit, items, response| {
         let runner = LoadRunner::BuiltIn(
@@ -175,7 +137,6 @@ fn batches(servers: &ComparedServers) -> Vec<Contender> {
     let mut all = vec![
         contender("kvstore", BATCH, ours, ITEMS, BATCH_ITEMS, BatchResponseMode::Minimal),
         contender(REDIS_MSET, BATCH, redis_server, ITEMS, BATCH_ITEMS, BatchResponseMode::Minimal),
-        redis_benchmark(BATCH, RedisBenchmarkTest::Set, servers),
     ];
     if let Some(etcd) = &servers.etcd {
         all.push(contender(
@@ -198,22 +159,21 @@ fn batches(servers: &ComparedServers) -> Vec<Contender> {
     all
 }
 
-/// Evaluates the group's targets. For comparisons with Redis, both servers are measured with the
-/// built-in load generator. The results of redis-benchmark are not used, because its single thread
-/// becomes the bottleneck before Redis does.
-fn evaluate_targets(group: &str, report: &mut BenchReport) -> Result<()> {
-    let ratios: &[(PerformanceTarget, &str, &str, usize)] = match group {
+/// Records the group's headline figures. Redis is measured with the built-in load generator too,
+/// because redis-benchmark becomes the bottleneck before Redis does.
+fn record_figures(group: &str, report: &mut BenchReport) -> Result<()> {
+    let ratios: &[(Figure, &str, &str, usize)] = match group {
         "hot-get" => &[
-            (targets::HOT_GET_BARE, HOT_GET, "bare route", 64),
-            (targets::HOT_GET_REDIS, HOT_GET, "redis", 64),
+            (figures::HOT_GET_BARE, HOT_GET, "bare route", 64),
+            (figures::HOT_GET_REDIS, HOT_GET, "redis", 64),
         ],
-        "put" => &[(targets::PUT_64, PUT, "redis", 64), (targets::PUT_1, PUT, "redis", 1)],
+        "put" => &[(figures::PUT_64, PUT, "redis", 64), (figures::PUT_1, PUT, "redis", 1)],
         // MSET returns only OK, so it is compared with the minimal batch response.
-        "batch" => &[(targets::BATCH, BATCH, REDIS_MSET, 64)],
-        "pages" => &[(targets::PAGES, PAGE, "bare route", 64)],
+        "batch" => &[(figures::BATCH, BATCH, REDIS_MSET, 64)],
+        "pages" => &[(figures::PAGES, PAGE, "bare route", 64)],
         _ => &[],
     };
-    for (target, load, peer, connections) in ratios {
+    for (figure, load, peer, connections) in ratios {
         // A smoke test skips some connection counts.
         if report.measurements.iter().all(|found| found.connections != *connections) {
             continue;
@@ -221,27 +181,7 @@ fn evaluate_targets(group: &str, report: &mut BenchReport) -> Result<()> {
         let ratio = report.ratio(load, ["kvstore", peer], *connections);
         let ratio =
             ratio.with_context(|| format!("{load} was not measured on both kvstore and {peer}"))?;
-        let note = redis_benchmark_note(load, peer, *connections, report);
-        report.evaluate(*target, ratio.median(), format!("{ratio}{note}"));
+        report.record(*figure, ratio.median(), ratio.to_string());
     }
     Ok(())
-}
-
-/// Formats kvstore's speedup over Redis as measured by redis-benchmark, for the details of a
-/// target. Returns an empty string if there is no such comparison.
-fn redis_benchmark_note(
-    load: &str,
-    peer: &str,
-    connections: usize,
-    report: &BenchReport,
-) -> String {
-    let ratio_to =
-        |other| report.ratio(load, ["kvstore", other], connections).map(|ratio| ratio.median());
-    match (load, peer) {
-        (BATCH, _) => ratio_to(REDIS_BENCHMARK)
-            .map_or(String::new(), |set| format!("; {set:.1} x compared with individual SETs")),
-        (_, "redis") => ratio_to(REDIS_BENCHMARK)
-            .map_or(String::new(), |redis| format!("; {redis:.2} x compared with redis-benchmark")),
-        _ => String::new(),
-    }
 }

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use super::{bench::StandardBench, closed_loops::workload_spec};
 use crate::{
     baselines::etcd,
+    figures,
     http::HttpClient,
     load::{
         BatchResponseMode, KeyDistribution, LoadOperation, LoadPacing, LoadSpec, LoadTarget,
@@ -18,11 +19,9 @@ use crate::{
     },
     report::BenchReport,
     rounds::{contenders_for_servers, run_interleaved},
-    targets::{self, PerformanceTarget},
     workload::{BASE, VALUE_BYTES, key_count},
 };
 
-pub(super) const TARGETS: &[PerformanceTarget] = &[targets::CLUSTER_PUT, targets::CLUSTER_GET];
 const PUT: &str = "durable PUT on the leader of three nodes";
 const GET: &str = "linearizable GET on a follower of three nodes";
 const NODES: usize = 3;
@@ -56,14 +55,14 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport)
         workload_spec(LoadOperation::Get, KeyDistribution::Uniform(key_count())),
         &followers,
     );
-    for (target, load, mut contenders) in
-        [(targets::CLUSTER_PUT, PUT, put), (targets::CLUSTER_GET, GET, get)]
+    for (figure, load, mut contenders) in
+        [(figures::CLUSTER_PUT, PUT, put), (figures::CLUSTER_GET, GET, get)]
     {
         run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
         let ratio = report
             .ratio(load, ["kvstore", "etcd"], CONNECTIONS)
             .with_context(|| format!("{load} was not measured on both clusters"))?;
-        report.evaluate(target, ratio.median(), ratio.to_string());
+        report.record(figure, ratio.median(), ratio.to_string());
     }
     for cluster in [ours, theirs] {
         for (mut process, _) in cluster.nodes {

@@ -13,6 +13,7 @@ use hdrhistogram::Histogram;
 use super::{bench::StandardBench, closed_loops::workload_spec, servers::start_loaded};
 use crate::{
     disk::FsyncStats,
+    figures,
     kvstore::Kvstore,
     load::{
         BatchResponseMode, KeyDistribution, LoadOperation, LoadPacing, LoadSpec, RunDeadline,
@@ -20,7 +21,6 @@ use crate::{
     },
     progress::progress,
     report::{BenchReport, median},
-    targets,
     workload::key_count,
 };
 
@@ -100,7 +100,7 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport)
             }
         }
     }
-    evaluate_rounds(report, &rounds);
+    report_rounds(report, &rounds);
     server.stop().await
 }
 
@@ -145,7 +145,7 @@ async fn round(
 /// effect of compaction should be measured. If the stalls persist, the round runs anyway and the
 /// report shows the probe results.
 async fn wait_for_stable_disk(bench: &StandardBench<'_>) -> Result<Vec<FsyncStats>> {
-    let (time, tries) = if bench.is_quick() {
+    let (time, tries) = if bench.is_quick {
         (bench.schedule.time, 1)
     } else {
         (DISK_PROBE_TIME, DISK_PROBE_ATTEMPTS)
@@ -164,18 +164,21 @@ async fn wait_for_stable_disk(bench: &StandardBench<'_>) -> Result<Vec<FsyncStat
     Ok(probes)
 }
 
-/// Evaluates the median of the rounds. The details include the disk probes, which show the rounds
+/// Reports the median of the rounds. The details include the disk probes, which show the rounds
 /// in which the disk itself stalled.
-fn evaluate_rounds(report: &mut BenchReport, rounds: &[CompactionRound]) {
+fn report_rounds(report: &mut BenchReport, rounds: &[CompactionRound]) {
     let each: Vec<String> = rounds.iter().map(CompactionRound::to_string).collect();
     let detail = each.join("; ");
     if rounds.is_empty() {
-        report.not_run(targets::COMPACTION, "no round was completed");
+        report.record_skipped(figures::COMPACTION.name, "no round was completed");
     } else if rounds.iter().any(|round| round.compacted < GIB) {
-        report.not_run(targets::COMPACTION, format!("less than 1 GiB was compacted: {detail}"));
+        report.record_skipped(
+            figures::COMPACTION.name,
+            format!("less than 1 GiB was compacted: {detail}"),
+        );
     } else {
         let ratios: Vec<f64> = rounds.iter().map(CompactionRound::ratio).collect();
-        report.evaluate(targets::COMPACTION, median(&ratios), detail);
+        report.record(figures::COMPACTION, median(&ratios), detail);
     }
 }
 

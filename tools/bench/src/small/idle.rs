@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::bench::StandardBench;
-use crate::{kvstore::Kvstore, report::BenchReport, targets, usage::ProcessMemory};
+use crate::{figures, kvstore::Kvstore, report::BenchReport, usage::ProcessMemory};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const STABILITY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,7 +21,7 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport)
         "resident, including mapped files; {:.1} MB of it is anonymous",
         mb(memory.anonymous)
     );
-    report.evaluate(targets::IDLE, mb(memory.resident), detail);
+    report.record(figures::IDLE, mb(memory.resident), detail);
     server.stop().await
 }
 

@@ -60,7 +60,7 @@ pub(super) async fn measure(
                 .with_context(|| format!("{name} on {peer}"))?;
             peaks.push((peer, server, latencies.sample()?.per_second));
         }
-        let percentages = if bench.is_quick() { QUICK_PERCENT_OF_PEAK } else { PERCENT_OF_PEAK };
+        let percentages = if bench.is_quick { QUICK_PERCENT_OF_PEAK } else { PERCENT_OF_PEAK };
         for percent in percentages {
             for (peer, server, peak) in &peaks {
                 let per_second = peak * f64::from(*percent) / 100.0;
@@ -97,8 +97,7 @@ async fn run(
         connections: CONNECTIONS,
         pace: LoadPacing::Open(per_second),
     };
-    let time =
-        if bench.is_quick() { bench.schedule.time } else { bench.schedule.time * TIME_FACTOR };
+    let time = if bench.is_quick { bench.schedule.time } else { bench.schedule.time * TIME_FACTOR };
     load.run_for(time).await
 }
 

@@ -21,9 +21,8 @@ use crate::{
     kvstore,
     machine::Machine,
     progress::progress,
-    report::{BenchReport, RunPurpose},
+    report::BenchReport,
     settings::{BenchSettings, RoundDefaults},
-    targets::{self, PerformanceTarget},
     workload,
 };
 
@@ -31,54 +30,47 @@ use crate::{
 /// does not affect the median.
 const DEFAULTS: RoundDefaults = RoundDefaults { rounds: 5, seconds: 2 };
 
-/// The benchmark groups in execution order, each with the targets that it measures.
-const GROUPS: &[(&str, &[PerformanceTarget])] = &[
-    ("idle", &[targets::IDLE]),
-    ("hot-get", &[targets::HOT_GET_BARE, targets::HOT_GET_REDIS]),
-    ("random-get", &[]),
-    ("put", &[targets::PUT_64, targets::PUT_1]),
-    ("batch", &[targets::BATCH]),
-    ("pages", &[targets::PAGES]),
-    ("mixed", &[]),
-    ("latency", &[]),
-    ("compaction", &[targets::COMPACTION]),
-    ("reopen", &[targets::REOPEN]),
-    ("changes", &[targets::WATCH_LATENCY, targets::MANY_WATCHERS]),
-    ("transfers", transfers::TARGETS),
-    ("postgres", postgres::TARGETS),
-    ("cluster", cluster::TARGETS),
+/// The benchmark groups in execution order.
+const GROUPS: &[&str] = &[
+    "idle",
+    "hot-get",
+    "random-get",
+    "put",
+    "batch",
+    "pages",
+    "mixed",
+    "latency",
+    "compaction",
+    "reopen",
+    "changes",
+    "transfers",
+    "postgres",
+    "cluster",
 ];
 
 /// Runs the benchmark. If a group fails, it is reported as not run and the remaining groups
 /// continue.
 pub(crate) async fn run(settings: &BenchSettings) -> Result<BenchReport> {
-    let names: Vec<&str> = GROUPS.iter().map(|(name, _)| *name).collect();
-    settings.check_only(&names)?;
+    settings.check_only(GROUPS)?;
     let binary = kvstore::binary(settings.server.as_deref())?;
     let work_dir = settings.work_dir()?;
-    let purpose = settings.purpose();
-    if purpose == RunPurpose::Try {
+    if settings.quick {
         workload::use_few_keys();
     }
     let bench = StandardBench {
         binary: &binary,
         work_dir: work_dir.path(),
         schedule: settings.schedule(DEFAULTS),
-        purpose,
+        is_quick: settings.quick,
     };
     let parameters = [settings.describe(DEFAULTS), servers::versions(&binary).await].concat();
-    let mut report = BenchReport::new("bench", Machine::detect(), purpose, parameters);
+    let mut report = BenchReport::new("bench", Machine::detect(), parameters);
     let mut servers = None;
 
-    for (name, group_targets) in GROUPS.iter().filter(|(name, _)| settings.is_selected(name)) {
+    for name in GROUPS.iter().filter(|name| settings.is_selected(name)) {
         progress!("{name}");
         if let Err(error) = run_group(name, &bench, &mut servers, &mut report).await {
-            for target in *group_targets {
-                report.not_run(*target, format!("{error:#}"));
-            }
-            if group_targets.is_empty() {
-                report.record_skipped(name, format!("{error:#}"));
-            }
+            report.record_skipped(name, format!("{error:#}"));
         }
     }
     if let Some(servers) = servers {
@@ -113,7 +105,7 @@ async fn run_group(
             }
             // Each group starts with new servers so that its writes do not slow down the next
             // group. A smoke test reuses the servers to save time.
-            if bench.is_quick() {
+            if bench.is_quick {
                 *reusable = Some(servers);
                 return Ok(());
             }

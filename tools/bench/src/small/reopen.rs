@@ -9,10 +9,10 @@ use http::Method;
 
 use super::bench::StandardBench;
 use crate::{
+    figures,
     kvstore::Kvstore,
     progress::progress,
     report::BenchReport,
-    targets,
     workload::{BASE, BATCH_ITEMS, VALUE_BYTES, batch_body},
 };
 
@@ -40,7 +40,7 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport)
         bench.schedule.rounds,
         min_log_bytes >> 20
     );
-    report.evaluate(targets::REOPEN, slowest.as_secs_f64(), detail);
+    report.record(figures::REOPEN, slowest.as_secs_f64(), detail);
     server.stop().await
 }
 

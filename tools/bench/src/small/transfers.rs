@@ -13,24 +13,15 @@ use anyhow::{Context, Result, ensure};
 use super::{bench::StandardBench, closed_loops::workload_spec};
 use crate::{
     baselines::bare_route::BareRoute,
+    figures,
     kvstore::Kvstore,
     load::{KeyDistribution, LoadOperation, LoadPacing, LoadSpec, RunDeadline, loader::BulkLoader},
     progress::progress,
     report::{BenchReport, median},
-    targets::{self, PerformanceTarget},
     tools::run_measured,
     usage::peak_resident,
     workload::{HOT_KEY, VALUE_BYTES, key, key_count, scattered, value},
 };
-
-pub(super) const TARGETS: &[PerformanceTarget] = &[
-    targets::IMPORT,
-    targets::EXPORT,
-    targets::EXPORT_CLIENT,
-    targets::EXPORT_SERVER,
-    targets::BACKUP,
-    targets::STARTUP,
-];
 
 const ENTRIES: u64 = 1_000_000;
 const QUICK_ENTRIES: u64 = 20_000;
@@ -42,15 +33,15 @@ const TOOL_TIMEOUT: Duration = Duration::from_secs(300);
 const MB: f64 = 1e6;
 
 pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<()> {
-    let entries = if bench.is_quick() { QUICK_ENTRIES } else { ENTRIES };
+    let entries = if bench.is_quick { QUICK_ENTRIES } else { ENTRIES };
     let mut server = import(bench, entries, report).await?;
 
     // Restart the server so that export and backup are measured without the state that the import
     // left in memory.
     server.process.stop_or_kill().await?;
     let startup_time = server.restart(HOT_KEY).await?;
-    report.evaluate(
-        targets::STARTUP,
+    report.record(
+        figures::STARTUP,
         startup_time.as_secs_f64(),
         format!("from exec to the first read, with {entries} entries"),
     );
@@ -99,8 +90,8 @@ async fn import(
     }
     std::fs::remove_file(&file)?;
     let (ours, baseline) = (median(&ours), median(&baseline));
-    report.evaluate(
-        targets::IMPORT,
+    report.record(
+        figures::IMPORT,
         ours / baseline,
         format!("{ours:.0} vs. {baseline:.0} entries per second, with {entries} entries"),
     );
@@ -147,22 +138,18 @@ async fn export(
     }
     bare_route.stop().await?;
     let (ours, bare) = (median(&ours), median(&bare));
-    report.evaluate(
-        targets::EXPORT,
+    report.record(
+        figures::EXPORT,
         ours / bare,
         format!("{ours:.0} entries vs. {bare:.0} requests per second"),
     );
-    report.evaluate(
-        targets::EXPORT_CLIENT,
+    report.record(
+        figures::EXPORT_CLIENT,
         client_peak as f64 / MB,
         "peak RSS of `kvstore export`, including mapped files",
     );
     let detail = "peak RSS since startup, including mapped files";
-    report.evaluate(
-        targets::EXPORT_SERVER,
-        peak_resident(server.process.pid())? as f64 / MB,
-        detail,
-    );
+    report.record(figures::EXPORT_SERVER, peak_resident(server.process.pid())? as f64 / MB, detail);
     Ok(())
 }
 
@@ -198,7 +185,7 @@ async fn backups(
     let detail = format!(
         "{with_backups:.0} vs. {without_backups:.0} per second, during {backup_count} backups"
     );
-    report.evaluate(targets::BACKUP, (1.0 - with_backups / without_backups) * 100.0, detail);
+    report.record(figures::BACKUP, (1.0 - with_backups / without_backups) * 100.0, detail);
     Ok(())
 }
 

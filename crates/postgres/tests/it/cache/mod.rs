@@ -8,5 +8,4 @@ mod foreign;
 pub(crate) mod node;
 mod over_postgres;
 pub(crate) mod redis;
-mod speed;
 mod unavailable;

@@ -1,6 +1,6 @@
 //! Starts the servers for the PostgreSQL benchmark. One PostgreSQL server has a database for each
 //! kvstore node and one for pgbench. One Redis server is the cache for one of the nodes, and
-//! another is the target of redis-benchmark.
+//! another is measured for comparison.
 
 use std::{path::PathBuf, process::Command};
 
@@ -27,7 +27,7 @@ pub(super) struct BenchDeployment {
     /// The node without a cache.
     pub(super) uncached: Kvstore,
     pub(super) cached: Kvstore,
-    /// The server for redis-benchmark, with all keys loaded.
+    /// The server to compare with, with all keys loaded.
     pub(super) redis: baselines::redis::RedisPeer,
     cache: RedisServer,
     postgres: PostgresServer,

@@ -1,5 +1,5 @@
 //! Compares kvstore on PostgreSQL against pgbench running equivalent prepared statements, and
-//! against redis-benchmark. kvstore is measured with and without a Redis cache.
+//! against Redis. kvstore is measured with and without a Redis cache.
 //!
 //! kvstore and pgbench use the same PostgreSQL server over TCP on loopback. It has its default
 //! durability, so each commit waits for the WAL to be synced.
@@ -11,27 +11,14 @@ use anyhow::{Context, Result};
 use self::deployment::{BenchDeployment, cache_hits_and_reads, metric};
 use super::{bench::StandardBench, closed_loops::workload_spec};
 use crate::{
-    load::{
-        BatchResponseMode, KeyDistribution, LoadOperation, LoadPacing, LoadSpec,
-        redis_benchmark::{RedisBenchmark, RedisBenchmarkTest},
-    },
+    figures,
+    load::{BatchResponseMode, KeyDistribution, LoadOperation, LoadPacing, LoadSpec},
     progress::progress,
     report::{BenchReport, RateUnit},
     rounds::{Contender, LoadRunner, contenders_for_servers, run_interleaved},
-    targets::{self, PerformanceTarget},
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, key_count},
 };
 
-/// The targets that this group measures.
-pub(super) const TARGETS: &[PerformanceTarget] = &[
-    targets::POSTGRES_GET,
-    targets::POSTGRES_CACHED_GET,
-    targets::POSTGRES_PUT,
-    targets::POSTGRES_BATCH,
-    targets::POSTGRES_HOT_PUT,
-];
-
-/// The connection count to which the targets apply.
 const CONNECTIONS: usize = 64;
 /// The cached GET workload uses only a tenth of the keys, so that the cache warms up quickly.
 const CACHED_ONE_IN: u64 = 10;
@@ -41,7 +28,7 @@ const HIT_RATE_MIN: f64 = 0.95;
 const UNCACHED: &str = "kvstore";
 const CACHED: &str = "kvstore, cache";
 const PGBENCH: &str = "pgbench";
-const REDIS_BENCHMARK: &str = "redis-benchmark";
+const REDIS: &str = "redis";
 
 const GET: &str = "PostgreSQL: GET, random keys";
 const CACHED_GET: &str = "PostgreSQL: GET, cached keys";
@@ -75,7 +62,6 @@ macro_rules! upsert {
 const UPSERT: &str = upsert!("\\set n random(0, :keys - 1)\n");
 const UPSERT_HOT: &str = upsert!("\\set n :hot\n");
 
-/// Measures this group and compares the results with its targets.
 pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<()> {
     let deployment = BenchDeployment::start(bench).await?;
     let hits = measure_cached(bench, &deployment, report).await?;
@@ -83,7 +69,7 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport)
         run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
     }
     deployment.check().await?;
-    evaluate_targets(&hits, report)?;
+    record_figures(&hits, report)?;
     deployment.stop().await
 }
 
@@ -113,16 +99,15 @@ async fn measure_cached(
         tries += 1;
     }
     let get = workload_spec(LoadOperation::Get, KeyDistribution::Uniform(working_set));
-    let mut contenders =
-        contenders_for_servers(CACHED_GET, get, &[(CACHED, deployment.cached.load_target())]);
-    let redis = RedisBenchmark::new(deployment.redis.load_target(), RedisBenchmarkTest::RandomGet);
-    contenders.push(Contender::new(REDIS_BENCHMARK, CACHED_GET, LoadRunner::Redis(redis)));
+    let servers =
+        [(CACHED, deployment.cached.load_target()), (REDIS, deployment.redis.load_target())];
+    let mut contenders = contenders_for_servers(CACHED_GET, get, &servers);
     let before = cache_hits_and_reads(&deployment.cached).await?;
     run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
     let after = cache_hits_and_reads(&deployment.cached).await?;
     let hit_rate = (after.0 - before.0) / (after.1 - before.1).max(1.0);
     // A smoke test only checks that there are some hits.
-    if hit_rate < if bench.is_quick() { 0.01 } else { HIT_RATE_MIN } {
+    if hit_rate < if bench.is_quick { 0.01 } else { HIT_RATE_MIN } {
         report.record_skipped(
             CACHED_GET,
             format!("{:.0} % of the reads were hits", hit_rate * 100.0),
@@ -181,15 +166,15 @@ fn contenders(deployment: &BenchDeployment) -> Vec<Vec<Contender>> {
     ]
 }
 
-fn evaluate_targets(hits: &str, report: &mut BenchReport) -> Result<()> {
+fn record_figures(hits: &str, report: &mut BenchReport) -> Result<()> {
     let ratios = [
-        (targets::POSTGRES_GET, GET, UNCACHED, PGBENCH),
-        (targets::POSTGRES_CACHED_GET, CACHED_GET, CACHED, REDIS_BENCHMARK),
-        (targets::POSTGRES_PUT, PUT, UNCACHED, PGBENCH),
-        (targets::POSTGRES_BATCH, BATCH, UNCACHED, PGBENCH),
-        (targets::POSTGRES_HOT_PUT, HOT_PUT, UNCACHED, PGBENCH),
+        (figures::POSTGRES_GET, GET, UNCACHED, PGBENCH),
+        (figures::POSTGRES_CACHED_GET, CACHED_GET, CACHED, REDIS),
+        (figures::POSTGRES_PUT, PUT, UNCACHED, PGBENCH),
+        (figures::POSTGRES_BATCH, BATCH, UNCACHED, PGBENCH),
+        (figures::POSTGRES_HOT_PUT, HOT_PUT, UNCACHED, PGBENCH),
     ];
-    for (target, load, ours, theirs) in ratios {
+    for (figure, load, ours, theirs) in ratios {
         let ratio_for = |ours: &str| {
             let ratio = report.ratio(load, [ours, theirs], CONNECTIONS);
             ratio.with_context(|| format!("{load} was not measured on both {ours} and {theirs}"))
@@ -200,7 +185,7 @@ fn evaluate_targets(hits: &str, report: &mut BenchReport) -> Result<()> {
             PUT => format!("; {:.3} x with a cache", ratio_for(CACHED)?.median()),
             _ => String::new(),
         };
-        report.evaluate(target, ratio.median(), format!("{ratio}{note}"));
+        report.record(figure, ratio.median(), format!("{ratio}{note}"));
     }
     Ok(())
 }
