@@ -136,10 +136,7 @@ def started_cluster(binary: Path) -> Iterator[list[Server]]:
     """Starts three nodes, and waits until each of them accepts collections."""
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvstore-bench-")))
-        ports: set[int] = set()
-        while len(ports) < 6:
-            ports.add(free_port())
-        pairs = [(ports.pop(), ports.pop()) for _ in range(3)]
+        pairs = [(free_port(), free_port()) for _ in range(3)]
         members = ",".join(f"{HOST}:{http_port}" for _, http_port in pairs)
         nodes = []
         for number, (port, http_port) in enumerate(pairs):

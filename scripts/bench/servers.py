@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import shutil
 import signal
@@ -63,8 +64,13 @@ class Server:
 
 
 def free_port() -> int:
-    with socket.create_server((HOST, 0)) as listener:
-        return int(listener.getsockname()[1])
+    """Reserves a port until this program exits. The kernel assigns a bound port to no other
+    socket, but a server that sets SO_REUSEADDR can still listen on it."""
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind((HOST, 0))
+    atexit.register(reservation.close)
+    return int(reservation.getsockname()[1])
 
 
 @contextmanager

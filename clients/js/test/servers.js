@@ -2,6 +2,7 @@
 
 import { execFileSync, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
+import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createServer, request } from "node:http";
@@ -25,6 +26,7 @@ function createDatabase() {
 export class Server {
   #folder = mkdtempSync(join(tmpdir(), "kvstore-js-"));
   #child;
+  #portLock;
   data = join(this.#folder, "data");
   #storage = POSTGRES ? createDatabase() : ["--data-dir", this.data];
   url;
@@ -36,7 +38,7 @@ export class Server {
   }
 
   async start() {
-    const listen = this.url?.split("//")[1] ?? "127.0.0.1:0";
+    const listen = this.url?.split("//")[1] ?? `127.0.0.1:${await this.#reservePort()}`;
     const environment = { PATH: process.env.PATH, ...this.environment };
     const options = { env: environment, stdio: ["ignore", "ignore", "pipe"] };
     this.#child = spawn(BINARY, ["serve", "--listen", listen, ...this.#storage, ...this.flags], options);
@@ -57,7 +59,22 @@ export class Server {
 
   async end() {
     await this.kill();
+    this.#portLock?.close();
     rmSync(this.#folder, { recursive: true });
+  }
+
+  /** Reserves a port as `tools/testkit/src/ports.rs` does, so that it stays free while the server is down. */
+  async #reservePort() {
+    for (let port = 31_900; port >= 15_000; port -= 100) {
+      this.#portLock = createSocket("udp4").unref();
+      try {
+        await once(this.#portLock.bind(port, "127.0.0.1"), "listening");
+        return port;
+      } catch {
+        this.#portLock.close();
+      }
+    }
+    throw new Error("all ports are reserved");
   }
 }
 

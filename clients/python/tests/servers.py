@@ -6,6 +6,7 @@ import http.client
 import json
 import os
 import re
+import socket
 import subprocess
 import tempfile
 import threading
@@ -44,11 +45,15 @@ class Server:
         self._storage = create_database(POSTGRES) if POSTGRES else ["--data-dir", str(self.data)]
         self._flags = flags
         self._environment = {"PATH": os.environ["PATH"], **environment}
+        # A bound socket that does not listen keeps the port free for the server while it is down.
+        self._reservation = socket.socket()
+        self._reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self._reservation.bind(("127.0.0.1", 0))
         self.url = ""
         self.start()
 
     def start(self) -> None:
-        listen = urlsplit(self.url).netloc or "127.0.0.1:0"
+        listen = urlsplit(self.url).netloc or f"127.0.0.1:{self._reservation.getsockname()[1]}"
         command = [BINARY, "serve", "--listen", listen, *self._storage, *self._flags]
         self._process = subprocess.Popen(command, env=self._environment, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
         assert self._process.stderr is not None
@@ -71,6 +76,7 @@ class Server:
 
     def end(self) -> None:
         self.kill()
+        self._reservation.close()
         self._folder.cleanup()
 
 

@@ -47,13 +47,14 @@ impl Kvstore {
         launch
             .environment
             .extend(setup.settings.into_iter().map(|(name, value)| (name, value.into())));
-        let mut server = Self { process: launch.start()?, port: launch.port(), launch, _dir: dir };
+        let mut server =
+            Self { process: launch.start().await?, port: launch.port(), launch, _dir: dir };
         server.wait_for(&format!("{BASE}/health/")).await?;
         Ok(server)
     }
 
     /// Returns the target for load generators.
-    pub(crate) const fn load_target(&self) -> LoadTarget {
+    pub(crate) fn load_target(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: ServerDialect::Kvstore }
     }
 
@@ -65,7 +66,7 @@ impl Kvstore {
     /// Starts a new process with the same data. Returns the time from the start of the process
     /// until `existing_key` can be read.
     pub(crate) async fn restart(&mut self, existing_key: u64) -> Result<Duration> {
-        self.process = self.launch.start()?;
+        self.process = self.launch.start().await?;
         self.wait_for(&key_path(existing_key)).await
     }
 

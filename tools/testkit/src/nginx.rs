@@ -5,9 +5,8 @@ use std::{fs, net::TcpStream, path::PathBuf, time::Duration};
 use anyhow::{Result, bail};
 
 use crate::{
-    certificates::ServerCertificate,
-    supervisor::SupervisedServer,
-    wait::{free_port, wait_until},
+    certificates::ServerCertificate, ports::free_port, supervisor::SupervisedServer,
+    wait::wait_until,
 };
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,9 +5,10 @@ use std::{fs, net::TcpStream, path::PathBuf, time::Duration};
 use anyhow::{Result, bail};
 
 use crate::{
+    ports::free_port,
     postgres::{chown_to_postgres, run_as_postgres_prefix},
     supervisor::SupervisedServer,
-    wait::{free_port, wait_until},
+    wait::wait_until,
 };
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);

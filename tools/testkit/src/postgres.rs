@@ -18,8 +18,9 @@ use rustix::process::geteuid;
 use crate::{
     cache::cache_dir,
     certificates::ServerCertificate,
+    ports::free_port,
     supervisor::{Signal, SupervisedServer},
-    wait::{free_port, wait_until},
+    wait::wait_until,
 };
 
 /// The startup timeout, including crash recovery.

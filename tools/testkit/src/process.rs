@@ -1,55 +1,83 @@
-//! Manages a server process for the benchmark and the fault-injection tests, including its
-//! readiness check, signals, exit status and log file.
+//! Manages a background process, including its readiness check, signals, exit status and log.
 
 use std::{
     fs::File,
-    path::PathBuf,
-    process::{ExitStatus, Stdio},
+    os::unix::fs::FileExt,
+    path::Path,
+    process::{Child, Command, ExitStatus, Stdio},
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, kill_process};
-use tokio::process::{Child, Command};
+use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, waitid};
 
-use crate::supervisor::Signal;
+use crate::{
+    supervisor::Signal,
+    wait::{WAIT_TIMEOUT, pause, wait_until},
+};
 
-/// The timeouts for startup, for a normal exit, and for the exit of a dropped process.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-const REAP_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The maximum number of log lines in an error message.
-const LOG_LINES_MAX: usize = 10;
+const LOG_LINES_MAX: usize = 20;
 
 /// A child process whose output goes to a log file. It is killed when it is dropped.
 #[derive(Debug)]
 pub struct ChildProcess {
     name: &'static str,
     child: Child,
-    pid: u32,
-    log: PathBuf,
+    log: File,
+    /// The length of the output that earlier processes wrote to the log.
+    log_start: u64,
     started: Instant,
 }
 
 impl ChildProcess {
-    /// Starts a command and overwrites `log` with its output.
+    /// Starts a command and appends its output to `log`, or to an unnamed temporary file.
     ///
     /// # Errors
     /// Returns an error if the log cannot be written or the program cannot be executed.
-    pub fn start(name: &'static str, mut command: Command, log: PathBuf) -> Result<Self> {
-        let out = File::create(&log).with_context(|| format!("writing {}", log.display()))?;
-        command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).kill_on_drop(true);
-        let started = Instant::now();
+    pub fn start(name: &'static str, mut command: Command, log: Option<&Path>) -> Result<Self> {
+        let open = |path| File::options().create(true).read(true).append(true).open(path);
+        let log = log
+            .map_or_else(tempfile::tempfile, open)
+            .with_context(|| format!("opening the log of {name}"))?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);
+        let (log_start, started) = (log.metadata()?.len(), Instant::now());
         let child = command.spawn().with_context(|| format!("starting {name}"))?;
-        let pid = child.id().context("the process exited immediately")?;
-        Ok(Self { name, child, pid, log, started })
+        Ok(Self { name, child, log, log_start, started })
     }
 
     /// Returns the process ID.
     #[must_use]
-    pub const fn pid(&self) -> u32 {
-        self.pid
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Returns the complete lines that the process has printed so far.
+    ///
+    /// # Errors
+    /// Returns an error if the log cannot be read.
+    pub fn log(&self) -> Result<String> {
+        let length = self.log.metadata()?.len().saturating_sub(self.log_start);
+        let mut bytes = vec![0; usize::try_from(length)?];
+        self.log.read_exact_at(&mut bytes, self.log_start)?;
+        bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    /// Blocks until the log contains `part`, and returns the whole log.
+    ///
+    /// # Errors
+    /// Returns an error if the process exits first or does not print `part` in time.
+    pub fn wait_for_log(&self, part: &str) -> Result<String> {
+        wait_until(part, WAIT_TIMEOUT, || {
+            // Read the log last, because the process may print `part` just before it exits.
+            let (has_exited, is_logged) = (self.has_exited(), self.log()?.contains(part));
+            ensure!(is_logged || !has_exited, "the process has exited");
+            Ok(is_logged)
+        })
+        .with_context(|| format!("{} did not log {part:?}: {}", self.name, self.log_tail()))?;
+        self.log()
     }
 
     /// Polls `ready` until it returns true. Returns the time since the process started.
@@ -60,14 +88,14 @@ impl ChildProcess {
         &mut self,
         mut ready: impl FnMut() -> F,
     ) -> Result<Duration> {
-        while self.started.elapsed() < STARTUP_TIMEOUT {
-            if ready().await {
+        while self.started.elapsed() < WAIT_TIMEOUT {
+            if tokio::time::timeout(WAIT_TIMEOUT, ready()).await == Ok(true) {
                 return Ok(self.started.elapsed());
             }
             self.check_running()?;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            pause().await;
         }
-        bail!("{} was not ready after {STARTUP_TIMEOUT:?}: {}", self.name, self.log_tail())
+        bail!("{} was not ready after {WAIT_TIMEOUT:?}: {}", self.name, self.log_tail())
     }
 
     /// Checks that the process is still running.
@@ -86,8 +114,8 @@ impl ChildProcess {
     /// # Errors
     /// Returns an error if the process has exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        Ok(kill_process(pid.with_context(|| format!("{} has exited", self.name))?, signal)?)
+        ensure!(!self.has_exited(), "{} has exited: {}", self.name, self.log_tail());
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
     /// Waits for the process to exit.
@@ -95,9 +123,26 @@ impl ChildProcess {
     /// # Errors
     /// Returns an error if it does not exit in time.
     pub async fn wait(&mut self) -> Result<ExitStatus> {
-        let status = tokio::time::timeout(EXIT_TIMEOUT, self.child.wait()).await;
-        Ok(status
-            .with_context(|| format!("{} did not exit within {EXIT_TIMEOUT:?}", self.name))??)
+        let deadline = Instant::now() + EXIT_TIMEOUT;
+        while !self.has_exited() {
+            ensure!(
+                Instant::now() < deadline,
+                "{} did not exit within {EXIT_TIMEOUT:?}",
+                self.name
+            );
+            pause().await;
+        }
+        Ok(self.child.wait()?)
+    }
+
+    /// Like `wait`, but blocks the thread.
+    ///
+    /// # Errors
+    /// Returns an error if the process does not exit in time.
+    pub fn blocking_wait(&mut self) -> Result<ExitStatus> {
+        wait_until("the process to exit", WAIT_TIMEOUT, || Ok(self.has_exited()))
+            .with_context(|| format!("{} is still running: {}", self.name, self.log_tail()))?;
+        Ok(self.child.wait()?)
     }
 
     /// Sends SIGTERM and waits for the process to exit.
@@ -126,13 +171,18 @@ impl ChildProcess {
     /// # Errors
     /// Returns an error if it does not exit in time.
     pub async fn kill(&mut self) -> Result<()> {
-        self.child.start_kill().ok();
+        self.child.kill().ok();
         self.wait().await.map(drop)
     }
 
+    fn has_exited(&self) -> bool {
+        let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        // The call fails if the exit status has already been collected.
+        !matches!(waitid(WaitId::Pid(Pid::from_child(&self.child)), peek), Ok(None))
+    }
+
     fn log_tail(&self) -> String {
-        let text = std::fs::read(&self.log).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
+        let text = self.log().unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines.get(lines.len().saturating_sub(LOG_LINES_MAX)..).unwrap_or_default().join(" | ")
     }
@@ -140,16 +190,11 @@ impl ChildProcess {
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
-        reap(&mut self.child);
-    }
-}
-
-/// Kills a process and waits for it to exit, so that its directory and cgroup can be removed.
-pub fn reap(child: &mut Child) {
-    let deadline = Instant::now() + REAP_TIMEOUT;
-    // This fails if the process has already exited.
-    child.start_kill().ok();
-    while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
-        std::thread::park_timeout(POLL_INTERVAL);
+        // Wait for the exit, so that the process's directory and cgroup can be removed.
+        self.child.kill().ok();
+        self.blocking_wait().ok();
+        if std::thread::panicking() {
+            eprintln!("the log of {} ends with: {}", self.name, self.log_tail());
+        }
     }
 }

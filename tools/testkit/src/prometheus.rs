@@ -10,10 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-use crate::{
-    supervisor::SupervisedServer,
-    wait::{free_port, wait_until},
-};
+use crate::{ports::free_port, supervisor::SupervisedServer, wait::wait_until};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRAM: &str = "/usr/bin/prometheus";

@@ -13,8 +13,9 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 use crate::{
+    ports::free_port,
     supervisor::{Signal, SupervisedServer},
-    wait::{free_port, wait_until},
+    wait::wait_until,
 };
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);

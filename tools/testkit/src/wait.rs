@@ -1,16 +1,16 @@
-//! Helpers for polling a condition with a timeout and for finding free ports.
+//! Polls a condition until a deadline, from blocking and from async code.
 
-use std::{
-    net::{Ipv4Addr, TcpListener},
-    sync::atomic::{AtomicU32, Ordering},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
+
+/// Long enough for a busy machine. Anything that takes longer is considered stuck.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The minimum and maximum interval between two checks of a condition.
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_millis(1);
 
 /// Polls a condition until it is true.
 ///
@@ -36,45 +36,44 @@ pub fn wait_until(
     }
 }
 
+/// Repeats a request to a server until it succeeds, slowly enough to add no load. The request needs
+/// its own timeout.
+///
+/// # Errors
+/// Returns the last failure after [`WAIT_TIMEOUT`].
+pub async fn eventually<T>(what: &str, attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    retry(what, Duration::from_millis(100), attempt).await
+}
+
+/// Polls a condition in an async test until it is true.
+///
+/// # Panics
+/// Panics after [`WAIT_TIMEOUT`], even if the check itself hangs.
+pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let met = retry(what, PAUSE, async || condition().await.then_some(()).context("not yet"));
+    let is_met = matches!(tokio::time::timeout(WAIT_TIMEOUT, met).await, Ok(Ok(())));
+    assert!(is_met, "timed out after {WAIT_TIMEOUT:?} waiting for: {what}");
+}
+
 /// Sleeps briefly between two checks of a condition.
 pub async fn pause() {
-    tokio::time::sleep(Duration::from_millis(1)).await;
+    tokio::time::sleep(PAUSE).await;
 }
 
-/// The ports for test servers, which are below Linux's ephemeral range. If a server used an
-/// ephemeral port, a client that keeps retrying while the server is down could get the same port as
-/// its source port. The client would then connect to itself and occupy the server's port.
-const PORTS: std::ops::Range<u16> = 15_000..32_000;
-
-/// Returns a loopback port that is currently free. Because it is not an ephemeral port, it stays
-/// free while its server is down.
-///
-/// # Errors
-/// Returns an error if all ports are in use.
-pub fn free_port() -> Result<u16> {
-    free_ports(1)
-}
-
-/// Returns the first of `count` consecutive free ports.
-///
-/// # Errors
-/// Returns an error if there is no such range.
-pub fn free_ports(count: u16) -> Result<u16> {
-    static ALLOCATED: AtomicU32 = AtomicU32::new(0);
-    // Start at an offset derived from the process ID, so that concurrent processes are unlikely to
-    // collide.
-    let start_offset = std::process::id().wrapping_mul(193);
-    for _ in PORTS {
-        let offset = start_offset
-            .wrapping_add(ALLOCATED.fetch_add(u32::from(count), Ordering::Relaxed))
-            % u32::from(PORTS.end - PORTS.start);
-        let first = PORTS.start + u16::try_from(offset)?;
-        if first + count <= PORTS.end
-            && (first..first + count)
-                .all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
-        {
-            return Ok(first);
+async fn retry<T>(
+    what: &str,
+    interval: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(interval).await,
+            result => {
+                return result.with_context(|| {
+                    format!("timed out after {WAIT_TIMEOUT:?} waiting for {what}")
+                });
+            }
         }
     }
-    bail!("found no {count} consecutive free ports between {} and {}", PORTS.start, PORTS.end)
 }

@@ -149,7 +149,7 @@ impl PatroniDeployment {
         // Do not use the scratch directory, because the servers run as another user who cannot
         // access it.
         let dir = tempfile::Builder::new().prefix("kvstore-ha-").tempdir()?.keep();
-        let port = kvstore_testkit::free_port()?.min(u16::MAX - PORT_COUNT);
+        let port = kvstore_testkit::free_ports(PORT_COUNT)?;
         let deployment = PatroniDeployment { script, binary: setup.binary.clone(), dir, port };
         let started_at = Instant::now();
         deployment.run(&["up"])?;

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Duration;
 
 use anyhow::Context as _;
+use kvstore_testkit::WAIT_TIMEOUT;
 use redis::{AsyncConnectionConfig, RedisResult, aio::MultiplexedConnection};
 use tokio::task::JoinSet;
 
@@ -19,7 +19,6 @@ use crate::summary::TestReport;
 const CLIENTS: usize = 8;
 /// After every client has had a step acknowledged, the load runs for a random time in this range.
 const LOAD_MS: std::ops::Range<u64> = 100..1_000;
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const HOT_KEY: &str = "steps";
 const TRANSFER_SCRIPT: &str = "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return \
     redis.call('INCR', KEYS[3])";

@@ -45,7 +45,6 @@ mod sync_order;
 mod transactions;
 mod value;
 mod verify;
-mod wait;
 mod watcher;
 mod workload;
 

@@ -1,12 +1,10 @@
 //! Manages a running `kvstore serve` process together with a client for it.
 
-use std::net::Ipv4Addr;
 use std::process::ExitStatus;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvstore_client::{Client, Retries};
-use kvstore_testkit::{ChildProcess, LaunchConfig};
-use tokio::net::TcpStream;
+use kvstore_testkit::{ChildProcess, LaunchConfig, eventually};
 
 /// A running server. Dropping it kills the process.
 pub(crate) struct ServerUnderTest {
@@ -19,10 +17,9 @@ pub(crate) struct ServerUnderTest {
 impl ServerUnderTest {
     /// Starts a server and waits until it is listening.
     pub(crate) async fn start(launch: &LaunchConfig) -> anyhow::Result<ServerUnderTest> {
-        let mut process = launch.start()?;
-        let is_listening =
-            || async { TcpStream::connect((Ipv4Addr::LOCALHOST, launch.port())).await.is_ok() };
-        let startup_time = process.wait_ready(is_listening).await?;
+        let started = Instant::now();
+        let process = launch.start().await?;
+        let startup_time = started.elapsed();
         Ok(ServerUnderTest {
             process,
             client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites),
@@ -39,4 +36,29 @@ impl ServerUnderTest {
     pub(crate) async fn stop(mut self) -> anyhow::Result<ExitStatus> {
         self.process.stop().await
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ObservedLeader {
+    pub(crate) index: usize,
+    pub(crate) term: u64,
+}
+
+/// Waits until one of the nodes, each given with its index, reports that it is the leader and no
+/// reachable node knows a later term.
+pub(crate) async fn wait_for_leader(nodes: &[(usize, &Client)]) -> anyhow::Result<ObservedLeader> {
+    eventually("a leader", async || {
+        let mut views = Vec::new();
+        for &(index, client) in nodes {
+            let Ok(health) = client.health().await else { continue };
+            let term = health.document.pointer("/cluster/term").and_then(|term| term.as_u64());
+            let role = health.document.pointer("/cluster/role");
+            views.push((term, role.is_some_and(|role| role == "leader"), index));
+        }
+        match views.iter().max() {
+            Some(&(Some(term), true, index)) => Ok(ObservedLeader { index, term }),
+            _ => anyhow::bail!("(term, is leader, index) of each node: {views:?}"),
+        }
+    })
+    .await
 }

@@ -9,7 +9,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use kvstore_storage::{
     Checkpoint, Clock as _, EngineError, LogRecord, ManualClock, MemoryPlan, OpenError, Position,
     RecordId, Store, StoreError,
 };
+use kvstore_testkit::until;
 use kvstore_types::{
     Consistency, Item, Key, KeyRange, Mutation, Outcome, RangeQuery, Timestamp, WriteBatch,
 };
@@ -64,14 +65,6 @@ pub(crate) struct CheckReport {
     pub(crate) objects: usize,
 }
 
-pub(crate) async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < DEADLINE, "timed out after {DEADLINE:?} waiting for: {what}");
-        kvstore_testkit::pause().await;
-    }
-}
-
 impl ArchiveHarness {
     pub(crate) fn new() -> Self {
         let clock = Arc::new(ManualClock::at(START));
@@ -104,7 +97,7 @@ impl ArchiveHarness {
     /// Opens a store, waiting until the previous store's threads have released the directory.
     pub(crate) async fn open(&self, config: &EmbeddedConfig) -> Arc<dyn Store> {
         let mut opened = None;
-        wait_until("the directory is unlocked", || {
+        until("the directory is unlocked", async || {
             opened = Some(open_embedded(config, self.clock.clone()))
                 .filter(|opened| !matches!(opened, Err(OpenError::InUse(_))));
             opened.is_some()
@@ -240,11 +233,11 @@ impl ArchivedNode {
     }
 
     pub(crate) async fn wait_until_archived(&self) {
-        wait_until("all writes are archived", || self.health().lag.is_zero()).await;
+        until("all writes are archived", async || self.health().lag.is_zero()).await;
     }
 
     pub(crate) async fn wait_for_problem(&self, substring: &str) {
-        wait_until(substring, || {
+        until(substring, async || {
             self.health().problem.is_some_and(|problem| problem.contains(substring))
         })
         .await;

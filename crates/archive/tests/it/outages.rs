@@ -6,9 +6,10 @@ use std::{collections::HashSet, time::Duration};
 use kvstore_archive::ArchiveError;
 use kvstore_embedded::EmbeddedConfig;
 use kvstore_storage::Clock as _;
+use kvstore_testkit::until;
 
 use crate::{
-    harness::{ArchiveHarness, DAY, DEADLINE, run_check, wait_until},
+    harness::{ArchiveHarness, DAY, DEADLINE, run_check},
     storage::RequestBehavior,
 };
 
@@ -40,7 +41,7 @@ async fn startup_does_not_purge_unarchived_log() {
     assert_eq!(harness.restored().await, node.state().await);
     assert!(node.stop(DEADLINE).await);
     let _node = harness.start("data").await;
-    wait_until("the archived log is purged", || harness.log_file_count("data") == 1).await;
+    until("the archived log is purged", async || harness.log_file_count("data") == 1).await;
 }
 
 /// If a restart reset the lag, a server that restarts often would never trigger the alert.
@@ -58,7 +59,7 @@ async fn lag_is_measured_from_the_first_unarchived_write_across_restarts() {
     harness.storage.set_policy(|operation, _| {
         if operation == "put" { RequestBehavior::Rejected } else { RequestBehavior::Served }
     });
-    wait_until("the archive is listed", || node.health().restorable_since.is_some()).await;
+    until("the archive is listed", async || node.health().restorable_since.is_some()).await;
     assert!(node.health().lag > DAY / 2, "the lag should be derived from the archive listing");
     assert!(!node.stop(Duration::ZERO).await);
 
@@ -69,7 +70,7 @@ async fn lag_is_measured_from_the_first_unarchived_write_across_restarts() {
             .open(&EmbeddedConfig { archive_retention_bytes: None, ..harness.config("data") })
             .await,
     );
-    wait_until("the log is purged", || harness.log_file_count("data") == 1).await;
+    until("the log is purged", async || harness.log_file_count("data") == 1).await;
     harness.storage.set_policy(|operation, path| {
         if operation == "put" && path.contains("/snapshots/") {
             RequestBehavior::Rejected
@@ -79,7 +80,7 @@ async fn lag_is_measured_from_the_first_unarchived_write_across_restarts() {
     });
     for _ in 0..2 {
         let node = harness.start("data").await;
-        wait_until("the gap is marked", || {
+        until("the gap is marked", async || {
             !harness.storage.paths("/gaps/").is_empty()
                 && node.health().problem.is_some_and(|problem| problem.contains("refuses"))
         })
@@ -125,7 +126,7 @@ async fn log_is_not_retained_if_archiving_is_disabled_or_disk_is_low() {
         restart_during_an_outage(&harness).await;
         assert!(harness.log_file_count("data") >= 3);
         let store = harness.open(&change(harness.config("data"))).await;
-        wait_until("the log shrinks", || harness.log_file_count("data") == 1).await;
+        until("the log shrinks", async || harness.log_file_count("data") == 1).await;
         assert_eq!(harness.path("data/ARCHIVE").exists(), keeps_archive_file);
         drop(store);
 
@@ -181,7 +182,7 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
             RequestBehavior::Served
         }
     });
-    wait_until("the gap is marked", || !harness.storage.paths("/gaps/").is_empty()).await;
+    until("the gap is marked", async || !harness.storage.paths("/gaps/").is_empty()).await;
     let health = node.health();
     assert!(!health.lag.is_zero() && health.restorable_since.is_none(), "{health:?}");
     let error = harness
@@ -195,7 +196,7 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
 
     harness.storage.set_behavior(RequestBehavior::Served);
     node.wait_until_archived().await;
-    wait_until("the health problem is resolved", || node.health().problem.is_none()).await;
+    until("the health problem is resolved", async || node.health().problem.is_none()).await;
     assert_eq!(harness.restored().await, node.state().await);
     let report = run_check(&harness.storage).await;
     assert!(report.findings.is_empty() && report.ranges.len() == 2, "{report:?}");

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore_storage::Clock as _;
+use kvstore_testkit::until;
 use kvstore_types::{Item, Key, Mutation, Timestamp, WriteBatch, limits::TRANSACTION_ITEMS_MAX};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::index::sample};
 
 use crate::{
-    harness::{
-        ArchiveHarness, ArchivedNode, DAY, DEADLINE, EntriesByKey, run_check, wait_until, write,
-    },
+    harness::{ArchiveHarness, ArchivedNode, DAY, DEADLINE, EntriesByKey, run_check, write},
     storage::RequestBehavior,
 };
 
@@ -69,7 +68,7 @@ async fn restores_to_random_points_in_time_match_the_model() {
             journal.push((harness.clock.now(), model.clone()));
         }
         harness.clock.advance(DAY / 4);
-        wait_until("a snapshot", || harness.storage.paths("/snapshots/").len() > snapshots).await;
+        until("a snapshot", async || harness.storage.paths("/snapshots/").len() > snapshots).await;
         assert!(node.stop(DEADLINE).await);
     }
     let (first, last) = (journal[0].0.whole_seconds(), harness.clock.now().whole_seconds());
@@ -187,7 +186,7 @@ async fn largest_transaction_is_archived_and_restored() {
     let harness = ArchiveHarness::new();
     let node = harness.start("store").await;
     node.put("first", "v").await;
-    wait_until("a snapshot exists", || node.health().last_snapshot_at.is_some()).await;
+    until("a snapshot exists", async || node.health().last_snapshot_at.is_some()).await;
     let item = |number: usize| Item {
         key: Key::new(&format!("k{number}")).expect("a key"),
         mutation: Mutation::Put { value: "v".into(), ttl: None },

@@ -11,10 +11,11 @@ use std::{
 
 use kvstore_archive::ArchiveError;
 use kvstore_storage::Clock as _;
+use kvstore_testkit::until;
 use kvstore_types::Timestamp;
 
 use crate::{
-    harness::{ArchiveHarness, ArchivedNode, DAY, DEADLINE, EntriesByKey, run_check, wait_until},
+    harness::{ArchiveHarness, ArchivedNode, DAY, DEADLINE, EntriesByKey, run_check},
     storage::RequestBehavior,
 };
 
@@ -29,7 +30,7 @@ async fn simulate_day(harness: &ArchiveHarness, node: &ArchivedNode) -> (Timesta
     node.wait_until_archived().await;
     let day = (harness.clock.now().plus_seconds(1), node.state().await);
     harness.clock.advance(DAY + Duration::from_secs(60));
-    wait_until("a snapshot", || harness.storage.paths("/snapshots/").pop() != newest).await;
+    until("a snapshot", async || harness.storage.paths("/snapshots/").pop() != newest).await;
     day
 }
 
@@ -54,7 +55,7 @@ async fn objects_outside_the_retention_period_are_deleted() {
     for _ in 0..6 {
         days.push(simulate_day(&harness, &node).await);
     }
-    wait_until("old manifests, log objects and files are deleted", || {
+    until("old manifests, log objects and files are deleted", async || {
         let count = |part| harness.storage.paths(part).len();
         count("/snapshots/") == 4
             && count("/log/") == 3
@@ -73,7 +74,7 @@ async fn objects_outside_the_retention_period_are_deleted() {
     );
     let report = run_check(&harness.storage).await;
     assert!(report.findings.is_empty(), "{report:?}");
-    wait_until("health reports the oldest restorable time", || {
+    until("health reports the oldest restorable time", async || {
         node.health().restorable_since == Some(report.ranges[0].from.stamp)
     })
     .await;
@@ -112,7 +113,7 @@ async fn slow_first_listing_does_not_postpone_retention() {
         RequestBehavior::Served
     });
     let _node = harness.start("data").await;
-    wait_until("two snapshots remain", || harness.storage.paths("/snapshots/").len() == 2).await;
+    until("two snapshots remain", async || harness.storage.paths("/snapshots/").len() == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,7 +127,7 @@ async fn clock_years_ahead_deletes_nothing_and_all_states_stay_restorable() {
     harness.clock.advance(3_650 * DAY);
     let node = harness.start("data").await;
     node.put("ahead", "v").await;
-    wait_until("a snapshot with the wrong clock", || {
+    until("a snapshot with the wrong clock", async || {
         harness.storage.paths("/snapshots/").len() == 4
     })
     .await;
@@ -141,7 +142,7 @@ async fn clock_years_ahead_deletes_nothing_and_all_states_stay_restorable() {
     node.put("set right", "v").await;
     let after = (harness.clock.now().plus_seconds(1), node.state().await);
     harness.clock.advance(Duration::from_secs(7_200));
-    wait_until("a snapshot with the corrected clock", || {
+    until("a snapshot with the corrected clock", async || {
         harness.storage.paths("/snapshots/").len() == 5
     })
     .await;
@@ -174,7 +175,7 @@ async fn restore_replans_if_an_object_is_deleted_concurrently() {
         }
     });
     let delete = async {
-        wait_until("the restore has requested the manifest", || {
+        until("the restore has requested the manifest", async || {
             is_requested.load(Ordering::Relaxed)
         })
         .await;
@@ -198,7 +199,7 @@ async fn snapshot_after(harness: &ArchiveHarness, node: &ArchivedNode, time: Dur
     harness.clock.advance(time);
     node.put("k", "v").await;
     let taken = format!("-{}", harness.clock.now().as_micros());
-    wait_until("a snapshot", || {
+    until("a snapshot", async || {
         harness.storage.paths("/snapshots/").iter().any(|path| path.ends_with(&taken))
     })
     .await;
@@ -235,7 +236,7 @@ async fn unfinished_snapshot_files_are_deleted_but_foreign_files_are_kept() {
     for _ in 0..6 {
         simulate_day(&harness, &node).await;
     }
-    wait_until("retention has run", || {
+    until("retention has run", async || {
         harness.storage.paths("/snapshots/").len() == 4
             && harness.storage.paths(".claim").is_empty()
     })
@@ -261,7 +262,7 @@ async fn restored_clone_does_not_delete_the_history_of_an_idle_server() {
     let objects = harness.storage.paths("");
 
     let copy = harness.start("copy").await;
-    wait_until("the first snapshot of the copy", || {
+    until("the first snapshot of the copy", async || {
         harness.storage.paths("/snapshots/").len() == 2
     })
     .await;
@@ -294,7 +295,7 @@ async fn history_abandoned_by_a_point_in_time_restore_expires() {
         snapshot_after(&harness, &node, DAY + HOUR).await;
         assert_eq!(node.health().problem, None);
     }
-    wait_until("the old log is deleted", || {
+    until("the old log is deleted", async || {
         abandoned.iter().all(|path| harness.storage.paths(path).is_empty())
     })
     .await;
@@ -308,7 +309,7 @@ async fn run_short_lived_server(harness: &ArchiveHarness, name: &str) -> usize {
     harness.restore_into(&harness.storage, name, None).await.expect("restorable");
     let (known, node) = (harness.storage.paths("/snapshots/"), harness.start(name).await);
     node.put("k", name.to_owned()).await;
-    wait_until("a snapshot", || {
+    until("a snapshot", async || {
         harness.storage.paths("/snapshots/").iter().any(|path| !known.contains(path))
     })
     .await;
@@ -382,5 +383,5 @@ async fn failed_deletions_are_reported_and_retried_with_a_long_wait() {
 
     harness.storage.set_behavior(RequestBehavior::Served);
     harness.clock.advance(6 * HOUR);
-    wait_until("the problem is resolved", || node.health().problem.is_none()).await;
+    until("the problem is resolved", async || node.health().problem.is_none()).await;
 }

@@ -9,10 +9,11 @@ use std::{
 };
 
 use kvstore_archive::ArchiveError;
+use kvstore_testkit::until;
 use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
-    harness::{ArchiveHarness, DAY, DEADLINE, EntriesByKey, run_check, wait_until},
+    harness::{ArchiveHarness, DAY, DEADLINE, EntriesByKey, run_check},
     storage::RequestBehavior,
 };
 
@@ -38,13 +39,13 @@ async fn crash_after_any_request_leaves_no_partial_snapshot() {
         node.put(&format!("day {day}"), "v").await;
         states.push(node.state().await);
         harness.clock.advance(DAY);
-        wait_until("files are uploaded", || harness.storage.paths("files/").len() >= files + 3)
+        until("files are uploaded", async || harness.storage.paths("files/").len() >= files + 3)
             .await;
         // Give a buggy archiver time to write the manifest too early. On a slow machine, this wait
         // may be too short to expose a bug, but it never causes a false failure.
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         harness.storage.set_behavior(RequestBehavior::Served);
-        wait_until("a snapshot", || harness.storage.paths("/snapshots/").len() > day).await;
+        until("a snapshot", async || harness.storage.paths("/snapshots/").len() > day).await;
     }
     assert!(node.stop(DEADLINE).await);
     let mut reached = None;
@@ -100,12 +101,12 @@ async fn large_sst_file_is_retried_on_failure_and_never_uploaded_again() {
 
     node.put("small", "v").await;
     harness.clock.advance(DAY);
-    wait_until("a second snapshot", || harness.storage.paths("/snapshots/").len() == 2).await;
+    until("a second snapshot", async || harness.storage.paths("/snapshots/").len() == 2).await;
     let last = node.state().await;
     assert!(node.stop(DEADLINE).await);
     harness.restore_into(&harness.storage, "restored", None).await.expect("restorable");
     let node = harness.start("restored").await;
-    wait_until("a snapshot of the restored store", || {
+    until("a snapshot of the restored store", async || {
         harness.storage.paths("/snapshots/").len() == 3
     })
     .await;
@@ -128,7 +129,7 @@ async fn snapshot_is_aborted_on_low_disk_space_and_retried_later() {
     });
     let node = harness.start("data").await;
     node.put("k", "v").await;
-    wait_until("an upload hangs", || is_stalled.load(Ordering::Relaxed)).await;
+    until("an upload hangs", async || is_stalled.load(Ordering::Relaxed)).await;
     node.wait_for_problem("until the first snapshot is complete").await;
     let checkpoints = || {
         std::fs::read_dir(harness.path("data/checkpoints"))

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use kvstore_storage::Budget;
+use kvstore_testkit::until;
 
 use crate::{
-    harness::{ArchiveHarness, DEADLINE, wait_until},
+    harness::{ArchiveHarness, DEADLINE},
     storage::RequestBehavior,
 };
 
@@ -32,7 +33,7 @@ async fn an_idle_store_notices_an_emptied_archive_within_an_hour() {
     }
     harness.clock.advance(HOUR);
     node.wait_for_problem("were deleted from the archive").await;
-    wait_until("a new snapshot", || {
+    until("a new snapshot", async || {
         !harness.storage.paths("/snapshots/").is_empty()
             && !harness.storage.paths("kvstore-archive").is_empty()
     })
@@ -47,10 +48,12 @@ async fn an_idle_store_reports_that_it_cannot_verify_its_archive() {
     node.wait_until_archived().await;
     harness.storage.set_behavior(RequestBehavior::Rejected);
     harness.clock.advance(HOUR);
-    wait_until("the problem is reported", || node.health().problem_kinds.contains(&"verification"))
-        .await;
+    until("the problem is reported", async || {
+        node.health().problem_kinds.contains(&"verification")
+    })
+    .await;
     harness.storage.set_behavior(RequestBehavior::Served);
-    wait_until("the problem is resolved", || node.health().problem.is_none()).await;
+    until("the problem is resolved", async || node.health().problem.is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,7 +73,7 @@ async fn new_server_detects_late_writes_of_the_old_one_during_its_first_snapshot
     new.wait_until_archived().await;
     old.put("order", "late").await;
     assert!(old.stop(DEADLINE).await);
-    wait_until("the late write is reported", || {
+    until("the late write is reported", async || {
         harness.clock.advance(Duration::from_millis(100));
         new.health().problem.is_some_and(|problem| problem.contains("revisions 1 to 1 of history"))
     })
@@ -85,7 +88,7 @@ async fn a_log_that_is_much_larger_than_the_data_triggers_a_snapshot() {
     for _ in 0..70 {
         node.put("overwritten", vec![0; 4 << 20]).await;
     }
-    wait_until("a second snapshot", || harness.storage.paths("/snapshots/").len() == 2).await;
+    until("a second snapshot", async || harness.storage.paths("/snapshots/").len() == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -56,9 +56,10 @@ async fn outcome_is_unknown_unless_the_response_rules_out_the_write() {
 
 #[tokio::test]
 async fn refused_connection_is_not_applied() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let url = format!("http://{}", listener.local_addr().expect("an address"));
-    drop(listener);
+    // A socket that does not listen refuses connections, and keeps other tests off its port.
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+    let url = format!("http://{}", socket.local_addr().expect("an address"));
     let client = Client::new(&url, None).expect("an address");
     let error = client
         .put(&key(), Bytes::new(), &PutOptions::default())

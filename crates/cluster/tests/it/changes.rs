@@ -3,8 +3,9 @@
 
 use futures_util::FutureExt as _;
 use kvstore_storage::{MembershipChange, StoreState};
+use kvstore_testkit::until;
 
-use crate::cluster_harness::{ClusterHarness, until, url};
+use crate::cluster_harness::{ClusterHarness, url};
 
 /// If this removal were accepted, the cluster would be stuck in joint consensus and accept no
 /// writes until the stopped node returned.

@@ -25,13 +25,14 @@ use kvstore_storage::{
     Checkpoint, Clock, ManualClock, MemberRole, MemoryPlan, OpenError, Store, StoreState,
     SystemClock,
 };
+use kvstore_testkit::until;
 use kvstore_types::{
     Consistency, Item, Key, Mutation, Outcome, Projection, Timestamp, Ttl, WriteBatch,
 };
 use tempfile::TempDir;
 use tokio::sync::Mutex as AsyncMutex;
 
-use crate::cluster_harness::{ClusterHarness, until};
+use crate::cluster_harness::ClusterHarness;
 
 pub(crate) const NODES: [&str; 3] = ["http://n1", "http://n2", "http://n3"];
 

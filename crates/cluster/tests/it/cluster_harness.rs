@@ -12,6 +12,7 @@ use kvstore_cluster::{MembershipSettings, open_cluster};
 use kvstore_conformance::data_dirs::config;
 use kvstore_embedded::{EmbeddedConfig, identify};
 use kvstore_storage::{Clock, ClusterStatus, MemoryPlan, OpenError, Store, SystemClock};
+use kvstore_testkit::until;
 use kvstore_types::{Consistency, Key, Projection};
 use tempfile::TempDir;
 
@@ -32,17 +33,6 @@ pub(crate) struct ClusterHarness {
     running: BTreeMap<usize, Arc<dyn Store>>,
     pipes: PipeNetwork,
     dir: TempDir,
-}
-
-pub(crate) async fn until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let started = Instant::now();
-    while !condition().await {
-        assert!(
-            started.elapsed() < WAIT_MAX,
-            "timed out after {WAIT_MAX:?} waiting until {description}"
-        );
-        kvstore_testkit::pause().await;
-    }
 }
 
 /// Retries `open` while the threads of a previous instance still have the directory locked.

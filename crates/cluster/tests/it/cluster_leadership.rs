@@ -8,6 +8,7 @@ use std::sync::{
 
 use kvstore_cluster::{BoxStream, PeerConnector};
 use kvstore_storage::{MembershipChange, RejectionReason, StoreError, StoreState};
+use kvstore_testkit::until;
 use kvstore_types::{
     Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch,
 };
@@ -15,7 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::{
     cluster::put,
-    cluster_harness::{ClusterHarness, NodeOptions, until, url},
+    cluster_harness::{ClusterHarness, NodeOptions, url},
 };
 
 fn without_disk_space(launch: &mut NodeOptions) {

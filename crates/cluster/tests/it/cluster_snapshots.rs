@@ -4,11 +4,12 @@
 use std::{fs, os::unix::fs::FileExt as _, sync::Arc, time::Duration};
 
 use kvstore_storage::{MembershipChange, StoreState};
+use kvstore_testkit::until;
 use kvstore_types::{Consistency, Key, Projection};
 use tokio::task::JoinSet;
 
 use crate::{
-    cluster_harness::{ClusterHarness, NodeOptions, until, url},
+    cluster_harness::{ClusterHarness, NodeOptions, url},
     log::{
         FILE_MIB, bootstrap_with, file_names, is_purged, retain_no_changes, single_node, write_log,
     },

@@ -4,13 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_storage::{ForwardTopic, ForwardedRequest, Store, StoreError};
+use kvstore_testkit::until;
 use kvstore_types::{
     Consistency, FeedQuery, Item, Key, Mutation, Projection, WriteBatch,
     limits::TRANSACTION_ITEMS_MAX,
 };
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use crate::cluster_harness::{ClusterHarness, until};
+use crate::cluster_harness::ClusterHarness;
 
 const TOPIC: ForwardTopic = ForwardTopic::RedisCommands;
 

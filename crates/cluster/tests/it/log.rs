@@ -7,11 +7,12 @@ use kvstore_cluster::bootstrap_cluster;
 use kvstore_conformance::data_dirs::copy_dir;
 use kvstore_embedded::{ChangeRetention, identify, open_embedded};
 use kvstore_storage::{OpenError, Store, StoreError, SystemClock};
+use kvstore_testkit::until;
 use kvstore_types::{FeedCursor, FeedQuery, Item, Key, Mutation, Projection, WriteBatch};
 
 use crate::{
     cluster::put,
-    cluster_harness::{ClusterHarness, NodeOptions, retry_while_in_use, until, url},
+    cluster_harness::{ClusterHarness, NodeOptions, retry_while_in_use, url},
     valve::{Valve, ValveFlow},
 };
 

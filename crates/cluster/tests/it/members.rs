@@ -18,24 +18,13 @@ use kvstore_conformance::{
 };
 use kvstore_embedded::open_embedded;
 use kvstore_storage::{ManualClock, MemberRole, MembershipChange, OpenError, Store};
+use kvstore_testkit::until;
 use tempfile::TempDir;
 use tokio::sync::watch;
 
 use crate::cluster::{
     InProcessCluster, NODES, PipeNetwork, data_dir, open_node, put, shared_clocks,
 };
-
-async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let wait = async {
-        while !condition() {
-            kvstore_testkit::pause().await;
-        }
-    };
-    assert!(
-        tokio::time::timeout(Duration::from_secs(30), wait).await.is_ok(),
-        "timed out after 30 seconds waiting until {description}"
-    );
-}
 
 /// Returns the sorted URLs of the voters, as `node` sees them.
 fn voters(node: &Arc<dyn Store>) -> Vec<String> {
@@ -91,13 +80,13 @@ async fn node_added_while_another_is_catching_up_remains_a_voter() {
         .enumerate()
         .map(|(node, url)| open(node, url))
         .collect();
-    eventually("the cluster is bootstrapped", || voters(&nodes[0]).len() == 3).await;
+    until("the cluster is bootstrapped", async || voters(&nodes[0]).len() == 3).await;
     let add = |url: &str| {
         let (node, url) = (Arc::clone(&nodes[0]), url.to_owned());
         async move { node.change_members(MembershipChange::Add { url, replaces: None }).await }
     };
     let fourth = tokio::spawn(add("http://n4"));
-    eventually("the fourth node is a learner", || {
+    until("the fourth node is a learner", async || {
         nodes[0].status().cluster.is_some_and(|cluster| cluster.nodes.len() == 4)
     })
     .await;
@@ -116,7 +105,7 @@ async fn node_added_while_another_is_catching_up_remains_a_voter() {
     );
     pass.send_replace(true);
     fourth.await.expect("no panic").expect("the fourth node should be added");
-    eventually("all five nodes are voters", || voters(&nodes[0]).len() == 5).await;
+    until("all five nodes are voters", async || voters(&nodes[0]).len() == 5).await;
 }
 
 /// Returns whether a copy of a node's directory fails to open after its log has been deleted.
@@ -140,7 +129,7 @@ async fn new_node_that_lost_only_its_log_does_not_start() {
     let cluster =
         InProcessCluster::open(dir.path(), shared_clocks(&clock), None).await.expect("a cluster");
     cluster.nodes[1].write(put("a", "1")).await.expect("a write");
-    eventually("a node without its log fails to start", || {
+    until("a node without its log fails to start", async || {
         fails_to_open_without_log(&data_dir(dir.path(), 1), NODES[1], &clock)
     })
     .await;
@@ -172,7 +161,7 @@ async fn first_node_does_not_bootstrap_cluster_twice() {
         .expect("a node")
     };
     let nodes: Vec<_> = NODES.into_iter().enumerate().map(open).collect();
-    eventually("the cluster has three nodes", || voters(&nodes[0]).len() == 3).await;
+    until("the cluster has three nodes", async || voters(&nodes[0]).len() == 3).await;
     nodes[0].write(put("a", "2")).await.expect("a write");
     assert!(
         fails_to_open_without_log(&data_dir(dir.path(), 0), NODES[0], &clock),

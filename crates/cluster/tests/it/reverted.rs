@@ -7,11 +7,12 @@ use kvstore_cluster::recover_cluster;
 use kvstore_conformance::data_dirs::copy_dir;
 use kvstore_embedded::EmbeddedConfig;
 use kvstore_storage::{MembershipChange, OpenError, StoreState};
+use kvstore_testkit::until;
 use kvstore_types::{Consistency, Key, Projection};
 use tempfile::TempDir;
 
 use crate::{
-    cluster_harness::{ClusterHarness, retry_while_in_use, until},
+    cluster_harness::{ClusterHarness, retry_while_in_use},
     log::{FILE_MIB, is_purged, retain_no_changes, write_log},
 };
 

@@ -5,10 +5,11 @@
 use std::{fs, io, sync::Arc};
 
 use kvstore_cluster::PeerConnector;
+use kvstore_testkit::until;
 use kvstore_types::{Header, Key, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Timestamp};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::cluster_harness::{ClusterHarness, until, url};
+use crate::cluster_harness::{ClusterHarness, url};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_supports_collections_when_ready_and_after_a_restart() {

@@ -2,14 +2,14 @@
 //! returns a static response without any lookup or serialization, so the difference from kvstore
 //! shows kvstore's own overhead.
 
-use std::{io::Write, net::Ipv4Addr, path::Path};
+use std::{io::Write, net::Ipv4Addr, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use axum::{Router, extract::Path as KeyPath, routing::get, serve::ListenerExt};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use kvstore_testkit::{ChildProcess, free_port};
-use tokio::{net::TcpListener, process::Command};
+use tokio::net::TcpListener;
 
 use crate::{
     http::HttpClient,
@@ -49,7 +49,7 @@ impl BareRoute {
             Command::new(std::env::current_exe().context("finding the path of this program")?);
         command.arg("bare-route").arg("--port").arg(port.to_string()).arg("--entry").arg(&file);
         let mut process =
-            ChildProcess::start("the bare route", command, work_dir.join("bare-route.txt"))?;
+            ChildProcess::start("the bare route", command, Some(&work_dir.join("bare-route.txt")))?;
         process.wait_ready(|| async { HttpClient::connect(port).await.is_ok() }).await?;
         let response = HttpClient::connect(port).await?.get(&key_path(HOT_KEY)).await?;
         ensure!(
@@ -60,7 +60,7 @@ impl BareRoute {
     }
 
     /// Returns the target for load generators. It responds to a single-key GET like kvstore does.
-    pub(crate) const fn load_target(&self) -> LoadTarget {
+    pub(crate) fn load_target(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: ServerDialect::Kvstore }
     }
 

@@ -1,14 +1,13 @@
 //! Runs etcd with one or more members and accesses it through its JSON gateway (gRPC-gateway). Like
 //! kvstore, etcd by default syncs its write-ahead log before it acknowledges a write.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use kvstore_testkit::{ChildProcess, free_port};
 use serde::Deserialize;
 use tempfile::TempDir;
-use tokio::process::Command;
 
 use crate::{
     http::HttpClient,
@@ -64,7 +63,7 @@ impl Etcd {
     }
 
     /// Returns the target for load generators.
-    pub(crate) const fn load_target(&self) -> LoadTarget {
+    pub(crate) fn load_target(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: ServerDialect::Etcd }
     }
 
@@ -167,8 +166,10 @@ pub(crate) fn spawn(dir: &Path, members: usize) -> Result<Vec<(ChildProcess, u16
                 command.env_remove(&name);
             }
         }
-        spawned
-            .push((ChildProcess::start("etcd", command, dir.join(format!("{name}.txt")))?, port));
+        spawned.push((
+            ChildProcess::start("etcd", command, Some(&dir.join(format!("{name}.txt"))))?,
+            port,
+        ));
     }
     Ok(spawned)
 }

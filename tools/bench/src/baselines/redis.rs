@@ -1,7 +1,7 @@
 //! Runs a Redis server with the same durability as kvstore. With `appendfsync always`, a write is
 //! acknowledged only after its fsync.
 
-use std::{net::Ipv4Addr, path::Path, time::Duration};
+use std::{net::Ipv4Addr, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use kvstore_testkit::{ChildProcess, free_port};
@@ -9,7 +9,6 @@ use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
-    process::Command,
     time::timeout,
 };
 
@@ -44,7 +43,7 @@ impl RedisPeer {
         // An AOF rewrite during a round would slow Redis down and make kvstore look better.
         command.args(["--auto-aof-rewrite-percentage", "0"]);
         let mut process =
-            ChildProcess::start("redis-server", command, dir.path().join("output.txt"))?;
+            ChildProcess::start("redis-server", command, Some(&dir.path().join("output.txt")))?;
         process.wait_ready(|| async { InlineRedisClient::open(port).await.is_ok() }).await?;
         timeout(LOADING_TIMEOUT, load(port)).await.context("loading Redis timed out")??;
         let redis = Self { process, port, _dir: dir };
@@ -53,7 +52,7 @@ impl RedisPeer {
     }
 
     /// Returns the target for load generators.
-    pub(crate) const fn load_target(&self) -> LoadTarget {
+    pub(crate) fn load_target(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: ServerDialect::Redis }
     }
 

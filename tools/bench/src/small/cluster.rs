@@ -3,8 +3,8 @@
 
 use std::{path::Path, time::Duration};
 
-use anyhow::{Context, Result, ensure};
-use kvstore_testkit::{ChildProcess, LaunchConfig};
+use anyhow::{Context, Result, bail};
+use kvstore_testkit::{ChildProcess, LaunchConfig, eventually};
 use serde::Deserialize;
 use tempfile::TempDir;
 
@@ -27,7 +27,7 @@ const GET: &str = "linearizable GET on a follower of three nodes";
 const NODES: usize = 3;
 const CONNECTIONS: usize = 64;
 const LOADING_CONNECTIONS: usize = 8;
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const LOADING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running cluster. Its data is removed on drop.
 struct BenchCluster {
@@ -75,16 +75,11 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport)
 impl BenchCluster {
     async fn start_kvstore(bench: &StandardBench<'_>) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(bench.work_dir)?;
-        let launches = (1..=NODES)
-            .map(|node| LaunchConfig::new(bench.binary, dir.path(), &format!("node-{node}")));
-        let mut launches = launches.collect::<Result<Vec<_>>>()?;
-        let all: Vec<_> = launches.iter().map(LaunchConfig::url).collect();
         let mut nodes = Vec::new();
-        for launch in &mut launches {
-            launch.environment.insert("REPLICA_NODES", all.join(",").into());
-            nodes.push((launch.start()?, launch.port()));
+        for launch in LaunchConfig::cluster(bench.binary, dir.path(), "node", NODES)? {
+            nodes.push((launch.start().await?, launch.port()));
         }
-        let leader = wait_for_leader(&mut nodes, async |port| {
+        let leader = wait_for_leader(&nodes, async |port| {
             Ok(HttpClient::connect(port)
                 .await?
                 .get(&format!("{BASE}/health/leader/"))
@@ -97,8 +92,8 @@ impl BenchCluster {
 
     async fn start_etcd(work_dir: &Path) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("etcds-").tempdir_in(work_dir)?;
-        let mut nodes = etcd::spawn(dir.path(), NODES)?;
-        let leader = wait_for_leader(&mut nodes, async |port| {
+        let nodes = etcd::spawn(dir.path(), NODES)?;
+        let leader = wait_for_leader(&nodes, async |port| {
             let status: EtcdStatus = HttpClient::connect(port)
                 .await?
                 .post_json("/v3/maintenance/status", "{}".to_owned())
@@ -138,7 +133,7 @@ impl BenchCluster {
             pace: LoadPacing::Closed,
         };
         let stop = RunDeadline::after_requests(
-            READY_TIMEOUT,
+            LOADING_TIMEOUT,
             key_count().div_ceil(etcd::BATCH_ITEMS as u64),
         );
         load.run(stop).await.context("loading a cluster").map(drop)
@@ -158,11 +153,10 @@ struct EtcdHeader {
 
 /// Waits until a leader has been elected and returns its index.
 async fn wait_for_leader(
-    nodes: &mut [(ChildProcess, u16)],
+    nodes: &[(ChildProcess, u16)],
     is_leader: impl AsyncFn(u16) -> Result<bool>,
 ) -> Result<usize> {
-    let deadline = tokio::time::Instant::now() + READY_TIMEOUT;
-    loop {
+    eventually("a leader", async || {
         for (number, (_, port)) in nodes.iter().enumerate() {
             // A node that is not ready yet refuses the connection or returns an unexpected
             // response.
@@ -170,10 +164,7 @@ async fn wait_for_leader(
                 return Ok(number);
             }
         }
-        ensure!(
-            tokio::time::Instant::now() < deadline,
-            "no leader was elected within {READY_TIMEOUT:?}"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        bail!("no node is the leader")
+    })
+    .await
 }

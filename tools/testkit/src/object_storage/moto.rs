@@ -19,11 +19,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
-use crate::{
-    cache::cache_dir,
-    supervisor::SupervisedServer,
-    wait::{free_port, wait_until},
-};
+use crate::{cache::cache_dir, ports::free_port, supervisor::SupervisedServer, wait::wait_until};
 
 const REQUIREMENTS: &str = include_str!("requirements.txt");
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);

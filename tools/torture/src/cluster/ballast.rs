@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use kvstore_testkit::eventually;
 use rand::rngs::SmallRng;
 use rand::{RngCore as _, SeedableRng as _};
 
 use super::deployment::ClusterDeployment;
-use crate::wait::eventually;
 use crate::workload::request;
 
 const BALLAST_MIB: usize = 4;

@@ -7,14 +7,15 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use kvstore_client::Client;
+use kvstore_testkit::eventually;
 use tokio::time::Instant;
 
 use super::fault::ClusterFault;
 use super::limits::PeakUsage;
 use super::node::ClusterNode;
+use crate::server::{ObservedLeader, wait_for_leader};
 use crate::setup::TortureSetup;
 use crate::shim::Shim;
-use crate::wait::eventually;
 use crate::workload::request;
 
 /// A running cluster. Dropping it stops the nodes.
@@ -27,12 +28,6 @@ pub(super) struct ClusterDeployment {
     /// Whether the cold values exist only in SST files and no longer in the log, so that a new node
     /// needs a Raft snapshot.
     pub(super) has_cold_values: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ObservedLeader {
-    pub(super) index: usize,
-    pub(super) term: u64,
 }
 
 impl ClusterDeployment {
@@ -104,7 +99,7 @@ impl ClusterDeployment {
             .take(self.count())
             .map(ClusterNode::url)
             .collect();
-        self.node_mut(index)?.start(&urls.join(",")).await
+        self.node_mut(index)?.start(&urls).await
     }
 
     pub(super) async fn start_nodes(&mut self, indexes: &[usize]) -> anyhow::Result<()> {
@@ -135,26 +130,9 @@ impl ClusterDeployment {
         self.leader_among(&self.all()).await
     }
 
-    /// Waits until one of the given nodes reports that it is the leader and none of them knows a
-    /// later term.
     pub(super) async fn leader_among(&self, indexes: &[usize]) -> anyhow::Result<ObservedLeader> {
-        eventually("a leader", async || {
-            let mut views = Vec::new();
-            for &index in indexes {
-                let Ok(health) = self.node(index)?.probe.health().await else { continue };
-                let term = health.document.pointer("/cluster/term").and_then(|term| term.as_u64());
-                views.push((
-                    term,
-                    health.document.pointer("/cluster/role").is_some_and(|role| role == "leader"),
-                    index,
-                ));
-            }
-            match views.iter().max() {
-                Some(&(Some(term), true, index)) => Ok(ObservedLeader { index, term }),
-                _ => anyhow::bail!("(term, is leader, index) of each node: {views:?}"),
-            }
-        })
-        .await
+        let probes = indexes.iter().map(|&index| Ok((index, &self.node(index)?.probe)));
+        wait_for_leader(&probes.collect::<anyhow::Result<Vec<_>>>()?).await
     }
 
     pub(super) async fn wait_until_serving(&self, index: usize) -> anyhow::Result<()> {

@@ -2,7 +2,6 @@
 //! through which the other nodes reach it. Clients bypass the proxy, so replacing the proxy changes
 //! the node's address only for its peers.
 
-use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -43,10 +42,6 @@ pub(super) struct ClusterNode {
     pub(super) files: NodeDataDir,
     /// The directory for a saved copy of the node's files.
     pub(super) saved_copy: NodeDataDir,
-    /// The output of the most recent process. `earlier_log` has the output of all previous
-    /// processes.
-    log: PathBuf,
-    earlier_log: PathBuf,
     pub(super) disk: LoopDisk,
 }
 
@@ -100,8 +95,6 @@ impl ClusterNode {
             clock,
             files: NodeDataDir(launch.data_dir.clone()),
             saved_copy: NodeDataDir(setup.scratch.join(format!("{name}.image"))),
-            log: setup.scratch.join(format!("{name}.log")),
-            earlier_log: setup.scratch.join(format!("{name}.earlier.log")),
             name,
             launch,
             disk,
@@ -120,15 +113,8 @@ impl ClusterNode {
     }
 
     /// Starts the server with `nodes` as `REPLICA_NODES`, and waits until it is listening.
-    pub(super) async fn start(&mut self, nodes: &str) -> anyhow::Result<()> {
-        if let Ok(log) = std::fs::read(&self.log) {
-            std::fs::File::options()
-                .create(true)
-                .append(true)
-                .open(&self.earlier_log)?
-                .write_all(&log)?;
-        }
-        self.launch.environment.insert("REPLICA_NODES", nodes.into());
+    pub(super) async fn start(&mut self, nodes: &[String]) -> anyhow::Result<()> {
+        self.launch.set_members(nodes);
         self.server = Some(
             ServerUnderTest::start(&self.launch)
                 .await
@@ -193,11 +179,7 @@ impl ClusterNode {
     }
 
     pub(super) fn times_logged(&self, text: &str) -> usize {
-        [&self.earlier_log, &self.log]
-            .into_iter()
-            .flat_map(std::fs::read_to_string)
-            .map(|log| log.matches(text).count())
-            .sum()
+        std::fs::read_to_string(&self.launch.log).map_or(0, |log| log.matches(text).count())
     }
 
     /// Returns the peak resident memory of the running process, excluding mapped files such as the

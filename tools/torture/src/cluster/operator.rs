@@ -5,11 +5,11 @@ use std::process::Stdio;
 
 use anyhow::Context as _;
 use kvstore_client::ClusterMember;
+use kvstore_testkit::{WAIT_TIMEOUT, eventually};
 use tokio::process::Command;
 
 use super::deployment::ClusterDeployment;
 use super::node::ClusterNode;
-use crate::wait::{WAIT_TIMEOUT, eventually};
 
 /// A membership change.
 #[derive(Debug, Clone)]

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kvstore_testkit::{WAIT_TIMEOUT, eventually};
 use tokio::time::Instant;
 
 use super::deployment::ClusterDeployment;
@@ -23,7 +24,6 @@ use crate::round::RoundRunner;
 use crate::summary::{TestReport, print_line};
 use crate::transactions::{TransactionCounts, TransactionRecording};
 use crate::verify::StoreContents;
-use crate::wait::{WAIT_TIMEOUT, eventually};
 
 const STEPS_PER_ROUND: usize = 2;
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use kvstore_client::Client;
+use kvstore_testkit::eventually;
 
 use crate::journal::{JournalKeyChange, JournalOperation, ObservedOutcome};
 use crate::verify::StoreContents;
-use crate::wait::eventually;
 use crate::watcher::{FeedWatcher, PutStream};
 
 pub(super) struct ClusterWatchers {

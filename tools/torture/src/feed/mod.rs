@@ -20,10 +20,10 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use jiff::Timestamp;
 use kvstore_client::Client;
+use kvstore_testkit::eventually;
 
 use crate::journal::JournalOperation;
 use crate::verify::StoreContents;
-use crate::wait::eventually;
 use crate::watcher::{FeedWatcher, OnLostCursor, WatcherProgress};
 use crate::workload::{PREFIX, SHORT_TTL, request};
 use check::{check_transcript, first_difference};

@@ -4,6 +4,7 @@
 //! restarted once. The test fails unless all of these faults have happened.
 
 use anyhow::Context as _;
+use kvstore_testkit::eventually;
 
 use super::deployment::PostgresDeployment;
 use super::overtaking::{self, ForeignTransaction};
@@ -11,7 +12,6 @@ use crate::feed::NodeWatchers;
 use crate::observe;
 use crate::round::{ALL_KINDS_TIMEOUT, RoundRunner};
 use crate::summary::{TestReport, print_line};
-use crate::wait::eventually;
 use crate::watcher::OnLostCursor;
 use crate::workload::{LoadConfig, RunningLoad};
 

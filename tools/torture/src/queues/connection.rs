@@ -4,10 +4,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use kvstore_testkit::WAIT_TIMEOUT;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, Pipeline, RedisError, ToRedisArgs};
-
-use crate::wait::WAIT_TIMEOUT;
 
 /// A client changes its node after this many requests on average, so that a restarted node gets
 /// clients again.

@@ -4,12 +4,11 @@ use std::fmt;
 
 use anyhow::Context as _;
 use kvstore_client::Client;
-use kvstore_testkit::{LaunchConfig, Signal};
+use kvstore_testkit::{LaunchConfig, Signal, eventually};
 
 use super::connection::QueueConnection;
-use crate::server::ServerUnderTest;
+use crate::server::{ServerUnderTest, wait_for_leader};
 use crate::setup::TortureSetup;
-use crate::wait::eventually;
 use crate::workload::request;
 
 const COLLECT_EVERY_MS: u32 = 10;
@@ -43,8 +42,8 @@ impl QueueDeployment {
         mutant: Option<&str>,
     ) -> anyhow::Result<Self> {
         let mut nodes = Vec::new();
-        for number in 1..=count {
-            let mut launch = setup.launch(&format!("queues-{number}-of-{count}"))?;
+        let name = format!("queues-of-{count}");
+        for mut launch in LaunchConfig::cluster(&setup.binary, &setup.scratch, &name, count)? {
             let address = format!("127.0.0.1:{}", kvstore_testkit::free_port()?);
             let redis = redis::Client::open(format!("redis://{address}"))?;
             launch.environment.extend([
@@ -56,12 +55,6 @@ impl QueueDeployment {
             launch.environment.extend(mutant.map(|name| ("KVSTORE_MUTANT", name.into())));
             let http = Client::new(&launch.url(), None)?;
             nodes.push(QueueNode { launch, http, redis, server: None });
-        }
-        if count > 1 {
-            let urls = nodes.iter().map(|node| node.launch.url()).collect::<Vec<_>>().join(",");
-            for node in &mut nodes {
-                node.launch.environment.insert("REPLICA_NODES", urls.clone().into());
-            }
         }
         let mut deployment = Self { nodes };
         deployment.start_stopped_nodes().await?;
@@ -166,24 +159,10 @@ impl QueueDeployment {
         .await
     }
 
-    /// Waits until a running node reports that it is the leader and no node knows a later term.
     async fn leader(&self) -> anyhow::Result<usize> {
-        eventually("a leader", async || {
-            let mut views = Vec::new();
-            for (index, node) in self.nodes.iter().enumerate() {
-                if node.server.is_some() {
-                    let health = node.http.health().await?.document;
-                    let term = health.pointer("/cluster/term").and_then(|term| term.as_u64());
-                    let role = health.pointer("/cluster/role");
-                    views.push((term, role.is_some_and(|role| role == "leader"), index));
-                }
-            }
-            match views.iter().max() {
-                Some(&(_, true, index)) => Ok(index),
-                _ => anyhow::bail!("(term, is leader, index) of each node: {views:?}"),
-            }
-        })
-        .await
+        let running = self.nodes.iter().enumerate().filter(|(_, node)| node.server.is_some());
+        let clients: Vec<_> = running.map(|(index, node)| (index, &node.http)).collect();
+        Ok(wait_for_leader(&clients).await?.index)
     }
 }
 

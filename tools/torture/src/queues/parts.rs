@@ -9,12 +9,11 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use kvstore_testkit::LaunchConfig;
+use kvstore_testkit::{LaunchConfig, WAIT_TIMEOUT, eventually};
 use tokio::process::Command;
 
 use super::connection::command;
 use super::deployment::QueueDeployment;
-use crate::wait::{WAIT_TIMEOUT, eventually};
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 

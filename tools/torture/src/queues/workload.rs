@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use kvstore_testkit::WAIT_TIMEOUT;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
@@ -14,7 +15,6 @@ use super::contents::RedisType;
 use super::deployment::QueueDeployment;
 use super::jobs::{self, PRODUCERS, WORKERS};
 use super::ledger::JobLedger;
-use crate::wait::WAIT_TIMEOUT;
 
 const RECREATORS: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -7,22 +7,13 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::{file_names, with_small_disk},
-    support::running::{ServerProcess, expect_exit, kvstore, run, text},
+    support::running::{ServerProcess, expect_exit, free_address, kvstore, run, text},
 };
 
 fn doctor(data: &Path, arguments: &[&str]) -> Output {
     let mut command = kvstore(&["doctor", "--data-dir"]);
     command.arg(data).args(arguments);
     run(command, b"")
-}
-
-/// Returns a loopback address whose port was free when this function ran.
-fn free_address() -> String {
-    std::net::TcpListener::bind("127.0.0.1:0")
-        .expect("a free port")
-        .local_addr()
-        .expect("an address")
-        .to_string()
 }
 
 /// Returns the level, detail and advice of one check from the JSON output.

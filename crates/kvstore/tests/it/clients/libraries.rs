@@ -11,7 +11,7 @@ use std::{
     fs::File,
     net::TcpStream,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use kvstore_client::{
     BatchItem, Client, ClientError, DeleteOptions, Entry, PageQuery, PatchOptions, PutOptions,
 };
-use kvstore_testkit::free_port;
+use kvstore_testkit::{ChildProcess, free_port};
 use kvstore_types::{Condition, Edit, Expiry, Key, MediaType, Revision, Ttl};
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
@@ -56,23 +56,6 @@ pub(crate) fn python_environment() -> PathBuf {
         .arg(client_path("python/tests/requirements.txt"));
     expect_exit(&run(command, b""), 0);
     environment
-}
-
-/// A child process that is killed when this value is dropped.
-pub(crate) struct BackgroundProcess(Child);
-
-impl BackgroundProcess {
-    pub(crate) fn start(mut command: Command) -> Self {
-        Self(command.spawn().expect("the program starts"))
-    }
-}
-
-impl Drop for BackgroundProcess {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[test]
@@ -141,9 +124,9 @@ fn cross_origin_page_uses_the_client_without_a_build_step() {
     let mut file_server = Command::new("python3");
     file_server
         .args(["-m", "http.server", "--bind", "127.0.0.1", &port.to_string()])
-        .current_dir(client_path("js"))
-        .stderr(Stdio::null());
-    let _file_server = BackgroundProcess::start(file_server);
+        .current_dir(client_path("js"));
+    let _file_server =
+        ChildProcess::start("the file server", file_server, None).expect("the program starts");
     eventually("the files are served", || TcpStream::connect(("127.0.0.1", port)).is_ok());
 
     let browser = Browser::start();

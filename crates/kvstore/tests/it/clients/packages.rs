@@ -3,11 +3,11 @@
 
 use std::{net::TcpStream, path::Path, process::Command};
 
-use kvstore_testkit::free_port;
+use kvstore_testkit::{ChildProcess, free_port};
 use tempfile::TempDir;
 
 use crate::{
-    clients::libraries::{BackgroundProcess, client_path, python_environment},
+    clients::libraries::{client_path, python_environment},
     support::{
         backend::TestDatabase,
         chromium::Browser,
@@ -105,7 +105,8 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
         "exec node node_modules/next/dist/bin/next start --hostname 127.0.0.1 --port {port} \
          >/dev/null"
     );
-    let _next = BackgroundProcess::start(shell(&work_dir, &server, &start));
+    let _next = ChildProcess::start("Next.js", shell(&work_dir, &server, &start), None)
+        .expect("the program starts");
     eventually("Next.js is listening", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     let url = format!("http://127.0.0.1:{port}");
     let page = run_script(&format!("curl -sSf {url}"));

@@ -13,10 +13,6 @@ use crate::support::{
 const KEYS: usize = 90;
 const NODES: [usize; 3] = [0, 1, 2];
 
-fn is_leader(server: &ServerProcess) -> bool {
-    server.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
-}
-
 /// Reads a page of changes from a node. Returns `None` if the node responds with 503.
 fn page(server: &ServerProcess, query: &str) -> Option<Value> {
     let response = server.http_get(&format!("/kv-store/v1/changes/?{query}"));
@@ -45,7 +41,7 @@ fn read_next_page(server: &ServerProcess, cursor: &mut String, seen: &mut HashMa
 fn watcher_that_switches_nodes_misses_no_changes_during_failovers() {
     let nodes = ClusterLayout::new(3);
     let mut running: Vec<_> = NODES.iter().map(|node| nodes.start(*node, &NODES)).collect();
-    eventually("the cluster has a leader", || running.iter().any(is_leader));
+    eventually("the cluster has a leader", || running.iter().any(ServerProcess::is_leader));
     let mut cursor = String::new();
     eventually("a cursor is available", || {
         let first_page = page(&running[0], "");
@@ -59,7 +55,7 @@ fn watcher_that_switches_nodes_misses_no_changes_during_failovers() {
     let mut seen: HashMap<String, u32> = HashMap::new();
     for key in 0..KEYS {
         if key % 30 == 10 {
-            let leader = running.iter().position(is_leader).expect("a leader");
+            let leader = running.iter().position(ServerProcess::is_leader).expect("a leader");
             drop(running.remove(leader));
             running.insert(leader, nodes.start(leader, &NODES));
         }

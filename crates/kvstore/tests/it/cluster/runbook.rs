@@ -13,7 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::{
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::{ClusterLayout, wait_for_leader},
     running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
@@ -165,15 +165,7 @@ impl RunbookCluster {
     }
 
     fn leader(&self) -> usize {
-        let is_leader = |node: &usize| {
-            self.server(*node).http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200")
-        };
-        let mut leader = None;
-        eventually("a leader", || {
-            leader = ALL.into_iter().find(is_leader);
-            leader.is_some()
-        });
-        leader.expect("a leader")
+        wait_for_leader(|node| self.server(node).is_leader())
     }
 
     /// Asserts that the cluster has three voters and that each of them serves the key `k`. This

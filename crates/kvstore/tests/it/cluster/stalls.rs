@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::support::{
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::{ClusterLayout, wait_for_leader},
     preload::compile_preload_library,
     running::{ServerProcess, eventually},
 };
@@ -63,14 +63,7 @@ impl StallTestCluster {
     }
 
     fn leader(&self) -> usize {
-        let mut leader = None;
-        eventually("a leader is elected", || {
-            leader = self.running.iter().position(|node| {
-                node.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
-            });
-            leader.is_some()
-        });
-        leader.expect("the wait ended with a leader")
+        wait_for_leader(|node| self.running.get(node).is_some_and(ServerProcess::is_leader))
     }
 
     fn write(&self, node: usize, key: &str, value: &[u8]) {

@@ -4,10 +4,10 @@
 use std::{
     fs,
     path::PathBuf,
-    process::{Child, Command, Output, Stdio},
+    process::{Command, Output},
 };
 
-use kvstore_testkit::{Prometheus, TestCa, free_port};
+use kvstore_testkit::{ChildProcess, Prometheus, TestCa, free_port};
 use tempfile::TempDir;
 
 use crate::{
@@ -82,16 +82,6 @@ impl TlsCluster {
     }
 }
 
-struct Haproxy(Child);
-
-impl Drop for Haproxy {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn haproxy_uses_tls_on_both_sides_and_excludes_a_mismatched_certificate() {
     let mut cluster = TlsCluster::start(["n1", "n2", "stranger"]);
@@ -102,15 +92,14 @@ fn haproxy_uses_tls_on_both_sides_and_excludes_a_mismatched_certificate() {
         .example("haproxy-tls.cfg", "/etc/haproxy")
         .replace("bind :443", &format!("bind {address}"));
     fs::write(cluster.path("haproxy.cfg"), configuration).expect("writable");
-    let log = fs::File::create(cluster.path("haproxy.log")).expect("writable");
     let mut haproxy = Command::new("haproxy");
-    haproxy.args(["-db", "-f"]).arg(cluster.path("haproxy.cfg")).stdout(Stdio::null()).stderr(log);
-    let _haproxy = Haproxy(haproxy.spawn().expect("HAProxy starts"));
+    haproxy.args(["-db", "-f"]).arg(cluster.path("haproxy.cfg"));
+    let haproxy = ChildProcess::start("HAProxy", haproxy, None).expect("HAProxy starts");
 
     // Send no request before the health check fails. A failed request would also mark the node as
     // down, but HAProxy would log a different cause.
     eventually("the third node is marked as down because of its certificate", || {
-        let log = fs::read_to_string(cluster.path("haproxy.log")).expect("readable");
+        let log = haproxy.log().expect("readable");
         log.lines().any(|line| line.contains("nodes/n3 is DOWN") && line.contains("Layer6"))
     });
     let url = format!("https://{address}");

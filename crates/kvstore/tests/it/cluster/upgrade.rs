@@ -25,7 +25,7 @@ fn earlier(arguments: &[&str]) -> Command {
 }
 
 fn start(nodes: &ClusterLayout, binary: Command, node: usize) -> ServerProcess {
-    let mut command = nodes.command_with_binary(binary, node, &ALL);
+    let mut command = nodes.command_with_binary(binary.get_program().as_ref(), node, &ALL);
     command.args(REDIS);
     ServerProcess::start_command(command)
 }
@@ -118,7 +118,11 @@ fn collections_are_enabled_only_after_every_member_has_been_upgraded() {
         wait_for_reply(server, "DEL queue; LPUSH queue job; LRANGE queue 0 -1", "; :1; [job]");
     }
 
-    assert_rejected_as_newer(nodes.command_with_binary(earlier(&[]), 2, &ALL));
+    assert_rejected_as_newer(nodes.command_with_binary(
+        earlier(&[]).get_program().as_ref(),
+        2,
+        &ALL,
+    ));
     let identity = fs::read_to_string(nodes.data(2).join("IDENTITY")).expect("a file");
     let id = identity.split_once("id ").and_then(|(_, id)| id.get(..16)).expect("an ID");
     fs::remove_dir_all(nodes.data(2)).expect("removable");

@@ -2,15 +2,12 @@
 
 use std::{net::TcpStream, path::Path, process::Command};
 
-use kvstore_testkit::free_port;
+use kvstore_testkit::{ChildProcess, free_port};
 
-use crate::{
-    clients::libraries::BackgroundProcess,
-    support::{
-        backend::{Backend, test_each_backend},
-        chromium::Browser,
-        running::{eventually, expect_exit, text},
-    },
+use crate::support::{
+    backend::{Backend, test_each_backend},
+    chromium::Browser,
+    running::{eventually, expect_exit, text},
 };
 
 test_each_backend!(example_app_supports_login_live_updates_and_picture_jobs);
@@ -25,7 +22,7 @@ fn example_app_supports_login_live_updates_and_picture_jobs(backend: Backend) {
             .arg(example_dir.join(name))
             .env("KVSTORE_URL", &server.url)
             .env("PORT", port.to_string());
-        BackgroundProcess::start(command)
+        ChildProcess::start("the application", command, None).expect("the program starts")
     });
     eventually("the backend is listening", || TcpStream::connect(("127.0.0.1", port)).is_ok());
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_testkit::ChildProcess;
 use tempfile::TempDir;
 
 use super::wire::{CommandArgs, LISTEN, RespClient, WireReply, split_command, start};
@@ -11,12 +12,12 @@ use crate::{
         backend::Backend,
         running::{ServerProcess, expect_exit, text},
     },
-    transfer::import_foreign::{ForeignStoreProcess, redis, redis_cli},
+    transfer::import_foreign::{redis, redis_cli},
 };
 
 /// A real Redis and a connection to it.
 struct RealRedis {
-    _process: ForeignStoreProcess,
+    _process: ChildProcess,
     dir: TempDir,
     port: u16,
     wire: RespClient,

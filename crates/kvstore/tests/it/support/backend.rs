@@ -8,7 +8,7 @@ use std::{
 use kvstore_testkit::PostgresServer;
 use tempfile::TempDir;
 
-use crate::support::running::{ServerProcess, expect_exit, kvstore, run};
+use crate::support::running::{ServerProcess, expect_exit, free_address, kvstore, run};
 
 /// Turns each of the named functions, which take a [`Backend`], into the tests `embedded::NAME` and
 /// `postgres::NAME`.
@@ -43,7 +43,7 @@ impl Backend {
             Self::Embedded => TestStorage::Directory(TempDir::new().expect("a directory")),
             Self::Postgres => TestStorage::Database(TestDatabase::create()),
         };
-        (storage.start_at("127.0.0.1:0", arguments), storage)
+        (storage.start_at(&free_address(), arguments), storage)
     }
 }
 

@@ -11,13 +11,13 @@ use std::{
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
     ops::Deref,
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Instant,
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use kvstore_testkit::wait_until;
+use kvstore_testkit::{ChildProcess, free_port, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -83,7 +83,7 @@ impl Drop for Browser {
 
 /// A browser with one window.
 pub(crate) struct Chromium {
-    driver: Child,
+    _driver: ChildProcess,
     address: String,
     session: String,
     profile: TempDir,
@@ -93,20 +93,16 @@ impl Chromium {
     /// Starts chromedriver on a free port and uses it to launch a browser with a fresh profile.
     fn start() -> Self {
         let profile = tempfile::tempdir().expect("a directory for the profile");
-        let mut driver = Command::new("chromedriver")
-            .args(["--port=0", "--log-level=WARNING"])
-            // Keep any files that Chromium writes outside its profile in the temporary directory
-            // too.
-            .env("HOME", profile.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("chromedriver starts (run `make deps-test` to install it)");
-        let mut lines = BufReader::new(driver.stdout.take().expect("a pipe")).lines();
-        let port = lines.by_ref().map_while(Result::ok).find_map(|line| parse_port(&line));
-        let address = format!("127.0.0.1:{}", port.expect("chromedriver prints its port"));
-        let mut browser = Self { driver, address, session: String::new(), profile };
+        let port = free_port().expect("a port");
+        let mut command = Command::new("chromedriver");
+        command.args([&format!("--port={port}"), "--log-level=WARNING"]);
+        // Keep any files that Chromium writes outside its profile in the temporary directory too.
+        command.env("HOME", profile.path());
+        let driver = ChildProcess::start("chromedriver", command, None)
+            .expect("chromedriver is installed (run `make deps-system`)");
+        driver.wait_for_log("started successfully").expect("chromedriver starts");
+        let address = format!("127.0.0.1:{port}");
+        let mut browser = Self { _driver: driver, address, session: String::new(), profile };
         let data = format!("--user-data-dir={}", browser.profile.path().join("data").display());
         let size = format!("--window-size={WIDTH},{HEIGHT}");
         let mut options = vec![
@@ -357,8 +353,6 @@ impl Drop for Chromium {
     fn drop(&mut self) {
         // Close the browser first, because it would otherwise outlive its driver.
         let _ = self.try_call("DELETE", &format!("/session/{}", self.session), &Value::Null);
-        let _ = self.driver.kill();
-        let _ = self.driver.wait();
     }
 }
 
@@ -380,11 +374,4 @@ fn read_body(stream: TcpStream) -> Result<Vec<u8>, String> {
     let mut body = vec![0; length];
     reader.read_exact(&mut body).map_err(|error| error.to_string())?;
     Ok(body)
-}
-
-fn parse_port(line: &str) -> Option<u16> {
-    line.strip_prefix("ChromeDriver was started successfully on port ")?
-        .trim_end_matches('.')
-        .parse()
-        .ok()
 }

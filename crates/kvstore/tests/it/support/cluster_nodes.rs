@@ -5,23 +5,27 @@ use std::{
     process::Command,
 };
 
-use kvstore_testkit::free_port;
+use kvstore_testkit::LaunchConfig;
 use tempfile::TempDir;
 
-use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
+use crate::support::running::{BINARY, ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 /// The data directories and ports of a test's cluster nodes.
 pub(crate) struct ClusterLayout {
     dir: TempDir,
-    ports: Vec<u16>,
+    nodes: Vec<LaunchConfig>,
 }
 
 impl ClusterLayout {
     pub(crate) fn new(count: usize) -> Self {
-        Self {
-            dir: TempDir::new().expect("a directory"),
-            ports: (0..count).map(|_| free_port().expect("a port")).collect(),
-        }
+        let dir = TempDir::new().expect("a directory");
+        let nodes =
+            LaunchConfig::cluster(BINARY.as_ref(), dir.path(), "node", count).expect("ports");
+        Self { dir, nodes }
+    }
+
+    fn node(&self, node: usize) -> &LaunchConfig {
+        self.nodes.get(node).expect("a valid node index")
     }
 
     /// Returns the directory that contains the data directories.
@@ -30,11 +34,11 @@ impl ClusterLayout {
     }
 
     pub(crate) fn data(&self, node: usize) -> PathBuf {
-        self.dir.path().join(format!("node-{node}"))
+        self.node(node).data_dir.clone()
     }
 
     pub(crate) fn address(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.ports.get(node).expect("a valid node index"))
+        format!("127.0.0.1:{}", self.node(node).port())
     }
 
     /// Starts a node. `all` contains the indexes of the nodes that its `REPLICA_NODES` lists.
@@ -56,20 +60,15 @@ impl ClusterLayout {
     /// Returns the `kvstore serve` command for a node. `all` contains the indexes of the nodes that
     /// its `REPLICA_NODES` lists.
     pub(crate) fn command(&self, node: usize, all: &[usize]) -> Command {
-        self.command_with_binary(kvstore(&[]), node, all)
+        self.command_with_binary(BINARY.as_ref(), node, all)
     }
 
     /// Like `command`, but uses the given binary.
-    pub(crate) fn command_with_binary(
-        &self,
-        mut command: Command,
-        node: usize,
-        all: &[usize],
-    ) -> Command {
-        command.args(["serve", "--listen", &self.address(node), "--data-dir"]);
-        let all: Vec<_> = all.iter().map(|node| self.address(*node)).collect();
-        command.arg(self.data(node)).env("REPLICA_NODES", all.join(","));
-        command
+    pub(crate) fn command_with_binary(&self, binary: &Path, node: usize, all: &[usize]) -> Command {
+        let mut launch = self.node(node).clone();
+        launch.binary = binary.to_owned();
+        launch.set_members(&Vec::from_iter(all.iter().map(|node| self.address(*node))));
+        launch.serve_command()
     }
 
     /// Runs a `kvstore cluster` subcommand on the data directory of a stopped node, and returns its
@@ -87,4 +86,14 @@ impl ClusterLayout {
         expect_exit(&output, code);
         text(&output.stderr)
     }
+}
+
+/// Waits until one of three nodes is the leader, and returns its index.
+pub(crate) fn wait_for_leader(is_leader: impl Fn(usize) -> bool) -> usize {
+    let mut leader = None;
+    eventually("a leader is elected", || {
+        leader = (0..3).find(|node| is_leader(*node));
+        leader.is_some()
+    });
+    leader.expect("the wait ended with a leader")
 }

@@ -1,25 +1,22 @@
 //! Test helpers that start and stop a real server process and run commands against it.
 
 use std::{
-    io::{BufRead, BufReader, Read, Write},
+    io::{Read, Write},
     net::TcpStream,
     path::Path,
-    process::{Child, Command, ExitStatus, Output, Stdio},
-    sync::{
-        Arc, Condvar, Mutex,
-        mpsc::{self, RecvTimeoutError},
-    },
+    process::{Command, ExitStatus, Output, Stdio},
+    sync::mpsc::{self, RecvTimeoutError},
     time::Duration,
 };
 
-use kvstore_testkit::wait_until;
+use kvstore_testkit::{ChildProcess, WAIT_TIMEOUT, free_port, start_server, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The maximum time that a test waits for any condition.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const DEADLINE: Duration = WAIT_TIMEOUT;
 /// The time limit for one command, which is generous enough for a very busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
-const BINARY: &str = env!("CARGO_BIN_EXE_kvstore");
+pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_kvstore");
 
 /// Returns a kvstore command with a clean environment, so that this machine's settings cannot
 /// affect it.
@@ -79,17 +76,9 @@ pub(crate) fn expect_exit(output: &Output, code: i32) -> String {
     text(&output.stdout)
 }
 
-/// The server's stderr so far, and whether the stream has been closed.
-#[derive(Default)]
-struct CapturedLog {
-    text: String,
-    closed: bool,
-}
-
-/// A server that runs in a child process.
+/// A running server. Its methods fail the test instead of returning errors.
 pub(crate) struct ServerProcess {
-    child: Child,
-    log: Arc<(Mutex<CapturedLog>, Condvar)>,
+    process: ChildProcess,
     pub(crate) url: String,
 }
 
@@ -104,78 +93,38 @@ impl ServerProcess {
         arguments: &[&str],
         environment: &[(&str, &str)],
     ) -> Self {
-        let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
+        let mut command = kvstore(&["serve", "--listen", &free_address(), "--data-dir"]);
         command.arg(data_dir).args(arguments).envs(environment.iter().copied());
         Self::start_command(command)
     }
 
     /// Starts a server with a custom command and waits for its banner.
-    pub(crate) fn start_command(mut command: Command) -> Self {
-        let mut child = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the server starts");
-        let stderr = child.stderr.take().expect("a pipe");
-        let log = Arc::new((Mutex::new(CapturedLog::default()), Condvar::new()));
-        std::thread::spawn({
-            let log = Arc::clone(&log);
-            move || capture_log(BufReader::new(stderr), &log)
-        });
-        let mut server = Self { child, log, url: String::new() };
-        let banner = server.wait_for("stop     Ctrl-C");
-        let line = banner
-            .lines()
-            .find(|line| line.trim_start().starts_with("API"))
-            .expect("the banner has the API's URL");
-        server.url = line
-            .split_whitespace()
-            .last()
-            .expect("a URL")
-            .trim_end_matches("/kv-store/v1/")
-            .to_owned();
-        server
+    pub(crate) fn start_command(command: Command) -> Self {
+        let (process, url) = start_server(command, None).expect("the server starts");
+        Self { process, url }
     }
 
     /// Waits until the server's log contains `part`, and returns the whole log.
+    #[track_caller]
     pub(crate) fn wait_for(&self, part: &str) -> String {
-        let (log, changed) = &*self.log;
-        let guard = log.lock().expect("the log reader did not panic");
-        let waiting = |log: &mut CapturedLog| !log.closed && !log.text.contains(part);
-        let (guard, timeout) = changed
-            .wait_timeout_while(guard, DEADLINE, waiting)
-            .expect("the log reader did not panic");
-        assert!(
-            !timeout.timed_out() && guard.text.contains(part),
-            "the server did not log {part:?}; its log is: {}",
-            guard.text
-        );
-        guard.text.clone()
+        self.process.wait_for_log(part).expect("a log message")
     }
 
     pub(crate) fn log(&self) -> String {
-        self.log.0.lock().expect("the log reader did not panic").text.clone()
+        self.process.log().expect("a readable log")
     }
 
     pub(crate) fn pid(&self) -> Pid {
-        Pid::from_raw(i32::try_from(self.child.id()).expect("a pid")).expect("a pid")
+        Pid::from_raw(self.process.pid().cast_signed()).expect("a pid")
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).expect("the process exists");
+        self.process.signal(signal).expect("the process exists");
     }
 
     /// Waits for the process to exit, without sending it a signal.
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        let (log, changed) = &*self.log;
-        let guard = log.lock().expect("the log reader did not panic");
-        let (log, timeout) = changed
-            .wait_timeout_while(guard, DEADLINE, |log| !log.closed)
-            .expect("the log reader did not panic");
-        assert!(!timeout.timed_out(), "the server did not exit; its log is: {}", log.text);
-        drop(log);
-        self.child.wait().expect("an exit status")
+        self.process.blocking_wait().expect("an exit status")
     }
 
     /// Shuts the server down gracefully, asserts that it exits with code 0, and returns its log.
@@ -215,9 +164,13 @@ impl ServerProcess {
         text(&bytes)
     }
 
+    pub(crate) fn is_leader(&self) -> bool {
+        self.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
+    }
+
     /// Returns a memory field of `/proc/<pid>/status` in KiB.
     pub(crate) fn memory_kib(&self, field: &str) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.pid()))
             .expect("the process exists");
         let line = status
             .lines()
@@ -227,27 +180,9 @@ impl ServerProcess {
     }
 }
 
-impl Drop for ServerProcess {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn capture_log(mut reader: impl BufRead, (log, changed): &(Mutex<CapturedLog>, Condvar)) {
-    let mut line = Vec::new();
-    loop {
-        line.clear();
-        let read = reader.read_until(b'\n', &mut line).unwrap_or(0);
-        let mut guard = log.lock().expect("no other thread panicked while holding the log");
-        guard.closed = read == 0;
-        guard.text.push_str(&String::from_utf8_lossy(&line));
-        changed.notify_all();
-        if read == 0 {
-            return;
-        }
-    }
+/// Reserves an address at which a server can be started repeatedly.
+pub(crate) fn free_address() -> String {
+    format!("127.0.0.1:{}", free_port().expect("a port"))
 }
 
 /// Waits until `condition` returns true, and panics after [`DEADLINE`].

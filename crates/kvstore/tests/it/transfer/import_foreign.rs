@@ -1,12 +1,9 @@
 //! Tests `kvstore import` from other stores: a real Redis, a real etcd, and a Consul export in its
 //! documented format.
 
-use std::{
-    net::TcpListener,
-    path::Path,
-    process::{Child, Command, Stdio},
-};
+use std::{path::Path, process::Command};
 
+use kvstore_testkit::{ChildProcess, free_port};
 use tempfile::TempDir;
 
 use crate::support::running::{ServerProcess, eventually, expect_exit, run, text};
@@ -16,38 +13,17 @@ fn server() -> (ServerProcess, TempDir) {
     (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0")
-        .and_then(|listener| listener.local_addr())
-        .expect("a free port")
-        .port()
+fn start_store(program: &'static str, arguments: &[&str]) -> ChildProcess {
+    let mut command = Command::new(program);
+    command.args(arguments);
+    ChildProcess::start(program, command, None)
+        .expect("the program is installed (run `make deps-system`)")
 }
 
-/// The process of another store, which is killed when this value is dropped.
-pub(crate) struct ForeignStoreProcess(Child);
-
-impl ForeignStoreProcess {
-    fn start(program: &str, arguments: &[&str]) -> Self {
-        let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self(
-            command.spawn().expect("the program is installed (run `scripts/install-deps.sh test`)"),
-        )
-    }
-}
-
-impl Drop for ForeignStoreProcess {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-pub(crate) fn redis(dir: &Path) -> (ForeignStoreProcess, u16) {
-    let port = free_port();
+pub(crate) fn redis(dir: &Path) -> (ChildProcess, u16) {
+    let port = free_port().expect("a port");
     let dir = dir.to_str().expect("UTF-8");
-    let process = ForeignStoreProcess::start(
+    let process = start_store(
         "redis-server",
         &["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir", dir],
     );
@@ -137,7 +113,7 @@ fn a_redis_without_strings_is_imported() {
 #[test]
 fn import_from_one_redis_cluster_node_is_reported_as_partial() {
     let (server, dir) = server();
-    let (port, bus) = (free_port(), free_port().to_string());
+    let (port, bus) = (free_port().expect("a port"), free_port().expect("a port").to_string());
     let redis_dir = dir.path().to_str().expect("UTF-8");
     let arguments = [
         "--port",
@@ -151,7 +127,7 @@ fn import_from_one_redis_cluster_node_is_reported_as_partial() {
         "--cluster-port",
         &bus,
     ];
-    let _node = ForeignStoreProcess::start("redis-server", &arguments);
+    let _node = start_store("redis-server", &arguments);
     eventually("Redis responds", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
     let import =
         || server.client(&["import", "--from-redis", &format!("redis://127.0.0.1:{port}")], b"");
@@ -184,8 +160,10 @@ fn etcdctl(endpoint: &str, arguments: &[&str], stdin: &[u8]) -> Vec<u8> {
 #[test]
 fn etcdctl_output_is_imported() {
     let (server, dir) = server();
-    let (clients, peers) =
-        (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
+    let (clients, peers) = (
+        format!("http://127.0.0.1:{}", free_port().expect("a port")),
+        format!("http://127.0.0.1:{}", free_port().expect("a port")),
+    );
     let data = dir.path().join("etcd");
     let arguments = [
         ["--data-dir", data.to_str().expect("UTF-8")],
@@ -195,7 +173,7 @@ fn etcdctl_output_is_imported() {
         ["--initial-advertise-peer-urls", &peers],
         ["--initial-cluster", &format!("default={peers}")],
     ];
-    let _etcd = ForeignStoreProcess::start("etcd", &arguments.concat());
+    let _etcd = start_store("etcd", &arguments.concat());
     eventually("etcd responds", || {
         text(&etcdctl(&clients, &["put", "fruit/apple", "red"], b"")) == "OK\n"
     });

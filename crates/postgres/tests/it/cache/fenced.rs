@@ -5,14 +5,12 @@ use std::{sync::Arc, time::Duration};
 
 use kvstore_postgres::CacheTimes;
 use kvstore_storage::Clock;
-use kvstore_testkit::{RedisServer, Signal};
+use kvstore_testkit::{RedisServer, Signal, until};
 use kvstore_types::{Consistency, Projection};
 
 use super::{
     backing_store::MemoryBackingStore,
-    node::{
-        CachedTestNode, eventually, item, item_with_ttl, key, only_if_absent, times_without_audit,
-    },
+    node::{CachedTestNode, item, item_with_ttl, key, only_if_absent, times_without_audit},
     redis::{redis_command, start},
 };
 
@@ -45,7 +43,7 @@ async fn cache_hit_does_not_query_backing_store() {
     node.put("k", "v").await;
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     // A node bypasses the cache if a stalled machine has let its lease expire.
-    eventually("two hits do not query the backing store", async || {
+    until("two hits do not query the backing store", async || {
         let (reads, key) = (backing_store.reads(), key("k"));
         assert_eq!(node.value("k").await.as_deref(), Some("v"));
         let header = node.store.read(&key, Projection::Header, Consistency::Linearizable).await;
@@ -78,7 +76,7 @@ async fn fill_overtaken_by_a_write_is_rejected() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
-    eventually("the marker is removed", async || {
+    until("the marker is removed", async || {
         redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0
     })
     .await;
@@ -88,7 +86,7 @@ async fn fill_overtaken_by_a_write_is_rejected() {
         let other = other.clone();
         async move { other.value("k").await }
     });
-    eventually("the reader has read the old value", async || backing_store.reads() > reads).await;
+    until("the reader has read the old value", async || backing_store.reads() > reads).await;
     one.put("k", "new").await;
     backing_store.block_reads.send_replace(false);
     assert_eq!(
@@ -111,7 +109,7 @@ async fn key_is_not_cached_while_a_write_is_in_flight() {
         let one = one.clone();
         async move { one.put("k", "new").await }
     });
-    eventually("the marker is set", async || {
+    until("the marker is set", async || {
         redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 1
     })
     .await;
@@ -139,7 +137,7 @@ async fn abandoned_write_keeps_its_key_from_being_cached() {
         let one = one.clone();
         async move { one.put("k", "new").await }
     });
-    eventually("the write has set its marker and started", async || {
+    until("the write has set its marker and started", async || {
         backing_store.block_writes.receiver_count() == 1
     })
     .await;
@@ -175,7 +173,7 @@ async fn write_with_failed_condition_evicts_cached_entry() {
     one.put("k", "v").await;
     one.warm(&backing_store, "k").await;
     one.write(only_if_absent(item("k", "w"))).await.expect("an outcome");
-    eventually("nothing is cached", async || {
+    until("nothing is cached", async || {
         redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0
     })
     .await;
@@ -223,7 +221,7 @@ async fn entry_leaves_the_cache_when_it_expires() {
     node.write(item_with_ttl("k", "v", 3)).await.expect("a put");
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     // The test clock does not move, so only the TTL in Redis can remove the entry.
-    eventually("the entry has expired in Redis", async || {
+    until("the entry has expired in Redis", async || {
         redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0
     })
     .await;
@@ -318,7 +316,7 @@ async fn flush_is_detected_without_further_writes() {
     one.put("k", "v").await;
     one.warm(&backing_store, "k").await;
     redis_command::<()>(&redis, &["FLUSHALL"]).await;
-    eventually("the flush is detected", async || backing_store.epoch_and_is_open().0 > 2).await;
+    until("the flush is detected", async || backing_store.epoch_and_is_open().0 > 2).await;
     for node in [&one, &other] {
         node.wait_for_state("on").await;
         assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));

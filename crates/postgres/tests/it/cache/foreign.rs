@@ -66,6 +66,5 @@ async fn expired_entry_is_not_served_from_cache() {
     backing_store.clock.advance(std::time::Duration::from_secs(60));
     // Expiry may be noticed up to one lease period late, because the cache assumes that the
     // database's clock does not jump.
-    super::node::eventually("the entry has expired", async || node.value("k").await.is_none())
-        .await;
+    kvstore_testkit::until("the entry has expired", async || node.value("k").await.is_none()).await;
 }

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kvstore_postgres::{CacheConfig, CacheTimes, open_cached};
 use kvstore_storage::{Store, StoreError};
+use kvstore_testkit::until;
 use kvstore_types::{
     Condition, Consistency, Entry, Item, Key, Mutation, Outcome, Projection, Ttl, WriteBatch,
 };
@@ -115,7 +116,7 @@ impl CachedTestNode {
         key_name: &str,
     ) -> Option<String> {
         let mut value = None;
-        eventually("the read is served from the cache", async || {
+        until("the read is served from the cache", async || {
             let before = backing_store.reads();
             value = self.value(key_name).await;
             backing_store.reads() == before
@@ -123,17 +124,6 @@ impl CachedTestNode {
         .await;
         value
     }
-}
-
-/// Polls until `condition` is true.
-pub(crate) async fn eventually(description: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let waited = tokio::time::timeout(DEADLINE, async {
-        let mut poll = tokio::time::interval(POLL_INTERVAL);
-        while !condition().await {
-            poll.tick().await;
-        }
-    });
-    assert!(waited.await.is_ok(), "timed out after {DEADLINE:?} waiting until {description}");
 }
 
 pub(crate) fn key(key_name: &str) -> Key {

@@ -3,12 +3,12 @@
 use std::{process::Command, sync::Arc};
 
 use kvstore_postgres::{CacheConfig, PostgresConfig, open_cached, open_postgres};
-use kvstore_testkit::{PostgresOptions, PostgresServer, Proxy, RedisServer};
+use kvstore_testkit::{PostgresOptions, PostgresServer, Proxy, RedisServer, until};
 use kvstore_types::Outcome;
 use tokio_postgres::{Client, NoTls};
 
 use super::{
-    node::{CachedTestNode, eventually, item, times_without_audit},
+    node::{CachedTestNode, item, times_without_audit},
     redis::{redis_command, start},
 };
 use crate::postgres_failures::{cluster, run};
@@ -80,7 +80,7 @@ async fn copy_server(postgres: &Arc<PostgresServer>) -> PostgresServer {
 
 /// Retries a write until it is applied, because the database may have been restarted.
 async fn put(node: &CachedTestNode, key: &str, value: &str) {
-    eventually("a write is applied", async || {
+    until("a write is applied", async || {
         matches!(node.write(item(key, value)).await, Ok(Outcome::Applied(_)))
     })
     .await;
@@ -99,7 +99,7 @@ async fn count(session: &Client, sql: &str) -> i64 {
 
 /// Reads a key repeatedly until it is cached in Redis.
 async fn wait_until_cached(node: &CachedTestNode, redis: &RedisServer, key: &str) {
-    eventually("the entry is cached", async || {
+    until("the entry is cached", async || {
         node.value(key).await;
         redis_command::<u8>(redis, &["EXISTS", &format!("kv:{key}")]).await == 1
     })
@@ -123,14 +123,12 @@ fn abandoned_put_leaves_no_marker_or_fence_row() {
         });
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
             AND wait_event_type = 'Lock'";
-        eventually("the write is waiting for its row lock", async || {
-            count(&watcher, waiting).await > 0
-        })
-        .await;
+        until("the write is waiting for its row lock", async || count(&watcher, waiting).await > 0)
+            .await;
         writer.abort();
         assert!(writer.await.expect_err("the task was aborted").is_cancelled());
         held.rollback().await.expect("a rollback");
-        eventually("the write's marker is removed", async || {
+        until("the write's marker is removed", async || {
             redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0
         })
         .await;
@@ -159,7 +157,7 @@ fn cache_does_not_serve_writes_lost_in_failover() {
         proxy.fail_over_to(standby.port());
         for node in [&one, &other] {
             // A lease that was granted before the failover stays valid until it expires.
-            eventually("the lost write is gone", async || {
+            until("the lost write is gone", async || {
                 node.try_value("k").await == Some(Some("kept".into()))
             })
             .await;
@@ -194,7 +192,7 @@ fn fence_is_closed_again_after_failover_reverts_it() {
         put(&cut_off, "k", "1").await;
         one.wait_for_state("closed").await;
         proxy.fail_over_to(standby.port());
-        eventually("the node reads from the new primary", async || {
+        until("the node reads from the new primary", async || {
             one.try_value("k").await == Some(Some("0".into()))
         })
         .await;
@@ -233,7 +231,7 @@ fn database_copy_does_not_serve_cached_values_of_original() {
         drop(node_before);
         let sessions =
             format!("SELECT count(*) FROM pg_stat_activity WHERE datname = '{original}'");
-        eventually("the node's connections are closed", async || {
+        until("the node's connections are closed", async || {
             postgres.sql("postgres", &sessions).expect("a query result") == "0"
         })
         .await;
@@ -317,7 +315,7 @@ fn cache_stays_closed_if_node_without_redis_started_first() {
         };
         cached.wait_for_state("closed").await;
         let observer = session(&url).await;
-        eventually("only the node with Redis has agreed", async || {
+        until("only the node with Redis has agreed", async || {
             count(&observer, "SELECT count(*) FROM kv_fence_nodes WHERE agreed_epoch IS NOT NULL")
                 .await
                 == 1

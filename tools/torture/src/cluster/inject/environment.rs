@@ -6,14 +6,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use kvstore_client::PutOptions;
-use kvstore_testkit::TrafficFlow;
+use kvstore_testkit::{TrafficFlow, eventually};
 use kvstore_types::{Key, Ttl};
 use tokio::time::Instant;
 
 use super::transient::LATENCY;
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::plan::FaultParams;
-use crate::wait::eventually;
 use crate::workload::request;
 
 const LEASE: &str = "clock-lease";

@@ -3,11 +3,11 @@
 //! in progress.
 
 use anyhow::Context as _;
+use kvstore_testkit::eventually;
 
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::operator::{self, OperatorAction};
 use crate::cluster::plan::FaultParams;
-use crate::wait::eventually;
 
 pub(super) async fn transfer_leadership(
     deployment: &ClusterDeployment,

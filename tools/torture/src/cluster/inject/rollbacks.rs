@@ -4,11 +4,11 @@
 use anyhow::Context as _;
 use bytes::Bytes;
 use kvstore_client::PutOptions;
+use kvstore_testkit::eventually;
 use kvstore_types::Key;
 
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::{ballast, operator};
-use crate::wait::eventually;
 
 /// The key for the writes that these faults are expected to lose.
 const LOST_KEY: &str = "lost";

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use kvstore_testkit::{Signal, TrafficDirection, TrafficFlow};
+use kvstore_testkit::{Signal, TrafficDirection, TrafficFlow, WAIT_TIMEOUT, eventually};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 
@@ -14,7 +14,6 @@ use crate::cluster::ballast;
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::operator::{self, OperatorAction};
 use crate::cluster::plan::FaultParams;
-use crate::wait::{WAIT_TIMEOUT, eventually};
 
 /// The delay per 16 KiB. Transferring the cold values takes several seconds with `SLOW_LINK` and
 /// almost a minute with `VERY_SLOW_LINK`.

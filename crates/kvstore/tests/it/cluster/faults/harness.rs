@@ -15,7 +15,7 @@ use kvstore_testkit::{Proxy, TrafficFlow};
 use crate::{
     cluster::{stalls::put, status::wait_until_healthy},
     support::{
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::{ClusterLayout, wait_for_leader},
         preload::compile_preload_library,
         running::{DEADLINE, ServerProcess, eventually, expect_exit, run, text},
     },
@@ -174,19 +174,13 @@ impl FaultHarness {
     }
 
     pub(super) fn is_leader(&self, node: usize) -> bool {
-        self.servers[node].as_ref().is_some_and(|server| {
-            server.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200")
-        })
+        self.servers[node].as_ref().is_some_and(ServerProcess::is_leader)
     }
 
     /// Returns the leader, followed by the two other nodes.
     pub(super) fn roles(&self) -> [usize; 3] {
-        let mut leader = None;
-        eventually("a leader is elected", || {
-            leader = ALL.into_iter().find(|node| self.is_leader(*node));
-            leader.is_some()
-        });
-        ALL.map(|offset| (leader.expect("a leader") + offset) % 3)
+        let leader = wait_for_leader(|node| self.is_leader(node));
+        ALL.map(|offset| (leader + offset) % 3)
     }
 
     /// Runs a client command, retrying until it succeeds.
