@@ -76,6 +76,7 @@ TABLE_STATISTICS = """
     FROM pg_stat_user_tables WHERE relname = 'kv'"""
 PUT_BODY = json.dumps({"value": SMALL_VALUE})
 DELAY_WRITES_PER_SECOND = 200
+ARRIVALS = random.Random(1)
 EXPIRY_REPORT_SECONDS = 30
 BATCH_ITEMS = 1000
 COMPETING_CLIENTS = 4
@@ -247,7 +248,7 @@ def write_at_random_intervals(node: Server, count: int) -> dict[str, float]:
     with connect(node) as connection:
         due = time.monotonic()
         for number in range(count):
-            due += random.expovariate(DELAY_WRITES_PER_SECOND)
+            due += ARRIVALS.expovariate(DELAY_WRITES_PER_SECOND)
             time.sleep(max(due - time.monotonic(), 0))
             key = f"key-{number}"
             status, response = request(connection, "PUT", f"{BASE_PATH}/kv/{key}/", PUT_BODY)

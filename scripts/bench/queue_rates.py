@@ -103,7 +103,7 @@ def generator_command(node: Server, load: Load, connections: int, bullmq: Path) 
 
 def fill_scores(node: Server, members: int) -> None:
     """Fills the sorted set of the ZADD workload with scores from the same range."""
-    pairs = enumerate(sorted(random.sample(range(COUNT_MAX), members)))
+    pairs = enumerate(sorted(random.Random(1).sample(range(COUNT_MAX), members)))
     with connected(node) as client:
         client.pipeline(("ZADD", "scores", score, f"{member:025}") for member, score in pairs)
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from random import Random
 from statistics import median
 
 from compare import wait_for_compaction
@@ -150,9 +150,10 @@ def compare_drains(
 
 def fill_queue(server: Server, jobs: int, job_bytes: int) -> None:
     """Pushes random jobs, which the storage engine's compression cannot remove."""
+    noise = Random(jobs)
 
     def job() -> str:
-        return b64encode(os.urandom(job_bytes)).decode()[:job_bytes]
+        return b64encode(noise.randbytes(job_bytes)).decode()[:job_bytes]
 
     with server.turn(), connected(server) as client:
         batches = chunks(jobs, JOBS_PER_COMMAND)

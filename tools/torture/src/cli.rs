@@ -10,7 +10,7 @@ use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, print_line};
 use crate::{
     archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
-    postgres, power_loss, queues, stalled_sync, sync_order,
+    postgres, power_loss, queues, random, stalled_sync, sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -28,6 +28,10 @@ pub(crate) struct TortureCli {
     /// Run only this test. You can repeat this option.
     #[arg(long, global = true)]
     only: Vec<TortureTest>,
+    /// Repeat the random choices of the run that printed this seed [default: random, or 1 for
+    /// `cluster-mutants`].
+    #[arg(long, global = true)]
+    seed: Option<u64>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -87,6 +91,11 @@ enum TortureTest {
 }
 
 pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
+    random::set_seed(cli.seed.unwrap_or_else(|| match cli.command {
+        TortureSubcommand::ClusterMutants(_) => 1,
+        _ => rand::random::<u32>().into(),
+    }));
+    print_line(&format!("kvstore-torture: --seed {}", random::seed()));
     let scratch = tempfile::Builder::new()
         .prefix("kvstore-torture-")
         .tempdir()

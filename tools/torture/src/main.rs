@@ -34,6 +34,7 @@ mod observe;
 mod postgres;
 mod power_loss;
 mod queues;
+mod random;
 mod retries;
 mod round;
 mod server;

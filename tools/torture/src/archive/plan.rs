@@ -4,6 +4,7 @@
 use rand::seq::SliceRandom as _;
 
 use super::storage::StorageCondition;
+use crate::random;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ArchiveRound {
@@ -72,7 +73,7 @@ pub(super) fn plan(count: u32) -> impl Iterator<Item = ArchiveRound> {
             .chain(long)
             .map(|(scenario, termination)| ArchiveRound { scenario, termination })
             .collect();
-        rounds.shuffle(&mut rand::rng());
+        rounds.shuffle(&mut random::rng());
         rounds
     };
     std::iter::repeat_with(shuffled).flatten().take(count as usize)

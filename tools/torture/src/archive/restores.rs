@@ -12,6 +12,7 @@ use super::{
     storage::ArchiveStorage,
     writers::contents,
 };
+use crate::random;
 use crate::server::ServerUnderTest;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
@@ -100,7 +101,7 @@ impl RestoreVerifier {
             times.iter().find(|range| range.contains(&second)).map_or(second, |range| range.start);
         let revision =
             journal.revision_within(range_start.max(second - Duration::from_secs(1)), second);
-        if let Some(revision) = revision.filter(|_| rand::rng().random_ratio(1, 5)) {
+        if let Some(revision) = revision.filter(|_| random::rng().random_ratio(1, 5)) {
             self.compare(journal, revision).await?;
         }
         Ok(())
@@ -191,7 +192,7 @@ fn random_second(times: &[Range<Timestamp>]) -> Result<Option<Timestamp>> {
         .flat_map(|range| range.start.as_second() + 1..=range.end.as_second())
         .collect();
     Ok(candidates
-        .choose(&mut rand::rng())
+        .choose(&mut random::rng())
         .map(|second| Timestamp::from_second(*second))
         .transpose()?)
 }

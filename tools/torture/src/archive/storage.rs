@@ -7,6 +7,7 @@ use anyhow::Result;
 use kvstore_testkit::{MockResponse, Moto, ProxyAction, StorageProxy, wait_until};
 use rand::Rng as _;
 
+use crate::random;
 use crate::{
     filler::{DiskFiller, FreeSpace},
     histories::random_duration,
@@ -143,7 +144,7 @@ impl ArchiveStorage {
 }
 
 fn random_flaky_action() -> ProxyAction {
-    match rand::rng().random_range(0..10) {
+    match random::rng().random_range(0..10) {
         0 => ProxyAction::DropRequest,
         1 => ProxyAction::DropResponse,
         2 => ProxyAction::TruncateResponse,

@@ -17,6 +17,7 @@ use rand::{Rng as _, seq::index::sample};
 use tokio::task::JoinHandle;
 
 use super::journal::{ArchiveJournal, JournaledWrite, PREFIX, ValuesByKey, key_prefix};
+use crate::random;
 use crate::{histories::random_duration, workload::request};
 
 pub(super) const WRITERS: usize = 4;
@@ -105,7 +106,7 @@ async fn write(
 
 fn random_write(writer: usize, previous: Option<&JournaledWrite>) -> JournaledWrite {
     static NEXT_ID: AtomicU64 = AtomicU64::new(1);
-    let mut random = rand::rng();
+    let mut random = random::rng();
     let changes = match previous
         .and_then(|previous| previous.changes.get(1))
         .filter(|_| random.random_ratio(1, 4))
@@ -116,7 +117,7 @@ fn random_write(writer: usize, previous: Option<&JournaledWrite>) -> JournaledWr
             let keys = [0]
                 .into_iter()
                 .chain(sample(&mut random, KEYS - 1, count).into_iter().map(|key| key + 1));
-            let length = |random: &mut rand::rngs::ThreadRng| {
+            let length = |random: &mut rand::rngs::SmallRng| {
                 if random.random_ratio(1, 200) { 100_000 } else { random.random_range(20..400) }
             };
             keys.map(|key| (format!("{}{key}", key_prefix(writer)), Some(length(&mut random))))

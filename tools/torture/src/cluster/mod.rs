@@ -38,10 +38,6 @@ pub(crate) struct ClusterTortureCommand {
     /// Number of cluster nodes (3 or 5).
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     nodes: u8,
-    /// Reproduce the faults, target nodes and durations of the run that printed this seed [default:
-    /// random].
-    #[arg(long)]
-    seed: Option<u64>,
     /// Comma-separated list of faults. Only these faults are injected, one at a time.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<ClusterFault>,
@@ -90,7 +86,7 @@ pub(crate) async fn run(
         );
     }
     if options.rounds > 0 && !summary.has_failed() {
-        let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
+        let seed = crate::random::seed();
         print_line(&format!(
             "cluster: --nodes {} --seed {seed} --rate {}",
             options.nodes, options.rate

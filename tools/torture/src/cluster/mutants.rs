@@ -25,9 +25,6 @@ pub(crate) struct ClusterMutantsCommand {
     /// Comma-separated list of mutants. Only these mutants are run.
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(MUTANTS.map(|mutant| mutant.name)))]
     mutants: Vec<String>,
-    /// Seed for the fault plan of each mutant.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
     /// Maximum requests per second across all clients.
     #[arg(long, default_value_t = 2_000)]
     rate: u32,
@@ -142,5 +139,5 @@ async fn run_rounds(
         Err(reason) => return not_run(reason),
     };
     let run = ClusterRun::new(deployment, RequestRate(options.rate), setup.scratch.clone()).await?;
-    Ok(run.run_rounds(plan::steps(options.seed, faults), options.rounds).await)
+    Ok(run.run_rounds(plan::steps(crate::random::seed(), faults), options.rounds).await)
 }

@@ -7,10 +7,11 @@
 
 use std::time::{Duration, Instant};
 
+use rand::Rng as _;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
 
 use crate::linear::{OperationOutcome, RegisterCall, RegisterCondition};
+use crate::random;
 
 /// Generates the operations of one task.
 pub(super) struct OperationGenerator {
@@ -39,11 +40,7 @@ impl OperationGenerator {
     /// Creates the generator for a task. Task 0 holds the lease.
     pub(super) fn new(keys: usize, task: u32) -> OperationGenerator {
         let next_renewal = (task == 0).then(Instant::now);
-        OperationGenerator {
-            rng: SmallRng::from_os_rng(),
-            known_revisions: vec![None; keys],
-            next_renewal,
-        }
+        OperationGenerator { rng: random::rng(), known_revisions: vec![None; keys], next_renewal }
     }
 
     /// Returns a key index and an operation on that key. `value` must return a new unique value.

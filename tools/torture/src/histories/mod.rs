@@ -17,6 +17,7 @@ use rand::Rng as _;
 use tokio::time::Instant;
 
 use crate::linear;
+use crate::random;
 use crate::server::ServerUnderTest;
 use crate::setup::TortureSetup;
 use crate::summary::{TestReport, print_line};
@@ -96,7 +97,7 @@ async fn inject_faults(
     let (mut kills, mut pauses) = (KILLS, PAUSES);
     while kills + pauses > 0 {
         tokio::time::sleep(random_duration(FAULT_INTERVAL_MS)).await;
-        if rand::rng().random_range(0..kills + pauses) < kills {
+        if random::rng().random_range(0..kills + pauses) < kills {
             kills -= 1;
             server.kill().await?;
             server = ServerUnderTest::start(launch).await?;
@@ -113,7 +114,7 @@ async fn inject_faults(
 
 /// Returns a random duration within a range of milliseconds.
 pub(crate) fn random_duration(milliseconds: std::ops::Range<u64>) -> Duration {
-    Duration::from_millis(rand::rng().random_range(milliseconds))
+    Duration::from_millis(random::rng().random_range(milliseconds))
 }
 
 /// The number of operations within which two separate stores must contradict each other.

@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvstore_client::{Client, ClientError, DeleteOptions, EncodedItems, PutOptions, WriteOutcome};
 use kvstore_types::{Condition as ClientCondition, Key, MediaType, Revision, Ttl};
+use rand::Rng as _;
 
 use super::choose::LEASE_SECONDS;
 use super::record::RecordingState;
 use crate::linear::{OperationOutcome, RegisterCall, RegisterCondition};
+use crate::random;
 use crate::value;
 
 /// The request timeout. A request that times out has an unknown outcome.
@@ -69,7 +71,7 @@ async fn get(
     client: &Client,
     key: &Key,
 ) -> Result<OperationOutcome, ClientError> {
-    let read = if rand::random() {
+    let read = if random::rng().random() {
         client.get_raw(key).await?.map(|entry| (entry.value, entry.version, entry.revision))
     } else {
         client.get(key).await?.map(|entry| {

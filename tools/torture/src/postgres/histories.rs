@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::deployment::{CacheMode, DatabaseUnderTest, PostgresDeployment};
 use super::injected_fault::InjectedFault;
 use crate::histories::{Coverage, FaultSpan, HistoryStats, Recording, plan, random_duration};
+use crate::random;
 use crate::summary::{TestReport, print_line};
 
 /// The minimum duration of a history.
@@ -81,7 +82,7 @@ fn plan_faults(
         (DatabaseUnderTest::External, _) | (_, 0) => InjectedFault::one_of(&InjectedFault::NODES)?,
         (DatabaseUnderTest::Managed(_), _) => InjectedFault::one_of(&InjectedFault::POSTGRES)?,
     });
-    planned_faults.shuffle(&mut rand::rng());
+    planned_faults.shuffle(&mut random::rng());
     Ok(planned_faults)
 }
 

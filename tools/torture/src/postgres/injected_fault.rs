@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::deployment::{DatabaseUnderTest, PostgresDeployment};
 use crate::histories::random_duration;
+use crate::random;
 
 /// A temporary fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +73,7 @@ impl InjectedFault {
         deployment: &mut PostgresDeployment,
         duration: std::ops::Range<u64>,
     ) -> anyhow::Result<()> {
-        let index = rand::rng().random_range(0..deployment.nodes.len());
+        let index = random::rng().random_range(0..deployment.nodes.len());
         let duration = random_duration(duration);
         match self {
             Self::PostgresKilled => {
@@ -137,7 +138,7 @@ impl InjectedFault {
 
     /// Chooses one of `faults` at random.
     pub(super) fn one_of(faults: &[Self]) -> anyhow::Result<Self> {
-        faults.choose(&mut rand::rng()).copied().context("no fault to choose from")
+        faults.choose(&mut random::rng()).copied().context("no fault to choose from")
     }
 }
 

@@ -10,16 +10,17 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::block_in_place;
 
-/// Creates a trigger that pauses random transactions. The trigger is deferred, so it runs after all
+/// Creates a trigger that pauses every 200th change. The trigger is deferred, so it runs after all
 /// of a transaction's changes have been logged. The pause exceeds the interval at which nodes look
 /// for new commits, so later transactions can reach the feed first.
 const PAUSE_COMMITS: &str = "
+    CREATE SEQUENCE torture_rows;
     CREATE FUNCTION torture_pause() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-        PERFORM pg_sleep(0.03 + random() * 0.12);
+        PERFORM pg_sleep(0.03 + currval('torture_rows') % 121 / 1000.0);
         RETURN NULL;
     END $$;
     CREATE CONSTRAINT TRIGGER torture_pause AFTER INSERT ON kv_changes
-    DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN (random() < 0.005)
+    DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN (nextval('torture_rows') % 200 = 0)
     EXECUTE FUNCTION torture_pause()";
 
 /// Commit A was overtaken by commit B if A logged its last change before B did, but B precedes A in

@@ -6,11 +6,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::Context as _;
+use rand::Rng as _;
 use redis::{Pipeline, Value};
 
 use super::connection::{QueueConnection, command, transaction};
 use super::contents::{self, ElementPair, RedisType};
 use crate::histories::random_duration;
+use crate::random;
 
 const ELEMENTS: u64 = 40;
 /// A renamed collection is read after this many renames.
@@ -125,7 +127,7 @@ impl ChurnedCollection {
         }
         tokio::time::sleep(random_duration(RECREATE_PAUSE_MS)).await;
         self.verify(connection).await?;
-        let removal = match rand::random_range(0..4) {
+        let removal = match random::rng().random_range(0..4) {
             0 => command(("DEL", key)),
             1 => command(("UNLINK", key)),
             2 => command(("SET", key, "a string")),

@@ -5,8 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use kvstore_testkit::WAIT_TIMEOUT;
+use rand::Rng as _;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, Pipeline, RedisError, ToRedisArgs};
+
+use crate::random;
 
 /// A client changes its node after this many requests on average, so that a restarted node gets
 /// clients again.
@@ -53,7 +56,7 @@ impl QueueConnection {
             let (failure, error) = match self.connect().await? {
                 Ok(mut connection) => match request.query_async::<(T,)>(&mut connection).await {
                     Ok((reply,)) => {
-                        let stays = !rand::random_ratio(1, REQUESTS_PER_NODE);
+                        let stays = !random::rng().random_ratio(1, REQUESTS_PER_NODE);
                         self.current = stays.then_some(connection);
                         return Ok(Some(reply));
                     }
@@ -75,7 +78,8 @@ impl QueueConnection {
         if let Some(connection) = self.current.take() {
             return Ok(Ok(connection));
         }
-        let node = self.nodes.get(rand::random_range(0..self.nodes.len())).context("no nodes")?;
+        let node =
+            self.nodes.get(random::rng().random_range(0..self.nodes.len())).context("no nodes")?;
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(WAIT_TIMEOUT))
             .set_response_timeout(Some(WAIT_TIMEOUT));

@@ -5,8 +5,10 @@ use std::fmt;
 use anyhow::Context as _;
 use kvstore_client::Client;
 use kvstore_testkit::{LaunchConfig, Signal, eventually};
+use rand::Rng as _;
 
 use super::connection::QueueConnection;
+use crate::random;
 use crate::server::{ServerUnderTest, wait_for_leader};
 use crate::setup::TortureSetup;
 use crate::workload::request;
@@ -84,7 +86,7 @@ impl QueueDeployment {
     /// the killed node stays down.
     pub(super) async fn inject(&mut self, fault: QueueFault) -> anyhow::Result<()> {
         let count = self.nodes.len();
-        let other_than = |index: usize| (index + rand::random_range(1..count)) % count;
+        let other_than = |index: usize| (index + random::rng().random_range(1..count)) % count;
         match fault {
             QueueFault::LeaderKilled => {
                 let leader = self.leader().await?;

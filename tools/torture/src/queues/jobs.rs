@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
+use rand::Rng as _;
 
 use super::connection::{QueueConnection, command, transaction};
 use super::contents::{self, ElementPair, RedisType};
 use super::ledger::JobLedger;
+use crate::random;
 
 pub(super) const PRODUCERS: usize = 4;
 pub(super) const WORKERS: usize = 16;
@@ -47,7 +49,8 @@ pub(super) async fn produce(
     stopped: &AtomicBool,
 ) -> anyhow::Result<()> {
     while !stopped.load(Ordering::Relaxed) {
-        let numbers = ledger.lock().assign(producer, rand::random_range(1..=JOBS_PER_PUSH_MAX));
+        let numbers =
+            ledger.lock().assign(producer, random::rng().random_range(1..=JOBS_PER_PUSH_MAX));
         if numbers.is_empty() {
             tokio::time::sleep(IDLE_PAUSE).await;
             continue;

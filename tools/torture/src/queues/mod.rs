@@ -23,10 +23,12 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use rand::Rng as _;
 
 use self::deployment::{QueueDeployment, QueueFault};
 use self::parts::PartCounter;
 use self::workload::QueueWorkload;
+use crate::random;
 use crate::setup::TortureSetup;
 use crate::summary::{TestReport, TortureSummary};
 
@@ -124,7 +126,7 @@ async fn run_rounds(
         let result = async {
             workload.wait_for_churn().await?;
             workload.release_jobs(end - 2 * eighth);
-            workload.wait_for_jobs(first + rand::random_range(eighth..3 * eighth)).await?;
+            workload.wait_for_jobs(first + random::rng().random_range(eighth..3 * eighth)).await?;
             deployment.inject(fault).await?;
             workload.release_jobs(end);
             workload.wait_for_jobs(end - eighth).await?;

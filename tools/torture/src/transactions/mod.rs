@@ -12,12 +12,15 @@ use anyhow::Context as _;
 use kvstore_client::{Client, ClientError, EncodedItems, Entry, PageQuery, WriteOutcome};
 use kvstore_types::Key;
 use parking_lot::Mutex;
+use rand::Rng as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::task::JoinSet;
 
 use self::serializable::{
     KeyVersion, ReadSnapshot, RecordedTransaction, TransactionHistory, TransactionOutcome,
 };
+
+use crate::random;
 
 /// The number of concurrent clients.
 pub(crate) const TASKS: u32 = 4;
@@ -114,19 +117,19 @@ impl TransactionWorkload {
             let snapshot = ReadSnapshot { invoked, returned: self.now(), versions };
             self.history.lock().snapshots.push(snapshot.clone());
             // The pause lets other clients invalidate the snapshot.
-            tokio::time::sleep(self.pause_max.mul_f64(rand::random())).await;
+            tokio::time::sleep(self.pause_max.mul_f64(random::rng().random())).await;
             self.commit(&snapshot).await;
         }
     }
 
     async fn read(&self) -> anyhow::Result<Vec<KeyVersion>> {
         let client = self.client()?;
-        let entries: Vec<Entry> = if rand::random() {
+        let entries: Vec<Entry> = if random::rng().random() {
             client.read_many(&self.keys).await?.into_iter().flatten().collect()
         } else {
             let mut pages = client.pages(&PageQuery {
                 prefix: Some(self.prefix.clone()),
-                reverse: rand::random(),
+                reverse: random::rng().random(),
                 ..PageQuery::default()
             });
             let page = pages.next_page().await?.unwrap_or_default();
@@ -157,7 +160,7 @@ impl TransactionWorkload {
     async fn commit(&self, snapshot: &ReadSnapshot) {
         let mut seen: Vec<(usize, u64)> =
             snapshot.versions.iter().map(|version| version.revision).enumerate().collect();
-        seen.shuffle(&mut rand::rng());
+        seen.shuffle(&mut random::rng());
         let (Some(&[(blind, _), written, checked]), Ok(client)) =
             (seen.first_chunk(), self.client())
         else {
@@ -206,7 +209,7 @@ impl TransactionWorkload {
     }
 
     fn client(&self) -> anyhow::Result<&Client> {
-        self.clients.choose(&mut rand::rng()).context("no nodes")
+        self.clients.choose(&mut random::rng()).context("no nodes")
     }
 
     fn now(&self) -> u64 {

@@ -4,12 +4,13 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use rand::Rng as _;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
 
 use super::counts::WorkloadRequestKind;
 use super::request::Ack;
 use crate::journal::{JournalKeyChange, JournalOperation, KeyWrite};
+use crate::random;
 
 /// A request that has not been recorded in the journal yet.
 pub(crate) struct PlannedRequest {
@@ -42,12 +43,7 @@ const LONG_TTL: Duration = Duration::from_secs(3_600);
 
 impl RequestGenerator {
     pub(crate) fn new(keys: u32, value_bytes_max: usize) -> RequestGenerator {
-        RequestGenerator {
-            rng: SmallRng::from_os_rng(),
-            keys,
-            value_bytes_max,
-            revisions: HashMap::new(),
-        }
+        RequestGenerator { rng: random::rng(), keys, value_bytes_max, revisions: HashMap::new() }
     }
 
     pub(crate) fn choose(&mut self) -> PlannedRequest {

@@ -17,6 +17,7 @@ use rand::Rng as _;
 use tokio::task::JoinSet;
 
 use crate::journal::{Journal, JournalKeyChange, JournalOperation, ObservedOutcome};
+use crate::random;
 use choose::RequestGenerator;
 pub(crate) use choose::{PREFIX, SHORT_TTL};
 pub(crate) use counts::{AckCounts, WorkloadRequestKind};
@@ -110,7 +111,7 @@ impl RunningLoad {
 impl LoadState {
     fn client(&self) -> anyhow::Result<&Client> {
         self.clients
-            .get(rand::rng().random_range(0..self.clients.len().max(1)))
+            .get(random::rng().random_range(0..self.clients.len().max(1)))
             .context("the load has no nodes")
     }
 }
@@ -119,7 +120,7 @@ async fn write_until_stopped(shared: &LoadState) {
     let mut generator = RequestGenerator::new(shared.config.keys, shared.config.value_bytes_max);
     while !shared.stopped.load(Ordering::Relaxed) {
         if !shared.config.pause_max.is_zero() {
-            tokio::time::sleep(shared.config.pause_max.mul_f64(rand::random())).await;
+            tokio::time::sleep(shared.config.pause_max.mul_f64(random::rng().random())).await;
         }
         let Ok(client) = shared.client() else {
             return;

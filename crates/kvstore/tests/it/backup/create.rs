@@ -18,16 +18,16 @@ use kvstore_types::{Key, limits::BACKUPS_MAX};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::support::running::{
-    DEADLINE, ServerProcess, eventually, expect_exit, kvstore, run, text,
+use crate::support::{
+    noise::noise,
+    running::{DEADLINE, ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 /// Starts a server and fills it with 12 MiB of incompressible data.
 pub(crate) fn start_filled_server(data: &Path, arguments: &[&str]) -> ServerProcess {
     let server = ServerProcess::start(data, arguments);
     for number in 0..12_u8 {
-        let mut noise = vec![0; 1 << 20];
-        getrandom::fill(&mut noise).expect("random bytes");
+        let noise = noise(number.into(), 1 << 20);
         expect_exit(&server.client(&["put", &format!("noise/{number}"), "-"], &noise), 0);
     }
     server

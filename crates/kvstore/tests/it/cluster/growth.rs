@@ -16,6 +16,7 @@ use crate::{
     cluster::stalls::{log_mib, put},
     support::{
         cluster_nodes::ClusterLayout,
+        noise::noise,
         running::{ServerProcess, eventually, text},
     },
 };
@@ -80,10 +81,7 @@ fn forward(
 #[test]
 #[ignore = "it takes minutes"]
 fn single_node_with_2_gb_grows_to_three_under_write_load() {
-    let (nodes, mut noise) = (ClusterLayout::new(3), vec![0; 1_000_000]);
-    std::fs::File::open("/dev/urandom")
-        .and_then(|mut random| random.read_exact(&mut noise))
-        .expect("random bytes");
+    let (nodes, noise) = (ClusterLayout::new(3), noise(1, 1_000_000));
     let single = ServerProcess::start(&nodes.data(0), &[]);
     for number in 0..DATA_MB {
         eventually("a value is stored", || {

@@ -13,7 +13,10 @@ use rustix::process::Signal;
 use super::bucket::{
     BucketFixture, archive_health_field, expect_output, put, wait_for_problem, wait_until_archived,
 };
-use crate::support::running::{DEADLINE, ServerProcess, eventually, expect_exit};
+use crate::support::{
+    noise::noise,
+    running::{DEADLINE, ServerProcess, eventually, expect_exit},
+};
 
 /// The upload takes longer than the 30-second idle timeout, but must not time out while it makes
 /// progress.
@@ -22,8 +25,7 @@ fn large_write_is_uploaded_in_one_attempt_at_10_kb_per_second() {
     let bucket = BucketFixture::new();
     let server = bucket.serve("data");
     bucket.proxy.apply_to_all(ProxyAction::Slow(10_000));
-    let (value, started): (Vec<u8>, _) =
-        (std::iter::repeat_with(rand::random).take(320_000).collect(), Instant::now());
+    let (value, started) = (noise(1, 320_000), Instant::now());
     expect_exit(&server.client(&["put", "large", "-"], &value), 0);
     wait_until("the upload", 3 * DEADLINE, || {
         Ok(archive_health_field(&server, "behind_seconds") == 0)

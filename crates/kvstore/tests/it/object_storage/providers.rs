@@ -4,7 +4,10 @@
 use kvstore_testkit::{MockResponse, ProxyAction, StorageRequest};
 
 use super::bucket::{BucketFixture, expect_output, put, wait_until_archived};
-use crate::support::running::{ServerProcess, expect_exit, run};
+use crate::support::{
+    noise::noise,
+    running::{ServerProcess, expect_exit, run},
+};
 
 fn reject(status: u16, code: &str, message: &str) -> ProxyAction {
     ProxyAction::Respond(MockResponse::error(status, code, message))
@@ -14,13 +17,7 @@ fn reject(status: u16, code: &str, message: &str) -> ProxyAction {
 /// sent.
 fn archive_large_store(bucket: &BucketFixture) -> Vec<StorageRequest> {
     let server = ServerProcess::start(&bucket.path("data"), &[]);
-    expect_exit(
-        &server.client(
-            &["put", "large", "-"],
-            &std::iter::repeat_with(rand::random).take(9 << 20).collect::<Vec<u8>>(),
-        ),
-        0,
-    );
+    expect_exit(&server.client(&["put", "large", "-"], &noise(1, 9 << 20)), 0);
     server.stop();
     let server = bucket.serve("data");
     put(&server, "small");

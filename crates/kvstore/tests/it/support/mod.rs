@@ -3,5 +3,6 @@
 pub(crate) mod backend;
 pub(crate) mod chromium;
 pub(crate) mod cluster_nodes;
+pub(crate) mod noise;
 pub(crate) mod preload;
 pub(crate) mod running;

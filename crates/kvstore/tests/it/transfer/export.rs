@@ -6,7 +6,10 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::with_small_disk,
-    support::running::{ServerProcess, expect_exit, kvstore, run, text},
+    support::{
+        noise::noise,
+        running::{ServerProcess, expect_exit, kvstore, run, text},
+    },
 };
 
 /// Starts a server with the given number of entries, which contain both text and binary values.
@@ -194,11 +197,9 @@ fn large_values_are_exported_across_multiple_pages() {
 /// Starts a server whose entries do not fit on the small disk, even when they are compressed.
 fn large_server(dir: &TempDir) -> ServerProcess {
     let server = ServerProcess::start(&dir.path().join("data"), &[]);
-    let mut noise = vec![0; 600];
     let mut lines = String::new();
     for n in 0..12_000 {
-        getrandom::fill(&mut noise).expect("random bytes");
-        let value = base64::engine::general_purpose::STANDARD.encode(&noise);
+        let value = base64::engine::general_purpose::STANDARD.encode(noise(n, 600));
         lines.push_str(&format!("{{\"key\":\"k{n:05}\",\"value\":\"{value}\"}}\n"));
     }
     expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);

@@ -16,6 +16,7 @@ use crate::{
     cluster::{stalls::put, status::wait_until_healthy},
     support::{
         cluster_nodes::{ClusterLayout, wait_for_leader},
+        noise::noise,
         preload::compile_preload_library,
         running::{DEADLINE, ServerProcess, eventually, expect_exit, run, text},
     },
@@ -120,10 +121,7 @@ impl FaultHarness {
     /// Stores a large random value under `large`, corrupts it in one node's files, and restarts
     /// that node. Returns the value.
     pub(super) fn corrupt_large_value(&mut self, node: usize, arguments: &[&str]) -> Vec<u8> {
-        let mut noise = vec![0; 1 << 20];
-        fs::File::open("/dev/urandom")
-            .and_then(|mut random| random.read_exact(&mut noise))
-            .expect("random bytes");
+        let noise = noise(1, 1 << 20);
         eventually("a write", || put(&self.nodes.address(node), "large", &noise, DEADLINE));
         eventually("the node has the value", || {
             self.server(node).http_get("/kv-store/v1/kv/large/").starts_with("HTTP/1.1 200")
