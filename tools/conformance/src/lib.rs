@@ -1,9 +1,9 @@
 //! The conformance suite that every backend must pass. It consists of small named cases, each of
 //! which cites the clauses of the [`contract`](kvstore_storage::contract) that it verifies.
 //!
-//! A backend provides a [`Fixture`], and [`run_all`] creates a fresh fixture for each case. The
-//! suite treats a store as a black box. The clauses for storage engines are tested separately in
-//! [`engine`].
+//! A backend provides a [`Fixture`], and calls [`run_suite`] and [`run_large_cases`], which create
+//! a fresh fixture for each case. The suite treats a store as a black box. The clauses for storage
+//! engines are tested separately in [`engine`].
 
 #![expect(
     clippy::indexing_slicing,
@@ -43,11 +43,11 @@ pub use self::{
     assertions::CaseError,
     clauses::CLAUSES,
     harness::{
-        EAGER_RECLAIM_INTERVAL, PERSISTENCE_CLAUSES, START, assert_passed, run_suite,
-        unproven_store_clauses,
+        EAGER_RECLAIM_INTERVAL, PERSISTENCE_CLAUSES, START, assert_passed, run_large_cases,
+        run_suite, unproven_store_clauses,
     },
     report::{CaseResult, CaseVerdict, ConformanceReport},
-    runner::{run_all, run_named},
+    runner::run_named,
 };
 use kvstore_storage::{Checkpoint, ManualClock, Store};
 

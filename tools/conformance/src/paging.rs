@@ -160,13 +160,10 @@ async fn page_ends_at_its_scan_budget(harness: TestStore) -> Result<(), CaseErro
     // changes how they skip the expired entries.
     for (reverse, limit) in [(false, PAGE_ENTRIES_MAX), (true, 1_000)] {
         let pages = harness.pages(RangeQuery { limit, reverse, ..everything() }).await?;
-        for page in &pages {
-            ensure!(
-                !page.entries.is_empty() || page.next.is_some() || pages.len() > 1,
-                "a range with live keys must not be returned as a single empty page without a \
-                 cursor"
-            );
-        }
+        ensure!(
+            pages.len() > 1,
+            "one page must not skip all {expired} expired entries, reverse: {reverse}"
+        );
         let mut expected = vec!["a-first", "z-last"];
         if reverse {
             expected.reverse();

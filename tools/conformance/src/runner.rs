@@ -16,9 +16,14 @@ use super::{
 pub(super) const CASE_SECONDS_MAX: u64 = 120;
 const CONCURRENT_CASES: usize = 4;
 
-/// Runs every case.
-pub async fn run_all(factory: FixtureFactory<'_>) -> ConformanceReport {
-    run(factory, cases()).await
+/// These cases write 140,000 keys between them, which would starve any concurrent case.
+pub(super) const LARGE_CASES: [&str; 2] =
+    ["page_ends_at_its_scan_budget", "filtered_scan_advances_without_matches"];
+
+/// Runs every case except the large ones.
+pub(super) async fn run_regular(factory: FixtureFactory<'_>) -> ConformanceReport {
+    run(factory, cases().into_iter().filter(|case| !LARGE_CASES.contains(&case.name)).collect())
+        .await
 }
 
 /// Runs the cases with these names.

@@ -1,6 +1,6 @@
 //! Runs the conformance suite against a cluster.
 
-use kvstore_conformance::{run_suite, unproven_store_clauses};
+use kvstore_conformance::{run_large_cases, run_suite, unproven_store_clauses};
 
 use crate::cluster::ClusterFixture;
 
@@ -12,4 +12,9 @@ fn a_cluster_conforms_through_any_node() {
         Vec::<&str>::new(),
         "these contract clauses are not covered by any passing test case"
     );
+}
+
+#[test]
+fn a_cluster_conforms_at_the_scan_limits() {
+    run_large_cases(&|| ClusterFixture::fixture(None));
 }

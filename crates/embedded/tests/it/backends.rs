@@ -1,7 +1,7 @@
 //! Runs the conformance suite on every backend in this crate.
 
 use kvstore_conformance::{
-    EAGER_RECLAIM_INTERVAL, PERSISTENCE_CLAUSES, assert_passed, engine, run_suite,
+    EAGER_RECLAIM_INTERVAL, PERSISTENCE_CLAUSES, assert_passed, engine, run_large_cases, run_suite,
     unproven_store_clauses,
 };
 
@@ -56,4 +56,14 @@ fn the_memory_engine_conforms() {
 fn the_rocks_engine_conforms() {
     let report = assert_passed(engine::run_all(&|| TestEngineFixture::fixture(EngineKind::Rocks)));
     assert_eq!(report.counts().2, 0, "the RocksDB engine should skip no cases");
+}
+
+#[test]
+fn memory_conforms_at_the_scan_limits() {
+    run_large_cases(&|| MemoryFixture::fixture(None));
+}
+
+#[test]
+fn embedded_conforms_at_the_scan_limits() {
+    run_large_cases(&|| EmbeddedFixture::fixture(None));
 }

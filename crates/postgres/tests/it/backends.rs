@@ -1,6 +1,8 @@
 //! Runs the conformance suite against every backend of this crate.
 
-use kvstore_conformance::{PERSISTENCE_CLAUSES, run_suite, unproven_store_clauses};
+use kvstore_conformance::{
+    PERSISTENCE_CLAUSES, run_large_cases, run_suite, unproven_store_clauses,
+};
 
 use crate::{
     cache::conformance::CachedMemory,
@@ -85,4 +87,9 @@ fn distributed_postgres_conforms_with_eager_reclamation() {
         UNSUPPORTED_WHEN_DISTRIBUTED,
         "clauses that no passing case covers"
     );
+}
+
+#[test]
+fn postgres_conforms_at_the_scan_limits() {
+    run_large_cases(&PostgresFixture::fixture);
 }

@@ -67,6 +67,7 @@ const FAULTS: &[(StoreFault, &[&str])] = &[
     (StoreFault::EndsAfterOnePage, &["page_ends_at_its_entry_limit", "pages_add_up_to_the_range"]),
     (StoreFault::AlwaysReturnsACursor, &["full_page_has_a_cursor_only_if_more_entries_follow"]),
     (StoreFault::JoinsPages, &["page_ends_at_its_entry_limit", "page_ends_at_its_byte_limit"]),
+    (StoreFault::IgnoresTheScanLimit, &["page_ends_at_its_scan_budget"]),
     (StoreFault::OrdersByUtf16, &["keys_are_ordered_by_their_bytes"]),
     (
         StoreFault::ExcludesTheEnd,

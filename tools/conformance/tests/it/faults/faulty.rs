@@ -317,7 +317,9 @@ impl Store for StoreWithFault {
     ) -> Result<ReservedRead<Page>, StoreError> {
         let ReservedRead { value: mut page, reservation: inner_reservation } =
             self.inner.read_range(scan, consistency).await?;
-        if self.has(StoreFault::JoinsPages)
+        let mut joins = self.has(StoreFault::JoinsPages);
+        while (std::mem::take(&mut joins)
+            || (self.has(StoreFault::IgnoresTheScanLimit) && page.entries.len() < scan.limit))
             && let Some(next) = page.next.take()
         {
             let more = self

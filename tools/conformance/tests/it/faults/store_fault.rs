@@ -23,6 +23,7 @@ pub(super) enum StoreFault {
     EndsAfterOnePage,
     AlwaysReturnsACursor,
     JoinsPages,
+    IgnoresTheScanLimit,
     OrdersByUtf16,
     ExcludesTheEnd,
     ScansKeyByKey,
