@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{
     command::{CommandCall, KeyPositions},
-    commands::{StreamRead, parse_timeout},
+    commands::{parse_timeout, streams::StreamRead},
     connection::{RespConnection, RespRequest},
     error::{CommandError, NO_AUTH},
     limits::BLOCKED_RETRY_INTERVAL,

@@ -24,7 +24,7 @@ use crate::{
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     load::NodeLoad,
     rejections,
-    transact::TransactionState,
+    transact::state::TransactionState,
     uploads::Uploads,
 };
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::feed::Transcript;
+use crate::feed::transcript::Transcript;
 use crate::value;
 use crate::verify::{ReadEntry, StoreContents};
 use crate::workload::PREFIX;

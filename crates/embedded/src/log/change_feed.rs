@@ -38,9 +38,9 @@ use super::{
     wal::{LogOffset, RecordId, WriteAheadLog},
 };
 use crate::{
-    engine::ReadTier,
     limits::{CHANGES_SLICE_MS_MAX, CHANGES_SLICE_RECORDS_MIN},
     mutant,
+    read_tier::ReadTier,
 };
 
 /// The change feed of one log.

@@ -17,9 +17,9 @@ mod server;
 mod sets;
 mod sorted_ranges;
 mod sorted_sets;
-mod streams;
+pub(crate) mod streams;
 mod strings;
-mod subcommands;
+pub(crate) mod subcommands;
 mod values;
 
 use std::sync::LazyLock;
@@ -29,14 +29,8 @@ use kvstore_service::ReadRequirement;
 use kvstore_types::CollectionKind::{List, Set, SortedSet, Stream};
 
 pub(crate) use self::{
-    collections::parse_timeout,
-    counters::increment_of,
-    expiry::plain_ttl,
-    info::KeyCounts,
-    scan::flushed_databases,
-    streams::StreamRead,
-    strings::plain_puts,
-    subcommands::{check_subcommand, has_wrong_arity},
+    collections::parse_timeout, counters::increment_of, expiry::plain_ttl, info::KeyCounts,
+    scan::flushed_databases, strings::plain_puts, subcommands::check_subcommand,
 };
 use self::{
     lists::ListEnd::{Left, Right},

@@ -23,7 +23,7 @@ use self::{
 };
 use crate::{
     command::{CommandContext, CommandKind, CommandResult},
-    commands::{StreamRead, has_wrong_arity},
+    commands::{streams::StreamRead, subcommands::has_wrong_arity},
     error::{CommandError, display_bytes},
     limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
     node::CompiledScript,

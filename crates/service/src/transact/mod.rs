@@ -10,7 +10,7 @@ mod job;
 mod key_locks;
 mod manager;
 mod slot;
-mod state;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -32,7 +32,6 @@ use tokio::{
 };
 
 use self::job::{TransactionJob, TransactionWork};
-pub(crate) use self::state::TransactionState;
 pub use self::{
     job::{ReadRequirement, TransactionSpec},
     manager::TransactionManager,

@@ -46,8 +46,8 @@ pub struct EngineCase {
 /// Defines a module's list of cases.
 macro_rules! engine_cases {
     ($($name:ident: [$($clause:literal),+]),+ $(,)?) => {
-        pub(super) const CASES: &[$crate::engine::EngineCase] = &[
-            $($crate::engine::EngineCase { name: stringify!($name), clauses: &[$($clause),+], run: $name }),+
+        pub(super) const CASES: &[$crate::engine::harness::EngineCase] = &[
+            $($crate::engine::harness::EngineCase { name: stringify!($name), clauses: &[$($clause),+], run: $name }),+
         ];
     };
 }

@@ -12,7 +12,7 @@ mod expected;
 mod findings;
 #[cfg(test)]
 mod tests;
-mod transcript;
+pub(crate) mod transcript;
 
 use std::time::Duration;
 
@@ -29,7 +29,6 @@ use crate::workload::{PREFIX, SHORT_TTL, request};
 use check::{check_transcript, first_difference};
 use findings::Findings;
 use transcript::ChangeKind;
-pub(crate) use transcript::Transcript;
 
 /// One watcher for each node, and the requests that they are checked against.
 pub(crate) struct NodeWatchers {

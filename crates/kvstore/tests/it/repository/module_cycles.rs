@@ -1,8 +1,9 @@
 //! Checks that the files of each crate have no dependency cycles, so that they can be read one at a
 //! time from the bottom up.
 //!
-//! A file depends on every file that defines an item that it uses. Re-exports are resolved to their
-//! definitions, and test code is ignored.
+//! A file depends on every file that defines an item that it uses, and on every file whose
+//! re-export it imports the item through. Re-exporting an item is not a use of it, so a file that
+//! only re-exports is never part of a cycle. The crate root and test code are ignored.
 
 #![expect(
     clippy::indexing_slicing,
@@ -96,6 +97,16 @@ impl<'ast> Visit<'ast> for FileReferences {
         self.flatten(&item.tree, &[], !matches!(item.vis, Visibility::Inherited));
     }
 
+    /// The arguments of a macro are not parsed, so search their text for paths.
+    fn visit_macro(&mut self, call: &'ast syn::Macro) {
+        let text = call.tokens.to_string().replace(" :: ", "::");
+        let words = text.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
+        for path in words.filter(|word| word.contains("::")) {
+            self.paths.extend(self.resolve(&Vec::from_iter(path.split("::").map(str::to_owned))));
+        }
+        visit::visit_macro(self, call);
+    }
+
     fn visit_path(&mut self, path: &'ast syn::Path) {
         let names: ModulePath =
             path.segments.iter().map(|segment| segment.ident.to_string()).collect();
@@ -133,17 +144,19 @@ impl CrateFiles {
         Self(files)
     }
 
-    /// Returns the module that defines the item at `path`, following at most `max_reexports`
-    /// re-exports.
-    fn defining_module(&self, path: &[String], max_reexports: usize) -> Option<&ModulePath> {
-        let depth = (0..=path.len()).rev().find(|depth| self.0.contains_key(&path[..*depth]))?;
-        let (module, references) = self.0.get_key_value(&path[..depth])?;
-        match path.get(depth).and_then(|name| references.reexports.get(name)) {
-            Some(target) if max_reexports > 0 => {
-                self.defining_module(&[target, &path[depth + 1..]].concat(), max_reexports - 1)
-            }
-            _ => Some(module),
+    /// Returns the module that defines the item at `path` and the modules that re-export it on the
+    /// way, following at most `max_reexports` re-exports.
+    fn providers(&self, path: &[String], max_reexports: usize) -> Vec<&ModulePath> {
+        let deepest = (0..=path.len()).rev().find_map(|depth| self.0.get_key_value(&path[..depth]));
+        let Some((module, references)) = deepest else { return Vec::new() };
+        let mut providers = vec![module];
+        if let Some((name, rest)) = path[module.len()..].split_first()
+            && let Some(target) = references.reexports.get(name)
+            && max_reexports > 0
+        {
+            providers.extend(self.providers(&[target, rest].concat(), max_reexports - 1));
         }
+        providers
     }
 
     fn dependencies(&self) -> BTreeMap<&ModulePath, BTreeSet<&ModulePath>> {
@@ -153,7 +166,7 @@ impl CrateFiles {
             let to = references
                 .paths
                 .iter()
-                .filter_map(|path| self.defining_module(path, 5))
+                .flat_map(|path| self.providers(path, 5))
                 .filter(|to| *to != module && !to.is_empty());
             (module, to.collect())
         };
@@ -173,6 +186,32 @@ fn reachable<'a>(
     reachable
 }
 
+/// Lists the files of each cycle.
+fn find_cycles(dependencies: &BTreeMap<&ModulePath, BTreeSet<&ModulePath>>) -> BTreeSet<String> {
+    let reach: BTreeMap<_, _> =
+        dependencies.keys().map(|module| (*module, reachable(dependencies, module))).collect();
+    let cyclic = reach.iter().filter(|(module, reached)| reached.contains(*module));
+    cyclic
+        .map(|(module, reached)| {
+            let members = reached.iter().filter(|other| reach[*other].contains(module));
+            Vec::from_iter(members.map(|other| other.join("/"))).join(", ")
+        })
+        .collect()
+}
+
+#[test]
+fn cycle_through_a_reexport_and_a_macro_is_found() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let write = |name, source| std::fs::write(dir.path().join(name), source).expect("a file");
+    let cycles = || Vec::from_iter(find_cycles(&CrateFiles::read(dir.path()).dependencies()));
+    write("tier.rs", "pub struct Tier;");
+    write("engine.rs", "table! { crate::feed::Feed } pub use crate::tier::Tier;");
+    write("feed.rs", "use crate::engine::Tier; pub struct Feed;");
+    assert_eq!(cycles(), ["engine, feed"]);
+    write("feed.rs", "use crate::tier::Tier; pub struct Feed;");
+    assert_eq!(cycles(), [""; 0]);
+}
+
 #[test]
 fn files_have_no_dependency_cycles() {
     let (mut cycles, mut count) = (BTreeSet::new(), 0);
@@ -181,17 +220,7 @@ fn files_have_no_dependency_cycles() {
         let files = CrateFiles::read(&dir.join("src"));
         let dependencies = files.dependencies();
         count += dependencies.values().map(BTreeSet::len).sum::<usize>();
-        let reach: BTreeMap<_, _> =
-            dependencies.keys().map(|module| (*module, reachable(&dependencies, module))).collect();
-        for (module, reached) in reach.iter().filter(|(module, reached)| reached.contains(*module))
-        {
-            let cycle: Vec<_> = reached
-                .iter()
-                .filter(|other| reach[*other].contains(module))
-                .map(|other| other.join("/"))
-                .collect();
-            cycles.insert(format!("{name}: {}", cycle.join(", ")));
-        }
+        cycles.extend(find_cycles(&dependencies).iter().map(|cycle| format!("{name}: {cycle}")));
     }
     assert!(count > 800, "the analysis is broken, because it found only {count} dependencies");
     assert!(

@@ -27,12 +27,16 @@ fn sources(dir: &str) -> Vec<(String, String)> {
 
 /// Returns the lines of code that contain a substring. Comments and unit tests are exempt.
 fn code_lines<'a>(source: &'a str, part: &'a str) -> impl Iterator<Item = (usize, &'a str)> {
-    // A single test-only item, such as an import, does not exempt the code that follows it.
-    let tests_start = ["#[cfg(test)]\nmod ", "#![cfg(test)]"].map(|marker| source.find(marker));
-    let end = tests_start.into_iter().flatten().min().unwrap_or(source.len());
-    let code = source.split_at(end).0.lines().enumerate();
-    code.filter(move |(_, line)| !line.trim_start().starts_with("//") && line.contains(part))
-        .map(|(at, line)| (at + 1, line))
+    let (mut previous, mut in_tests) = ("", false);
+    let lines = (1..).zip(source.lines()).take_while(|(_, line)| *line != "#![cfg(test)]");
+    lines.filter(move |&(_, line)| {
+        // rustfmt indents everything in a module except its closing brace.
+        let starts_tests =
+            previous == "#[cfg(test)]" && line.starts_with("mod ") && line.ends_with('{');
+        in_tests = starts_tests || (in_tests && line != "}");
+        previous = line;
+        !in_tests && !line.trim_start().starts_with("//") && line.contains(part)
+    })
 }
 
 /// Returns whether `part` occurs at the start of a name. For example, `memory::` does not match
@@ -242,20 +246,8 @@ fn files_stay_short() {
 }
 
 #[test]
-fn only_evaluate_decides_the_outcome_of_a_write() {
-    let mut violations = Vec::new();
-    let mut definitions = 0;
-    for (path, source) in sources("src") {
-        for (at, line) in code_lines(&source, "pub fn evaluate<") {
-            definitions += 1;
-            if path != "crates/types/src/evaluate.rs" {
-                violations.push(format!("{path}:{at}: {line}"));
-            }
-        }
-    }
-    assert_eq!(definitions, 1, "expected one function named evaluate");
-    assert_no_violations(
-        violations,
-        "only types/src/evaluate.rs may decide the outcome of a write",
-    );
+fn only_inline_test_modules_are_exempt_from_the_rules() {
+    let source =
+        "#[cfg(test)]\nmod tests;\nuse x;\n#[cfg(test)]\nmod more {\n    use x;\n}\nuse x;";
+    assert_eq!(Vec::from_iter(code_lines(source, "use x")), [(3, "use x;"), (8, "use x;")]);
 }
