@@ -32,7 +32,7 @@ class Comparison:
     servers: list[Server]
     keys: int
     rounds: int
-    seconds: int
+    seconds: float
     rates: report.Rates
 
     def measure(self, workload: Workload, requests: int | None = None) -> None:
@@ -124,7 +124,7 @@ def main() -> None:
     parser.add_argument("--earlier", type=Path, help="another kvstore binary to compare with")
     parser.add_argument("--keys", type=int, help="use this many keys instead of the default")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=int, default=2, help="the length of a round")
+    parser.add_argument("--seconds", type=float, default=2, help="the length of a round")
     parser.add_argument("--output", type=Path, help="a directory for peers.json and peers.svg")
     arguments = parser.parse_args()
     is_large = arguments.data_set == "large"

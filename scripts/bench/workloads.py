@@ -7,6 +7,7 @@ import re
 import subprocess
 from dataclasses import dataclass
 from hashlib import sha1
+from math import ceil
 from pathlib import Path
 
 from servers import HOST, Server
@@ -89,10 +90,10 @@ def send_commands(server: Server, workload: Workload, keys: int, requests: int) 
     return float(next(csv.DictReader(result.stdout.splitlines()))["rps"])
 
 
-def send_http(server: Server, workload: Workload, keys: int, seconds: int) -> tuple[float, int]:
+def send_http(server: Server, workload: Workload, keys: int, seconds: float) -> tuple[float, int]:
     """Returns the requests per second and the number of requests."""
     script = str(Path(__file__).with_name("requests.lua"))
-    command = ["wrk", "-t1", f"-c{workload.connections}", f"-d{seconds}", "-s", script]
+    command = ["wrk", "-t1", f"-c{workload.connections}", f"-d{ceil(seconds)}", "-s", script]
     command += [f"http://{HOST}:{server.http_port}", "--", str(workload.http), str(keys)]
     output = subprocess.check_output(command, text=True)
     result = re.search(r"(\d+) requests in.*Requests/sec: *([\d.]+)", output, re.DOTALL)
