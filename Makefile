@@ -4,9 +4,14 @@ SHELL := /bin/bash
 export PATH := $(HOME)/.cargo/bin:$(PATH)
 RELEASE := cargo build --release --locked
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
+# Runs the tests that scripts/tests/tiers.toml assigns to the current target. The runner needs
+# Python 3.11, so Debian's interpreter is preferred to any other on the PATH.
+RUN_TESTS = $(firstword $(wildcard /usr/bin/python3) python3) -Bu scripts/tests/run.py $@
+# The seed of test-random and fuzz-api. Set it on the command line to repeat a run.
+SEED := $(shell echo $$RANDOM$$RANDOM)
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test build tools package run test lint fmt docs reference bench bench-redis bench-large bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test deps-system build tools package run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -15,14 +20,17 @@ deps: ## Install missing build dependencies (Debian) and compile RocksDB once
 	@scripts/install-deps.sh build
 	@scripts/build-rocksdb.sh
 
-deps-test: ## Install the dependencies of the tests, benchmarks and fault tests
+deps-test: deps ## Install PostgreSQL, Redis and the other dependencies of make test
 	@scripts/install-deps.sh test
-	@scripts/build-rocksdb.sh
+
+deps-system: deps ## Install the dependencies of the other tests and the benchmarks
+	@scripts/install-deps.sh system
+	@scripts/install-packages.sh system
 
 build: deps ## Build the server in release mode
 	$(RELEASE) -p kvstore
 
-tools: deps-test
+tools: deps-system
 	$(RELEASE) -p kvstore -p kvstore-bench -p kvstore-torture
 
 package: ## Build a Debian package, a Linux tarball (glibc 2.28 or newer) and the clients in target/package
@@ -33,8 +41,14 @@ package: ## Build a Debian package, a Linux tarball (glibc 2.28 or newer) and th
 run: build ## Serve on http://127.0.0.1:8000 with the data in ./kvstore-data
 	exec $(BIN)/kvstore serve
 
-test: deps-test ## Run the format check, lints, documentation build, tests and short fault tests
-	@scripts/test.sh
+test: deps-test ## Run the unit tests, and the quick tests of all three deployments
+	@$(RUN_TESTS)
+
+test-system: deps-system ## Run the linters, slow tests, browser tests, client libraries and short tortures
+	@$(RUN_TESTS)
+
+test-release: deps-system ## Run the long and random tests, which take hours
+	@$(RUN_TESTS)
 
 lint: deps ## Run Clippy with warnings as errors
 	cargo clippy --locked --workspace --all-targets -- -D warnings
@@ -52,16 +66,16 @@ bench: tools ## Measure the server against its peers on this machine
 	$(BIN)/kvstore-bench --svg $(BIN)/rates.svg
 
 # Valkey (valkey-server) and Kvrocks (kvrocks) are measured if they are on the PATH.
-bench-redis: build deps-test ## Compare twelve Redis workloads with Redis, Valkey and Kvrocks
+bench-redis: build deps-system ## Compare twelve Redis workloads with Redis, Valkey and Kvrocks
 	python3 -B scripts/bench/compare.py small $(BIN)/kvstore --output $(BIN)
 
-bench-large: build deps-test ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP
+bench-large: build deps-system ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP
 	python3 -B scripts/bench/compare.py large $(BIN)/kvstore --output $(BIN)
 
-bench-postgres: build deps-test ## Measure the change feed, expiry and large batches on PostgreSQL
+bench-postgres: build deps-system ## Measure the change feed, expiry and large batches on PostgreSQL
 	python3 -B scripts/bench/postgres_feed.py $(BIN)/kvstore
 
-bench-queues: build deps-test ## Compare job queues with Redis, and large collections with small ones
+bench-queues: build deps-system ## Compare job queues with Redis, and large collections with small ones
 	python3 -B scripts/bench/queues.py $(BIN)/kvstore
 
 bench-capped: tools ## Measure 16 million entries under a memory cap of 1 GiB
@@ -92,26 +106,36 @@ FROM ?= 3701b02
 test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes from an earlier commit under write load
 	rm -rf $(BIN)/../earlier/tree && mkdir -p $(BIN)/../earlier/tree && git archive $(FROM) | tar -x -C $(BIN)/../earlier/tree
 	cd $(BIN)/../earlier/tree && CARGO_TARGET_DIR=../target $(MAKE) build
-	KVSTORE_TEST_EARLIER_BINARY=$(abspath $(BIN)/../earlier/target/release/kvstore) cargo test --locked -p kvstore --test it -- cluster::upgrade postgres::upgrade --ignored --nocapture --test-threads 1
+	KVSTORE_TEST_EARLIER_BINARY=$(abspath $(BIN)/../earlier/target/release/kvstore) $(RUN_TESTS) --nocapture --test-threads 1
 
 test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of the change feed
 	$(BIN)/kvstore-torture ha --failovers 10
 
-test-queues: deps-test ## Run every job queue library on a single node, a cluster and PostgreSQL
+test-queues: deps-system ## Run the job queue libraries and deployments that make test-system leaves out
 	scripts/install-deps.sh queues
-	cargo test --locked -p kvstore --test it -- job_queues:: --include-ignored --test-threads 2
+	scripts/install-packages.sh queues
+	$(RUN_TESTS) --test-threads 2
 
 test-redis: deps-test ## Compare 500,000 random commands with the redis-server on the PATH, and run the other long Redis tests
-	cargo test --locked -p kvstore --test it -- --ignored redis_protocol:: --test-threads 2
+	$(RUN_TESTS) --test-threads 2
 
-test-spreadsheet: deps ## Regenerate the CSV fixtures by opening and saving exports in LibreOffice
+test-spreadsheet: deps-test ## Regenerate the CSV fixtures by opening and saving exports in LibreOffice
 	scripts/install-deps.sh spreadsheet
-	cargo test --locked -p kvstore --test it transfer::spreadsheet:: -- --ignored
-	cargo test --locked -p kvstore --test it transfer::spreadsheet::
+	$(RUN_TESTS)
+	cargo test --locked --workspace --test it transfer::spreadsheet::
 
-models: deps ## Run the protocol model checks with larger bounds than make test uses
-	cargo test --locked -p kvstore-models -- --ignored --nocapture --test-threads 1
+test-cluster: deps-test ## Test a cluster with a slow network, slow disks and 2 GB of data, and print the figures
+	$(RUN_TESTS) --nocapture --test-threads 1
 
-fuzz-api: deps-test ## Fuzz the API against its OpenAPI document for longer than make test does
-	cargo build --locked -p kvstore
-	@scripts/schemathesis.sh 3000
+test-random: deps-system ## Run the Rust tests of the first two tiers, with a new seed for the property tests
+	PROPTEST_RNG_SEED=$(SEED) EXTREMES_SEED=$(SEED) $(RUN_TESTS)
+
+fixtures: deps-test ## Generate the missing compatibility fixtures for the current storage formats
+	$(RUN_TESTS)
+
+models: deps-test ## Run the protocol model checks with larger bounds than make test-system uses
+	$(RUN_TESTS) --nocapture --test-threads 1
+
+fuzz-api: deps-system ## Fuzz the API against its OpenAPI document for longer than make test-system does
+	cargo build --locked --workspace --all-targets
+	scripts/schemathesis.sh 3000 $(SEED)

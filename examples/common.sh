@@ -25,7 +25,7 @@ fi
 pg_bin() {
     local newest
     newest=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1)
-    [ -x "$newest/postgres" ] || die "PostgreSQL is missing: scripts/install-deps.sh test installs what the examples need"
+    [ -x "$newest/postgres" ] || die "PostgreSQL is missing: scripts/install-deps.sh system installs what the examples need"
     printf '%s\n' "$newest"
 }
 

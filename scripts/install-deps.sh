@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs what building, testing and measuring need from Debian's archive, and only what is missing.
-# Usage: scripts/install-deps.sh [build|package|test|queues|spreadsheet]
+# Usage: scripts/install-deps.sh [build|package|test|system|queues|spreadsheet]
 #   build   compilers and libclang: enough for `make run`
 #   package the same, and what makes a Debian package
-#   test    all of these, and what the tests, the benchmark and the torture run use
+#   test    the build packages and the servers that `make test` starts
+#   system  all of these, and what the other tests and the benchmarks use
 #   queues  Laravel's queue, for `make test-queues`
 #   spreadsheet  LibreOffice, for `make test-spreadsheet`
 set -euo pipefail
@@ -11,12 +12,15 @@ set -euo pipefail
 what=${1:-build}
 
 packages=(clang libclang-dev libzstd-dev pkg-config g++ make curl ca-certificates)
-if [ "$what" != build ]; then
+if [ "$what" = test ] || [ "$what" = system ]; then
+    packages+=(postgresql pgbouncer redis-server redis-tools openssl python3 util-linux)
+fi
+if [ "$what" = package ] || [ "$what" = system ]; then
     packages+=(debhelper dpkg-dev nodejs python3 python3-venv)
 fi
-if [ "$what" = test ]; then
-    packages+=(postgresql pgbouncer patroni python3-etcd haproxy nginx redis-server redis-tools etcd-server etcd-client strace e2fsprogs util-linux procps
-        apt jq wrk prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container debootstrap)
+if [ "$what" = system ]; then
+    packages+=(patroni python3-etcd haproxy nginx etcd-server etcd-client strace e2fsprogs procps
+        apt jq wrk prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container mmdebstrap)
     packages+=(php-cli php-redis php-predis php-symfony-cache php-illuminate-cache php-illuminate-redis ruby ruby-redis ruby-activesupport ruby-sidekiq)
 fi
 
@@ -27,7 +31,7 @@ if [ "$what" = spreadsheet ]; then
     packages=(libreoffice-calc-nogui)
 fi
 # Some packages of Node.js bring their own npm, and conflict with Debian's.
-if [ "$what" = test ] && ! command -v npm >/dev/null; then
+if [ "$what" = system ] && ! command -v npm >/dev/null; then
     packages+=(npm)
 fi
 
@@ -38,11 +42,6 @@ if ! command -v apt-get >/dev/null; then
     command -v clang >/dev/null && command -v c++ >/dev/null && command -v curl >/dev/null
 else
     as_root=()
-    if [ "$(id -u)" != 0 ]; then
-        command -v sudo >/dev/null || { say "installing needs root or sudo"; exit 1; }
-        as_root=(sudo)
-    fi
-
     missing=()
     for package in "${packages[@]}"; do
         # ${db:Status-Status} is dpkg's own field, not a variable of this shell.
@@ -54,7 +53,11 @@ else
     # The example reads the package lists; without them apt-cache prints nothing.
     lists_are_empty() { [ -z "$(apt-cache dumpavail 2>/dev/null | head -c 1)" ]; }
 
-    if [ ${#missing[@]} -gt 0 ] || { [ "$what" = test ] && lists_are_empty; }; then
+    if [ ${#missing[@]} -gt 0 ] || { [ "$what" = system ] && lists_are_empty; }; then
+        if [ "$(id -u)" != 0 ]; then
+            command -v sudo >/dev/null || { say "installing needs root or sudo: ${missing[*]}"; exit 1; }
+            as_root=(sudo)
+        fi
         say "apt-get update"
         "${as_root[@]}" apt-get update -qq
     fi

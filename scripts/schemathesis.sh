@@ -1,26 +1,17 @@
 #!/usr/bin/env bash
 # Holds a live server to its OpenAPI document: schemathesis makes requests from the document, well-formed and not, and fails on every
 # answer that the document does not describe and on every 5xx that is not a refusal (503, 504, 507).
-# Usage: scripts/schemathesis.sh [EXAMPLES]
+# Usage: scripts/schemathesis.sh [EXAMPLES [SEED]]
 #   EXAMPLES  cases of the fuzzing phase for each operation; the coverage phase adds its own
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-version=4.32.5
 examples=${1:-150}
+seed=${2:-20261124}
 target=${CARGO_TARGET_DIR:-target}
-venv=$target/schemathesis-$version
+venv=target/packages/schemathesis
 
 say() { printf '== %s\n' "$*" >&2; }
-
-if [ ! -e "$venv/installed" ]; then
-    say "installing schemathesis $version into $venv"
-    rm -rf "$venv"
-    # Debian's own, which install-deps.sh installs with its venv: another one on the PATH may be slower, or too new.
-    /usr/bin/python3 -m venv "$venv"
-    "$venv/bin/pip" install --quiet --disable-pip-version-check "schemathesis==$version"
-    touch "$venv/installed"
-fi
 
 work=$(mktemp -d)
 server=
@@ -79,7 +70,7 @@ schemathesis=$(realpath "$venv")/bin/schemathesis
 # in two threads at once now and then ends with a SystemError in Python 3.11.
 (cd "$work" && SCHEMATHESIS_HOOKS=$scripts/schemathesis_checks.py "$schemathesis" --config-file "$scripts/schemathesis.toml" \
     run "$work/schema.json" --url "$url" --header "Authorization: Bearer $KVSTORE_TOKEN" --phases examples,coverage,fuzzing \
-    --max-examples "$examples" --seed 20261124 --generation-database none --workers 1 --continue-on-failure --no-color) || status=$?
+    --max-examples "$examples" --seed "$seed" --generation-database none --workers 1 --continue-on-failure --no-color) || status=$?
 
 if ! kill -0 "$server" 2>/dev/null; then
     say "the server exited unexpectedly: $(tail -n 20 "$work/server.log")"

@@ -12,7 +12,7 @@ debian=$target/debian-bookworm
 if [ ! -e "$debian" ]; then
     printf '== creating a Debian root file system in %s\n' "$debian" >&2
     "${as_root[@]}" rm -rf "$debian.part"
-    "${as_root[@]}" debootstrap --variant=minbase --include=systemd-sysv,dbus bookworm "$debian.part" >"$target/debootstrap.log" 2>&1 ||
+    "${as_root[@]}" mmdebstrap --variant=minbase --include=systemd-sysv,dbus bookworm "$debian.part" >"$target/debootstrap.log" 2>&1 ||
         { tail "$target/debootstrap.log" >&2; exit 1; }
     "${as_root[@]}" mv "$debian.part" "$debian"
 fi

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import fcntl
-import os
 import random
-import shutil
 import subprocess
 import tempfile
 import time
@@ -23,7 +20,7 @@ from servers import HOST, Server, free_port, started
 from workloads import RANDOM, SMALL_VALUE
 
 HERE = Path(__file__).resolve().parent
-PINNED_PACKAGES = HERE.parents[1] / "crates/kvstore/tests/job_queues"
+BULLMQ_PACKAGES = HERE.parents[1] / "target/packages/queues-node"
 CONNECTIONS = 50
 PROGRESS_SECONDS_MAX = 60
 JOB_SCRIPT = (HERE / "queue_job.lua").read_text()
@@ -56,7 +53,7 @@ class Measurement:
     client_cpu: float
 
 
-def measure(nodes: list[Server], load: Load, seconds: float, bullmq: Path) -> Measurement:
+def measure(nodes: list[Server], load: Load, seconds: float) -> Measurement:
     """Divides the connections among the nodes, warms up for half of `seconds`, and measures."""
     with ExitStack() as stack:
         logs = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvstore-bench-")))
@@ -68,7 +65,7 @@ def measure(nodes: list[Server], load: Load, seconds: float, bullmq: Path) -> Me
         for number, node in enumerate(nodes):
             connections = len(range(number, load.connections, len(nodes)))
             log = logs / f"{node.name}.log"
-            command = generator_command(node, load, connections, bullmq)
+            command = generator_command(node, load, connections)
             generators[log] = replace(node, process=stack.enter_context(background(command, log)))
 
         def sample(above: int) -> tuple[int, float, float]:
@@ -93,10 +90,10 @@ def measure(nodes: list[Server], load: Load, seconds: float, bullmq: Path) -> Me
     return Measurement((after - before) / (end - start), (cpu_after - cpu_before) / (end - start))
 
 
-def generator_command(node: Server, load: Load, connections: int, bullmq: Path) -> list[str | Path]:
+def generator_command(node: Server, load: Load, connections: int) -> list[str | Path]:
     if load.command is None:
         arguments = f"{HOST} {node.port} {connections}".split()
-        return ["env", "--chdir", bullmq, "node", HERE / "bullmq_load.mjs", *arguments]
+        return ["env", "--chdir", BULLMQ_PACKAGES, "node", HERE / "bullmq_load.mjs", *arguments]
     options = f"-h {HOST} -p {node.port} --csv -n {COUNT_MAX} -r {COUNT_MAX} -c {connections}"
     return [*f"redis-benchmark {options} {load.command}".split()]
 
@@ -106,23 +103,6 @@ def fill_scores(node: Server, members: int) -> None:
     pairs = enumerate(sorted(random.Random(1).sample(range(COUNT_MAX), members)))
     with connected(node) as client:
         client.pipeline(("ZADD", "scores", score, f"{member:025}") for member, score in pairs)
-
-
-def install_bullmq() -> Path:
-    """Installs the BullMQ version that the tests use, unless they have already installed it."""
-    target = Path(os.environ.get("CARGO_TARGET_DIR", HERE.parents[1] / "target")).resolve()
-    directory = target / "tmp/job-queues-node-basic"
-    versions, installed = PINNED_PACKAGES / "package-lock.json", directory / "installed"
-    directory.mkdir(parents=True, exist_ok=True)
-    with (directory / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not installed.exists() or installed.read_bytes() != versions.read_bytes():
-            shutil.copy(versions, directory)
-            shutil.copy(PINNED_PACKAGES / "package.json", directory)
-            command = "npm ci --omit=dev --silent --ignore-scripts --no-audit --no-fund"
-            subprocess.run(command.split(), cwd=directory, check=True)
-            shutil.copy(versions, installed)
-    return directory
 
 
 @contextmanager

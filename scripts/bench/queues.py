@@ -95,7 +95,6 @@ class Benchmark:
         if not program:
             raise SystemExit("These rows need Redis; run `make deps-test`")
         redis = partial(queue_rates.started_alone, "Redis", program)
-        bullmq = queue_rates.install_bullmq() if RATE_ROWS["bullmq"] in rows else Path()
         notes = []
         print_header("Per second", "kvstore", "Redis", "Ratio", "Ratio in each round")
         for row in rows:
@@ -104,7 +103,7 @@ class Benchmark:
                 results: list[list[Measurement]] = [[], []]
                 for number in range(self.rounds):
                     for side in queue_sizes.alternating(number):
-                        results[side].append(self.measure(sides[side], row.load, bullmq))
+                        results[side].append(self.measure(sides[side], row.load))
             ours, theirs = (median(result.rate for result in side) for side in results)
             ratios = ", ".join(f"{a.rate / b.rate:.2f}" for a, b in zip(*results, strict=True))
             rates = f"{ours:,.0f}", f"{theirs:,.0f}"
@@ -121,11 +120,11 @@ class Benchmark:
             return partial(started_nodes, stack.enter_context(started_postgres()), self.binary, 1)
         return partial(queue_rates.started_alone, "kvstore", str(self.binary))
 
-    def measure(self, deployment: Deployment, load: Load, bullmq: Path) -> Measurement:
+    def measure(self, deployment: Deployment, load: Load) -> Measurement:
         with deployment() as nodes:
             if load == ZADD:
                 queue_rates.fill_scores(nodes[0], self.members)
-            return queue_rates.measure(nodes, load, self.seconds, bullmq)
+            return queue_rates.measure(nodes, load, self.seconds)
 
 
 def node_note(server: str, results: list[Measurement]) -> str:

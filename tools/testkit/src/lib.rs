@@ -5,14 +5,14 @@
 //!
 //! A server stops when the value that started it is dropped. The Debian servers also stop if the
 //! test process is killed. No process or directory is left behind, except for a PostgreSQL cluster
-//! template and the moto installation in the user's cache directory. The crate uses kvstore only
-//! through its command line.
+//! template in the user's cache directory. The crate uses kvstore only through its command line.
 
 mod cache;
 mod certificates;
 mod launch;
 mod nginx;
 mod object_storage;
+mod packages;
 mod pgbouncer;
 mod ports;
 mod postgres;
@@ -27,6 +27,7 @@ pub use certificates::{ServerCertificate, TestCa};
 pub use launch::{LaunchConfig, start_server};
 pub use nginx::Nginx;
 pub use object_storage::{MockResponse, Moto, ProxyAction, StorageProxy, StorageRequest};
+pub use packages::installed_packages;
 pub use pgbouncer::{PgBouncer, PoolMode};
 pub use ports::{free_port, free_ports};
 pub use postgres::{PostgresOptions, PostgresServer, SyncMode};

@@ -49,7 +49,7 @@ impl Nginx {
             .into_iter()
             .find(|path| path.exists());
         let Some(program) = program else {
-            bail!("nginx is not installed; run scripts/install-deps.sh test")
+            bail!("nginx is not installed; run scripts/install-deps.sh system")
         };
         let arguments = [&program, &PathBuf::from("-p"), &dir, &PathBuf::from("-c"), &file];
         let command: Vec<_> =

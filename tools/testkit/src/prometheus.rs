@@ -30,7 +30,7 @@ impl Prometheus {
     /// Returns an error if Prometheus is not installed or rejects the configuration.
     pub fn start(configuration: &str, rules: &Path) -> Result<Self> {
         if !Path::new(PROGRAM).exists() {
-            bail!("Prometheus is not installed; run scripts/install-deps.sh test");
+            bail!("Prometheus is not installed; run scripts/install-deps.sh system");
         }
         let dir = tempfile::Builder::new().prefix("kvstore-prometheus-").tempdir()?.keep();
         let (file, log, port) = (dir.join("prometheus.yml"), dir.join("log"), free_port()?);

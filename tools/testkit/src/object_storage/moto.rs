@@ -1,15 +1,11 @@
-//! Runs the S3 server from the Python package moto. On first use, the versions in
-//! `requirements.txt` are installed into a virtual environment in the user's cache directory.
+//! Runs the S3 server from the Python package moto. `requirements.txt` pins its version.
 
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fs::{self, File},
-    hash::{DefaultHasher, Hash, Hasher},
+    fs,
     io::{Read, Write},
     net::{Ipv4Addr, TcpStream},
-    path::PathBuf,
-    process::Command,
     sync::{
         OnceLock,
         atomic::{AtomicU32, Ordering},
@@ -19,9 +15,10 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
-use crate::{cache::cache_dir, ports::free_port, supervisor::SupervisedServer, wait::wait_until};
+use crate::{
+    packages::installed_packages, ports::free_port, supervisor::SupervisedServer, wait::wait_until,
+};
 
-const REQUIREMENTS: &str = include_str!("requirements.txt");
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);
 const ACCESS_KEY_ID: &str = "AKIAKVSTORETESTKEY7Q";
 
@@ -37,7 +34,7 @@ impl Moto {
     /// returns three keys per listing page.
     ///
     /// # Errors
-    /// Returns an error if moto cannot be installed or fails to start.
+    /// Returns an error if moto is not installed or fails to start.
     pub fn shared() -> Result<&'static Self> {
         static SHARED: OnceLock<Result<Moto>> = OnceLock::new();
         SHARED.get_or_init(|| Self::start(3)).as_ref().map_err(|error| anyhow!("{error:#}"))
@@ -46,9 +43,9 @@ impl Moto {
     /// Starts a server that returns `page_size` keys per listing page.
     ///
     /// # Errors
-    /// Returns an error if moto cannot be installed or fails to start.
+    /// Returns an error if moto is not installed or fails to start.
     pub fn start(page_size: usize) -> Result<Self> {
-        let python = ensure_installed()?;
+        let python = installed_packages("moto")?.join("bin/python");
         let dir = tempfile::Builder::new().prefix("kvstore-moto-").tempdir()?.keep();
         let (log, port) = (dir.join("log"), free_port()?);
         let settings =
@@ -198,32 +195,4 @@ fn elements(xml: &[u8], name: &str) -> Vec<String> {
         .skip(1)
         .filter_map(|rest| Some(rest.split_once('<')?.0.to_owned()))
         .collect()
-}
-
-/// Installs moto if necessary, and returns the path of the virtual environment's Python
-/// interpreter.
-fn ensure_installed() -> Result<PathBuf> {
-    let mut hasher = DefaultHasher::new();
-    REQUIREMENTS.hash(&mut hasher);
-    let dir = cache_dir(&format!("moto-{:016x}", hasher.finish()))
-        .context("cannot install moto without a home directory")?;
-    fs::create_dir_all(&dir)?;
-    // Take a lock, because tests and the torture run may install moto concurrently.
-    let lock = File::create(dir.join("lock"))?;
-    lock.lock()?;
-    let python = dir.join("venv/bin/python");
-    if !(dir.join("installed").exists() && python.exists()) {
-        fs::write(dir.join("requirements.txt"), REQUIREMENTS)?;
-        // Use Debian's Python, which install-deps.sh installs together with the venv module.
-        let script = "/usr/bin/python3 -m venv --clear venv
-            venv/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement requirements.txt
-            touch installed";
-        let output = Command::new("sh").args(["-ec", script]).current_dir(&dir).output()?;
-        ensure!(
-            output.status.success(),
-            "cannot install moto: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-    }
-    Ok(python)
 }

@@ -2,6 +2,7 @@
 
 use std::{path::Path, process::Command};
 
+use kvstore_testkit::installed_packages;
 use tempfile::TempDir;
 
 use crate::support::running::{ServerProcess, expect_exit, run};
@@ -12,9 +13,8 @@ fn clients_generated_from_openapi_type_check_and_work() {
     let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/generated-clients");
     let mut command = Command::new(example.join("run.sh"));
-    // Use a persistent directory so that the generators are installed only once.
     command
-        .arg(Path::new(env!("CARGO_TARGET_TMPDIR")).join("generated-clients"))
+        .arg(installed_packages("generated-clients").expect("packages"))
         .env("KVSTORE_URL", &server.url);
     let output = expect_exit(&run(command, b""), 0);
     let readme = std::fs::read_to_string(example.join("README.md")).expect("the example's README");

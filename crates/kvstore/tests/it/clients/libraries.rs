@@ -8,7 +8,6 @@
 )]
 
 use std::{
-    fs::File,
     net::TcpStream,
     path::{Path, PathBuf},
     process::Command,
@@ -19,7 +18,7 @@ use bytes::Bytes;
 use kvstore_client::{
     BatchItem, Client, ClientError, DeleteOptions, Entry, PageQuery, PatchOptions, PutOptions,
 };
-use kvstore_testkit::{ChildProcess, free_port};
+use kvstore_testkit::{ChildProcess, free_port, installed_packages};
 use kvstore_types::{Condition, Edit, Expiry, Key, MediaType, Revision, Ttl};
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
@@ -39,23 +38,9 @@ pub(crate) fn client_path(name: &str) -> PathBuf {
         .expect("the path exists")
 }
 
-/// Returns a virtual environment with the dependencies of the Python client and its tests. The
-/// environment is created on first use and rebuilt when the requirements change.
+/// Returns a virtual environment with the dependencies of the Python client and the linters.
 pub(crate) fn python_environment() -> PathBuf {
-    let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients-python");
-    let lock = File::create(environment.with_extension("lock")).expect("a file");
-    lock.lock().expect("a lock");
-    let mut command = Command::new("bash");
-    let install = r#"cmp -s "$1" "$0/installed" && exit
-        python3 -m venv --clear "$0"
-        "$0/bin/pip" install --quiet --disable-pip-version-check --requirement "$1"
-        cp "$1" "$0/installed""#;
-    command
-        .args(["-ec", install])
-        .arg(&environment)
-        .arg(client_path("python/tests/requirements.txt"));
-    expect_exit(&run(command, b""), 0);
-    environment
+    installed_packages("clients-python").expect("packages")
 }
 
 #[test]
@@ -105,8 +90,11 @@ fn python_code_passes_lints_and_type_checks() {
     let checks = r#"ruff check --no-cache --config pyproject.toml . ../../examples/python
         ruff format --no-cache --config pyproject.toml --check kvstore_client tests ../../examples/python/*.py
         mypy --cache-dir "$0/mypy" kvstore_client ../../examples/python/service.py
-        cd ../../scripts/bench
-        ruff check --no-cache . && ruff format --no-cache --check . && mypy --cache-dir "$0/mypy" ."#;
+        (cd ../../crates/kvstore/tests/job_queues; ruff check --no-cache --isolated . ../redis_programs)
+        cd ../../scripts
+        ruff check --no-cache bench tests
+        ruff format --no-cache --check bench tests
+        mypy --cache-dir "$0/mypy" bench tests"#;
     let mut command = Command::new("bash");
     command
         .args(["-ec", &format!("PATH=$0/bin:$PATH\n{checks} >&2")])

@@ -3,7 +3,7 @@
 
 use std::{net::TcpStream, path::Path, process::Command};
 
-use kvstore_testkit::{ChildProcess, free_port};
+use kvstore_testkit::{ChildProcess, free_port, installed_packages};
 use tempfile::TempDir;
 
 use crate::{
@@ -45,6 +45,9 @@ fn packages_are_complete_small_and_work_outside_the_repository() {
     let run_script = |script: &str| {
         let mut command = shell(dir.path(), &server, script);
         command.env("PYTHON", python_environment().join("bin/python"));
+        let pip = installed_packages("pip").expect("packages");
+        command.env("PIP", pip.join("bin/pip"));
+        command.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", pip.join("wheels"));
         expect_exit(&run(command, b""), 0)
     };
     // Install the packages the way that npm and pip would.
@@ -52,7 +55,7 @@ fn packages_are_complete_small_and_work_outside_the_repository() {
         r#""$CLIENTS/../scripts/package-clients.sh" .
         mkdir -p node_modules/@kvstore/client
         tar -xzf kvstore-client-*.tgz -C node_modules/@kvstore/client --strip-components 1
-        "$PYTHON" -m pip install --quiet --disable-pip-version-check --no-deps --target python kvstore_client-*.whl
+        "$PIP" install --quiet --disable-pip-version-check --no-deps --target python kvstore_client-*.whl
         for licence in node_modules/@kvstore/client/LICENSE python/*.dist-info/licenses/LICENSE; do cmp "$licence" "$CLIENTS/../LICENSE"; done
         grep -q '^# kvstore for JavaScript' node_modules/@kvstore/client/README.md
         grep -q '^# kvstore for Python' python/*.dist-info/METADATA"#,
@@ -77,13 +80,12 @@ print(KvStore(e["KVSTORE_URL"], token=e["KVSTORE_TOKEN"]).get("k").value)'"#;
     server.stop();
 }
 
-/// These checks are one test because they need the same tools, which are then installed only once.
+/// These checks are one test because they work in the same directory.
 #[test]
 fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     let dir = TempDir::new().expect("a directory");
     let server = server_with_token(&dir);
-    let work_dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients-node");
-    std::fs::create_dir_all(&work_dir).expect("a directory");
+    let work_dir = installed_packages("clients-node").expect("packages");
     let run_script = |script: &str| expect_exit(&run(shell(&work_dir, &server, script), b""), 0);
     run_script(r#""$CLIENTS/js/test/consumer/install.sh" ."#);
     run_script(

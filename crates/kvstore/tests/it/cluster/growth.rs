@@ -1,7 +1,7 @@
 //! Grows a large store from one node to three, over slow connections and under write load.
 //!
 //! The test takes several minutes and needs 10 GB of disk space, so it is ignored by default. Run
-//! it with `cargo test -p kvstore --test it cluster::growth -- --ignored --nocapture`.
+//! it with `make test-cluster`.
 
 #![expect(clippy::print_stdout, reason = "the test prints its measurements")]
 

@@ -44,7 +44,7 @@ pub(super) fn replay_and_compare<L: RecordedLine>(
         } else {
             assert!(
                 is_recording,
-                "{location} has no recorded response yet; run `{RECORD}=1 cargo test -p kvstore \
+                "{location} has no recorded response yet; run `{RECORD}=1 cargo test --workspace \
                  --test it compat` to record it"
             );
             lines.push(serde_json::to_string(&current).expect("JSON"));

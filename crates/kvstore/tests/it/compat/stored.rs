@@ -259,8 +259,7 @@ fn every_format_has_a_data_set() {
         required.filter(|set| !fixture_path("stored").join(set).is_dir()).collect();
     assert!(
         missing.is_empty(),
-        "run `cargo test -p kvstore --test it compat::generate -- --ignored` to generate the \
-         missing data sets: {missing:?}"
+        "run `make fixtures` to generate the missing data sets: {missing:?}"
     );
     // The backup format version must increase with the data format version. An older
     // `kvstore backup` then reports that it needs a newer version instead of reporting corruption.

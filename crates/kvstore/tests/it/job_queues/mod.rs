@@ -1,8 +1,8 @@
 //! Runs unmodified job queue libraries from PyPI, npm and Debian against the server. Their scenarios
 //! and versions are in `tests/job_queues/`, and each scenario also passes against a real Redis.
 //!
-//! `make test` runs the most popular libraries on a single node. `make test-queues` also runs the
-//! ignored tests, which cover every library on every deployment.
+//! `make test-system` runs the most popular libraries on a single node. `make test-queues` runs the
+//! ignored tests, which cover the other libraries and deployments.
 
 mod deployments;
 mod packages;
@@ -79,21 +79,20 @@ scenarios! {
     shared_limit: [ExtendedPython, ExtendedNode], "python shared_limit.py";
 }
 
-/// The JavaScript programs are linted in `clients::packages`, which installs the linter.
+/// The JavaScript and Python programs are linted in `clients`.
 #[test]
 fn programs_pass_their_linters() {
-    let script = r#"ruff check --no-cache --isolated .
-        php -l laravel_jobs.php
+    let script = r#"php -l laravel_jobs.php
         /usr/bin/ruby -wc sidekiq_jobs.rb 2>warnings
         ! grep . warnings"#;
-    expect_exit(&run_scenario(&[PackageSet::BasicPython], script, &[]), 0);
+    expect_exit(&run_scenario(&[], script, &[]), 0);
 }
 
 /// Runs a shell script in a temporary copy of the programs. `REDIS_URLS` contains all of `urls`, and
 /// `REDIS_URL` contains the first one.
 fn run_scenario(packages: &[PackageSet], script: &str, urls: &[String]) -> Output {
     let dir = TempDir::new().expect("a directory");
-    let activations: String = packages.iter().map(|set| set.install() + "\n").collect();
+    let activations: String = packages.iter().map(|set| set.activation() + "\n").collect();
     let mut command = Command::new("bash");
     command
         .args(["-ec", &format!("cp \"$0\"/*.* .\n{activations}{script}")])

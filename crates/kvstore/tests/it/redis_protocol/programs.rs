@@ -4,22 +4,24 @@
 
 use std::{path::Path, process::Command};
 
+use kvstore_testkit::installed_packages;
+
 use super::wire::{LISTEN, RespClient, port, start};
 use crate::support::{
     backend::Backend,
     running::{ServerProcess, expect_exit, run},
 };
 
-/// Runs a shell script in a persistent directory, so that installed packages are reused. `$0` is
-/// the directory that contains the programs' tests.
-fn run_script(name: &str, server: &ServerProcess, script: &str) {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    std::fs::create_dir_all(&dir).expect("a directory");
+/// Runs a shell script, in the directory of `packages` if it needs any. `$0` is the directory that
+/// contains the programs' tests.
+fn run_script(packages: Option<&str>, server: &ServerProcess, script: &str) {
+    let empty = tempfile::tempdir().expect("a directory");
+    let dir = packages.map(|name| installed_packages(name).expect("packages"));
     let mut command = Command::new("bash");
     command
         .args(["-ec", script])
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis_programs"))
-        .current_dir(dir);
+        .current_dir(dir.as_deref().unwrap_or(empty.path()));
     command.env("REDIS_URL", format!("redis://127.0.0.1:{}", port(server)));
     expect_exit(&run(command, b""), 0);
 }
@@ -27,30 +29,23 @@ fn run_script(name: &str, server: &ServerProcess, script: &str) {
 #[test]
 fn programs_from_pypi_run_unchanged() {
     let (server, _dir) = start(&[]);
-    let script = r#"if ! cmp -s "$0/requirements.txt" installed; then
-            python3 -m venv --clear venv
-            venv/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement "$0/requirements.txt"
-            cp "$0/requirements.txt" installed
-        fi
-        venv/bin/ruff check --no-cache --isolated "$0"
-        venv/bin/python "$0/test_programs.py""#;
-    run_script("redis-programs-python", &server, script);
+    let script = r#"bin/python "$0/test_programs.py""#;
+    run_script(Some("redis-python"), &server, script);
     server.stop();
 
     // Celery waits for its results with `SUBSCRIBE`, which depends on the backend's change feed.
     let (server, _storage) = Backend::Postgres.start(&LISTEN);
-    let script = r#"venv/bin/python "$0/test_programs.py" Programs.test_celery_results"#;
-    run_script("redis-programs-python", &server, script);
+    let script = r#"bin/python "$0/test_programs.py" Programs.test_celery_results"#;
+    run_script(Some("redis-python"), &server, script);
     server.stop();
 }
 
 #[test]
 fn programs_from_npm_run_unchanged() {
     let (server, _dir) = start(&[]);
-    let script = r#"cp "$0"/{package.json,package-lock.json,programs.test.mjs} .
-        cmp -s package-lock.json installed || { npm ci --silent --ignore-scripts --no-audit --no-fund; cp package-lock.json installed; }
+    let script = r#"cp "$0"/programs.test.mjs .
         node --test programs.test.mjs"#;
-    run_script("redis-programs-js", &server, script);
+    run_script(Some("redis-node"), &server, script);
     assert!(
         server.http_get("/kv-store/v1/kv/?prefix=db1:sess:").contains("visits"),
         "the Express session should be visible over HTTP"
@@ -60,14 +55,14 @@ fn programs_from_npm_run_unchanged() {
     // These tests publish and subscribe, which depends on the backend's change feed.
     let (server, _storage) = Backend::Postgres.start(&LISTEN);
     let script = "node --test --test-name-pattern 'node-redis with RESP' programs.test.mjs";
-    run_script("redis-programs-js", &server, script);
+    run_script(Some("redis-node"), &server, script);
     server.stop();
 }
 
 #[test]
 fn programs_in_php_run_unchanged() {
     let (server, _dir) = start(&[]);
-    run_script("redis-programs-php", &server, r#"php -l "$0/programs.php"; php "$0/programs.php""#);
+    run_script(None, &server, r#"php -l "$0/programs.php"; php "$0/programs.php""#);
     server.stop();
 }
 
@@ -75,7 +70,7 @@ fn programs_in_php_run_unchanged() {
 fn rails_cache_runs_unchanged() {
     let (server, _dir) = start(&[]);
     run_script(
-        "redis-programs-ruby",
+        None,
         &server,
         r#"test -z "$(/usr/bin/ruby -wc "$0/rails_cache.rb" 2>&1 >/dev/null)"; /usr/bin/ruby "$0/rails_cache.rb""#,
     );

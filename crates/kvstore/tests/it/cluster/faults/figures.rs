@@ -1,11 +1,10 @@
 //! Measures the figures in `docs/benchmarks.md` for network latency, slow disks and leader
-//! failures. These tests take minutes and depend on timing, so they run only on request: `cargo
-//! test -p kvstore --test it cluster::faults::figures -- --ignored --nocapture`.
+//! failures. These tests take minutes and depend on timing, so only `make test-cluster` runs them.
 
 #![expect(clippy::print_stdout, reason = "the tests print their measurements")]
 
 use std::{
-    hash::{BuildHasher as _, RandomState},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     sync::atomic::{AtomicBool, Ordering},
     time::{Duration, Instant},
 };
@@ -53,7 +52,8 @@ fn round_trip_time_of_150_ms_causes_no_failures_or_elections() {
 #[ignore = "it takes four minutes"]
 fn writes_continue_with_sync_times_from_500_to_1500_ms() {
     let harness = FaultHarness::with_three_nodes();
-    let (before, started, random) = (terms(&harness), Instant::now(), RandomState::new());
+    let (before, started, random) =
+        (terms(&harness), Instant::now(), BuildHasherDefault::<DefaultHasher>::new());
     let (mut last_write, mut longest_gap, mut written) = (started, Duration::ZERO, 0);
     for attempt in (0..).take_while(|_| started.elapsed() < Duration::from_secs(240)) {
         let period = started.elapsed().as_secs() / 5;
