@@ -112,9 +112,10 @@ impl ChildProcess {
     /// Sends a signal, such as SIGSTOP.
     ///
     /// # Errors
-    /// Returns an error if the process has exited.
+    /// Returns an error if the exit status has already been collected.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        ensure!(!self.has_exited(), "{} has exited: {}", self.name, self.log_tail());
+        // The process ID cannot be reused until the exit status has been collected.
+        ensure!(self.peek_exit().is_ok(), "{} has exited: {}", self.name, self.log_tail());
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
@@ -176,9 +177,13 @@ impl ChildProcess {
     }
 
     fn has_exited(&self) -> bool {
+        self.peek_exit().unwrap_or(true)
+    }
+
+    /// Returns whether the process has exited. Fails if its exit status has already been collected.
+    fn peek_exit(&self) -> Result<bool> {
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        // The call fails if the exit status has already been collected.
-        !matches!(waitid(WaitId::Pid(Pid::from_child(&self.child)), peek), Ok(None))
+        Ok(waitid(WaitId::Pid(Pid::from_child(&self.child)), peek)?.is_some())
     }
 
     fn log_tail(&self) -> String {
