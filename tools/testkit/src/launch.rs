@@ -37,7 +37,7 @@ pub fn start_server(command: Command, log: Option<&Path>) -> Result<(ChildProces
 pub struct LaunchConfig {
     /// The path of the `kvstore` binary.
     pub binary: PathBuf,
-    /// The file that collects the output of every start.
+    /// The file to which the server's output is appended.
     pub log: PathBuf,
     port: u16,
     /// The data directory.

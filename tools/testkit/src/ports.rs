@@ -71,7 +71,7 @@ impl ReservedPorts {
 }
 
 /// Checks that no unrelated program uses the port. The probe must not listen, because a process
-/// that another thread forks meanwhile would briefly keep the port occupied.
+/// that another thread forks during the probe would briefly keep the port occupied.
 fn is_free(port: u16) -> bool {
     let bind = |socket: TcpSocket| {
         socket.set_reuseaddr(true)?;
