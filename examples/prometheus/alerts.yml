@@ -16,8 +16,8 @@ groups:
           description: "Its log shows why it exited. Exit code 5 means that a disk write failed."
 
       - alert: KvstoreDiskFills
-        # Twice the default of --free-space-floor-mb, below which puts get 507.
-        expr: kvstore_disk_free_bytes < 2 * 256 * 1024 * 1024
+        # New data is rejected below the threshold.
+        expr: kvstore_disk_free_bytes < 2 * kvstore_disk_threshold_bytes
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk left"
           description: "Free disk space, or move the data to a larger disk."

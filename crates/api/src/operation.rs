@@ -64,6 +64,8 @@ macro_rules! with_operations {
             AppendElements append_elements Write [POST "/kv-store/v1/elements/{key}/", POST "/kv-store/v1/elements/"] [WrongType]
             Backup       backup        NeverShed    [GET "/kv-store/v1/backup/", HEAD "/kv-store/v1/backup/"]   [BadQuery, TooManyBackups, Unavailable, NotSupported, NoSpace]
             SnapshotArchive snapshot_archive NeverShed [POST "/kv-store/v1/archive/snapshot/"]                  [BadQuery, NotSupported]
+            StartCompaction start_compaction NeverShed [POST "/kv-store/v1/compaction/"]                        [BadQuery, NotSupported]
+            ReadCompaction read_compaction NeverShed [GET "/kv-store/v1/compaction/", HEAD "/kv-store/v1/compaction/"] [BadQuery, NotSupported]
             Changes      changes       NeverShed    [GET "/kv-store/v1/changes/", HEAD "/kv-store/v1/changes/"] [BadQuery, ChangesPurged, NotSupported, Unavailable]
             Health       health        Probe     [GET "/kv-store/v1/health/", HEAD "/kv-store/v1/health/"]   [BadQuery]
             ReadMembers  read_members  NeverShed    [GET "/kv-store/v1/cluster/members/", HEAD "/kv-store/v1/cluster/members/"] [BadQuery, NotSupported]

@@ -6,6 +6,7 @@ mod archive;
 mod backup;
 mod batch;
 mod changes;
+mod compaction;
 mod delete_range;
 mod delete_value;
 mod elements;
@@ -28,10 +29,10 @@ mod tokens;
 use axum_core::extract::Request;
 
 pub(crate) use self::{
-    access::*, archive::*, backup::*, batch::*, changes::*, delete_range::*, delete_value::*,
-    elements::*, health::*, index::*, links::*, members::*, metrics::*, pages::*, patch_value::*,
-    probes::*, put_value::*, read_many::*, read_range::*, read_value::*, restore::*, schema::*,
-    tokens::*,
+    access::*, archive::*, backup::*, batch::*, changes::*, compaction::*, delete_range::*,
+    delete_value::*, elements::*, health::*, index::*, links::*, members::*, metrics::*, pages::*,
+    patch_value::*, probes::*, put_value::*, read_many::*, read_range::*, read_value::*,
+    restore::*, schema::*, tokens::*,
 };
 use crate::{
     operation::{Operation, with_operations},

@@ -134,6 +134,10 @@ impl ServerAddress {
         format!("{}/kv-store/v1/backup/{rate}", self.0)
     }
 
+    pub(crate) fn compaction(&self) -> String {
+        format!("{}/kv-store/v1/compaction/", self.0)
+    }
+
     pub(crate) fn archive_snapshot(&self) -> String {
         format!("{}/kv-store/v1/archive/snapshot/", self.0)
     }

@@ -71,7 +71,7 @@ pub(crate) struct LocalMember<E: Replica> {
     /// The last leader whose log was checked for a fork (`divergence.rs`).
     pub(crate) checked_leader: Mutex<Option<RaftVote>>,
     /// Set while some voters are low on disk space and the other responding voters do not form a
-    /// majority. Only deletes are accepted then.
+    /// majority. New data is rejected then.
     pub(crate) quorum_shortage: Mutex<Option<DiskShortage>>,
     /// The memory budget for in-flight data.
     pub(crate) budget: Budget,
@@ -110,7 +110,7 @@ impl<E: Replica> LocalMember<E> {
     }
 
     pub(crate) async fn write_locally(&self, batch: Arc<WriteBatch>) -> WriteReply<Outcome> {
-        self.with_writer(batch.only_deletes(), |writer| async move {
+        self.with_writer(batch.frees_space(), |writer| async move {
             writer.write(batch, &self.reads).await
         })
         .await
@@ -125,14 +125,14 @@ impl<E: Replica> LocalMember<E> {
 
     async fn with_writer<T, F>(
         &self,
-        only_deletes: bool,
+        frees_space: bool,
         write: impl FnOnce(Arc<EngineWriter<E>>) -> F,
     ) -> WriteReply<T>
     where
         F: Future<Output = Result<T, StoreError>>,
     {
         let Some(writer) = self.local_writer() else { return WriteReply::NotLeader };
-        if let Some(shortage) = self.quorum_shortage.lock().clone().filter(|_| !only_deletes) {
+        if let Some(shortage) = self.quorum_shortage.lock().clone().filter(|_| !frees_space) {
             return WriteReply::Done(Err(shortage.into()));
         }
         // If a writer rejects a write because it is stopping, the write was not applied and can be

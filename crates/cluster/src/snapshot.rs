@@ -100,11 +100,7 @@ impl SnapshotManager {
         // enough disk space.
         recipient.ping().await?;
         let retention_guard = log.followers().begin_snapshot_transfer(announced);
-        let bytes = self
-            .replica
-            .disk_usage()
-            .map_or(0, |disk| disk.used_bytes)
-            .saturating_sub(log.stats().bytes());
+        let bytes = self.replica.disk_usage().map_or(0, |disk| disk.data_bytes);
         let sent = async {
             recipient.call(SNAPSHOT_OFFER, encoded(|out| out.put_varint(bytes)), 0).await?;
             self.transfer(vote, bytes, &recipient).await

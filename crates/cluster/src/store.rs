@@ -9,9 +9,9 @@ use kvstore_embedded::{
     replication::{CLOSE_MS_MAX, EngineReader, Replica},
 };
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Checkpoint, Clock, ForwardTopic, ForwardedRequest,
-    MembershipChange, RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError,
-    StoreStatus,
+    ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, ForwardTopic,
+    ForwardedRequest, MembershipChange, RejectionReason, ReservedRead, Store, StoreCapabilities,
+    StoreError, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -289,6 +289,10 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.reads.checkpoint().await
     }
 
+    async fn compact(&self, reporter: CompactionReporter) {
+        self.member.reads.compact(reporter).await;
+    }
+
     fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
         let member = Arc::downgrade(&self.member);
         let role =
@@ -321,10 +325,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn may_collect_garbage(&self) -> bool {
-        // Only the leader collects garbage, just as only the leader deletes expired keys. A
-        // standalone node must also check that its clock will not move back, because a key that
-        // looks expired could become live again. The cluster clock never moves back, so that check
-        // is not needed here.
+        // Only the leader collects garbage, just as only the leader deletes expired keys.
         self.member.local_writer().is_some()
     }
 

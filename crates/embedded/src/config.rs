@@ -8,11 +8,11 @@ use kvstore_types::limits::{
     MEMORY_MB_DEFAULT,
 };
 
-/// Retention limits for log records that are no longer needed for replay at startup. The newest
-/// records that fit within both limits are retained.
+/// Retention limits for log records that are no longer needed for replay at startup. A file is
+/// deleted once it is outside either limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeRetention {
-    /// The maximum total size of the log files.
+    /// The amount of log that must follow a file before it is deleted.
     pub bytes: u64,
     /// The maximum time since a log file was last written.
     pub age: Duration,
@@ -33,7 +33,7 @@ pub struct EmbeddedConfig {
     pub memory: MemoryPlan,
     /// The limit on the memory that responses in progress may use. Reads are charged against it.
     pub budget: Budget,
-    /// The free-space threshold below which all writes except deletes are rejected.
+    /// The free-space threshold below which new data is rejected. Compactions can raise it.
     pub min_free_space_bytes: u64,
     /// How much log to retain for change feed readers.
     pub change_retention: ChangeRetention,

@@ -13,7 +13,8 @@ use std::{
 use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, DiskShortage, EngineError, Position, ReservedRead,
+    ArchiveRole, ArchiveSource, CompactionReporter, DiskShortage, EngineError, Position,
+    ReservedRead,
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -75,7 +76,7 @@ pub struct ReclaimCounts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteAvailability {
     Available,
-    /// Disk space is low, so only deletes are accepted.
+    /// Disk space is low, so only batches that help to remove data are accepted.
     Low(DiskShortage),
     /// A logged write is waiting for disk space. No writes are accepted until it has been applied.
     Full(DiskShortage),
@@ -88,7 +89,12 @@ pub enum WriteAvailability {
 pub struct DiskUsage {
     /// The free space available to this process.
     pub free_bytes: u64,
+    /// The size of all files in the data directory.
     pub used_bytes: u64,
+    /// The size of the storage engine's files, which is also the size of a snapshot.
+    pub data_bytes: u64,
+    /// How much of the retained log must be deleted to make room for new writes.
+    pub shortfall_bytes: u64,
 }
 
 /// The current values of an engine's gauges, keyed by their documented metric names.
@@ -236,6 +242,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Flushes all applied writes to permanent storage, so that they no longer depend on the log.
     fn flush(&self) -> Result<(), EngineError>;
 
+    /// Starts reclaiming the disk space of deleted data.
+    fn compact(&self, reporter: CompactionReporter) {
+        reporter.finish(Ok(()));
+    }
+
     /// Writes a consistent checkpoint to a directory that does not exist yet.
     fn checkpoint(&self, _dir: &Path) -> Result<(), EngineError> {
         Err(EngineError::Write("this engine has no files to copy".into()))
@@ -268,8 +279,8 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// Checks whether a full disk accepts writes again. If writes need more space, deletes the log
-    /// files that are retained only for watchers. Call this about once per second.
+    /// Measures the data directory, deletes old log files, and checks whether a full disk accepts
+    /// writes again. Call this about once per second.
     ///
     /// # Errors
     /// Fails if the engine cannot accept writes until it is reopened.

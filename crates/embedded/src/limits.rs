@@ -62,3 +62,24 @@ pub(crate) const CHANGES_SEARCH_MS_MAX: u64 = 3_000;
 /// The probation period for a system clock that is far ahead of the last write at startup. Entries
 /// that expired according to that clock are deleted only afterward.
 pub(crate) const CLOCK_PROBATION_SECONDS: u64 = 60 * 60;
+/// The free space that a compaction leaves for the log and for flushes.
+pub(crate) const COMPACTION_MARGIN_BYTES: u64 = 32 << 20;
+/// Less garbage than this is not reclaimed automatically.
+pub(crate) const GARBAGE_BYTES_MIN: u64 = 4 << 20;
+/// If space is low, this much garbage is reclaimed no matter how much live data must be copied.
+pub(crate) const URGENT_GARBAGE_BYTES: u64 = 256 << 20;
+/// A blob file counts as this much garbage if it is small, so that such files are eventually merged.
+/// Each file needs an inode and a file descriptor.
+pub(crate) const BLOB_FILE_OVERHEAD_BYTES: u64 = 128 << 10;
+/// The size below which a blob file is small.
+pub(crate) const SMALL_BLOB_FILE_BYTES: u64 = 4 << 20;
+/// The amount of live blobs that one relocation copies if space is low.
+pub(crate) const RELOCATION_BYTES_MIN: u64 = 64 << 20;
+/// The amount of live blobs that one relocation copies at most. Other compactions wait for it.
+pub(crate) const RELOCATION_BYTES_MAX: u64 = 1 << 30;
+/// How many entries one write-back looks up to estimate the size of the values that it deletes.
+pub(crate) const DELETED_VALUE_SAMPLES_MAX: usize = 31;
+/// The write rate up to which a store counts as idle, and reclaims even small shares of garbage.
+pub(crate) const IDLE_WRITE_BYTES_PER_SECOND_MAX: u64 = 256 << 10;
+/// With less free space, the next log segment is not filled with zeros in advance.
+pub(crate) const ZERO_FILL_FREE_BYTES_MIN: u64 = 384 << 20;

@@ -10,7 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Checkpoint, EngineError, NO_CHANGE_FEED, ReservedRead, StoreError};
+use kvstore_storage::{
+    Checkpoint, CompactionReporter, EngineError, NO_CHANGE_FEED, ReservedRead, StoreError,
+};
 use kvstore_types::{
     Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp,
     WriteBatch,
@@ -217,6 +219,12 @@ impl<E: Engine> EngineReader<E> {
             }
             from_memory => from_memory.map_err(StoreError::from),
         }
+    }
+
+    pub async fn compact(&self, reporter: CompactionReporter) {
+        let engine = Arc::clone(&self.engine);
+        // A panic drops the reporter, which reports an interruption.
+        let _ = tokio::task::spawn_blocking(move || engine.compact(reporter)).await;
     }
 
     pub async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {

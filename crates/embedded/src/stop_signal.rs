@@ -16,6 +16,10 @@ impl StopSignal {
         self.changed.notify_all();
     }
 
+    pub(crate) fn is_stopped(&self) -> bool {
+        *self.is_stopped.lock()
+    }
+
     /// Sleeps for `pause`. Returns `false` as soon as `stop` has been called.
     pub(crate) fn wait(&self, pause: Duration) -> bool {
         let mut is_stopped = self.is_stopped.lock();

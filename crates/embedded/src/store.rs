@@ -5,12 +5,12 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Checkpoint, Clock, NO_CHANGE_FEED, RejectionReason, ReservedRead,
-    Store, StoreCapabilities, StoreError, StoreStatus,
+    ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, NO_CHANGE_FEED,
+    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
-    RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch,
+    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 use tokio::time::timeout;
 
@@ -72,7 +72,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.reads.read_each(keys, || self.writer.time.now(), visit).await
     }
 
-    fn time(&self) -> Option<kvstore_types::Timestamp> {
+    fn time(&self) -> Option<Timestamp> {
         Some(self.writer.time.now())
     }
 
@@ -90,6 +90,10 @@ impl<E: Engine> Store for EmbeddedStore<E> {
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
         self.reads.checkpoint().await
+    }
+
+    async fn compact(&self, reporter: CompactionReporter) {
+        self.reads.compact(reporter).await;
     }
 
     fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
@@ -116,8 +120,15 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.reads.changes(query, wait).await
     }
 
-    fn may_collect_garbage(&self) -> bool {
-        !self.writer.time.may_rewind()
+    async fn read_retained(
+        &self,
+        key: &Key,
+        projection: Projection,
+    ) -> Result<Option<Entry>, StoreError> {
+        let time = &self.writer.time;
+        self.reads
+            .read(key, projection, if time.may_rewind() { Timestamp::ZERO } else { time.now() })
+            .await
     }
 
     fn applied_revision(&self) -> Revision {

@@ -47,7 +47,7 @@ impl<E: Engine> EngineWriter<E> {
         batch: Arc<WriteBatch>,
         reads: &EngineReader<E>,
     ) -> Result<Outcome, StoreError> {
-        self.check_writable(batch.only_deletes())?;
+        self.check_writable(batch.frees_space())?;
         let headers = Some(reads.prefetch(&batch).await?);
         self.committer.submit(WriteProposal { batch, headers }).await
     }
@@ -57,13 +57,13 @@ impl<E: Engine> EngineWriter<E> {
         self.committer.submit_restore(batch).await
     }
 
-    fn check_writable(&self, only_deletes: bool) -> Result<(), StoreError> {
+    fn check_writable(&self, frees_space: bool) -> Result<(), StoreError> {
         if self.committer.progress().is_stalled() {
             return Err(RejectionReason::WriteStalled.into());
         }
         match self.engine.write_availability() {
             WriteAvailability::Available => Ok(()),
-            WriteAvailability::Low(_) if only_deletes => Ok(()),
+            WriteAvailability::Low(_) if frees_space => Ok(()),
             WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
                 Err(shortage.into())
             }

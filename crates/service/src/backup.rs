@@ -3,11 +3,11 @@
 
 use std::{
     io,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Checkpoint, Position, Reservation, StoreError};
+use kvstore_storage::{Checkpoint, Position, Reservation, Store, StoreError, StoreState};
 use kvstore_types::{
     KeyRange,
     backup::{BackupFile, Manifest},
@@ -16,8 +16,9 @@ use kvstore_types::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupTransfer, Permission, Service, ServiceError, Session, backup_limiter::BackupPermit,
-    limits::CHECKPOINT_WAIT_MS_MAX,
+    BackupTransfer, Permission, Service, ServiceError, Session,
+    backup_limiter::BackupPermit,
+    limits::{BACKUP_ON_FULL_DISK_SECONDS_MAX, CHECKPOINT_WAIT_MS_MAX},
 };
 
 /// A backup that is ready to be read. Dropping it releases the checkpoint and the backup permit.
@@ -97,6 +98,10 @@ impl Service {
         let (checkpoint, permit, chunk_reservation) =
             result.map_err(|error| StoreError::Checkpoint(error.to_string()))?;
         let checkpoint = checkpoint?;
+        tokio::spawn(abort_if_disk_fills(
+            Arc::downgrade(&self.store),
+            Arc::downgrade(&permit.transfer),
+        ));
         let Position { revision, stamp } = checkpoint.position();
         let files = checkpoint.files().to_vec();
         let manifest =
@@ -107,5 +112,21 @@ impl Service {
             chunk_reservation: Arc::new(chunk_reservation),
             permit,
         })
+    }
+}
+
+/// Aborts a backup if the disk stays full, because no space can be reclaimed while its checkpoint
+/// links to the data files.
+async fn abort_if_disk_fills(store: Weak<dyn Store>, transfer: Weak<BackupTransfer>) {
+    let mut full_seconds = 0;
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let Some((store, transfer)) = store.upgrade().zip(transfer.upgrade()) else { return };
+        let is_full = store.status().state == StoreState::DiskFull;
+        full_seconds = if is_full { full_seconds + 1 } else { 0 };
+        if full_seconds == BACKUP_ON_FULL_DISK_SECONDS_MAX {
+            tracing::warn!("aborting a backup, because it keeps a full disk from being freed");
+            return transfer.revoked().cancel();
+        }
     }
 }

@@ -37,8 +37,8 @@ impl BackupTransfer {
         *lock(&self.unread_since) = Some(Instant::now());
     }
 
-    /// Returns a cancellation token that is canceled if another backup takes the permit or the
-    /// client's API token is revoked.
+    /// Returns a cancellation token that is canceled if another backup takes the permit, the disk
+    /// fills up, or the client's API token is revoked.
     #[must_use]
     pub const fn revoked(&self) -> &CancellationToken {
         &self.revoked

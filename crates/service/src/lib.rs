@@ -14,6 +14,7 @@ mod batch;
 mod caller_cache;
 mod changes;
 mod collections;
+mod compaction;
 mod delete_range;
 mod delete_value;
 mod error;
@@ -21,6 +22,7 @@ mod grant;
 mod health;
 mod limits;
 mod load;
+mod low_space;
 mod manage_tokens;
 mod members;
 mod messages;
@@ -63,9 +65,9 @@ pub use error::ServiceError;
 pub use grant::PermissionGrant;
 pub use health::NodeHealth;
 pub use kvstore_storage::{
-    ArchiveHealth, Budget, ClusterStatus, DiskShortage, ForwardTopic, ForwardedRequest, MemberRole,
-    MemberStatus, MembershipChange, Rejection, RejectionClass, RejectionReason, Reservation,
-    ReservedRead, Store, StoreError, StoreState, StoreStatus,
+    ArchiveHealth, Budget, ClusterStatus, CompactionProgress, DiskShortage, ForwardTopic,
+    ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection, RejectionClass,
+    RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreState, StoreStatus,
 };
 pub use messages::Channel;
 pub use nodes::{NodeProbeState, OtherNodes};

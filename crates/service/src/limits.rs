@@ -98,3 +98,15 @@ pub(crate) const COLLECT_INTERVAL_MS_DEFAULT: u64 = 60_000;
 pub(crate) const COLLECTED_PARTS_MAX: usize = 1_000;
 /// The maximum number of trees that the garbage collector works on at the same time.
 pub(crate) const COLLECTED_TREES_MAX: usize = 4;
+/// Below the free-space floor, a write that removes a key or an element may add this much.
+pub(crate) const WORKER_GROWTH_BYTES_MAX: i64 = 16 << 10;
+/// Below the floor, the other records of workers may add this much more than removals have freed.
+pub(crate) const WORKER_RECORD_BYTES_MAX: i64 = 16 << 20;
+/// With less free disk space, a write is accepted only if it removes more than it adds.
+pub(crate) const WORKER_FREE_BYTES_MIN: u64 = 64 << 20;
+/// The largest value of a lease that can be acquired or renewed below the floor.
+pub(crate) const LEASE_BYTES_MAX: usize = 256;
+/// The longest TTL of such a lease.
+pub(crate) const LEASE_SECONDS_MAX: u64 = 3_600;
+/// A backup is aborted once the store has rejected new data for this many seconds in a row.
+pub(crate) const BACKUP_ON_FULL_DISK_SECONDS_MAX: u32 = 5;

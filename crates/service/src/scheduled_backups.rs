@@ -132,7 +132,9 @@ impl Service {
             () = stop.cancelled() => return Err(ScheduledBackupError::Interrupted),
             backup = self.begin_backup(stop) => backup?,
         };
-        let (backups, schedule, stop) = (backups.clone(), schedule.clone(), stop.clone());
+        let (backups, schedule) = (backups.clone(), schedule.clone());
+        // This token is a child of `stop`.
+        let stop = backup.transfer().revoked().clone();
         on_background_thread(move || write(&backups, &schedule, new, backup, stop)).await?
     }
 }

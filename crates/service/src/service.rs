@@ -1,11 +1,11 @@
 //! Defines `Service`, which holds the state that all operations share, such as the store, the
 //! limits and the memory budget.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use kvstore_storage::{
-    ArchiveControl, Budget, Clock, ForwardTopic, ForwardedRequest, RejectionReason, Reservation,
-    Store, StoreError, SystemClock,
+    ArchiveControl, Budget, Clock, CompactionProgress, ForwardTopic, ForwardedRequest,
+    RejectionReason, Reservation, Store, StoreError, SystemClock,
 };
 use kvstore_types::{
     CollectionKind, Consistency, FailedCondition, FailedPatch, Key, Outcome, Projection, Revision,
@@ -13,7 +13,7 @@ use kvstore_types::{
 };
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -23,6 +23,7 @@ use crate::{
     collections::check_inline_head,
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     load::NodeLoad,
+    low_space::LowSpacePolicy,
     rejections,
     transact::state::TransactionState,
     uploads::Uploads,
@@ -71,6 +72,8 @@ pub struct Service {
     pub(crate) stopping: CancellationToken,
     pub(crate) collections: CollectionSettings,
     pub(crate) transactions: Arc<TransactionState>,
+    low_space: Arc<LowSpacePolicy>,
+    pub(crate) last_compaction: Arc<Mutex<Option<watch::Receiver<CompactionProgress>>>>,
 }
 
 impl Service {
@@ -95,6 +98,8 @@ impl Service {
             stopping: CancellationToken::new(),
             collections: CollectionSettings::default(),
             transactions: Arc::default(),
+            low_space: Arc::default(),
+            last_compaction: Arc::default(),
         }
     }
 
@@ -273,8 +278,29 @@ impl Service {
         error
     }
 
-    /// Writes a batch to the store and converts an idempotency mismatch into an error.
+    /// Writes the batch of one request. If the store is low on disk space, the batch is still
+    /// applied if it helps to remove data.
     pub(crate) async fn write(
+        &self,
+        batch: &Arc<WriteBatch>,
+    ) -> Result<BatchWriteOutcome, ServiceError> {
+        match self.write_once(batch).await {
+            Err(error)
+                if error.reason() == Some(RejectionReason::DiskFull) && !batch.frees_space() =>
+            {
+                // Boxing keeps this rare case from enlarging the future of every write.
+                if !Box::pin(self.low_space.admits(&*self.store, batch, self.store_clock())).await?
+                {
+                    return Err(error);
+                }
+                self.write_once(&Arc::new(WriteBatch::clone(batch).freeing_space())).await
+            }
+            result => result,
+        }
+    }
+
+    /// Writes a batch to the store and converts an idempotency mismatch into an error.
+    pub(crate) async fn write_once(
         &self,
         batch: &Arc<WriteBatch>,
     ) -> Result<BatchWriteOutcome, ServiceError> {

@@ -11,6 +11,7 @@ mod backup;
 mod budget;
 mod clock;
 mod cluster;
+mod compaction;
 pub mod contract;
 mod error;
 mod forwarding;
@@ -43,6 +44,7 @@ pub use backup::{
 pub use budget::{Budget, MemoryPlan, Reservation, ReservedRead};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use cluster::{ClusterStatus, MemberRole, MemberStatus, MembershipChange};
+pub use compaction::{CompactionError, CompactionProgress, CompactionReporter};
 pub use error::{DiskShortage, EngineError, OpenError, StoreError};
 pub use forwarding::{ForwardTopic, ForwardedRequest};
 pub use metrics::describe_metrics;

@@ -133,6 +133,15 @@ pub fn describe_metrics() {
         "Free space on the file system of the data directory."
     );
     describe_gauge!(
+        "kvstore_disk_used_bytes",
+        "Size of all files in the data directory, including the log and the reserve."
+    );
+    describe_gauge!(
+        "kvstore_disk_threshold_bytes",
+        "Free space below which new data is rejected. It is `--free-space-floor-mb`, or more if \
+         compactions need more room."
+    );
+    describe_gauge!(
         "kvstore_changes_kept_seconds",
         "How far back in time the change feed is known to be complete. A client that has been \
          disconnected for less than this time can resume without missing changes. Older changes \
@@ -140,6 +149,10 @@ pub fn describe_metrics() {
     );
     describe_gauge!("kvstore_engine_memtable_bytes", "Size of the RocksDB write buffers.");
     describe_gauge!("kvstore_engine_table_files_bytes", "Size of the SST files on disk.");
+    describe_gauge!(
+        "kvstore_engine_blob_files_bytes",
+        "Size of the blob files, which store values of 64 KiB or more."
+    );
     describe_gauge!(
         "kvstore_engine_table_readers_bytes",
         "Estimated memory that open SST files use outside the block cache."

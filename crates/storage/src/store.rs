@@ -12,8 +12,9 @@ use kvstore_types::{
 use tokio::sync::mpsc;
 
 use crate::{
-    ArchiveSource, ClusterStatus, ForwardTopic, ForwardedRequest, MembershipChange, StoreState,
-    backup::checkpoint::Checkpoint, budget::ReservedRead, error::StoreError,
+    ArchiveSource, ClusterStatus, CompactionReporter, ForwardTopic, ForwardedRequest,
+    MembershipChange, StoreState, backup::checkpoint::Checkpoint, budget::ReservedRead,
+    error::StoreError,
 };
 
 /// The error for change feed requests to a store that keeps no log.
@@ -103,6 +104,11 @@ pub trait Store: Send + Sync + 'static {
     /// responsible for backups. Returns [`StoreError::Checkpoint`] if the checkpoint fails.
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError>;
 
+    /// Starts reclaiming the disk space of deleted data, if this node stores any.
+    async fn compact(&self, reporter: CompactionReporter) {
+        reporter.finish(Ok(()));
+    }
+
     /// Returns the source for continuous archiving, if the store was opened with an archive.
     fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
         None
@@ -189,10 +195,19 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Returns whether this node should now delete the internal entries of collections whose keys
-    /// are missing or have expired. That is not the case on a follower, or while a wrong clock may
-    /// make live keys look expired.
+    /// are missing or have expired. That is not the case on a follower.
     fn may_collect_garbage(&self) -> bool {
         true
+    }
+
+    /// Like a linearizable [`Store::read`], but also returns an expired entry that could become
+    /// visible again because the clock may be wrong.
+    async fn read_retained(
+        &self,
+        key: &Key,
+        projection: Projection,
+    ) -> Result<Option<Entry>, StoreError> {
+        self.read(key, projection, Consistency::Linearizable).await
     }
 
     /// Returns the revision up to which a stale read on this node reflects all changes.

@@ -99,6 +99,7 @@ pub struct Item {
 pub struct WriteBatch {
     items: Vec<Item>,
     idempotency: Option<(IdempotencyKey, RequestHash)>,
+    frees_space: bool,
 }
 
 /// The reason why a list of items is not a valid batch.
@@ -278,7 +279,7 @@ impl WriteBatch {
 
     fn from_validated(items: Vec<Item>, idempotency: Option<IdempotencyKey>) -> Self {
         let idempotency = idempotency.map(|key| (key, RequestHash::of(&items)));
-        Self { items, idempotency }
+        Self { items, idempotency, frees_space: false }
     }
 
     /// Identifies retries of this batch by `hash`, the hash of the request that produced it,
@@ -310,6 +311,19 @@ impl WriteBatch {
                 Mutation::Put { .. } | Mutation::Update { .. } | Mutation::Patch(_)
             )
         })
+    }
+
+    /// Marks the batch as one that helps to remove data although it stores values, such as a pop
+    /// from a list.
+    #[must_use]
+    pub fn freeing_space(self) -> Self {
+        Self { frees_space: true, ..self }
+    }
+
+    /// Returns whether a store accepts the batch while it is low on disk space.
+    #[must_use]
+    pub fn frees_space(&self) -> bool {
+        self.frees_space || self.only_deletes()
     }
 
     /// Returns whether every TTL in the batch is a duration in whole seconds.

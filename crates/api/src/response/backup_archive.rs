@@ -103,8 +103,8 @@ fn send(backup: PreparedBackup, out: &Sender<BackupChunk>) {
         Err(_) if backup.transfer().revoked().is_cancelled() => {
             tracing::warn!(
                 revision,
-                "backup interrupted because the client stopped reading and another backup needed \
-                 its permit; take the backup again"
+                "backup interrupted because the disk is full, or because the client stopped \
+                 reading and another backup needed its permit; take the backup again"
             );
         }
         Err(error) => {

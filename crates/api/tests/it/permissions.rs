@@ -210,6 +210,8 @@ const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
         r#"{"id":"0000000000000001"}"#,
         RequiredPermission::Admin,
     ),
+    ("POST /kv-store/v1/compaction/", "/compaction/", "", "", RequiredPermission::Admin),
+    ("GET /kv-store/v1/compaction/", "/compaction/", "", "", RequiredPermission::Admin),
     (
         "POST /kv-store/v1/archive/snapshot/",
         "/archive/snapshot/",

@@ -3,7 +3,7 @@
 //!
 //! | Retained for | Entries | Limit |
 //! |---|---|---|
-//! | Restart | Not yet in SST files | Size of the write buffers |
+//! | Restart | Not yet in SST files | A flush starts at `ChangeRetention` |
 //! | Watchers, offline nodes | Most recent changes | `ChangeRetention` |
 //! | Active follower | Not yet replicated | `ChangeRetention` plus the data size |
 //! | Snapshot recipient | After the snapshot | `ChangeRetention` plus the data size |
@@ -21,7 +21,7 @@ use std::{
 
 use kvstore_embedded::{
     ChangeRetention, DiskUsage,
-    replication::{Replica, RetainedLog, bytes_to_free, mutant, reserve},
+    replication::{Replica, RetainedLog, mutant, reserve},
 };
 use openraft::{LogIdOptionExt as _, async_runtime::WatchReceiver as _};
 
@@ -130,8 +130,9 @@ impl<E: Replica> LocalMember<E> {
     fn retention_inputs(&self, persisted: u64, disk: Option<DiskUsage>) -> RetentionInputs {
         let log = &self.log.raft_log;
         let (log_bytes, min_free_bytes) = (log.stats().bytes(), self.engine.min_free_bytes());
-        let (free_bytes, used_bytes) =
-            disk.map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.used_bytes));
+        let (free_bytes, data_bytes, shortfall_bytes) = disk.map_or((u64::MAX, 0, 0), |disk| {
+            (disk.free_bytes, disk.data_bytes, disk.shortfall_bytes)
+        });
         // A disk quota can reject writes even though the file system reports free space. The quota
         // cannot be queried, so free a fixed amount after a rejected write.
         let after_rejection_bytes = if log.is_full() || self.engine.last_write_shortage().is_some()
@@ -145,9 +146,9 @@ impl<E: Replica> LocalMember<E> {
             change_retention: self.change_retention,
             log_demands: log.followers().log_demands(),
             archive: self.engine.retained_for_archive(),
-            data_bytes: used_bytes.saturating_sub(log_bytes),
+            data_bytes,
             capacity_bytes: free_bytes.saturating_add(log_bytes).saturating_sub(min_free_bytes),
-            shortfall_bytes: bytes_to_free(min_free_bytes, free_bytes)
+            shortfall_bytes: shortfall_bytes
                 .max(after_rejection_bytes)
                 .max(self.snapshots.inbox.shortfall_bytes()),
         }

@@ -159,11 +159,13 @@ impl CommitLog for QuorumLog {
         self.raft_log.stats()
     }
 
-    fn purge(&self, persisted: u64, _: &ChangeRetention, shortfall_bytes: u64) -> bool {
+    fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
         // Nothing is deleted here, because `log_retention.rs` deletes the log files. Only report
         // whether flushing the storage engine would make more files deletable, which is the case if
-        // a closed file contains entries that are not in SST files yet.
-        shortfall_bytes > 0 && self.raft_log.has_closed_file_from(persisted)
+        // a file that is no longer retained contains entries that are not in SST files yet.
+        self.raft_log
+            .oldest_files_while(|file| shortfall_bytes > 0 || file.later_bytes >= retention.bytes)
+            .is_some_and(|file| file.end > persisted)
     }
 
     fn has_space(&self) -> bool {

@@ -232,11 +232,6 @@ impl RaftLog {
         self.contents().files().take_while(condition).last()
     }
 
-    /// Returns whether a closed file contains entries at or after `index`.
-    pub(crate) fn has_closed_file_from(&self, index: u64) -> bool {
-        self.contents().files().any(|file| file.end > index)
-    }
-
     /// Returns the followers to which the log is replicated.
     pub(crate) fn followers(&self) -> &FollowerTracker {
         &self.0.followers

@@ -67,8 +67,10 @@ impl SnapshotInbox {
     /// Checks that the disk has space for a snapshot in addition to the data that it replaces.
     /// Blocks.
     pub(crate) fn handle_offer(&self, mut body: &[u8]) -> io::Result<()> {
-        let needed =
-            body.take_varint().map_err(invalid_data)?.saturating_add(reserve::STARTUP_BYTES);
+        // Like a compaction, a snapshot may use half of the floor. With the whole floor, a node of a
+        // full cluster could not be replaced by one of the same size.
+        let margin = (self.replica.min_free_bytes() / 2).max(reserve::STARTUP_BYTES);
+        let needed = body.take_varint().map_err(invalid_data)?.saturating_add(margin);
         drop(self.transfers.lock().end());
         let free = self.free_bytes();
         let previous = std::mem::replace(

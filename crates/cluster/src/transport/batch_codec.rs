@@ -25,6 +25,9 @@ const NOT_LEADER: u8 = 0;
 const DONE: u8 = 1;
 const FAILED: u8 = 2;
 
+/// Follows the items of a batch that may use the space below the free-space floor.
+const FREES_SPACE: u8 = 1;
+
 pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
     let mut out = Vec::with_capacity(batch.weight() + 64);
     match batch.idempotency() {
@@ -69,6 +72,8 @@ pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
             }
         }
     }
+    // An older leader ignores this byte, and rejects the batch if it is low on disk space.
+    out.extend((batch.frees_space() && !batch.only_deletes()).then_some(FREES_SPACE));
     out.into()
 }
 
@@ -107,7 +112,8 @@ pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<WriteBatch> {
         None => WriteBatch::last_of_each(items),
         Some((key, hash)) => WriteBatch::new(items, Some(key)).map(|batch| batch.for_request(hash)),
     };
-    batch.map_err(|_| DecodeError::OutOfRange)
+    let batch = batch.map_err(|_| DecodeError::OutOfRange)?;
+    Ok(if body.rest.first() == Some(&FREES_SPACE) { batch.freeing_space() } else { batch })
 }
 
 pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {

@@ -2,7 +2,7 @@
 //! every write compares the cached value with the free-space threshold.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
@@ -18,17 +18,22 @@ const CACHE_DURATION: Duration = Duration::from_millis(100);
 /// inode for each SST file.
 const FREE_INODES_MIN: u64 = 64;
 
-/// Returns how many bytes of old log files must be deleted so that the next log file fits above the
-/// free-space threshold. Waiting until the threshold is reached would cause rejected writes each
-/// time a new file is created.
-pub const fn bytes_to_free(threshold_bytes: u64, free_bytes: u64) -> u64 {
-    threshold_bytes.saturating_add(SEGMENT_BYTES + SEGMENT_BYTES / 4).saturating_sub(free_bytes)
+/// Returns the free space below which new data is rejected. Compactions may use half of the floor,
+/// and the other half is left for the log and for flushes. If they need more `working_bytes` than
+/// that, the threshold is higher than the floor.
+pub(crate) fn threshold_bytes(floor_bytes: u64, working_bytes: u64) -> u64 {
+    floor_bytes.max(floor_bytes / 2 + working_bytes)
+}
+
+/// Returns the free space without caching it, or `u64::MAX` if it is unknown.
+pub(crate) fn free_bytes_at(path: &Path) -> u64 {
+    rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Monitors the disk that contains the data directory.
 pub(crate) struct FreeSpaceMonitor {
     path: PathBuf,
-    threshold_bytes: u64,
+    floor_bytes: u64,
     started: Instant,
     /// The most recent measurement in bytes, or `u64::MAX` before the first one.
     free: AtomicU64,
@@ -40,10 +45,10 @@ pub(crate) struct FreeSpaceMonitor {
 }
 
 impl FreeSpaceMonitor {
-    pub(crate) fn new(path: PathBuf, threshold_bytes: u64) -> Self {
+    pub(crate) fn new(path: PathBuf, floor_bytes: u64) -> Self {
         Self {
             path,
-            threshold_bytes,
+            floor_bytes,
             started: Instant::now(),
             free: AtomicU64::new(u64::MAX),
             free_inodes: AtomicU64::new(u64::MAX),
@@ -51,8 +56,8 @@ impl FreeSpaceMonitor {
         }
     }
 
-    pub(crate) fn write_availability(&self) -> WriteAvailability {
-        let threshold_bytes = self.threshold_bytes;
+    pub(crate) fn write_availability(&self, working_bytes: u64) -> WriteAvailability {
+        let threshold_bytes = threshold_bytes(self.floor_bytes, working_bytes);
         if self.free_bytes() < threshold_bytes {
             return WriteAvailability::Low(DiskShortage::Space { min_free_bytes: threshold_bytes });
         }
@@ -64,13 +69,16 @@ impl FreeSpaceMonitor {
         }
     }
 
-    pub(crate) const fn threshold_bytes(&self) -> u64 {
-        self.threshold_bytes
+    pub(crate) const fn floor_bytes(&self) -> u64 {
+        self.floor_bytes
     }
 
-    /// See [`bytes_to_free`].
-    pub(crate) fn shortfall_bytes(&self) -> u64 {
-        bytes_to_free(self.threshold_bytes, self.free_bytes())
+    /// Returns how many bytes of old log files must be deleted so that the next log file and the
+    /// output of a compaction fit above the threshold. Otherwise, each would cause rejected writes.
+    pub(crate) fn shortfall_bytes(&self, working_bytes: u64) -> u64 {
+        threshold_bytes(self.floor_bytes, working_bytes)
+            .saturating_add(working_bytes + SEGMENT_BYTES + SEGMENT_BYTES / 4)
+            .saturating_sub(self.free_bytes())
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
@@ -117,6 +125,6 @@ mod tests {
         let space = FreeSpaceMonitor::new("/".into(), 1);
         // Simulate another thread that has started the first measurement but not finished it.
         space.measured_at.store(1, Ordering::Relaxed);
-        assert_eq!(space.write_availability(), WriteAvailability::Available);
+        assert_eq!(space.write_availability(0), WriteAvailability::Available);
     }
 }

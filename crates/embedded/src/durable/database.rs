@@ -21,7 +21,7 @@ use crate::{
     commit::recent_changes::RecentChanges,
     config::{ChangeRetention, EmbeddedConfig},
     data_dir::data_directory::DataDirectory,
-    disk::{full_disk::FullDisk, reserve},
+    disk::{free_space::FreeSpaceMonitor, full_disk::FullDisk, reserve},
     log::{
         CommitLog,
         archive_retention::ArchiveRetention,
@@ -55,6 +55,7 @@ pub(crate) struct EngineContext {
     pub(crate) directory: DataDirectory,
     pub(crate) config: EmbeddedConfig,
     pub(crate) full_disk: Arc<FullDisk>,
+    pub(crate) space: Arc<FreeSpaceMonitor>,
     /// Wakes the write-back thread.
     pub(crate) signal: Arc<WriteBackSignal>,
     pub(crate) archive: Option<Arc<ArchiveRetention>>,
@@ -83,6 +84,7 @@ pub(crate) struct DatabaseGeneration<T> {
     /// opened.
     pub(crate) idempotency_deleted_until: AtomicI64,
     pub(crate) full_disk: Arc<FullDisk>,
+    pub(crate) space: Arc<FreeSpaceMonitor>,
     /// The total bytes written to the log at the last check for obsolete files.
     last_purge_check_bytes: AtomicU64,
     /// Must be dropped last, so that the storage engine is closed before its files are deleted.
@@ -125,6 +127,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             tip: RwLock::new(tip),
             idempotency_deleted_until: AtomicI64::new(0),
             full_disk: Arc::clone(&context.full_disk),
+            space: Arc::clone(&context.space),
             last_purge_check_bytes: AtomicU64::new(0),
             dir: DatabaseDir { path, is_obsolete: AtomicBool::new(false) },
         }
@@ -187,13 +190,26 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             return;
         }
         self.last_purge_check_bytes.store(logged_bytes, Ordering::Relaxed);
-        self.purge_log(0);
+
+        if self.purge_log(self.shortfall_bytes()) {
+            self.start_flush();
+        }
         reserve::ensure(&self.root, reserve::RUNNING_BYTES);
+    }
+
+    /// Starts a flush, so that more of the log can be deleted. If it fails, the next write says so.
+    pub(crate) fn start_flush(&self) {
+        let _ = self.storage.flush(false);
+    }
+
+    /// Returns how much of the retained log must be deleted to make room for new writes.
+    pub(crate) fn shortfall_bytes(&self) -> u64 {
+        self.space.shortfall_bytes(self.storage.working_bytes())
     }
 
     /// Deletes log files whose records have all been flushed. It deletes the files outside the
     /// change retention limits, plus as many others as are needed to free `shortfall_bytes`. Returns
-    /// whether the log has files with unflushed records.
+    /// whether a flush would allow more files to be deleted.
     pub(crate) fn purge_log(&self, shortfall_bytes: u64) -> bool {
         let flushed = self.last_flushed_record().map(|record| record.number);
         let flushed = flushed.inspect_err(|error| tracing::warn!(%error, "keeping all log files, because the flushed position could not be read"));

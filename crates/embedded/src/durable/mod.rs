@@ -23,13 +23,16 @@ mod write_back;
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{
-    ArchiveSource, DiskShortage, EngineError, OpenError, Position, ReservedRead,
+    ArchiveSource, CompactionReporter, DiskShortage, EngineError, OpenError, Position, ReservedRead,
 };
 use kvstore_types::{
     Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
@@ -51,7 +54,11 @@ use crate::{
     data_dir::{
         data_directory::DataDirectory, identity::DirectoryOwner, open_errors::startup_error,
     },
-    disk::{free_space::FreeSpaceMonitor, reserve},
+    disk::{
+        free_space::{FreeSpaceMonitor, threshold_bytes},
+        reserve,
+        used_space::used_bytes_at,
+    },
     engine::{
         ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier,
         ReclaimCounts, WriteAvailability, WriteProposal,
@@ -90,7 +97,8 @@ pub struct DurableEngine<T: StorageEngine> {
     /// Held by every call that writes.
     write_lock: Mutex<()>,
     context: EngineContext,
-    space: FreeSpaceMonitor,
+    /// The size of the data directory when it was last measured.
+    used_bytes: AtomicU64,
 }
 
 impl<T: StorageEngine> DurableEngine<T> {
@@ -136,6 +144,10 @@ impl<T: StorageEngine> DurableEngine<T> {
             directory,
             config: config.clone(),
             full_disk: Arc::default(),
+            space: Arc::new(FreeSpaceMonitor::new(
+                config.data_dir.clone(),
+                config.min_free_space_bytes,
+            )),
             signal: Arc::default(),
             archive,
         };
@@ -167,10 +179,16 @@ impl<T: StorageEngine> DurableEngine<T> {
             archive_retention::remove_progress_file(&config.data_dir);
         }
         reserve::ensure(&config.data_dir, reserve::STARTUP_BYTES);
-        let space = FreeSpaceMonitor::new(config.data_dir.clone(), config.min_free_space_bytes);
+        let used_bytes = used_bytes_at(&config.data_dir).into();
         let database = Arc::new(ArcSwap::from_pointee(database));
         let write_back = WriteBack::start(&database, &context.signal).map_err(unusable)?;
-        Ok(Self { _write_back: write_back, database, write_lock: Mutex::new(()), context, space })
+        Ok(Self {
+            _write_back: write_back,
+            database,
+            write_lock: Mutex::new(()),
+            context,
+            used_bytes,
+        })
     }
 
     /// Acquires the write lock, and then waits while the storage engine applies backpressure.
@@ -323,6 +341,13 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         self.database.load().flush()
     }
 
+    fn compact(&self, reporter: CompactionReporter) {
+        let database = self.database.load();
+        // If the storage engine rejects writes, the compaction fails with the same error.
+        let _ = database.flush();
+        database.storage.compact(reporter);
+    }
+
     fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
         self.database.load_full().checkpoint(dir)
     }
@@ -340,12 +365,13 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn write_availability(&self) -> WriteAvailability {
-        if self.database.load().storage.corruption().is_some() {
+        let storage = &self.database.load().storage;
+        if storage.corruption().is_some() {
             return WriteAvailability::Corrupt;
         }
         match self.context.full_disk.blocking_reason() {
             Some(reason) => WriteAvailability::Full(DiskShortage::WriteDenied(reason)),
-            None => self.space.write_availability(),
+            None => self.context.space.write_availability(storage.working_bytes()),
         }
     }
 
@@ -354,6 +380,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn maintain_disk(&self) -> Result<(), EngineError> {
+        self.used_bytes.store(used_bytes_at(self.context.directory.root()), Ordering::Relaxed);
         // A write that is in progress detects disk problems on its own.
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();
@@ -361,17 +388,15 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         // fixed amount.
         let is_rejecting = self.context.full_disk.rejection_reason().is_some();
         let shortfall_bytes =
-            if is_rejecting { reserve::RUNNING_BYTES } else { self.space.shortfall_bytes() };
-        let has_unflushed_log = shortfall_bytes > 0 && database.purge_log(shortfall_bytes);
+            if is_rejecting { reserve::RUNNING_BYTES } else { database.shortfall_bytes() };
+        let needs_flush = database.purge_log(shortfall_bytes);
         if let Err(error) = database.check_health() {
             return database.record_write_error(&error);
         }
         database.resume_if_space_available();
-        if has_unflushed_log {
+        if needs_flush {
             drop(writer);
-            // Flush so that more of the log can be deleted. If the flush fails, the next write
-            // reports it.
-            let _ = database.storage.flush(false);
+            database.start_flush();
         }
         Ok(())
     }
@@ -391,8 +416,10 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     fn disk_usage(&self) -> Option<DiskUsage> {
         let database = self.database.load();
         Some(DiskUsage {
-            free_bytes: self.space.free_bytes(),
-            used_bytes: database.storage.used_bytes() + database.log.stats().bytes(),
+            free_bytes: self.context.space.free_bytes(),
+            used_bytes: self.used_bytes.load(Ordering::Relaxed),
+            data_bytes: database.storage.used_bytes(),
+            shortfall_bytes: database.shortfall_bytes(),
         })
     }
 
@@ -403,6 +430,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     fn stats(&self) -> EngineStats {
         let database = self.database.load();
         let (mut stats, log) = (database.storage.stats(), database.log.stats());
+        let threshold =
+            threshold_bytes(self.context.space.floor_bytes(), database.storage.working_bytes());
         stats.extend([
             ("engine_wal_size_bytes", log.bytes() as f64),
             ("engine_wal_bytes_total", log.written_bytes() as f64),
@@ -410,7 +439,9 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
             ("changes_kept_seconds", log.retained_duration().as_secs_f64()),
             ("entry_cache_bytes", database.cache.weight() as f64),
             ("idempotency_bytes", database.idempotency_bytes() as f64),
-            ("disk_free_bytes", self.space.free_bytes() as f64),
+            ("disk_free_bytes", self.context.space.free_bytes() as f64),
+            ("disk_used_bytes", self.used_bytes.load(Ordering::Relaxed) as f64),
+            ("disk_threshold_bytes", threshold as f64),
             ("applied_revision", database.position().revision.0 as f64),
         ]);
         stats

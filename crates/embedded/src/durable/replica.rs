@@ -95,7 +95,7 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
     }
 
     fn min_free_bytes(&self) -> u64 {
-        self.space.threshold_bytes()
+        self.context.space.floor_bytes()
     }
 
     fn retained_for_archive(&self) -> Option<RetainedLog> {

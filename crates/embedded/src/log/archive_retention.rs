@@ -101,7 +101,7 @@ impl ArchiveRetention {
             .space
             .free_bytes()
             .saturating_add(all_bytes)
-            .saturating_sub(self.space.threshold_bytes());
+            .saturating_sub(self.space.floor_bytes());
         let (mut purgeable_until, mut earlier_bytes) = (retained.after, 0);
         for segment in segments {
             let must_free = earlier_bytes < shortfall_bytes;

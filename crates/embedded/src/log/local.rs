@@ -88,7 +88,7 @@ impl CommitLog for LocalLog {
             archive.purgeable_until(&wal.closed_segments(), shortfall_bytes)
         });
         wal.purge(persisted.min(purgeable), retention, shortfall_bytes);
-        wal.last().number > persisted
+        wal.needs_flush(persisted, retention, shortfall_bytes)
     }
 
     fn has_space(&self) -> bool {

@@ -47,7 +47,7 @@ pub trait CommitLog: Send + Sync {
 
     /// Deletes files that contain only records up to `persisted`. It deletes the files outside the
     /// `retention` limits, plus as many others as are needed to free `shortfall_bytes`. Returns
-    /// whether the log has records after `persisted`.
+    /// whether it kept such a file because the file has records after `persisted`.
     fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool;
 
     /// Returns whether the disk has space for a small record.

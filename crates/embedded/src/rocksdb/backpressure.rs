@@ -63,13 +63,16 @@ impl CompactionDebt {
     }
 
     /// If compaction is behind, sleeps for roughly the time that it needs to process the recent
-    /// writes.
+    /// writes. A `backlog_percent` of 100 counts like the maximum number of level 0 files.
     #[expect(clippy::disallowed_methods, reason = "throttling requires sleeping")]
-    pub(crate) fn wait(&self, db: &DB) {
+    pub(crate) fn wait(&self, db: &DB, backlog_percent: u64) {
         let bytes = self.bytes.load(Ordering::Relaxed);
         if bytes >= CHECK_INTERVAL_BYTES {
             self.bytes.store(0, Ordering::Relaxed);
-            let delay = delay(bytes, level_0_file_count(db));
+            let files = level_0_file_count(db).max(LEVEL_0_FILES_MAX * backlog_percent / 100);
+            // While compactions are paused for lack of space, waiting would only delay deletes.
+            let running = db.property_int_value("rocksdb.num-running-compactions");
+            let delay = if running == Ok(Some(0)) { Duration::ZERO } else { delay(bytes, files) };
             self.waited_us
                 .fetch_add(u64::try_from(delay.as_micros()).unwrap_or(0), Ordering::Relaxed);
             std::thread::sleep(delay);

@@ -61,3 +61,13 @@ pub(super) fn property(db: &DB, column_family: &str, name: &str) -> u64 {
 pub(super) fn property_sum(db: &DB, name: &str) -> u64 {
     COLUMN_FAMILIES.iter().map(|column_family| property(db, column_family, name)).sum()
 }
+
+/// Changes an option of a column family until the database is closed.
+pub(super) fn set_option(db: &DB, family: &str, name: &str, value: impl ToString) {
+    if let Some(family) = db.cf_handle(family)
+        && let Err(error) = db.set_options_cf(family, &[(name, &value.to_string())])
+    {
+        // On a full disk, RocksDB applies the option but cannot update its `OPTIONS` file.
+        tracing::debug!(%error, name, "could not save a storage engine option");
+    }
+}

@@ -6,11 +6,15 @@ mod check;
 mod column_families;
 mod corruption;
 mod errors;
+mod file_set;
 mod files;
 mod format_1;
+mod maintenance;
 mod options;
+mod reclaim;
 mod stats;
 mod storage;
+mod working_space;
 
 pub use self::check::{CheckLog, check_database, check_embedded};
 #[cfg(test)]

@@ -15,18 +15,15 @@ use rocksdb::{
 use rustix::fs::{Mode, OFlags};
 
 use super::column_families::{COLUMN_FAMILIES, ENTRIES, VALUES};
-use crate::disk::file_system::keeps_preallocated;
+use crate::disk::{
+    file_system::keeps_preallocated, free_space::free_bytes_at, used_space::used_bytes_at,
+};
 
 /// Each startup creates a manifest. On a nearly full disk, the default preallocation of 4 MiB would
 /// use all remaining space and make the next file creation fail.
 const MANIFEST_PREALLOCATED_BYTES: usize = 64 << 10;
 /// Larger values are stored in separate blob files (BlobDB), which the SST files reference.
-const BLOB_BYTES_MIN: u64 = 64 << 10;
-/// The oldest fraction of blob files from which compaction relocates live values.
-const BLOB_FILES_COLLECTED: f64 = 0.75;
-/// A compaction is forced if more than this fraction of the data in the oldest blob files is
-/// garbage. [`BLOB_FILES_COLLECTED`] determines which files count as the oldest.
-const BLOB_GARBAGE_MAX: f64 = 0.3;
+pub(super) const BLOB_BYTES_MIN: u64 = 64 << 10;
 /// A level 0 file count that is never reached, which disables RocksDB's own write stalls.
 const LEVEL_0_FILES_UNLIMITED: i32 = 1 << 20;
 /// The combined rate limit for compactions and flushes, so that a burst of them cannot starve log
@@ -42,6 +39,7 @@ const INSERT_HINT: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.Ca
 pub(crate) struct SharedResources {
     pub(crate) cache: Cache,
     plan: MemoryPlan,
+    pub(super) files: SstFileOptions,
     pub(crate) write_buffers: WriteBufferManager,
     /// The database-wide options, which also provide access to the statistics.
     pub(crate) options: Options,
@@ -55,6 +53,20 @@ pub(crate) struct SstFileOptions {
     use_direct_io: bool,
     /// Whether the file system never frees unused preallocated space.
     keep_preallocated: bool,
+    /// The size that the data directory could reach, as of startup.
+    capacity_bytes: u64,
+    /// Whether a compaction might not fit on the disk. None may then start before
+    /// `working_space.rs` has checked it.
+    pub(super) starts_paused: bool,
+}
+
+/// The sizes that determine how much space a compaction needs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CompactionSizes {
+    pub(super) file_bytes: u64,
+    pub(super) base_level_bytes: u64,
+    /// RocksDB cuts files so that a compaction below level 0 rarely exceeds this size.
+    pub(super) compaction_bytes: u64,
 }
 
 impl SstFileOptions {
@@ -68,7 +80,23 @@ impl SstFileOptions {
                  during compaction"
             );
         }
-        Self { use_direct_io, keep_preallocated: keeps_preallocated(root) }
+        let (free, used) = (free_bytes_at(root), used_bytes_at(root));
+        Self {
+            use_direct_io,
+            keep_preallocated: keeps_preallocated(root),
+            capacity_bytes: free.saturating_add(used),
+            starts_paused: free / 2 < used,
+        }
+    }
+
+    /// Returns RocksDB's default sizes, scaled down for a volume of less than 32 GiB.
+    pub(super) fn sizes(self) -> CompactionSizes {
+        let file_bytes = (self.capacity_bytes / 512).clamp(1 << 20, 64 << 20);
+        CompactionSizes {
+            file_bytes,
+            base_level_bytes: (16 * file_bytes).min(256 << 20),
+            compaction_bytes: 25 * file_bytes,
+        }
     }
 }
 
@@ -127,7 +155,7 @@ impl SharedResources {
         options.set_max_log_file_size(1 << 20);
         options.enable_statistics();
         options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
-        Ok(Self { cache, plan, write_buffers, options, column_family_options })
+        Ok(Self { cache, plan, files, write_buffers, options, column_family_options })
     }
 
     /// Returns options under which a corrupt SST file fails only the reads that need it.
@@ -185,6 +213,11 @@ impl SharedResources {
         // throttles writers instead.
         options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_UNLIMITED);
         options.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_UNLIMITED);
+        let sizes = self.files.sizes();
+        options.set_target_file_size_base(sizes.file_bytes);
+        options.set_max_bytes_for_level_base(sizes.base_level_bytes);
+        options.set_max_compaction_bytes(sizes.compaction_bytes);
+        options.set_disable_auto_compactions(self.files.starts_paused);
         // Compact files with many tombstones early, because range scans and the expiry sweeper must
         // skip over them.
         options.add_compact_on_deletion_collector_factory(16 << 10, 8 << 10, 0.5);
@@ -197,8 +230,9 @@ impl SharedResources {
             options.set_blob_compression_type(DBCompressionType::Lz4);
             options.set_blob_cache(&self.cache);
             options.set_enable_blob_gc(true);
-            options.set_blob_gc_age_cutoff(BLOB_FILES_COLLECTED);
-            options.set_blob_gc_force_threshold(BLOB_GARBAGE_MAX);
+            // `reclaim.rs` raises the cutoff while it relocates blobs.
+            options.set_blob_gc_age_cutoff(0.0);
+            options.set_blob_file_size(sizes.file_bytes.max(16 << 20));
         }
         options.set_memtable_whole_key_filtering(true);
         options.set_memtable_prefix_bloom_ratio(0.02);

@@ -2,12 +2,16 @@
 
 use rocksdb::{DB, statistics::Ticker};
 
-use super::{column_families::property_sum, options::SharedResources};
+use super::{
+    column_families::{BLOB_BYTES, property_sum},
+    options::SharedResources,
+};
 use crate::engine::EngineStats;
 
 /// Metric names and the RocksDB properties that are summed over all column families to compute
 /// them.
-const SUMMED_PROPERTIES: [(&str, &str); 4] = [
+const SUMMED_PROPERTIES: [(&str, &str); 5] = [
+    ("engine_blob_files_bytes", BLOB_BYTES),
     ("engine_memtable_bytes", "rocksdb.cur-size-all-mem-tables"),
     ("engine_table_files_bytes", "rocksdb.total-sst-files-size"),
     ("engine_pending_compaction_bytes", "rocksdb.estimate-pending-compaction-bytes"),

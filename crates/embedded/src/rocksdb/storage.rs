@@ -3,7 +3,7 @@
 
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
-use kvstore_storage::{EngineError, MemoryPlan, OpenError};
+use kvstore_storage::{CompactionError, CompactionReporter, EngineError, MemoryPlan, OpenError};
 use rocksdb::{
     DB, DBPinnableSlice, Error, ErrorKind, ReadOptions, ReadTier, Snapshot, WriteBatch,
     checkpoint::Checkpoint,
@@ -19,8 +19,10 @@ use super::{
     errors::{is_corruption, open_error, read_error, write_error},
     files::{check_blob_files, check_manifest_exists, contains_data_files},
     format_1,
+    maintenance::Maintenance,
     options::{SharedResources, SstFileOptions, without_wal},
     stats,
+    working_space::WorkingSpace,
 };
 use crate::{
     config::EmbeddedConfig,
@@ -36,7 +38,9 @@ use crate::{
 pub type RocksEngine = DurableEngine<RocksStorage>;
 
 pub struct RocksStorage {
-    pub(super) db: DB,
+    /// `None` if the database is read-only or was corrupt at startup.
+    maintenance: Option<Maintenance>,
+    pub(super) db: Arc<DB>,
     resources: Arc<SharedResources>,
     corruption: CorruptionState,
     owner: DirectoryOwner,
@@ -44,6 +48,10 @@ pub struct RocksStorage {
 }
 
 impl RocksStorage {
+    fn healthy_maintenance(&self) -> Option<&Maintenance> {
+        self.maintenance.as_ref().filter(|_| self.corruption.description().is_none())
+    }
+
     /// Converts a read error. A standalone node keeps accepting writes despite an unreadable block.
     /// A cluster member records the corruption and leaves writes to the healthy nodes.
     fn read_error(&self, error: Error) -> EngineError {
@@ -88,7 +96,18 @@ impl StorageEngine for RocksStorage {
         if may_have_format_1 {
             format_1::convert(&db, path, directory, &resources, &corruption)?;
         }
+        let (db, files) = (Arc::new(db), resources.files);
+        let paused: &[&str] = if files.starts_paused { &COLUMN_FAMILIES } else { &[] };
+        let space =
+            WorkingSpace::new(path.into(), config.min_free_space_bytes, files.sizes(), paused);
+        let maintenance = corruption
+            .description()
+            .is_none()
+            .then(|| Maintenance::start(&db, space, directory))
+            .transpose()
+            .map_err(|error| OpenError::Other(error.to_string()))?;
         Ok(Self {
+            maintenance,
             db,
             resources,
             corruption,
@@ -111,7 +130,8 @@ impl StorageEngine for RocksStorage {
         )
         .map_err(open_error)?;
         Ok(Self {
-            db,
+            maintenance: None,
+            db: Arc::new(db),
             resources,
             corruption: CorruptionState::default(),
             owner: DirectoryOwner::Standalone,
@@ -202,10 +222,17 @@ impl StorageEngine for RocksStorage {
             Some(value) => batch.put_cf(select_for_table(table, families), key, value),
             None => batch.delete_cf(select_for_table(table, families), key),
         });
-        self.compaction_debt.add(batch.size_in_bytes() as u64);
+        let (bytes, maintenance) = (batch.size_in_bytes() as u64, self.maintenance.as_ref());
+        let deleted =
+            maintenance.map_or(0, |maintenance| maintenance.blob_bytes_deleted_by(changes));
+        self.compaction_debt.add(bytes);
         self.db
             .write_opt(batch, &without_wal())
-            .map_err(|error| self.corruption.write_error(&error))
+            .map_err(|error| self.corruption.write_error(&error))?;
+        if let Some(maintenance) = maintenance {
+            maintenance.record_write(bytes, deleted);
+        }
+        Ok(())
     }
 
     fn flush(&self, wait: bool) -> Result<(), EngineError> {
@@ -229,7 +256,7 @@ impl StorageEngine for RocksStorage {
     }
 
     fn checkpoint(&self, path: &Path) -> Result<(), EngineError> {
-        Checkpoint::new(&self.db)
+        Checkpoint::new(&*self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(path))
             .map_err(write_error)
     }
@@ -239,10 +266,21 @@ impl StorageEngine for RocksStorage {
             + property(&self.db, VALUES, BLOB_BYTES)
     }
 
+    fn working_bytes(&self) -> u64 {
+        self.maintenance.as_ref().map_or(0, |maintenance| maintenance.space().bytes())
+    }
+
+    fn compact(&self, reporter: CompactionReporter) {
+        match self.healthy_maintenance() {
+            Some(maintenance) => maintenance.request(reporter),
+            None => reporter.finish(Err(CompactionError::Failed("the data is corrupt".into()))),
+        }
+    }
+
     fn wait_for_capacity(&self) {
-        if self.corruption.description().is_none() {
+        if let Some(maintenance) = self.healthy_maintenance() {
             backpressure::wait_for_capacity(&self.resources.write_buffers, &self.db);
-            self.compaction_debt.wait(&self.db);
+            self.compaction_debt.wait(&self.db, maintenance.space().backlog_percent());
         }
     }
 

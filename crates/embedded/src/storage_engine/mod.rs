@@ -19,7 +19,7 @@ use std::{
     path::Path,
 };
 
-use kvstore_storage::{EngineError, OpenError};
+use kvstore_storage::{CompactionReporter, EngineError, OpenError};
 
 pub use self::layout::Table;
 use crate::{
@@ -143,6 +143,16 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
 
     /// Returns the approximate size of the engine's files. Must not block.
     fn used_bytes(&self) -> u64;
+
+    /// Returns the free disk space that the engine's background work needs. Must not block.
+    fn working_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Starts reclaiming the space of all deleted rows, if the engine does not free it at once.
+    fn compact(&self, reporter: CompactionReporter) {
+        reporter.finish(Ok(()));
+    }
 
     /// Applies backpressure by delaying the next commit, for a second or two at most, while
     /// background work is behind.

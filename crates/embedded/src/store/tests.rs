@@ -57,14 +57,21 @@ fn put() -> Arc<WriteBatch> {
 /// A wrong clock can make a collection, such as a list, appear to have expired. The garbage
 /// collector must not delete its contents.
 #[tokio::test]
-async fn garbage_is_not_collected_while_the_clock_is_on_probation() {
+async fn expired_entries_are_retained_while_the_clock_is_on_probation() {
     let last_write = Timestamp::from_micros(1_795_000_000_000_000);
-    for (downtime_seconds, may_collect) in [(60, true), (86_400, false)] {
+    for (downtime_seconds, is_retained) in [(60, false), (86_400, true)] {
         let engine = crate::memory::MemoryEngine::default();
-        engine.set_stamp(last_write, &[]).expect("a write");
+        let mutation =
+            Mutation::Put { value: "a".into(), ttl: kvstore_types::Ttl::from_seconds(1).ok() };
+        let batch = Arc::new(WriteBatch::one(Item { key: key(), mutation, condition: None }, None));
+        engine
+            .apply(&[crate::WriteProposal { batch, headers: None }], last_write)
+            .expect("a write");
         let clock = Arc::new(ManualClock::at(last_write.plus_seconds(downtime_seconds)));
         let store = EmbeddedStore::start(engine, clock, None).expect("threads");
-        assert_eq!(store.may_collect_garbage(), may_collect, "after {downtime_seconds} seconds");
+        assert!(store.may_collect_garbage(), "deleted collections should always be collected");
+        let entry = store.read_retained(&key(), Projection::Full).await.expect("a read");
+        assert_eq!(entry.is_some(), is_retained, "after {downtime_seconds} seconds");
     }
 }
 

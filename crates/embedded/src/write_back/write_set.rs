@@ -105,6 +105,13 @@ impl WriteSet {
             .map(|change| (&change.key, &change.state))
     }
 
+    /// Returns the key of each change that deletes or overwrites an out-of-line value.
+    pub(crate) fn replaced_large_values(&self) -> impl Iterator<Item = &Key> {
+        let was_large =
+            |change: &&DirtyKey| change.before.is_some_and(|entry| entry.is_out_of_line);
+        self.keys.iter().filter(was_large).map(|change| &change.key)
+    }
+
     fn common_prefix_len(&self) -> usize {
         let mut keys = self.keys.iter().map(|change| change.key.as_bytes());
         let mut common = keys.next().unwrap_or_default();

@@ -8,6 +8,7 @@ mod batch;
 mod bench;
 mod check;
 mod cluster;
+mod compact;
 mod completions;
 mod config;
 mod count;
@@ -83,6 +84,8 @@ enum CliSubcommand {
     Backup(backup::BackupCommand),
     Restore(restore::RestoreCommand),
     Check(check::CheckCommand),
+    #[command(after_help = exit::REQUEST_HELP)]
+    Compact(compact::CompactCommand),
     Archive(archive::ArchiveCommand),
     #[command(after_help = exit::REQUEST_HELP)]
     Token(token::TokenCommand),
@@ -164,6 +167,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
         CliSubcommand::Backup(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Restore(subcommand) => subcommand.run(),
         CliSubcommand::Doctor(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Compact(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Check(subcommand) => subcommand.run(),
         CliSubcommand::Archive(subcommand) => subcommand.run(),
         CliSubcommand::Cluster(subcommand) => subcommand.run(),

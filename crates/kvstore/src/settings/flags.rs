@@ -261,10 +261,13 @@ pub(crate) struct ServerSettings {
     #[arg(help_heading = LIMITS)]
     pub(crate) max_connections: usize,
 
-    /// Free-space threshold in MiB, below which puts fail with status 507
+    /// Free-space threshold in MiB, below which new data is rejected with 507 or OOM
     ///
-    /// Reads and deletes continue to work. If the disk or a quota is completely exhausted, deletes
-    /// can fail too. In its data directory, the server reserves disk space with a file named
+    /// Reads, deletes and the workers of job queues continue. Compactions may use half of this
+    /// space, and the server raises the threshold while they need more.
+    ///
+    /// If another program or a quota exhausts the disk completely, deletes can fail too. In its
+    /// data directory, the server reserves disk space with a file named
     /// `RESERVE`, and inodes with a directory named `RESERVED_INODES/`. When the disk is full, the
     /// server releases this reserve so that it can still start and apply the writes in its log. If
     /// it has too little space to start even then, it exits with code 3 without losing data.
@@ -274,6 +277,7 @@ pub(crate) struct ServerSettings {
 
     /// Amount of log to retain for the change feed, in MiB
     ///
+    /// The log is deleted in files of 64 MiB, so it can use up to three such files more than this.
     /// With PostgreSQL, every node trims the shared log, so the lowest value of any node applies.
     ///
     /// A cluster leader keeps extra log so that other nodes can catch up. For a lagging follower
@@ -282,8 +286,8 @@ pub(crate) struct ServerSettings {
     /// the size of the data set, whichever is larger.
     ///
     /// The extra log uses at most half of the free disk space above `--free-space-floor-mb`. If
-    /// less than 80 MiB is left above that threshold, a cluster node deletes all log files that
-    /// crash recovery does not need.
+    /// free space approaches that threshold, a node deletes all log files that crash recovery does
+    /// not need.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_mb: u64,

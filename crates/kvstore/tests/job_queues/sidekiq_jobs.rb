@@ -81,8 +81,18 @@ end
 return if Sidekiq.server?
 
 queue, retries = Sidekiq::Queue.new, Sidekiq::RetrySet.new
+
+# The test of a full disk runs the step `fill` before the disk is full, and `drain` afterward.
+if ARGV == ["drain"]
+  expect((Add.perform_async(0, 0) rescue $!.message[/OOM/]), "OOM")
+  with_worker { wait_until("the backlog is done") { lines("sums").size >= 50 } }
+  expect [lines("sums").map(&:to_i), queue.size], [(1..50).to_a, 0]
+  exit
+end
+
 # The backlog is too large for one entry.
 Sidekiq::Client.push_bulk("class" => Add, "args" => (0...50).map { |number| [number, 1] })
+exit if ARGV == ["fill"]
 expect [queue.size, queue.map { |job| job.args.first }.sort], [50, (0...50).to_a]
 Add.perform_in(3600, 0, 0)
 expect Sidekiq::ScheduledSet.new.scan("Add").map(&:delete), [true]

@@ -52,12 +52,16 @@ impl Service {
         gauge!(BACKLOG).set(0);
         loop {
             sleep(self.collections.collect_every).await;
-            match self.collect_garbage().await {
-                Err(error) if !error.is_retryable() => {
-                    tracing::warn!(%error, "failed to delete the elements of deleted collections")
-                }
-                _ => {}
+            self.collect_garbage_or_warn().await;
+        }
+    }
+
+    pub(crate) async fn collect_garbage_or_warn(&self) {
+        match self.collect_garbage().await {
+            Err(error) if !error.is_retryable() => {
+                tracing::warn!(%error, "failed to delete the elements of deleted collections")
             }
+            _ => {}
         }
     }
 
@@ -107,7 +111,7 @@ impl Service {
             return Ok(true);
         }
         let key = Key::from_bytes(&name).map_err(|_| corrupt(owner))?;
-        let read = |projection| self.store.read(&key, projection, Consistency::Linearizable);
+        let read = |projection| self.store.read_retained(&key, projection);
         // The key may now hold a large value, so look at its type first.
         let head = match read(Projection::Header).await? {
             Some(entry) if CollectionKind::of(entry.media_type.as_ref()).is_some() => {

@@ -62,6 +62,24 @@ struct PagedJson<'a> {
     last_id: Option<&'a str>,
 }
 
+/// The amount of data in a collection, which does not depend on how it is stored.
+pub(crate) struct CollectionSize {
+    pub(crate) length: u64,
+    pub(crate) bytes: u64,
+    pub(crate) is_paged: bool,
+}
+
+impl CollectionSize {
+    pub(crate) fn of_head(kind: CollectionKind, head: &[u8]) -> Option<Self> {
+        let head = CollectionHead::decode(kind, head).ok()?;
+        let bytes = match &head.body {
+            HeadBody::Inline(elements) => elements.iter().map(|element| element.size(kind)).sum(),
+            HeadBody::Paged(paged) => paged.bytes,
+        };
+        Some(Self { length: head.len(), bytes, is_paged: head.paged().is_some() })
+    }
+}
+
 /// Returns whether a stored value is the head of a paged collection.
 pub(crate) fn is_paged_head(media_type: Option<&MediaType>, bytes: &[u8]) -> bool {
     CollectionKind::of(media_type).is_some() && bytes.starts_with(PAGED_START.as_bytes())

@@ -40,6 +40,6 @@ pub use self::{
 };
 pub(crate) use self::{
     documents::{cannot_be_assembled, is_hash_head},
-    head::{check_inline_head, is_paged_head},
+    head::{CollectionSize, check_inline_head, is_paged_head},
     part_keys::{AFTER_PARTS, BEFORE_PARTS, is_part},
 };

@@ -164,7 +164,7 @@ impl TransactionGroup {
                 {
                     snapshot.insert(view).failed_conditions(&batch).collect()
                 }
-                Some(batch) => self.write(batch).await?,
+                Some(batch) => self.write(batch, has_multiple_jobs).await?,
             };
             if changed.is_empty() {
                 break;
@@ -267,11 +267,19 @@ impl TransactionGroup {
     }
 
     /// Writes the batch and returns the keys whose conditions failed.
-    async fn write(&self, batch: WriteBatch) -> Result<HashSet<Key>, ServiceError> {
-        let batch = Arc::new(batch);
-        let BatchWriteOutcome::ConditionFailed(failed) =
-            self.resources.service.write(&batch).await?
-        else {
+    async fn write(
+        &self,
+        batch: WriteBatch,
+        has_multiple_jobs: bool,
+    ) -> Result<HashSet<Key>, ServiceError> {
+        let (service, batch) = (&self.resources.service, Arc::new(batch));
+        // On a full disk, the error splits the group, so that a push is not accepted along with a pop.
+        let outcome = if has_multiple_jobs {
+            service.write_once(&batch).await?
+        } else {
+            service.write(&batch).await?
+        };
+        let BatchWriteOutcome::ConditionFailed(failed) = outcome else {
             return Ok(HashSet::new());
         };
         let keys: HashSet<Key> = failed

@@ -80,28 +80,28 @@ impl ClosedSegments {
         self.retained_since
     }
 
+    /// Finds the first segment with records after `number`, and returns the size of the later ones.
+    pub(super) fn bytes_after_first_unflushed(&self, number: u64) -> Option<u64> {
+        let mut unflushed = self.segments.iter().filter(|segment| segment.last > number);
+        unflushed.next().map(|_| unflushed.map(|segment| segment.bytes).sum())
+    }
+
     /// Selects segments for deletion, oldest first, and returns their paths. Only segments that end
     /// at or before record `number` are eligible. Enough of them are selected to free
-    /// `shortfall_bytes` and to bring the remaining eligible segments within the `retention` limits.
+    /// `shortfall_bytes`, together with all that are outside the `retention` limits.
     pub(super) fn purge(
         &mut self,
         number: u64,
         retention: &ChangeRetention,
         shortfall_bytes: u64,
     ) -> Vec<PathBuf> {
-        let mut bytes: u64 = self
-            .segments
-            .iter()
-            .take_while(|segment| segment.last <= number)
-            .map(|segment| segment.bytes)
-            .sum();
-        let (bytes_max, mut purged) =
-            (retention.bytes.min(bytes.saturating_sub(shortfall_bytes)), Vec::new());
+        let (bytes_max, mut purged) = (self.bytes.saturating_sub(shortfall_bytes), Vec::new());
         while let Some(oldest) = self.segments.pop_front_if(|oldest| {
-            let is_obsolete = bytes > bytes_max || oldest.closed_at.elapsed() > retention.age;
+            let is_obsolete = self.bytes > bytes_max
+                || self.bytes - oldest.bytes >= retention.bytes
+                || oldest.closed_at.elapsed() > retention.age;
             oldest.last <= number && is_obsolete
         }) {
-            bytes = bytes.saturating_sub(oldest.bytes);
             self.bytes = self.bytes.saturating_sub(oldest.bytes);
             self.retained_since = fs::metadata(&oldest.path).and_then(|file| file.modified()).ok();
             purged.push(oldest.path);

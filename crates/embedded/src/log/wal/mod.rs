@@ -292,8 +292,30 @@ impl WriteAheadLog {
     /// Deletes segments that contain only records up to `number`, unless they are retained for
     /// watchers. Retained segments are also deleted as needed to free `shortfall_bytes`.
     pub fn purge(&mut self, number: u64, retention: &ChangeRetention, shortfall_bytes: u64) {
-        self.preallocator.delete(self.closed.purge(number, retention, shortfall_bytes));
+        self.preallocator.delete(self.closed.purge(
+            number,
+            &self.for_closed(retention),
+            shortfall_bytes,
+        ));
         self.update_size_stats();
+    }
+
+    /// Returns whether a segment could be deleted if it had no records after `number`. Overwrites of
+    /// one key barely fill the write buffers, so the storage engine may not flush them by itself.
+    pub(crate) fn needs_flush(
+        &self,
+        number: u64,
+        retention: &ChangeRetention,
+        shortfall_bytes: u64,
+    ) -> bool {
+        self.closed
+            .bytes_after_first_unflushed(number)
+            .is_some_and(|bytes| shortfall_bytes > 0 || bytes >= self.for_closed(retention).bytes)
+    }
+
+    /// Returns the part of the retention that the current segment does not cover.
+    const fn for_closed(&self, retention: &ChangeRetention) -> ChangeRetention {
+        ChangeRetention { bytes: retention.bytes.saturating_sub(self.offset), ..*retention }
     }
 
     /// Returns the closed segments, oldest first.

@@ -19,6 +19,7 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 
 use super::segment::{FIRST_RECORD, SEGMENT_BYTES, SegmentName};
+use crate::{disk::free_space::free_bytes_at, limits::ZERO_FILL_FREE_BYTES_MIN};
 
 /// Zeros are written and synced in chunks of this size. A log sync may have to wait for one chunk.
 const CHUNK_BYTES: u64 = 1 << 20;
@@ -139,7 +140,9 @@ fn work((shared, changed): &(Mutex<PreallocationState>, Condvar), store: &str) -
     if let Some((name, zero_fill)) = requested {
         let created = name.create(store).map(|file| {
             let mut prepared = PreparedSegment { name, file, zeros_until: FIRST_RECORD };
-            if zero_fill == ZeroFill::Zeros {
+            if zero_fill == ZeroFill::Zeros
+                && free_bytes_at(&prepared.name.path) >= ZERO_FILL_FREE_BYTES_MIN
+            {
                 prepared.fill((shared, changed));
             }
             prepared

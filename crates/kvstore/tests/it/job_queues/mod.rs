@@ -5,6 +5,7 @@
 //! ignored tests, which cover the other libraries and deployments.
 
 mod deployments;
+mod full_disk;
 mod packages;
 
 use std::{

@@ -159,9 +159,11 @@ fn full_disk_rejects_writes_with_oom_but_accepts_deletes() {
         &["--redis-listen", ":0", "--free-space-floor-mb", "1000000000"],
     );
     let mut wire = RespClient::connect(&server);
+    // A smaller value would be accepted along with a delete.
+    let set = format!("SET c {}", "x".repeat(20_000));
     let replies = wire
         .pipeline(
-            &["SET c 1", "DEL a", "INCR b", "MULTI", "DEL b", "SET c 1", "EXEC", "MGET a b c"]
+            &[&set, "DEL a", "INCR b", "MULTI", "DEL b", &set, "EXEC", "MGET a b c"]
                 .map(split_command),
         )
         .expect("replies");

@@ -9,6 +9,7 @@ mod collection_templates;
 mod collections;
 mod contention;
 mod differential;
+mod disk_space;
 mod durability;
 mod extremes;
 mod flush;

@@ -10,7 +10,7 @@ use super::fixtures::{
     flags, http, metric, stored_parts, succeed, with_workers,
 };
 use crate::{
-    redis_protocol::wire::{RespClient, assert_starts_with},
+    redis_protocol::wire::RespClient,
     support::{
         backend::{Backend, TestDatabase, TestStorage, test_each_backend},
         preload::compile_preload_library,
@@ -170,33 +170,4 @@ fn collections_that_look_expired_under_a_wrong_clock_survive() {
     assert_eq!(metric(&server, DELETED_PARTS), 0);
     assert_eq!(wire.query("DEL list"), ":1");
     eventually("the collector resumes", || metric(&server, DELETED_PARTS) > 0);
-}
-
-#[test]
-fn full_disk_rejects_pops_but_lets_del_and_the_collector_free_space() {
-    let (server, storage) = Backend::Embedded.start(&flags("10"));
-    create_all(&mut RespClient::connect(&server), "");
-    server.stop();
-    let full = [flags("10"), vec!["--free-space-floor-mb", "1000000000"]].concat();
-    let server = storage.start_at("127.0.0.1:0", &full);
-    let mut wire = RespClient::connect(&server);
-    for command in [
-        "RPUSH list a",
-        "LPOP list",
-        "BLPOP list 0",
-        "BLMOVE list other LEFT LEFT 0",
-        "SPOP set",
-        "BZPOPMIN zset 0",
-        "XTRIM stream MAXLEN 5",
-        "HSET hash a b",
-    ] {
-        assert_starts_with(&wire.query(command), "-OOM");
-    }
-    assert_all_intact(&mut wire, "");
-    assert_eq!(wire.query("BLPOP absent 0.01; LTRIM list 1 0; DEL set zset"), "nil; +OK; :2");
-    assert_eq!(wire.query("FLUSHDB; DBSIZE"), "+OK; :0");
-    eventually("the parts are deleted", || {
-        metric(&server, DELETED_PARTS) > (KINDS.len() * PAGED_LENGTH) as u64
-            && metric(&server, "kvstore_collector_backlog") == 0
-    });
 }

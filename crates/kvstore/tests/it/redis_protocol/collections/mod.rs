@@ -6,6 +6,7 @@ mod access;
 mod blocking;
 mod collector;
 mod fixtures;
+mod full_disk;
 mod limits;
 mod nodes;
 mod read_ahead;

@@ -1,0 +1,42 @@
+//! Measures the disk space that a directory occupies, as `du` does.
+
+use std::{collections::HashSet, fs, os::unix::fs::MetadataExt as _, path::Path};
+
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
+
+/// Returns the allocated size of all files under `root`. A file with several hard links, as in a
+/// checkpoint, counts once. Files that disappear or cannot be read are skipped.
+pub(crate) fn used_bytes_at(root: &Path) -> u64 {
+    let (mut pending, mut seen, mut bytes) = (vec![root.to_owned()], HashSet::new(), 0);
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(file) if file.is_dir() => pending.push(entry.path()),
+                Ok(file) if file.nlink() == 1 || seen.insert(file.ino()) => {
+                    bytes += file.blocks() * BLOCK_BYTES;
+                }
+                _ => {}
+            }
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hard_links_count_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, nested) = (dir.path().join("file"), dir.path().join("nested"));
+        fs::write(&file, [1; 65_536]).unwrap();
+        let before = used_bytes_at(dir.path());
+        fs::create_dir(&nested).unwrap();
+        fs::hard_link(&file, nested.join("link")).unwrap();
+        assert!(before > 0 && used_bytes_at(dir.path()) == before);
+        fs::remove_file(file).unwrap();
+        assert_eq!(used_bytes_at(dir.path()), before);
+    }
+}

@@ -1,0 +1,162 @@
+//! Lists the files of a column family, and estimates from them how much space a compaction needs
+//! and how much it would free.
+
+use rocksdb::{DB, LiveFile};
+
+use super::column_families::{BLOB_BYTES, COLUMN_FAMILIES, property};
+
+/// The files of one column family at one point in time.
+#[derive(Default)]
+pub(super) struct FileSet {
+    pub(super) family: &'static str,
+    /// The SST files, sorted by level and then by first key.
+    pub(super) tables: Vec<LiveFile>,
+    /// The blob files, oldest first.
+    pub(super) blobs: Vec<BlobFile>,
+    /// The level into which level 0 is compacted.
+    base_level: i32,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct BlobFile {
+    pub(super) number: u64,
+    pub(super) live_bytes: u64,
+    /// The size of the values whose keys a compaction has dropped.
+    pub(super) garbage_bytes: u64,
+    /// The numbers of the SST files that refer to this blob file and to no older one.
+    pub(super) tables: Vec<u64>,
+}
+
+impl FileSet {
+    pub(super) fn read_all(db: &DB) -> [Self; 5] {
+        let mut tables = db.live_files().unwrap_or_default();
+        tables.sort_by(|a, b| (a.level, &a.start_key).cmp(&(b.level, &b.start_key)));
+        COLUMN_FAMILIES.map(|family| Self {
+            family,
+            tables: tables.extract_if(.., |file| file.column_family_name == family).collect(),
+            blobs: BlobFile::read_all(db, family).unwrap_or_default(),
+            base_level: i32::try_from(property(db, family, "rocksdb.base-level")).unwrap_or(1),
+        })
+    }
+
+    pub(super) fn read(db: &DB, family: &str) -> Self {
+        Self::read_all(db).into_iter().find(|set| set.family == family).unwrap_or_default()
+    }
+
+    pub(super) fn table_bytes(&self) -> u64 {
+        total_bytes(&self.tables)
+    }
+
+    pub(super) fn live_blob_bytes(&self) -> u64 {
+        self.blobs.iter().map(|file| file.live_bytes).sum()
+    }
+
+    pub(super) fn tombstones(&self) -> u64 {
+        self.tables.iter().map(|file| file.num_deletions).sum()
+    }
+
+    /// Estimates how many of `bytes` belong to rows that this many tombstones have deleted. It
+    /// assumes that those rows are of average size and evenly spread.
+    pub(super) fn deleted_share(&self, bytes: u64, tombstones: u64) -> u64 {
+        let entries: u64 = self.tables.iter().map(|file| file.num_entries).sum();
+        let rows = entries.saturating_sub(self.tombstones()).max(1);
+        (u128::from(bytes) * u128::from(tombstones.min(rows)) / u128::from(rows)) as u64
+    }
+
+    /// Returns the size of level 0 and the base level, which one compaction may have to rewrite.
+    pub(super) fn level_0_compaction_bytes(&self) -> u64 {
+        total_bytes(self.tables.iter().filter(|file| file.level <= self.base_level))
+    }
+
+    /// Returns the largest input that the next compaction could have. RocksDB adds optional files
+    /// to a compaction up to `soft_limit`, but it always takes all overlapping files.
+    pub(super) fn largest_compaction_bytes(&self, soft_limit: u64) -> u64 {
+        let with_overlap = |file: &LiveFile| {
+            let next = file.level + 1;
+            let first = self
+                .tables
+                .partition_point(|other| (other.level, &other.end_key) < (next, &file.start_key));
+            let overlap = self.tables.iter().skip(first);
+            let overlap =
+                overlap.take_while(|other| other.level == next && other.start_key <= file.end_key);
+            total_bytes(overlap.chain([file]))
+        };
+        let at_least = self.level_0_compaction_bytes().max(soft_limit.min(self.table_bytes()));
+        self.tables.iter().filter(|file| file.level > 0).map(with_overlap).fold(at_least, u64::max)
+    }
+
+    pub(super) fn last_level(&self) -> &[LiveFile] {
+        let last = self.tables.chunk_by(|a, b| a.level == b.level).next_back();
+        last.filter(|files| files.iter().all(|file| file.level > 0)).unwrap_or_default()
+    }
+
+    pub(super) fn table(&self, number: u64) -> Option<&LiveFile> {
+        let name = format!("/{number:06}.sst");
+        self.tables.iter().find(|file| file.name == name)
+    }
+}
+
+impl BlobFile {
+    /// The Rust binding has no list of blob files, so this parses RocksDB's description of a
+    /// version. That text has one line per file, and it shows keys in hexadecimal.
+    fn read_all(db: &DB, family: &str) -> Option<Vec<Self>> {
+        let handle = db.cf_handle(family).filter(|_| property(db, family, BLOB_BYTES) > 0)?;
+        let text = db.property_value_cf(handle, "rocksdb.sstables").ok()??;
+        Some(text.lines().filter_map(Self::parse).collect())
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let numbers = |label| {
+            let words = line.split_once(label).unwrap_or_default().1.split_whitespace();
+            words.map_while(|word| word.parse::<u64>().ok())
+        };
+        let garbage_bytes = numbers("garbage_blob_bytes:").next()?;
+        Some(Self {
+            number: numbers("blob_file_number:").next()?,
+            live_bytes: numbers("total_blob_bytes:").next()?.saturating_sub(garbage_bytes),
+            garbage_bytes,
+            tables: numbers("linked_ssts: {").collect(),
+        })
+    }
+}
+
+pub(super) fn total_bytes<'a>(files: impl IntoIterator<Item = &'a LiveFile>) -> u64 {
+    files.into_iter().map(|file| file.size as u64).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file_set(files: &[(i32, &str, &str, usize)]) -> FileSet {
+        let table = |&(level, first, last, size): &(i32, &str, &str, usize)| LiveFile {
+            column_family_name: String::new(),
+            name: String::new(),
+            size,
+            level,
+            start_key: Some(first.into()),
+            end_key: Some(last.into()),
+            num_entries: 10,
+            num_deletions: 0,
+        };
+        FileSet { tables: files.iter().map(table).collect(), base_level: 5, ..FileSet::default() }
+    }
+
+    #[test]
+    fn largest_compaction_includes_all_overlapping_files() {
+        let files = file_set(&[
+            (0, "a", "z", 1),
+            (5, "b", "c", 2),
+            (5, "x", "y", 4),
+            (6, "a", "b", 100),
+            (6, "c", "d", 200),
+            (6, "e", "f", 250),
+        ]);
+        assert_eq!(files.level_0_compaction_bytes(), 7);
+        assert_eq!(
+            [0, 400, 999].map(|limit| files.largest_compaction_bytes(limit)),
+            [302, 400, 557]
+        );
+        assert_eq!([0, 15, 99].map(|count| files.deleted_share(400, count)), [0, 100, 400]);
+    }
+}

@@ -1,0 +1,164 @@
+//! The two threads that look after a database's disk space. One measures the working space, and the
+//! other reclaims deleted data. They are separate because a manual compaction blocks its caller.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+        mpsc,
+    },
+    thread::{Builder, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use kvstore_storage::{CompactionError, CompactionReporter};
+use rocksdb::DB;
+
+use super::{
+    column_families::{BLOB_BYTES, VALUES, property},
+    file_set::FileSet,
+    options::BLOB_BYTES_MIN,
+    reclaim::{Reclaimer, Urgency},
+    working_space::WorkingSpace,
+};
+use crate::{
+    data_dir::data_directory::DataDirectory,
+    limits::{DELETED_VALUE_SAMPLES_MAX, IDLE_WRITE_BYTES_PER_SECOND_MAX},
+    storage_engine::layout::EntryRecord,
+    write_back::write_set::WriteSet,
+};
+
+const TICK: Duration = Duration::from_millis(250);
+/// The time between two searches for garbage, and the shorter time while space is low.
+const ROUND: Duration = Duration::from_secs(10);
+const URGENT_ROUND: Duration = Duration::from_secs(1);
+
+pub(super) struct Maintenance {
+    reclaimer: Arc<Reclaimer>,
+    /// The bytes written since the last round.
+    written_bytes: Arc<AtomicU64>,
+    requests: mpsc::Sender<CompactionReporter>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Maintenance {
+    pub(super) fn start(
+        db: &Arc<DB>,
+        space: WorkingSpace,
+        directory: &DataDirectory,
+    ) -> io::Result<Self> {
+        space.update(db);
+        // The sizes of values that were deleted before this startup are unknown, so assume that
+        // each one frees an average blob file.
+        let values = FileSet::read(db, VALUES);
+        let blob_files = values.blobs.len().max(1) as u64;
+        let deleted = values.live_blob_bytes() / blob_files * values.tombstones().min(blob_files);
+        let reclaimer = Arc::new(Reclaimer {
+            db: Arc::clone(db),
+            space,
+            checkpoints: directory.checkpoints(),
+            deleted_blob_bytes: deleted.into(),
+            stop: Default::default(),
+        });
+        let (requests, received) = mpsc::channel();
+        let mut this =
+            Self { reclaimer, written_bytes: Arc::default(), requests, threads: Vec::new() };
+        let written_bytes = Arc::clone(&this.written_bytes);
+        this.spawn("working-space", measure)?;
+        this.spawn("reclaimer", move |reclaimer| reclaim(reclaimer, &written_bytes, &received))?;
+        Ok(this)
+    }
+
+    fn spawn(
+        &mut self,
+        name: &str,
+        work: impl FnOnce(&Reclaimer) + Send + 'static,
+    ) -> io::Result<()> {
+        let reclaimer = Arc::clone(&self.reclaimer);
+        self.threads.push(Builder::new().name(name.into()).spawn(move || work(&reclaimer))?);
+        Ok(())
+    }
+
+    pub(super) fn space(&self) -> &WorkingSpace {
+        &self.reclaimer.space
+    }
+
+    pub(super) fn request(&self, reporter: CompactionReporter) {
+        // If the thread has exited, dropping the reporter reports an interruption.
+        let _ = self.requests.send(reporter);
+    }
+
+    /// Estimates the size of the blobs that `changes` is about to delete. The log does not record
+    /// their sizes, so this looks up a sample of the entries.
+    pub(super) fn blob_bytes_deleted_by(&self, changes: &WriteSet) -> u64 {
+        let (db, count) = (&self.reclaimer.db, changes.replaced_large_values().count());
+        if count == 0 || property(db, VALUES, BLOB_BYTES) == 0 {
+            return 0;
+        }
+        let stride = count.div_ceil(DELETED_VALUE_SAMPLES_MAX);
+        let lengths = changes.replaced_large_values().step_by(stride).filter_map(|key| {
+            let stored = db.get_pinned(key.as_bytes()).ok()??;
+            Some(EntryRecord::decode(&stored).ok()?.header.value_len)
+        });
+        lengths.filter(|length| *length >= BLOB_BYTES_MIN).sum::<u64>() * stride as u64
+    }
+
+    pub(super) fn record_write(&self, bytes: u64, deleted_blob_bytes: u64) {
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.reclaimer.deleted_blob_bytes.fetch_add(deleted_blob_bytes, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Maintenance {
+    fn drop(&mut self) {
+        self.reclaimer.stop.stop();
+        // This ends a manual compaction. The database is about to be closed anyway.
+        self.reclaimer.db.cancel_all_background_work(false);
+        if self.threads.drain(..).filter_map(|thread| thread.join().err()).count() > 0 {
+            tracing::error!("a thread that manages disk space panicked");
+        }
+    }
+}
+
+fn measure(Reclaimer { db, space, stop, .. }: &Reclaimer) {
+    let mut pause = TICK;
+    while stop.wait(pause) {
+        let started = Instant::now();
+        space.update(db);
+        // Listing the files of a large database takes a while.
+        pause = (started.elapsed() * 20).clamp(TICK, 8 * TICK);
+    }
+}
+
+fn reclaim(
+    reclaimer: &Reclaimer,
+    written_bytes: &AtomicU64,
+    requests: &mpsc::Receiver<CompactionReporter>,
+) {
+    let (mut last_round, mut has_more, mut had_room) = (Instant::now(), false, true);
+    while reclaimer.stop.wait(TICK) {
+        if let Ok(reporter) = requests.try_recv() {
+            let result = reclaimer.run_fully(&reporter);
+            reporter.finish(result);
+        }
+        let is_low = reclaimer.space.free_bytes() / 2 < reclaimer.space.threshold_bytes();
+        let elapsed = last_round.elapsed();
+        if !has_more && elapsed < if is_low { URGENT_ROUND } else { ROUND } {
+            continue;
+        }
+        last_round = Instant::now();
+        let rate = written_bytes.swap(0, Ordering::Relaxed) / elapsed.as_secs().max(1);
+        let result = reclaimer.run_round(match rate {
+            _ if is_low => Urgency::LowOnSpace,
+            ..=IDLE_WRITE_BYTES_PER_SECOND_MAX => Urgency::Idle,
+            _ => Urgency::Busy,
+        });
+        // Other errors are either temporary, or also fail the next write, which reports them.
+        let has_room = result != Err(CompactionError::NoRoom);
+        if had_room && !has_room {
+            tracing::warn!("{}", CompactionError::NoRoom);
+        }
+        (has_more, had_room) = (result == Ok(true), has_room);
+    }
+}

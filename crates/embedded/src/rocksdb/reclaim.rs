@@ -1,0 +1,270 @@
+//! Returns the space of deleted data to the file system.
+//!
+//! RocksDB compacts in response to new writes, and it counts tombstones instead of the bytes that
+//! they delete. This module therefore starts two kinds of manual compaction:
+//!
+//! - A *sweep* moves a column family's tombstones to the last level. This drops the deleted rows,
+//!   and the blob files that have no live value left.
+//! - A *relocation* copies the live values out of the oldest blob files with RocksDB's blob garbage
+//!   collection. That feature is off at all other times, because it copies values even if there is
+//!   no garbage or no room.
+//!
+//! Both work in steps that fit on the disk, and only if they free enough relative to what they copy.
+
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use kvstore_storage::{CompactionError, CompactionReporter};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
+
+use super::{
+    column_families::{VALUES, flush, property, set_option},
+    file_set::{BlobFile, FileSet, total_bytes},
+    working_space::WorkingSpace,
+};
+use crate::{
+    limits::{
+        BLOB_FILE_OVERHEAD_BYTES, GARBAGE_BYTES_MIN, RELOCATION_BYTES_MAX, RELOCATION_BYTES_MIN,
+        SMALL_BLOB_FILE_BYTES, URGENT_GARBAGE_BYTES,
+    },
+    stop_signal::StopSignal,
+};
+
+/// The situation that determines how much copying is acceptable for each byte that is freed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    Busy,
+    Idle,
+    LowOnSpace,
+    Requested,
+}
+
+impl Urgency {
+    fn justifies(self, freed: u64, copied: u64) -> bool {
+        freed
+            >= match self {
+                Self::Busy => (copied / 3).max(GARBAGE_BYTES_MIN),
+                Self::Idle => (copied / 32).max(GARBAGE_BYTES_MIN),
+                Self::LowOnSpace => (copied / 32).clamp(GARBAGE_BYTES_MIN, URGENT_GARBAGE_BYTES),
+                Self::Requested => (copied / 100).min(URGENT_GARBAGE_BYTES),
+            }
+    }
+
+    /// Returns the oldest blob files, up to the last one that is worth relocating. RocksDB cannot
+    /// skip a file, so the garbage in a new file must also pay for copying all older files.
+    fn blobs_to_relocate(self, blobs: &[BlobFile], table_bytes: u64) -> &[BlobFile] {
+        let (mut count, mut freed, mut copied) = (0, 0, table_bytes);
+        for (index, file) in blobs.iter().enumerate() {
+            let is_small = file.live_bytes < SMALL_BLOB_FILE_BYTES;
+            freed += file.garbage_bytes + if is_small { BLOB_FILE_OVERHEAD_BYTES } else { 0 };
+            copied += file.live_bytes;
+            if self.justifies(freed, copied) {
+                (count, freed, copied) = (index + 1, 0, 0);
+            }
+        }
+        blobs.get(..count).unwrap_or_default()
+    }
+}
+
+pub(super) struct Reclaimer {
+    pub(super) db: Arc<DB>,
+    pub(super) space: WorkingSpace,
+    pub(super) checkpoints: PathBuf,
+    /// An estimate of the size of the blobs that were deleted since the last sweep.
+    pub(super) deleted_blob_bytes: AtomicU64,
+    pub(super) stop: StopSignal,
+}
+
+impl Reclaimer {
+    /// Runs the sweeps that are due and at most one relocation, so that a long series of
+    /// relocations cannot delay a sweep. Returns whether it relocated anything.
+    pub(super) fn run_round(&self, urgency: Urgency) -> Result<bool, CompactionError> {
+        let mut result = Ok(());
+        for files in FileSet::read_all(&self.db) {
+            if self.is_sweep_due(&files, urgency) {
+                // Even if this sweep has no room, the next column family may free some.
+                result = result.and(self.sweep(files.family, &mut |_| ()));
+            }
+        }
+        let files = FileSet::read(&self.db, VALUES);
+        match urgency.blobs_to_relocate(&files.blobs, files.table_bytes()) {
+            [] => result.map(|()| false),
+            wanted => self.relocate(&files, wanted).map(|_| true),
+        }
+    }
+
+    /// Reclaims the space of all data that was deleted before this call.
+    pub(super) fn run_fully(&self, reporter: &CompactionReporter) -> Result<(), CompactionError> {
+        let all = FileSet::read_all(&self.db);
+        let total = all.iter().map(|files| files.table_bytes() + files.live_blob_bytes()).sum();
+        reporter.set_total(total);
+        let mut result = Ok(());
+        for files in all.iter().rev() {
+            result = result.and(self.sweep(files.family, &mut |bytes| reporter.advance(bytes)));
+        }
+        let mut files = FileSet::read(&self.db, VALUES);
+        let wanted = Urgency::Requested.blobs_to_relocate(&files.blobs, files.table_bytes());
+        let last = wanted.last().map_or(0, |file| file.number);
+        while let wanted @ [_, ..] = blobs_until(&files, last) {
+            reporter.advance(self.relocate(&files, wanted)?);
+            files = FileSet::read(&self.db, VALUES);
+        }
+        result
+    }
+
+    fn is_sweep_due(&self, files: &FileSet, urgency: Urgency) -> bool {
+        let unflushed = property(&self.db, files.family, "rocksdb.num-deletes-active-mem-table");
+        let (tombstones, bytes) = (files.tombstones() + unflushed, files.table_bytes());
+        let in_tables = files.deleted_share(bytes, tombstones);
+        let in_blobs = self.deleted_blob_bytes.load(Ordering::Relaxed).min(files.live_blob_bytes());
+        tombstones > 0 && urgency.justifies(in_tables + in_blobs, bytes - in_tables)
+    }
+
+    /// Compacts a column family in key order, a few files of the last level at a time.
+    fn sweep(&self, family: &str, advance: &mut dyn FnMut(u64)) -> Result<(), CompactionError> {
+        let swept_blob_bytes =
+            if family == VALUES { self.deleted_blob_bytes.load(Ordering::Relaxed) } else { 0 };
+        self.check_may_run()?;
+        self.flush()?;
+        let (planned, sizes) = (FileSet::read(&self.db, family), self.space.sizes);
+        let files_per_step = (sizes.compaction_bytes / sizes.file_bytes) as usize;
+        let mut from = None;
+        // The empty step has no end, so it covers the keys after the last file.
+        for step in planned.last_level().chunks(files_per_step).chain([&[][..]]) {
+            self.room(&FileSet::read(&self.db, family))?;
+            let until = step.last().and_then(|file| file.end_key.as_deref());
+            self.compact(family, from, until, step.iter().any(|file| file.num_deletions > 0));
+            advance(total_bytes(step));
+            from = until;
+        }
+        self.deleted_blob_bytes.fetch_sub(swept_blob_bytes, Ordering::Relaxed);
+        // The binding discards the error of a compaction, but the next flush fails with it.
+        self.flush()
+    }
+
+    /// Relocates as many of the `wanted` blob files as fit, and returns the bytes that it copied.
+    fn relocate(&self, files: &FileSet, wanted: &[BlobFile]) -> Result<u64, CompactionError> {
+        let room = self.room(files)?;
+        let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
+        let limit = (spare / 3).clamp(RELOCATION_BYTES_MIN, RELOCATION_BYTES_MAX).min(room);
+        let batch = wanted.iter().take(count_that_always_fits(&files.blobs, limit).max(1));
+        let bytes = batch.clone().map(|file| file.live_bytes).sum();
+        let last = batch.last().filter(|_| bytes <= room).ok_or(CompactionError::NoRoom)?;
+        self.space.relocation_bytes.store(bytes, Ordering::Relaxed);
+        let result = self.empty_blob_files_until(last.number);
+        self.space.relocation_bytes.store(0, Ordering::Relaxed);
+        result.map(|()| bytes)
+    }
+
+    /// Rewrites each SST file that refers to a blob file up to number `last`.
+    fn empty_blob_files_until(&self, last: u64) -> Result<(), CompactionError> {
+        let mut previous = None;
+        loop {
+            let files = FileSet::read(&self.db, VALUES);
+            let blobs = blobs_until(&files, last);
+            let Some(&number) = blobs.iter().flat_map(|file| &file.tables).next() else {
+                return Ok(());
+            };
+            self.room(&files)?;
+            if previous == Some(number) {
+                return self.flush().and(Err(CompactionError::NoRoom));
+            }
+            // The lists of SST and blob files are not read atomically.
+            let Some(table) = files.table(number) else { continue };
+            previous = Some(number);
+            // The cutoff is a fraction of the number of files, and RocksDB rounds the product down.
+            let cutoff = ((blobs.len() as f64 + 0.5) / files.blobs.len() as f64).min(1.0);
+            set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", cutoff);
+            self.compact(VALUES, table.start_key.as_deref(), table.end_key.as_deref(), true);
+            set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", 0);
+        }
+    }
+
+    /// Moves a range to the last level. `rewrites_all` includes the files that are already there.
+    fn compact(&self, family: &str, from: Option<&[u8]>, until: Option<&[u8]>, rewrites_all: bool) {
+        let mut options = CompactOptions::default();
+        if rewrites_all {
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        }
+        if let Some(family) = self.db.cf_handle(family) {
+            self.db.compact_range_cf_opt(family, from, until, &options);
+        }
+    }
+
+    fn flush(&self) -> Result<(), CompactionError> {
+        flush(&self.db, true).map_err(|error| CompactionError::Failed(error.to_string()))
+    }
+
+    /// Checks that the next step may run, and returns the space that it may use for blobs.
+    fn room(&self, files: &FileSet) -> Result<u64, CompactionError> {
+        self.check_may_run()?;
+        let room = || self.space.room_beside(files, self.space.free_bytes());
+        // RocksDB deletes the input of the previous step in the background.
+        let retry = || self.stop.wait(Duration::from_secs(1)).then(room).flatten();
+        room().or_else(retry).ok_or(CompactionError::NoRoom)
+    }
+
+    fn check_may_run(&self) -> Result<(), CompactionError> {
+        if self.stop.is_stopped() {
+            return Err(CompactionError::Interrupted);
+        }
+        // A checkpoint links to the current files, so rewriting them would only use more space.
+        if fs::read_dir(&self.checkpoints).is_ok_and(|mut entries| entries.next().is_some()) {
+            return Err(CompactionError::CheckpointInUse);
+        }
+        Ok(())
+    }
+}
+
+fn blobs_until(files: &FileSet, last: u64) -> &[BlobFile] {
+    files.blobs.split_at(files.blobs.partition_point(|file| file.number <= last)).0
+}
+
+/// Returns how many blob files fit within `limit`, even if they are the largest ones. RocksDB
+/// selects the oldest files anew for each compaction, so it may copy others than were planned.
+fn count_that_always_fits(blobs: &[BlobFile], limit: u64) -> usize {
+    let mut sizes: Vec<u64> = blobs.iter().map(|file| file.live_bytes).collect();
+    sizes.sort_unstable();
+    let subtract = |left: &mut u64, bytes| left.checked_sub(bytes).map(|rest| *left = rest);
+    sizes.into_iter().rev().scan(limit, subtract).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Creates files of 16 MiB with these amounts of garbage in MiB.
+    fn blobs(garbage: &[u64]) -> Vec<BlobFile> {
+        let file = |mib: &u64| BlobFile {
+            live_bytes: (16 - mib) << 20,
+            garbage_bytes: mib << 20,
+            ..BlobFile::default()
+        };
+        garbage.iter().map(file).collect()
+    }
+
+    #[test]
+    fn blobs_are_relocated_only_as_far_as_their_garbage_justifies() {
+        let counts = |blobs: Vec<BlobFile>| {
+            [Urgency::Busy, Urgency::Idle, Urgency::Requested]
+                .map(|urgency| urgency.blobs_to_relocate(&blobs, 0).len())
+        };
+        assert_eq!(counts(blobs(&[0; 100])), [0, 0, 0]);
+        assert_eq!(counts(blobs(&[8, 8, 0, 0, 0, 8, 0, 1, 0])), [2, 6, 8]);
+        let large_store = blobs(&[0; 10_000]);
+        assert_eq!(Urgency::LowOnSpace.blobs_to_relocate(&large_store, 0).len(), 0);
+    }
+
+    #[test]
+    fn batch_size_allows_for_the_largest_files() {
+        let blobs = blobs(&[15, 15, 15, 0, 0]);
+        assert_eq!([15, 32, 33].map(|mib| count_that_always_fits(&blobs, mib << 20)), [0, 2, 3]);
+    }
+}

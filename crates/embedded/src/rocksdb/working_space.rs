@@ -1,0 +1,111 @@
+//! Keeps compactions within the free disk space.
+//!
+//! A compaction writes its output before it deletes its input, and it is the only way to free the
+//! space of deleted data. It must therefore always find room, which is called its *working space*.
+//! As the disk fills up, three measures apply in this order:
+//!
+//! 1. Writes are throttled, so that level 0 stays small (`backpressure.rs`).
+//! 2. The store rejects new data that would use the working space (`disk/free_space.rs`).
+//! 3. Compactions that do not fit are paused, for example if another program has filled the disk.
+//!
+//! RocksDB's `SstFileManager` has a similar limit. However, it ignores relocated blobs, and it
+//! assumes that the output is as large as the input, so deleting data would never end its pause.
+
+use std::{
+    path::PathBuf,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use parking_lot::Mutex;
+use rocksdb::DB;
+
+use super::{column_families::set_option, file_set::FileSet, options::CompactionSizes};
+use crate::{
+    disk::free_space::{free_bytes_at, threshold_bytes},
+    limits::COMPACTION_MARGIN_BYTES,
+};
+
+pub(super) struct WorkingSpace {
+    path: PathBuf,
+    floor_bytes: u64,
+    pub(super) sizes: CompactionSizes,
+    /// The column families whose compactions are paused.
+    paused: Mutex<Vec<&'static str>>,
+    compaction_bytes: AtomicU64,
+    /// The size of the blobs that `reclaim.rs` is relocating.
+    pub(super) relocation_bytes: AtomicU64,
+    backlog_percent: AtomicU64,
+}
+
+impl WorkingSpace {
+    pub(super) fn new(
+        path: PathBuf,
+        floor_bytes: u64,
+        sizes: CompactionSizes,
+        paused: &[&'static str],
+    ) -> Self {
+        Self {
+            path,
+            floor_bytes,
+            sizes,
+            paused: Mutex::new(paused.to_vec()),
+            compaction_bytes: AtomicU64::new(0),
+            relocation_bytes: AtomicU64::new(0),
+            backlog_percent: AtomicU64::new(0),
+        }
+    }
+
+    /// Measures the working space, and pauses or resumes the compactions of each column family.
+    pub(super) fn update(&self, db: &DB) {
+        let mut paused = self.paused.lock();
+        let (free, mut largest, mut backlog) = (self.free_bytes(), 0, 0);
+        for files in FileSet::read_all(db) {
+            // A blob file is freed only after all of its live values have been copied.
+            let blob_bytes = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
+            largest = largest.max(self.input_bytes(&files) + blob_bytes);
+            let fits = self.room_beside(&files, free).is_some();
+            if fits == paused.contains(&files.family) {
+                set_option(db, files.family, "disable_auto_compactions", !fits);
+                paused.retain(|family| *family != files.family);
+                paused.extend((!fits).then_some(files.family));
+            }
+            backlog = backlog.max(files.level_0_compaction_bytes());
+        }
+        // Level 0 and the base level can each reach the base size before a compaction starts.
+        let backlog_max = (free / 4).max(2 * self.sizes.base_level_bytes);
+        self.backlog_percent.store(100 * backlog / backlog_max, Ordering::Relaxed);
+        self.compaction_bytes.store(largest, Ordering::Relaxed);
+    }
+
+    /// Returns how much of `free` the next compaction of these SST files would leave for blobs, or
+    /// `None` if that compaction does not fit.
+    pub(super) fn room_beside(&self, files: &FileSet, free: u64) -> Option<u64> {
+        let input = self.input_bytes(files);
+        let output = input - files.deleted_share(input, files.tombstones());
+        (free - COMPACTION_MARGIN_BYTES.min(free / 2)).checked_sub(output)
+    }
+
+    fn input_bytes(&self, files: &FileSet) -> u64 {
+        files.largest_compaction_bytes(self.sizes.compaction_bytes)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.compaction_bytes.load(Ordering::Relaxed)
+            + self.relocation_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the size of the next level 0 compaction, relative to the size at which writes are
+    /// throttled.
+    pub(super) fn backlog_percent(&self) -> u64 {
+        self.backlog_percent.load(Ordering::Relaxed)
+    }
+
+    /// Returns the free space below which the store rejects new data.
+    pub(super) fn threshold_bytes(&self) -> u64 {
+        threshold_bytes(self.floor_bytes, self.bytes())
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        free_bytes_at(&self.path)
+    }
+}

@@ -1,0 +1,117 @@
+//! Tests that deleted data and old log files leave the disk, and that the server counts all files.
+
+use std::{path::Path, process::Command};
+
+use super::wire::{LISTEN, RespClient, start};
+use crate::support::{
+    cluster_nodes::{ClusterLayout, wait_for_leader},
+    noise::noise,
+    running::{ServerProcess, eventually, expect_exit, run, text},
+};
+
+const MIB: usize = 1 << 20;
+
+fn metric(server: &ServerProcess, name: &str) -> usize {
+    let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
+    let mut found = None;
+    eventually(name, || {
+        found = server.http_get("/metrics").lines().find_map(value);
+        found.is_some()
+    });
+    found.expect("the metric")
+}
+
+fn data_bytes(server: &ServerProcess) -> usize {
+    metric(server, "kvstore_engine_table_files_bytes")
+        + metric(server, "kvstore_engine_blob_files_bytes")
+}
+
+fn du(dir: &Path) -> usize {
+    let mut command = Command::new("du");
+    command.args(["--summarize", "--block-size=1"]).arg(dir);
+    let output = text(&run(command, b"").stdout);
+    output.split('\t').next().and_then(|bytes| bytes.parse().ok()).expect("a size")
+}
+
+/// Stores `data` in values of `size` bytes, and returns the keys of every second value.
+fn store(server: &ServerProcess, data: &[u8], size: usize) -> Vec<String> {
+    let keys: Vec<_> = (0..data.len() / size).map(|number| format!("{size}:{number}")).collect();
+    let pairs: Vec<_> = keys.iter().zip(data.chunks(size)).collect();
+    let mut wire = RespClient::connect(server);
+    for batch in pairs.chunks(MIB / size) {
+        let mut command: Vec<&[u8]> = vec![b"MSET"];
+        command.extend(batch.iter().flat_map(|(key, value)| [key.as_bytes(), value]));
+        assert_eq!(wire.call(&command).to_string(), "+OK");
+    }
+    keys.into_iter().step_by(2).collect()
+}
+
+fn compact(server: &ServerProcess) {
+    let output = expect_exit(&server.client(&["compact", "-o", "json"], b""), 0);
+    assert!(output.contains("disk_used_bytes_before"), "{output}");
+}
+
+#[test]
+fn deleted_and_expired_values_of_every_size_are_reclaimed_after_a_restart() {
+    let ((server, dir), data) = (start(&[]), noise(1, 16 * MIB));
+    let halves = [2_000, 50_000, MIB / 4].map(|size| store(&server, &data, size));
+    compact(&server);
+    eventually("all data is flushed", || data_bytes(&server) > 47 * MIB);
+    let mut wire = RespClient::connect(&server);
+    for (number, keys) in halves.concat().chunks(16).enumerate() {
+        let remove =
+            |key| if number % 2 == 0 { format!("DEL {key}") } else { format!("PEXPIRE {key} 1") };
+        assert!(!wire.query(&keys.iter().map(remove).collect::<Vec<_>>().join("; ")).contains('-'));
+    }
+    drop(server);
+    let server = ServerProcess::start(&dir.path().join("data"), &LISTEN);
+    eventually("half of the space is free", || data_bytes(&server) < 28 * MIB);
+    let kept = RespClient::connect(&server).call(&[b"GET", b"262144:1"]);
+    assert!(kept == super::wire::WireReply::Bulk(data[MIB / 4..MIB / 2].to_vec()));
+}
+
+#[test]
+fn compact_reclaims_small_amounts_and_health_counts_all_files() {
+    let (server, dir) = start(&[]);
+    let half = store(&server, &noise(1, 4 * MIB), MIB / 4);
+    compact(&server);
+    eventually("all data is flushed", || data_bytes(&server) / MIB == 4);
+    assert_eq!(RespClient::connect(&server).query(&format!("DEL {}", half.join(" "))), ":8");
+    compact(&server);
+    eventually("half of the space is free", || data_bytes(&server) / MIB == 2);
+    eventually("health and the metric agree with du", || {
+        let used = metric(&server, "kvstore_disk_used_bytes");
+        let health = server.http_get("/kv-store/v1/health/");
+        used.abs_diff(du(&dir.path().join("data"))) < MIB / 4
+            && health.contains(&format!("\"disk_used_bytes\":{used}"))
+    });
+}
+
+/// With this much memory, the write buffers alone would not cause a flush.
+const SHORT_LOG: [&str; 6] =
+    ["--redis-listen", "127.0.0.1:0", "--changes-kept-mb", "1", "--memory-mb", "2048"];
+
+/// Writes more than one log file to a single key, and waits until each node has deleted that file.
+fn overwrite_one_key(leader: &ServerProcess, nodes: &[ServerProcess]) {
+    let (mut wire, value) = (RespClient::connect(leader), noise(1, 32 << 10));
+    for _ in 0..72 * MIB / value.len() {
+        assert_eq!(wire.call(&[b"SET", b"hot", &value]).to_string(), "+OK");
+    }
+    for node in nodes {
+        eventually("the log is short", || metric(node, "kvstore_engine_wal_size_bytes") < 72 * MIB);
+    }
+}
+
+#[test]
+fn log_of_one_hot_key_is_trimmed() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = [ServerProcess::start(dir.path(), &SHORT_LOG)];
+    overwrite_one_key(&nodes[0], &nodes);
+}
+
+#[test]
+fn log_of_one_hot_key_is_trimmed_in_a_cluster() {
+    let (layout, all) = (ClusterLayout::new(3), [0, 1, 2]);
+    let nodes = all.map(|node| layout.start_with(node, &all, &SHORT_LOG));
+    overwrite_one_key(&nodes[wait_for_leader(|node| nodes[node].is_leader())], &nodes);
+}
