@@ -10,7 +10,7 @@ use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, print_line};
 use crate::{
     archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
-    postgres, power_loss, queues, random, stalled_sync, sync_order,
+    postgres, power_loss, queues, random, refill, stalled_sync, sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -52,6 +52,9 @@ enum TortureSubcommand {
         /// Number of times to fill the disk under load.
         #[arg(long, default_value_t = 100)]
         full_disks: u32,
+        /// Number of times to delete half of a full disk and fill it again.
+        #[arg(long, default_value_t = 20)]
+        refills: u32,
         /// Number of failure rounds for each archive type (bucket and directory). 22 rounds cover
         /// every scenario once.
         #[arg(long, default_value_t = 22)]
@@ -86,6 +89,7 @@ enum TortureTest {
     StalledSync,
     FullDisk,
     DiskPressure,
+    Refill,
     Archive,
     ArchiveDirectory,
 }
@@ -110,6 +114,7 @@ pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
                 power_cuts: None,
                 histories: 1,
                 full_disks: 4,
+                refills: 2,
                 stall: SHORT_STALL,
             };
             run_single_node_tests(&setup, &mut summary, is_selected, repetitions).await;
@@ -119,6 +124,7 @@ pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
             power_cuts,
             histories,
             full_disks,
+            refills,
             archive_rounds,
             archive_seconds,
         } => {
@@ -127,6 +133,7 @@ pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
                 power_cuts: Some(*power_cuts),
                 histories: *histories,
                 full_disks: *full_disks,
+                refills: *refills,
                 stall: LONG_STALL,
             };
             run_single_node_tests(&setup, &mut summary, is_selected, repetitions).await;
@@ -170,6 +177,7 @@ struct Repetitions {
     power_cuts: Option<u32>,
     histories: u32,
     full_disks: u32,
+    refills: u32,
     stall: Duration,
 }
 
@@ -209,6 +217,9 @@ async fn run_single_node_tests(
     if is_selected(TortureTest::DiskPressure) {
         summary
             .add("full disk under load", disk_pressure::run(setup, repetitions.full_disks).await);
+    }
+    if is_selected(TortureTest::Refill) {
+        summary.add("filling and freeing the disk", refill::run(setup, repetitions.refills).await);
     }
     if let Some(cuts) = repetitions.power_cuts.filter(|_| is_selected(TortureTest::PowerLoss)) {
         summary.add("power loss", power_loss::run(setup, cuts).await);

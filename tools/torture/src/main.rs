@@ -35,6 +35,7 @@ mod postgres;
 mod power_loss;
 mod queues;
 mod random;
+mod refill;
 mod retries;
 mod round;
 mod server;
