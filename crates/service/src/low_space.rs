@@ -108,6 +108,7 @@ struct KeyContents {
     length: u64,
     kind: Option<CollectionKind>,
     is_hash: bool,
+    /// Whether this is a set or a sorted set that fits in one entry.
     is_small_set: bool,
 }
 
@@ -126,7 +127,8 @@ impl KeyContents {
             kind,
             // A small hash is stored as a JSON object.
             is_hash: kind.map_or(value.starts_with(b"{"), |kind| kind == CollectionKind::Hash),
-            is_small_set: kind == Some(CollectionKind::Set) && !size.is_paged,
+            is_small_set: matches!(kind, Some(CollectionKind::Set | CollectionKind::SortedSet))
+                && !size.is_paged,
         }
     }
 }
