@@ -154,9 +154,9 @@ impl Reclaimer {
         let room = self.room(files)?;
         let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
         let limit = (spare / 3).clamp(RELOCATION_BYTES_MIN, RELOCATION_BYTES_MAX).min(room);
-        let batch = wanted.iter().take(count_that_always_fits(&files.blobs, limit).max(1));
+        let mut batch = wanted.iter().take(count_that_always_fits(&files.blobs, limit).max(1));
         let bytes = batch.clone().map(|file| file.live_bytes).sum();
-        let last = batch.last().filter(|_| bytes <= room).ok_or(CompactionError::NoRoom)?;
+        let last = batch.next_back().filter(|_| bytes <= room).ok_or(CompactionError::NoRoom)?;
         self.space.relocation_bytes.store(bytes, Ordering::Relaxed);
         let result = self.empty_blob_files_until(last.number);
         self.space.relocation_bytes.store(0, Ordering::Relaxed);
