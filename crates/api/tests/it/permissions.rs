@@ -212,6 +212,7 @@ const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
     ),
     ("POST /kv-store/v1/compaction/", "/compaction/", "", "", RequiredPermission::Admin),
     ("GET /kv-store/v1/compaction/", "/compaction/", "", "", RequiredPermission::Admin),
+    ("HEAD /kv-store/v1/compaction/", "/compaction/", "", "", RequiredPermission::Admin),
     (
         "POST /kv-store/v1/archive/snapshot/",
         "/archive/snapshot/",
