@@ -2,7 +2,7 @@
 //! every write compares the cached value with the free-space threshold.
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
@@ -23,11 +23,6 @@ const FREE_INODES_MIN: u64 = 64;
 /// that, the threshold is higher than the floor.
 pub(crate) fn threshold_bytes(floor_bytes: u64, working_bytes: u64) -> u64 {
     floor_bytes.max(floor_bytes / 2 + working_bytes)
-}
-
-/// Returns the free space without caching it, or `u64::MAX` if it is unknown.
-pub(crate) fn free_bytes_at(path: &Path) -> u64 {
-    rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Monitors the disk that contains the data directory.

@@ -6,4 +6,4 @@ pub(crate) mod free_space;
 pub(crate) mod full_disk;
 pub(crate) mod reserve;
 pub(crate) mod small_files;
-pub(crate) mod used_space;
+pub(crate) mod usage;

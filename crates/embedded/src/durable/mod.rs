@@ -57,7 +57,7 @@ use crate::{
     disk::{
         free_space::{FreeSpaceMonitor, threshold_bytes},
         reserve,
-        used_space::used_bytes_at,
+        usage::used_bytes_at,
     },
     engine::{
         ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier,

@@ -16,7 +16,8 @@ use rustix::fs::{Mode, OFlags};
 
 use super::column_families::{COLUMN_FAMILIES, ENTRIES, VALUES};
 use crate::disk::{
-    file_system::keeps_preallocated, free_space::free_bytes_at, used_space::used_bytes_at,
+    file_system::keeps_preallocated,
+    usage::{free_bytes_at, used_bytes_at},
 };
 
 /// Each startup creates a manifest. On a nearly full disk, the default preallocation of 4 MiB would

@@ -21,7 +21,7 @@ use rocksdb::DB;
 
 use super::{column_families::set_option, file_set::FileSet, options::CompactionSizes};
 use crate::{
-    disk::free_space::{free_bytes_at, threshold_bytes},
+    disk::{free_space::threshold_bytes, usage::free_bytes_at},
     limits::COMPACTION_MARGIN_BYTES,
 };
 

@@ -19,7 +19,7 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 
 use super::segment::{FIRST_RECORD, SEGMENT_BYTES, SegmentName};
-use crate::{disk::free_space::free_bytes_at, limits::ZERO_FILL_FREE_BYTES_MIN};
+use crate::{disk::usage::free_bytes_at, limits::ZERO_FILL_FREE_BYTES_MIN};
 
 /// Zeros are written and synced in chunks of this size. A log sync may have to wait for one chunk.
 const CHUNK_BYTES: u64 = 1 << 20;

@@ -1,9 +1,14 @@
-//! Measures the disk space that a directory occupies, as `du` does.
+//! Measures free and used disk space, as `df` and `du` do.
 
 use std::{collections::HashSet, fs, os::unix::fs::MetadataExt as _, path::Path};
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
+
+/// Returns the free space without caching it, or `u64::MAX` if it is unknown.
+pub(crate) fn free_bytes_at(path: &Path) -> u64 {
+    rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
 
 /// Returns the allocated size of all files under `root`. A file with several hard links, as in a
 /// checkpoint, counts once. Files that disappear or cannot be read are skipped.
