@@ -78,7 +78,8 @@ fn is_worker_record(changes: &[KeyChange]) -> bool {
     let is_sorted_set = |change: &KeyChange| change.after.kind == Some(CollectionKind::SortedSet);
     let is_job_in_progress = matches!(changes, [a, b]
         if is_sorted_set(a) && b.after.is_hash || a.after.is_hash && is_sorted_set(b));
-    let is_registration = all(|change| change.after.is_small_set);
+    // BullMQ takes a lease in the same script that registers its active jobs.
+    let is_registration = all(|change| change.after.is_small_set || change.is_lease);
     let is_published_result =
         all(|change| change.expires) && changes.iter().any(|change| change.is_message);
     is_job_in_progress || is_registration || is_published_result

@@ -42,6 +42,7 @@ fn producers_are_rejected_and_consumers_continue() {
         "BLMOVE list active LEFT LEFT 0",
         "SET lock owner NX EX 30",
         "EXPIRE lock 60",
+        "EVAL redis.call('SET','check',1,'NX','EX',30)redis.call('SADD','stalled',1) 0",
         "PUBLISH events done",
         "LTRIM list 0 9",
         "SPOP set",
