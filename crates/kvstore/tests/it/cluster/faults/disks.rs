@@ -74,9 +74,10 @@ fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() 
     let [leader, follower, _] = harness.roles();
     let noise = harness.corrupt_large_value(follower, &["--memory-mb", "64"]);
     let mut server = harness.take(follower);
+    // The compaction relocates the small blob file, so it has to read the corrupt value.
+    assert!(!server.client(&["compact"], b"").status.success());
     for number in (0..400).take_while(|_| !server.log().contains("could not be applied")) {
-        // The keys surround the corrupt value, so a compaction has to read it.
-        let key = format!("{}{number}", ["a", "z"][number % 2]);
+        let key = format!("k{number}");
         eventually("a write", || put(&harness.nodes.address(leader), &key, &noise, DEADLINE));
     }
     assert_eq!(server.wait().code(), Some(4), "{}", server.log());
