@@ -49,6 +49,8 @@ struct RebuiltState {
     /// The key and revision of each entry that was removed because it expired.
     expired: BTreeMap<String, u64>,
     counts: [u64; 3],
+    /// The revision of the first put that the watcher received.
+    first_put: Option<u64>,
     /// Whether a 410 response is acceptable. If so, the watcher handles it by reading all entries
     /// again.
     may_resync: bool,
@@ -312,6 +314,7 @@ impl RebuiltState {
         match change {
             Change::Put(entry) => {
                 *puts += 1;
+                self.first_put.get_or_insert(entry.revision.0);
                 if self.may_resync && self.transcript.is_none() {
                     let op = entry.value.as_deref().and_then(value::author).map(|(op, _)| op);
                     self.stream.puts.push(ReceivedPut {
@@ -331,7 +334,10 @@ impl RebuiltState {
                 let removed = self.entries.remove(key.as_str());
                 // A resync does not return entries that have already expired, so the feed may later
                 // report the expiration of a key that is not in the rebuilt state.
-                let was_hidden = removed.is_none() && self.resyncs > 0;
+                // Likewise, an earlier test of the same cluster can leave expired entries behind.
+                let is_leftover =
+                    self.may_resync && self.first_put.is_none_or(|first| revision.0 < first);
+                let was_hidden = removed.is_none() && (self.resyncs > 0 || is_leftover);
                 let is_valid = removed.as_ref().map(|entry| entry.revision) == Some(revision);
                 // If there is a transcript, the `feed` module checks the expirations later.
                 if !is_valid && !was_hidden && self.transcript.is_none() {
