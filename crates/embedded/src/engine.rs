@@ -93,7 +93,7 @@ pub struct DiskUsage {
     pub used_bytes: u64,
     /// The size of the storage engine's files, which is also the size of a snapshot.
     pub data_bytes: u64,
-    /// How much of the retained log must be deleted to make room for new writes.
+    /// How much of the retained log must be deleted so that new writes fit.
     pub shortfall_bytes: u64,
 }
 

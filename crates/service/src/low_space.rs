@@ -101,7 +101,7 @@ struct KeyChange {
     is_message: bool,
 }
 
-/// What a key holds. The default stands for a missing key.
+/// The size and type of a value. The default stands for a missing key.
 #[derive(Clone, Copy, Default)]
 struct KeyContents {
     bytes: u64,

@@ -139,7 +139,7 @@ pub fn describe_metrics() {
     describe_gauge!(
         "kvstore_disk_threshold_bytes",
         "Free space below which new data is rejected. It is `--free-space-floor-mb`, or more if \
-         compactions need more room."
+         compactions need more space."
     );
     describe_gauge!(
         "kvstore_changes_kept_seconds",

@@ -202,7 +202,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let _ = self.storage.flush(false);
     }
 
-    /// Returns how much of the retained log must be deleted to make room for new writes.
+    /// Returns how much of the retained log must be deleted so that new writes fit.
     pub(crate) fn shortfall_bytes(&self) -> u64 {
         self.space.shortfall_bytes(self.storage.working_bytes())
     }

@@ -7,7 +7,7 @@
 //!   and the blob files that have no live value left.
 //! - A *relocation* copies the live values out of the oldest blob files with RocksDB's blob garbage
 //!   collection. That feature is off at all other times, because it copies values even if there is
-//!   no garbage or no room.
+//!   no garbage or too little free space.
 //!
 //! Both work in steps that fit on the disk, and only if they free enough relative to what they copy.
 
@@ -89,7 +89,7 @@ impl Reclaimer {
         let mut result = Ok(());
         for files in FileSet::read_all(&self.db) {
             if self.is_sweep_due(&files, urgency) {
-                // Even if this sweep has no room, the next column family may free some.
+                // Even if this sweep does not fit, the next column family may free space.
                 result = result.and(self.sweep(files.family, &mut |_| ()));
             }
         }
@@ -228,7 +228,7 @@ fn blobs_until(files: &FileSet, last: u64) -> &[BlobFile] {
 }
 
 /// Returns how many blob files fit within `limit`, even if they are the largest ones. RocksDB
-/// selects the oldest files anew for each compaction, so it may copy others than were planned.
+/// selects the oldest files again for each compaction, so it may copy others than were planned.
 fn count_that_always_fits(blobs: &[BlobFile], limit: u64) -> usize {
     let mut sizes: Vec<u64> = blobs.iter().map(|file| file.live_bytes).collect();
     sizes.sort_unstable();

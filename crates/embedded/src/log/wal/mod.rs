@@ -301,7 +301,7 @@ impl WriteAheadLog {
     }
 
     /// Returns whether a segment could be deleted if it had no records after `number`. Overwrites of
-    /// one key barely fill the write buffers, so the storage engine may not flush them by itself.
+    /// one key barely fill the write buffers, so they may never trigger an automatic flush.
     pub(crate) fn needs_flush(
         &self,
         number: u64,

@@ -87,7 +87,7 @@ fn compact_reclaims_small_amounts_and_health_counts_all_files() {
     });
 }
 
-/// With this much memory, the write buffers alone would not cause a flush.
+/// With this much memory, the write buffers never fill up and trigger a flush.
 const SHORT_LOG: [&str; 6] =
     ["--redis-listen", "127.0.0.1:0", "--changes-kept-mb", "1", "--memory-mb", "2048"];
 
