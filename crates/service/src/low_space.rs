@@ -4,6 +4,8 @@
 //! job queue also store locks and results. A rejected batch is therefore compared with the stored
 //! entries, and submitted again if it helps to remove data. This costs nothing while there is space.
 
+mod sidekiq;
+
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use kvstore_storage::{Store, StoreError};
@@ -58,8 +60,11 @@ impl LowSpacePolicy {
         let is_small_step = growth <= WORKER_GROWTH_BYTES_MAX
             && (changes.iter().any(KeyChange::takes_job)
                 || changes.iter().all(|change| change.is_lease || change.is_message));
+        let is_record = is_worker_record(&changes)
+            || changes.iter().all(|change| change.after.kind.is_some())
+                && sidekiq::puts_job_back(batch, now);
         Ok(free_bytes >= WORKER_FREE_BYTES_MIN
-            && (is_small_step || is_worker_record(&changes) && self.add_record_bytes(growth)))
+            && (is_small_step || is_record && self.add_record_bytes(growth)))
     }
 
     /// Returns `false` without adding anything if the limit has already been reached.

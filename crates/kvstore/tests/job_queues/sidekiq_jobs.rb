@@ -82,17 +82,29 @@ return if Sidekiq.server?
 
 queue, retries = Sidekiq::Queue.new, Sidekiq::RetrySet.new
 
-# The test of a full disk runs the step `fill` before the disk is full, and `drain` afterward.
-if ARGV == ["drain"]
-  expect((Add.perform_async(0, 0) rescue $!.message[/OOM/]), "OOM")
-  with_worker { wait_until("the backlog is done") { lines("sums").size >= 50 } }
-  expect [lines("sums").map(&:to_i), queue.size], [(1..50).to_a, 0]
+# The test of a full disk runs the step `fill` before the disk is full, and `drain` afterward. The
+# server judges a job by its age, so these steps set the creation time.
+def aged(job, seconds) = job.set(created_at: Time.now.to_f - seconds)
+
+if ARGV == ["fill"]
+  50.times { |number| aged(Add, 60).perform_async(number, 1) }
+  aged(Flaky, 60).perform_async
+  # The retry set is also too large for one entry.
+  50.times { |number| retries.schedule(Time.now + 3600, "args" => [number, "x" * 200]) }
+  aged(Hanging, 60).perform_in(DELAY, "stopped")
+  exit
+elsif ARGV == ["drain"]
+  expect((aged(Add, -DEADLINE).perform_async(0, 0) rescue $!.message[/OOM/]), "OOM")
+  with_worker do
+    Process.kill("TERM", wait_until("the due job has started") { lines("stopped").first }.to_i)
+    wait_until("the interrupted job is back in the queue") { queue.size == 1 }
+  end
+  expect [lines("sums").map(&:to_i), retries.size], [(1..50).to_a, 51]
   exit
 end
 
 # The backlog is too large for one entry.
 Sidekiq::Client.push_bulk("class" => Add, "args" => (0...50).map { |number| [number, 1] })
-exit if ARGV == ["fill"]
 expect [queue.size, queue.map { |job| job.args.first }.sort], [50, (0...50).to_a]
 Add.perform_in(3600, 0, 0)
 expect Sidekiq::ScheduledSet.new.scan("Add").map(&:delete), [true]
