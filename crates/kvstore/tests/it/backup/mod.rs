@@ -2,5 +2,6 @@
 
 mod check;
 pub(crate) mod create;
+mod full_disk;
 mod restore;
 mod scheduled;
