@@ -82,7 +82,5 @@ fn accepts_collections(server: &ServerProcess) -> bool {
 }
 
 fn metric(server: &ServerProcess, name: &str) -> u64 {
-    let metrics = server.http_get("/metrics");
-    let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
-    metrics.lines().find_map(value).expect("the metric")
+    server.metric(name).expect("the metric") as u64
 }

@@ -12,10 +12,7 @@ fn health(server: &ServerProcess) -> Value {
 }
 
 fn metric(server: &ServerProcess, name: &str) -> f64 {
-    let metrics = server.http_get("/metrics");
-    let line =
-        metrics.lines().find_map(|line| line.strip_prefix(&format!("{name} ")).map(str::to_owned));
-    line.map_or(0.0, |number| number.parse().expect("a number"))
+    server.metric(name).unwrap_or(0.0)
 }
 
 #[test]

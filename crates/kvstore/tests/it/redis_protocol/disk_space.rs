@@ -12,13 +12,8 @@ use crate::support::{
 const MIB: usize = 1 << 20;
 
 fn metric(server: &ServerProcess, name: &str) -> usize {
-    let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
-    let mut found = None;
-    eventually(name, || {
-        found = server.http_get("/metrics").lines().find_map(value);
-        found.is_some()
-    });
-    found.expect("the metric")
+    eventually(name, || server.metric(name).is_some());
+    server.metric(name).expect("the metric") as usize
 }
 
 fn data_bytes(server: &ServerProcess) -> usize {

@@ -164,6 +164,12 @@ impl ServerProcess {
         text(&bytes)
     }
 
+    /// Returns the value of a metric, or `None` if the server has not exported it yet.
+    pub(crate) fn metric(&self, name: &str) -> Option<f64> {
+        let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
+        self.http_get("/metrics").lines().find_map(value)
+    }
+
     pub(crate) fn is_leader(&self) -> bool {
         self.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
     }

@@ -225,10 +225,7 @@ impl FaultHarness {
     }
 
     pub(super) fn metric(&self, node: usize, name: &str) -> Option<f64> {
-        self.server(node)
-            .http_get("/metrics")
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        self.server(node).metric(name)
     }
 
     pub(super) fn status(&self, node: usize) -> String {

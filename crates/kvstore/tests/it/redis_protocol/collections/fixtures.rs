@@ -138,9 +138,7 @@ pub(super) fn block(mut wire: RespClient, observer: &mut RespClient, commands: &
 
 /// Returns the value of a metric, or 0 if the server has not recorded it yet.
 pub(super) fn metric(server: &ServerProcess, name: &str) -> u64 {
-    let metrics = server.http_get("/metrics");
-    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.map_or(0, |value| value.parse().expect("an integer"))
+    server.metric(name).unwrap_or(0.0) as u64
 }
 
 /// Sends an HTTP request that must succeed.
