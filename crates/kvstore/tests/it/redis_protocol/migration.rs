@@ -143,7 +143,12 @@ fn assert_same_contents(wire: &mut RespClient, expected: &RedisContents) {
 
 /// Runs an import and returns its stdout and stderr.
 #[track_caller]
-fn import(server: &ServerProcess, arguments: &[&str], stdin: &[u8], code: i32) -> (String, String) {
+pub(super) fn import(
+    server: &ServerProcess,
+    arguments: &[&str],
+    stdin: &[u8],
+    code: i32,
+) -> (String, String) {
     let output = server.client(&[&["import"], arguments].concat(), stdin);
     (expect_exit(&output, code), text(&output.stderr))
 }

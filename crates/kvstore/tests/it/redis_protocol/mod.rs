@@ -11,6 +11,7 @@ mod contention;
 mod differential;
 mod disk_space;
 mod durability;
+mod exact_imports;
 mod extremes;
 mod flush;
 mod generator;

@@ -3,7 +3,7 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use kvstore_text::ShellSyntax;
 use kvstore_tls::{self as tls, TrustSource};
 use redis::{
@@ -29,6 +29,8 @@ pub(super) struct RedisConnection {
 
 impl RedisConnection {
     pub(super) fn open(url: &str, ca_file: Option<&Path>) -> anyhow::Result<Self> {
+        check_credentials(url)?;
+        let url = &with_database_in_path(url)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -78,6 +80,25 @@ pub(super) fn parse_reply<T: FromRedisValue>(reply: Option<Value>) -> Result<T, 
     }
 }
 
+/// Copies the `db` parameter, which redis-py accepts, into the path. The library reads that parameter
+/// only for a Unix socket.
+fn with_database_in_path(url: &str) -> anyhow::Result<String> {
+    let (address, rest) = url.split_once('?').unwrap_or((url, ""));
+    let query = rest.split('#').next().unwrap_or_default();
+    let mut numbers = query.split('&').filter_map(|parameter| parameter.strip_prefix("db="));
+    let tcp_address = address.split_once("://").filter(|(scheme, _)| !scheme.contains("unix"));
+    let Some((number, (scheme, address))) = numbers.next().zip(tcp_address) else {
+        return Ok(url.to_owned());
+    };
+    let address = address.trim_end_matches('/');
+    let (host, path) = address.split_once('/').unwrap_or((address, number));
+    ensure!(
+        number.parse::<u32>().is_ok() && numbers.chain([path]).all(|other| other == number),
+        "a Redis URL with db= must name one database by its number, as in redis://host:6379?db=1"
+    );
+    Ok(format!("{scheme}://{host}/{number}?{rest}"))
+}
+
 /// Returns whether the URL contains a database number. The library treats a missing one as 0.
 fn names_database(url: &str) -> bool {
     let url = url.split('#').next().unwrap_or_default();
@@ -96,7 +117,6 @@ async fn connect(
     url: &str,
     ca_file: Option<&Path>,
 ) -> anyhow::Result<(MultiplexedConnection, i64)> {
-    check_credentials(url)?;
     let client = Client::open(url).with_context(|| match ShellSyntax::find(url) {
         Some(syntax) => format!("the Redis URL {syntax}; {}", syntax.advice()),
         None => "invalid Redis URL; use the format redis://host:6379, or redis://host:6379/0 for one database".to_owned(),

@@ -83,6 +83,8 @@ impl RedisSource {
     fn find_databases(&mut self) -> anyhow::Result<()> {
         let candidates = match self.connection.database {
             Some(database) => vec![database],
+            // The key counts in kvstore's INFO can be outdated.
+            None if self.is_kvstore() => (0..REDIS_DATABASES.into()).collect(),
             None if self.info.contains("# Keyspace") => self.databases_with_keys().collect(),
             // Without INFO, try the databases in order until SELECT fails.
             None => {
@@ -107,6 +109,10 @@ impl RedisSource {
             self.key_count = self.key_count.zip(keys).map(|(sum, keys)| sum + keys);
         }
         Ok(())
+    }
+
+    fn is_kvstore(&self) -> bool {
+        self.info.contains("kvstore_version:")
     }
 
     fn select(&mut self, database: u64) -> anyhow::Result<Result<Value, String>> {
@@ -187,7 +193,7 @@ impl RedisSource {
     ) -> anyhow::Result<Vec<RedisKey>> {
         // If the source is a kvstore server, string commands also succeed on a hash, so the type of
         // every key must be checked.
-        if self.info.contains("kvstore_version:") {
+        if self.is_kvstore() {
             return Ok(keys);
         }
         let mut lengths = Pipeline::with_capacity(keys.len());
