@@ -32,3 +32,35 @@ fn db_parameter_selects_one_database() {
     }
     assert_eq!(RespClient::connect(&target).query("GET a; SELECT 1; GET a"), "nil; +OK; 1");
 }
+
+/// Returns an RDB file without a checksum.
+fn rdb(parts: &[&[u8]]) -> Vec<u8> {
+    [&parts.concat(), &b"\xff\0\0\0\0\0\0\0\0"[..]].concat()
+}
+
+#[test]
+fn expired_hash_fields_are_dropped_in_every_layout() {
+    let (server, _dir) = start(&[]);
+    let [past, future, never] = [5, 4_102_444_800_000, -1].map(i64::to_le_bytes);
+    let delay = 4_102_444_800_000_u64.to_be_bytes();
+    let (a, b, c) = (b"\x01a\x011", b"\x01b\x012", b"\x01c\x013");
+    let listpack = b"\x24\x24\0\0\0\x09\0\x81a\x02\x01\x01\x05\x01\x81b\x02\x02\x01\0\x01\x81c\x02\x03\x01\xf4";
+    for file in [
+        rdb(&[b"REDIS0012\x18\x01h", &past, b"\x03\x01", a, b"\0", b, b"\x81", &delay, c]),
+        rdb(&[b"REDIS0012\x19\x01h", &past, listpack, &future, b"\x09\xff"]),
+        rdb(&[b"VALKEY080\x16\x01h\x03", a, &past, b, &never, c, &future]),
+    ] {
+        import(&server, &["-"], &file, 0);
+        assert_eq!(RespClient::connect(&server).query("HGETALL h; DEL h"), "[b 2 c 3]; :1");
+    }
+}
+
+#[test]
+fn base_of_an_append_only_file_needs_skip_invalid() {
+    let (server, _dir) = start(&[]);
+    let file = rdb(&[b"REDIS0010\xfa\x08aof-base\xc0\x01\0\x01a\x011"]);
+    assert!(import(&server, &["-"], &file, 2).1.contains("lacks all later writes"));
+    assert_eq!(RespClient::connect(&server).query("GET a"), "nil");
+    import(&server, &["-", "--skip-invalid"], &file, 0);
+    assert_eq!(RespClient::connect(&server).query("GET a"), "1");
+}

@@ -53,4 +53,9 @@ pub(super) trait RedisVisitor {
     /// Reports a key that cannot be imported. `reason` continues the sentence "the key K ...", for
     /// example "has the type ReJSON-RL, which kvstore does not support".
     fn unsupported(&mut self, key: &RedisKey, reason: &str) -> anyhow::Result<()>;
+
+    /// Reports, before the first key, that the whole source may be outdated.
+    fn incomplete(&mut self, _reason: &str) -> anyhow::Result<()> {
+        Ok(())
+    }
 }

@@ -3,7 +3,7 @@
 
 use std::io::Write as _;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kvstore_client::AppendOptions;
 use kvstore_storage::{Clock, SystemClock};
@@ -294,7 +294,7 @@ impl RedisVisitor for RedisWriter<'_> {
             Ok(())
         } else if collection.elements.is_empty() && last_id.is_none() {
             // Redis has no empty collections other than streams. This one has no elements, so its
-            // key must have been deleted while it was being read.
+            // fields have expired, or its key was deleted while it was being read.
             self.push(ParsedLine::Blank)
         } else {
             self.push_inline(collection, last_id)
@@ -306,6 +306,14 @@ impl RedisVisitor for RedisWriter<'_> {
             return Ok(());
         }
         self.push(ParsedLine::Unsupported(describe(key, reason)))
+    }
+
+    fn incomplete(&mut self, reason: &str) -> anyhow::Result<()> {
+        ensure!(
+            !self.batcher.stops_on_invalid(),
+            "{reason}; to continue anyway, use --skip-invalid"
+        );
+        self.batcher.report_missing(1, reason.to_owned())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Maps RDB type codes to collections, and reads lists, sets, sorted sets and hashes.
 
 use anyhow::Result;
+use kvstore_storage::{Clock, SystemClock};
 use kvstore_types::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 
 use super::{
@@ -28,6 +29,8 @@ pub(super) enum RdbLayout {
     ExpiringHash,
     /// The earliest expiry time, followed by a listpack with an expiry time after each value.
     ExpiringListpack,
+    /// A count, followed by fields with an expiry time after each value, as written by Valkey.
+    ExpiringFields,
     /// A stream in this revision of the stream format.
     StreamNodes(u8),
 }
@@ -39,8 +42,6 @@ pub(super) enum RdbElementFormat {
     TextScore,
     BinaryScore,
     Field,
-    /// A field, its value and its expiry time, as written by Valkey.
-    ExpiringField,
 }
 
 impl RdbLayout {
@@ -63,7 +64,7 @@ impl RdbLayout {
             19 => (Stream, Self::StreamNodes(2)),
             20 => (Set, Self::Packed(Listpack)),
             21 => (Stream, Self::StreamNodes(3)),
-            22 if is_valkey => (Hash, Self::Counted(RdbElementFormat::ExpiringField)),
+            22 if is_valkey => (Hash, Self::ExpiringFields),
             _ if is_valkey => return None,
             24 => (Hash, Self::ExpiringHash),
             25 => (Hash, Self::ExpiringListpack),
@@ -83,7 +84,7 @@ impl RdbLayout {
         let mut trailer = CollectionTrailer::default();
         match self {
             Self::Counted(format) => {
-                reader.repeat(|reader| visitor.element(format.read(reader, &mut trailer)?))?;
+                reader.repeat(|reader| visitor.element(format.read(reader)?))?;
             }
             Self::Packed(format) => read_packed(reader, format, kind, visitor)?,
             Self::Ziplists => {
@@ -97,20 +98,33 @@ impl RdbLayout {
                 })?
             }
             Self::ExpiringHash => {
-                reader.skip(8)?;
+                let earliest = i64::from_le_bytes(reader.array()?);
                 reader.repeat(|reader| {
-                    trailer.has_field_ttls |= reader.number()? != 0;
-                    visitor.element(RedisElement::Field(reader.string()?, reader.string()?))
+                    // 0 means no expiry, and 1 means the earliest time.
+                    let delay = reader.number()?.checked_sub(1);
+                    let expiry = delay.map(|delay| earliest.saturating_add_unsigned(delay));
+                    visit_field(
+                        RdbElementFormat::Field.read(reader)?,
+                        expiry,
+                        &mut trailer,
+                        visitor,
+                    )
                 })?;
             }
+            Self::ExpiringFields => reader.repeat(|reader| {
+                let field = RdbElementFormat::Field.read(reader)?;
+                let expiry = Some(i64::from_le_bytes(reader.array()?)).filter(|at| *at != -1);
+                visit_field(field, expiry, &mut trailer, visitor)
+            })?,
             Self::ExpiringListpack => {
                 reader.skip(8)?;
                 let string = PackedString::read(reader, Listpack)?;
                 let mut entries = string.entries()?;
                 while !entries.is_empty() {
-                    let (field, value) = (entries.bytes()?, entries.bytes()?);
-                    trailer.has_field_ttls |= entries.integer()? != 0;
-                    visitor.element(RedisElement::Field(field.into(), value.into()))?;
+                    let field =
+                        RedisElement::Field(entries.bytes()?.into(), entries.bytes()?.into());
+                    let expiry = Some(entries.integer()?).filter(|at| *at != 0);
+                    visit_field(field, expiry, &mut trailer, visitor)?;
                 }
             }
             Self::StreamNodes(revision) => return read_stream(reader, revision, visitor),
@@ -120,21 +134,12 @@ impl RdbLayout {
 }
 
 impl RdbElementFormat {
-    fn read(
-        self,
-        reader: &mut RdbReader<'_>,
-        trailer: &mut CollectionTrailer,
-    ) -> Result<RedisElement> {
+    fn read(self, reader: &mut RdbReader<'_>) -> Result<RedisElement> {
         let name = reader.string()?;
         let offset = reader.offset();
         let score = match self {
             Self::Member => return Ok(RedisElement::Member(name)),
             Self::Field => return Ok(RedisElement::Field(name, reader.string()?)),
-            Self::ExpiringField => {
-                let value = reader.string()?;
-                trailer.has_field_ttls |= i64::from_le_bytes(reader.array()?) != -1;
-                return Ok(RedisElement::Field(name, value));
-            }
             Self::BinaryScore => Some(f64::from_le_bytes(reader.array()?)),
             Self::TextScore => match reader.byte()? {
                 253 => Some(f64::NAN),
@@ -145,6 +150,20 @@ impl RdbElementFormat {
         };
         scored(name, score).ok_or_else(|| corrupt(offset, "a score is not a number"))
     }
+}
+
+/// Passes a field to the visitor unless it has expired.
+fn visit_field(
+    field: RedisElement,
+    expires_at_millis: Option<i64>,
+    trailer: &mut CollectionTrailer,
+    visitor: &mut dyn RedisVisitor,
+) -> Result<()> {
+    if expires_at_millis.is_some_and(|at| at <= SystemClock::default().now().as_micros() / 1_000) {
+        return Ok(());
+    }
+    trailer.has_field_ttls |= expires_at_millis.is_some();
+    visitor.element(field)
 }
 
 fn read_packed(

@@ -27,6 +27,9 @@ const VALKEY_VERSION: u32 = 80;
 /// The length of the hexadecimal marker that `redis-cli --rdb -` leaves after the checksum.
 const END_MARKER_BYTES: usize = 40;
 
+const AOF_BASE: &str = "the file is the base of an append-only file (AOF), so it lacks all later \
+    writes; import from the server with --from-redis, or run SAVE and import dump.rdb";
+
 const STRING: u8 = 0;
 const MODULE_VALUE: u8 = 7;
 const ARRAY: u8 = 28;
@@ -63,7 +66,12 @@ pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) 
             EXPIRY_SECONDS => expiry = Some(i64::from(i32::from_le_bytes(reader.array()?)) * 1000),
             EXPIRY_MILLIS => expiry = Some(i64::from_le_bytes(reader.array()?)),
             RESIZE_DATABASE => reader.skip_numbers(2)?,
-            AUX => (0..2).try_for_each(|_| reader.skip_string())?,
+            AUX => {
+                let is_aof_flag = reader.string()? == b"aof-base";
+                if reader.string_within_limit()?.is_ok_and(|value| value == b"1") && is_aof_flag {
+                    visitor.incomplete(AOF_BASE)?;
+                }
+            }
             FREQUENCY => reader.skip(1)?,
             IDLE => reader.skip_numbers(1)?,
             MODULE_AUX => drop(unsupported::skip_module_value(reader)?),
