@@ -20,7 +20,7 @@ pub struct ImportLineError(String);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lines {
     /// As puts, which get new versions, revisions and timestamps. The timestamp is the current
-    /// time, which is used to convert each `expires_at` to a TTL.
+    /// time, which determines whether an `expires_at` has passed.
     Puts(Timestamp),
     /// As complete entries, which are restored with all their metadata. An entry without a
     /// revision gets its version as its revision.
@@ -51,6 +51,8 @@ enum LineContents<'a> {
         is_base64: bool,
         content_type: Option<&'a RawValue>,
         ttl: Option<Ttl>,
+        /// If this is set, it is sent instead of `ttl`.
+        expires_at: Option<jiff::Timestamp>,
     },
     Entry(WireEntry<'a>),
 }
@@ -135,6 +137,9 @@ impl<'a> ImportLine<'a> {
                         is_base64,
                         content_type: parsed.content_type,
                         ttl,
+                        expires_at: expires_at
+                            .filter(|_| !has_expired && !expires_earlier)
+                            .and_then(|at| jiff::Timestamp::from_microsecond(at.as_micros()).ok()),
                     },
                 })
             }
@@ -169,7 +174,7 @@ impl<'a> ImportLine<'a> {
                 }
                 out.push(b'}');
             }
-            LineContents::Put { key, value, is_base64, content_type, ttl } => {
+            LineContents::Put { key, value, is_base64, content_type, ttl, expires_at } => {
                 out.extend_from_slice(b"{\"key\":");
                 out.extend_from_slice(key.get().as_bytes());
                 out.extend_from_slice(b",\"value\":");
@@ -181,7 +186,9 @@ impl<'a> ImportLine<'a> {
                     out.extend_from_slice(b",\"content_type\":");
                     out.extend_from_slice(content_type.get().as_bytes());
                 }
-                if let Some(ttl) = ttl {
+                if let Some(at) = expires_at {
+                    out.extend_from_slice(format!(",\"expires_at\":\"{at}\"").as_bytes());
+                } else if let Some(ttl) = ttl {
                     out.extend_from_slice(b",\"ttl\":");
                     out.extend_from_slice(ttl.as_seconds().to_string().as_bytes());
                 }
@@ -304,11 +311,11 @@ mod tests {
     }
 
     #[test]
-    fn expiry_time_is_converted_to_a_ttl() {
+    fn expiry_time_is_kept_unless_it_exceeds_the_maximum_ttl() {
         let expiring = |at: &str| format!(r#"{{"key":"k","value":"v","expires_at":"{at}"}}"#);
         assert_eq!(
             item(&expiring("2026-11-22T21:01:00.000001Z")).as_deref(),
-            Ok(r#"{"key":"k","value":"v","ttl":61}"#)
+            Ok(r#"{"key":"k","value":"v","expires_at":"2026-11-22T21:01:00.000001Z"}"#)
         );
         let expired = expiring("2026-11-22T21:00:00Z");
         assert!(

@@ -3,8 +3,8 @@
 const BATCH_CHARS = 1 << 20;
 const BATCH_ITEMS = 500;
 
-/** The JSON of an item, with the time to live that is left of `expiresAt`, in milliseconds since 1970. */
-export const itemOf = ({ json, expiresAt }) => (expiresAt ? `${json.slice(0, -1)},"ttl":${Math.max(1, Math.ceil((expiresAt - Date.now()) / 1000))}}` : json);
+/** The JSON of an item, with its expiry time. `expiresAt` is in milliseconds since 1970. */
+export const itemOf = ({ json, expiresAt }) => (expiresAt ? `${json.slice(0, -1)},"expires_at":"${new Date(expiresAt).toISOString()}"}` : json);
 
 /** Parts of a list of `{json}`, in order. A large item is a part of its own. */
 export function* batches(items) {

@@ -16,7 +16,7 @@ import { Menu } from "./menu.js";
 import { go, urlOf } from "./place.js";
 import { ESCAPED_NAME_CHARS_MAX, escapeName, unescapeName } from "./redis/escapes.js";
 import { SNIPPETS } from "./snippets.js";
-import { size, timeLeft } from "./words.js";
+import { size } from "./words.js";
 import { html } from "./preact.js";
 
 const TYPES = ["application/json", "text/plain", "text/html", "text/markdown", "application/octet-stream"];
@@ -93,8 +93,7 @@ async function rename(key, { about, collection }, { keepsOld }) {
   // The key may have changed while the dialog was open.
   rejectPaged(parseHead(type, bytes), keepsOld);
   if (kindOf(type) !== kindOf(about.content_type)) stale({ status: 412 });
-  const ttl = about.expires_at && Math.max(1, Math.ceil(timeLeft(about.expires_at)));
-  const made = { key: name, value: base64(bytes), encoding: "base64", content_type: about.content_type, ttl, if_none_match: "*" };
+  const made = { key: name, value: base64(bytes), encoding: "base64", content_type: about.content_type, expires_at: about.expires_at, if_none_match: "*" };
   const items = [made, !keepsOld && { key, delete: true, if_match: revision }].filter(Boolean);
   await api.batch(items.map((item) => JSON.stringify(item))).catch((error) => {
     if (error.status === 412) throw new Error(`The key ${JSON.stringify(name)} already exists, or the original key has just changed.`);

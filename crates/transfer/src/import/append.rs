@@ -2,8 +2,7 @@
 
 use kvstore_client::AppendOptions;
 use kvstore_types::{
-    CollectionKind, Expiry, Key, Timestamp, Ttl, json_error,
-    limits::{ELEMENTS_MAX, TTL_SECONDS_MAX},
+    CollectionKind, Expiry, Key, Timestamp, Ttl, json_error, limits::ELEMENTS_MAX,
 };
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
@@ -29,7 +28,7 @@ pub(super) fn is_append_line(line: &[u8]) -> bool {
         .is_some_and(|fields| fields.get("append").is_some() && fields.get("value").is_none())
 }
 
-/// Parses a line, and converts its expiry time to a TTL relative to `now`.
+/// Parses a line. `now` determines whether its expiry time has passed.
 pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendRequest, String> {
     let AppendLine::<Box<RawValue>> { key, append, expires_at } = serde_json::from_slice(line)
         .map_err(|error| format!("it is not a valid append line: {}", json_error(&error)))?;
@@ -43,19 +42,17 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
     let mut options = AppendOptions::default();
     options.replace = append.replace;
     options.last_id = append.last_id;
-    let seconds = expires_at.map(|text| seconds_until(&text, now)).transpose()?;
-    if let Some(seconds) = seconds {
-        options.expiry = Expiry::Set(Ttl::from_seconds(seconds.min(TTL_SECONDS_MAX)).ok());
+    let deadline = expires_at.as_deref().map(parse_time).transpose()?;
+    if let Some(deadline) = deadline {
+        options.expiry = Expiry::Set(Some(Ttl::until(deadline)));
     }
-    let has_expired = seconds == Some(0);
+    let has_expired = deadline.is_some_and(|deadline| deadline <= now);
     Ok(AppendRequest { key, kind: append.kind, elements: append.elements, options, has_expired })
 }
 
-/// Returns the number of seconds until a time, rounded up, or 0 if the time has passed.
-fn seconds_until(time: &str, now: Timestamp) -> Result<u64, &'static str> {
+fn parse_time(time: &str) -> Result<Timestamp, &'static str> {
     let time: jiff::Timestamp = time
         .parse()
         .map_err(|_| "expires_at must be a timestamp such as 2026-11-22T21:00:00.000000Z")?;
-    let micros = time.as_microsecond().saturating_sub(now.as_micros());
-    Ok(u64::try_from(micros).unwrap_or(0).div_ceil(1_000_000))
+    Ok(Timestamp::from_micros(time.as_microsecond()))
 }

@@ -22,8 +22,7 @@ use crate::{
 
 /// Passes every line or item to the batcher.
 ///
-/// `parse_mode` is called for each line, because a TTL is computed relative to the time at which
-/// its line is read.
+/// `parse_mode` is called for each line, because it contains the current time.
 pub(super) fn read(
     input: &mut ImportInput,
     parse_mode: impl Fn() -> Lines,

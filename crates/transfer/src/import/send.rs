@@ -229,7 +229,7 @@ fn without_lines(
 /// Returns whether the server already stored this batch before the import was resumed.
 ///
 /// The resent batch has the same idempotency key as the original request, but its body differs if
-/// TTLs have decreased or entries have expired since then. The server reports this as an
+/// entries have expired since then. The server reports this as an
 /// idempotency mismatch. The stored entries are correct, so they are not sent again.
 fn is_stored_already(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { problem } if problem.kind.ends_with("idempotency-mismatch"))

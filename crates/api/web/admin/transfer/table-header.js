@@ -10,9 +10,12 @@ const DELIMITERS = [",", ";", "\t"];
 const LINES_MAX = 10;
 const CHARS_MAX = 1 << 20;
 
-/** The column of a name, as it is written or else in any case; -1 where there is none. */
+/** @type {((name: string) => string)[]} */
+const NAME_FORMS = [(name) => name, (name) => name.toLowerCase(), (name) => (/^_|_$/u.test(name) ? name : name.toLowerCase().replace(/[ _-]/gu, ""))];
+
+/** The column with the closest match for a name, or -1. Case and word separators may differ, as in `Expires At`. */
 export const position = (names, wanted) =>
-  (names.includes(wanted) ? names.indexOf(wanted) : names.findIndex((name) => name.toLowerCase() === wanted.toLowerCase()));
+  NAME_FORMS.map((form) => names.findIndex((name) => form(name) === form(wanted))).find((at) => at >= 0) ?? -1;
 
 export function attemptRow(text, from, dialect) {
   try {

@@ -64,3 +64,22 @@ fn base_of_an_append_only_file_needs_skip_invalid() {
     import(&server, &["-", "--skip-invalid"], &file, 0);
     assert_eq!(RespClient::connect(&server).query("GET a"), "1");
 }
+
+#[test]
+fn expiry_times_are_stored_exactly() {
+    let (server, _dir) = start(&[]);
+    let millis = (jiff::Timestamp::now().as_second() + 86_400) * 1_000 + 123;
+    let time = jiff::Timestamp::from_millisecond(millis).unwrap();
+    for input in [
+        format!(r#"{{"key":"k","value":"v","expires_at":"{time}"}}"#),
+        format!(
+            r#"{{"key":"k","append":{{"type":"set","elements":["a"]}},"expires_at":"{time}"}}"#
+        ),
+        format!("Key,Value,Expires At\nk,v,{time}\n"),
+        format!("key,value,expiresAt\nk,v,{time}\n"),
+    ] {
+        import(&server, &["-"], input.as_bytes(), 0);
+        let replies = RespClient::connect(&server).query("PEXPIRETIME k; DEL k");
+        assert_eq!(replies, format!(":{millis}; :1"), "{input}");
+    }
+}

@@ -117,12 +117,15 @@ fn detect_kind(names: &[String], key: Option<&str>) -> Option<(CsvKind, usize)> 
     Some((kind, position(names, key.unwrap_or("key").trim())?))
 }
 
+/// Finds the closest match for a name. Case and word separators may differ, as in `Expires At`.
 fn position(names: &[String], wanted: &str) -> Option<usize> {
-    let lower = wanted.to_lowercase();
-    names
-        .iter()
-        .position(|name| name == wanted)
-        .or_else(|| names.iter().position(|name| name.to_lowercase() == lower))
+    let forms: [fn(&str) -> String; 3] =
+        [str::to_owned, str::to_lowercase, |name| match name.trim_matches('_') {
+            // `_key` and `key` are different columns.
+            words if words == name => name.to_lowercase().replace([' ', '-', '_'], ""),
+            _ => name.to_owned(),
+        }];
+    forms.iter().find_map(|form| names.iter().position(|name| form(name) == form(wanted)))
 }
 
 fn non_empty(names: &[String]) -> impl Iterator<Item = &String> {
