@@ -7,9 +7,11 @@ use base64::{
     Engine as _,
     engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD},
 };
-use kvstore_types::limits::JSON_DEPTH_MAX;
+use kvstore_types::{json_error, limits::JSON_DEPTH_MAX};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value, json, value::RawValue};
+
+use crate::json::RawFields;
 
 /// The result of translating an item.
 pub(super) struct TranslatedItem {
@@ -147,9 +149,26 @@ struct DenoValue<'a> {
 const KEY_COLLISION: &str = "had a key that may collide with another key after conversion, in \
     which case the last entry wins";
 
+/// Explains why an item with the fields of another program does not match that program's format.
+fn invalid_field(text: &str) -> Option<String> {
+    let fields = RawFields::parse(text).filter(|fields| fields.get("key").is_some())?;
+    let (program, error) = fields.0.iter().find_map(|(name, _)| match name.as_str() {
+        "flags" => Some(("Consul", serde_json::from_str::<ConsulItem>(text).err()?)),
+        "versionstamp" => Some(("Deno KV", serde_json::from_str::<DenoItem<'_>>(text).err()?)),
+        "db" => Some(("redis-dump", serde_json::from_str::<RedisDumpItem<'_>>(text).err()?)),
+        "expiration" | "expiration_ttl" | "base64" | "metadata" => {
+            Some(("Cloudflare", serde_json::from_str::<CloudflareItem<'_>>(text).err()?))
+        }
+        _ => None,
+    })?;
+    Some(format!("it resembles an entry from {program}, but is invalid: {}", json_error(&error)))
+}
+
 /// Translates another program's item to a kvstore item.
 pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
-    match ForeignItem::parse(text).ok_or(TranslateError::UnknownFormat)? {
+    let unknown =
+        || invalid_field(text).map_or(TranslateError::UnknownFormat, TranslateError::Invalid);
+    match ForeignItem::parse(text).ok_or_else(unknown)? {
         ForeignItem::Cloudflare(CloudflareItem {
             key,
             value,
@@ -229,9 +248,8 @@ impl DenoValue<'_> {
     fn value(&self) -> Result<(String, &'static str), TranslateError> {
         let raw = self.raw();
         match self.r#type.as_str() {
-            "string" | "bigint" | "KvU64" | "number" | "boolean" | "null" | "object" | "Array" => {
-                Ok((self.document(0)?, ""))
-            }
+            "string" | "bigint" | "KvU64" | "Date" | "number" | "boolean" | "null" | "object"
+            | "Array" => Ok((self.document(0)?, "")),
             "Uint8Array" | "ArrayBuffer" => {
                 let text: String = serde_json::from_str(raw)
                     .map_err(|error| TranslateError::Invalid(format!("invalid value: {error}")))?;
@@ -255,7 +273,7 @@ impl DenoValue<'_> {
             _ if depth > JSON_DEPTH_MAX => Err(TranslateError::Invalid(format!(
                 "the value is nested more than {JSON_DEPTH_MAX} levels deep"
             ))),
-            "string" | "bigint" | "KvU64" | "number" | "boolean" | "null" => {
+            "string" | "bigint" | "KvU64" | "Date" | "number" | "boolean" | "null" => {
                 Ok(self.raw().to_owned())
             }
             "Array" => {

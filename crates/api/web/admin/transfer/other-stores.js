@@ -10,7 +10,7 @@ const REDIS_TYPES = ["string", "list", "set", "zset", "hash", "stream"];
 /** The names that Consul's HTTP API uses for the fields of an export, and those that it adds. */
 const CONSUL_API_NAMES = ["Key", "Value", "Flags", "Namespace", "Partition", "Session", "LockIndex", "CreateIndex", "ModifyIndex"];
 const REDIS_ADVICE = "use kvstore import on the command line, because the data browser imports only strings of database 0";
-const DENO_SCALARS = ["string", "bigint", "KvU64", "number", "boolean", "null"];
+const DENO_SCALARS = ["string", "bigint", "KvU64", "Date", "number", "boolean", "null"];
 
 const parsed = (entry, name) => JSON.parse(entry.get(name) ?? "null");
 

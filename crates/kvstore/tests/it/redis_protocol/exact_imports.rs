@@ -1,5 +1,7 @@
 //! Tests that an import which exits with 0 has stored exactly what its source contains.
 
+use std::net::TcpListener;
+
 use super::{
     migration::import,
     port,
@@ -82,4 +84,41 @@ fn expiry_times_are_stored_exactly() {
         let replies = RespClient::connect(&server).query("PEXPIRETIME k; DEL k");
         assert_eq!(replies, format!(":{millis}; :1"), "{input}");
     }
+}
+
+#[test]
+fn near_match_of_a_format_is_rejected_with_its_cause() {
+    let (server, _dir) = start(&[]);
+    for (input, cause) in [
+        (
+            r#"{"a":{"type":"string","value":"1"},"z":{"type":"zset","value":[[1,"a"]]}}"#,
+            "key \"z\"",
+        ),
+        (r#"{"a":{"type":"string","value":"1","ttl":"5"}}"#, "resembles a Redis dump"),
+        (r#"[{"key":"a","flags":"0","value":"dGVh"}]"#, "from Consul"),
+        (r#"[{"key":"a","value":"1","expiration_ttl":"60"}]"#, "from Cloudflare"),
+    ] {
+        let (_, stderr) = import(&server, &["-"], input.as_bytes(), 2);
+        assert!(stderr.contains(cause), "{stderr}");
+    }
+    assert_eq!(RespClient::connect(&server).query("DBSIZE"), ":0");
+}
+
+#[test]
+fn date_from_deno_becomes_a_string() {
+    let (server, _dir) = start(&[]);
+    let value = r#"{"type":"object","value":{"at":{"type":"Date","value":"2026-01-02T03:04Z"}}}"#;
+    let line = format!(r#"{{"key":[{{"type":"string","value":"post"}}],"value":{value}}}"#);
+    import(&server, &["-"], line.as_bytes(), 0);
+    assert_eq!(RespClient::connect(&server).query("HGET post at"), "2026-01-02T03:04Z");
+}
+
+/// A Redis TLS port closes a plain connection without a reply.
+#[test]
+fn closed_connection_suggests_tls() {
+    let ((server, _dir), listener) = (start(&[]), TcpListener::bind("127.0.0.1:0").unwrap());
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || drop(listener.accept()));
+    let (_, stderr) = import(&server, &["--from-redis", &url], b"", 2);
+    assert!(stderr.contains("rediss://"), "{stderr}");
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use kvstore_text::ShellSyntax;
 use kvstore_tls::{self as tls, TrustSource};
 use redis::{
-    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, FromRedisValue, Pipeline, Value,
+    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ErrorKind, FromRedisValue, Pipeline, Value,
     aio::MultiplexedConnection, pipe,
 };
 use tokio::{net::TcpStream, runtime::Runtime, time::timeout};
@@ -17,6 +17,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const UNREACHABLE: &str =
     "cannot connect to Redis; check the URL and the password, and that Redis is running";
+const TLS_HINT: &str = "; if this port uses TLS, start the URL with rediss://";
 
 /// A blocking connection, which must not be used from async code.
 pub(super) struct RedisConnection {
@@ -129,7 +130,14 @@ async fn connect(
         let connection = client
             .get_multiplexed_async_connection_with_config(&config)
             .await
-            .map_err(|error| anyhow!("{UNREACHABLE} at {}: {error}", info.addr()))?;
+            .map_err(|error| {
+                let is_plain = matches!(info.addr(), ConnectionAddr::Tcp(..));
+                let has_no_reply = !error.is_connection_refusal()
+                    && error.kind() != ErrorKind::AuthenticationFailed
+                    && error.code().is_none();
+                let hint = if is_plain && has_no_reply { TLS_HINT } else { "" };
+                anyhow!("{UNREACHABLE} at {}: {error}{hint}", info.addr())
+            })?;
         return Ok((connection, info.redis_settings().db()));
     };
     let stream = timeout(CONNECT_TIMEOUT, connect_tls(host, *port, ca_file))

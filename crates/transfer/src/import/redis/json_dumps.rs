@@ -1,6 +1,7 @@
 //! Reads the JSON files of two dump tools. redis-dump writes one object for each key, and
 //! redis-dump-load writes one object with a field for each key.
 
+use anyhow::anyhow;
 use kvstore_client::Lines;
 use kvstore_types::{CollectionKind, Timestamp};
 use serde::{Deserialize, de::IgnoredAny};
@@ -14,6 +15,7 @@ use crate::{
     import::{
         batcher::{ParsedLine, SourceRecord},
         json_reader::JsonReader,
+        key_display::display_key,
         lines::parse_line,
     },
     json::{RawFields, on_one_line},
@@ -53,6 +55,16 @@ fn parse_wrapper(text: &str) -> Option<DumpedKey<'_>> {
     (is_redis_type && key.key.is_none()).then_some(key)
 }
 
+/// Returns whether an object has the fields of a dumped key, although its value may not fit.
+fn resembles_wrapper(text: &str) -> bool {
+    let Some(fields) = RawFields::parse(text) else { return false };
+    let kind = fields.get("type").unwrap_or_default().trim_matches('"');
+    let is_known = |name: &str| ["db", "type", "value", "ttl", "expireat", "size"].contains(&name);
+    (kind == "string" || CollectionKind::from_name(kind).is_some())
+        && fields.get("value").is_some()
+        && fields.0.iter().all(|(name, _)| is_known(name))
+}
+
 /// The two layouts of a JSON dump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JsonDumpLayout {
@@ -63,14 +75,14 @@ pub(crate) enum JsonDumpLayout {
 }
 
 /// Returns the layout if the input is a dump. A map is read to its end, because an ordinary map may
-/// have some values that look the same.
-pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<JsonDumpLayout> {
+/// have some values that look the same. Returns an error for the similar dump of another tool.
+pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<anyhow::Result<JsonDumpLayout>> {
     if json.peek().ok()? == Some(b'[') {
         json.open(b'[').ok()?;
-        return parse_item(json.next_element().ok()??).map(|_| JsonDumpLayout::Items);
+        return parse_item(json.next_element().ok()??).map(|_| Ok(JsonDumpLayout::Items));
     }
     json.open(b'{').ok()?;
-    let (mut wrappers, mut item_fields) = (0_u64, Vec::new());
+    let (mut wrappers, mut item_fields, mut unreadable) = (0_u64, Vec::new(), None);
     while let Some(name) = json.next_field().ok()? {
         let is_item_field = ["db", "key", "ttl", "type", "value", "size"].contains(&name.as_str());
         // In a dump, a field that is not listed above must be a Redis key whose value is an object.
@@ -82,6 +94,9 @@ pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<JsonDumpLayout> {
         let value = json.value().ok()?;
         if item_fields.is_empty() && parse_wrapper(value).is_some() {
             wrappers += 1;
+        } else if item_fields.is_empty() && resembles_wrapper(value) {
+            wrappers += 1;
+            unreadable.get_or_insert(name);
         } else if is_item_field && wrappers == 0 && !item_fields.contains(&name) {
             item_fields.push(name);
         } else {
@@ -89,10 +104,18 @@ pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<JsonDumpLayout> {
         }
     }
     if wrappers > 0 {
-        return json.end().ok().map(|()| JsonDumpLayout::Map);
+        json.end().ok()?;
+        return Some(unreadable.map_or(Ok(JsonDumpLayout::Map), |name| {
+            Err(anyhow!(
+                "the input resembles a Redis dump, but the key {} is not in a supported format; \
+                 import an RDB file, use --from-redis, or store the objects unchanged with \
+                 --format map",
+                display_key(name.as_bytes())
+            ))
+        }));
     }
     let has = |name: &&str| item_fields.iter().any(|field| field == name);
-    ["db", "key", "type", "value"].iter().all(has).then_some(JsonDumpLayout::Items)
+    ["db", "key", "type", "value"].iter().all(has).then_some(Ok(JsonDumpLayout::Items))
 }
 
 pub(super) fn read(

@@ -47,7 +47,7 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
     if !matches!(first, Some(b'R' | b'V' | b'*')) {
         let layout =
             JsonReader::new(reader).ok().and_then(|mut json| json_dumps::detect(&mut json));
-        return Ok(layout.map(RedisDumpFormat::Json));
+        return Ok(layout.transpose()?.map(RedisDumpFormat::Json));
     }
     let mut beginning = Vec::new();
     reader.take(9).read_to_end(&mut beginning).context("cannot read the input")?;
