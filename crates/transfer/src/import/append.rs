@@ -20,6 +20,16 @@ pub(super) struct AppendRequest {
     pub(super) has_expired: bool,
 }
 
+impl AppendRequest {
+    /// Returns a request that deletes the key, by replacing it with a list that has no elements.
+    pub(super) fn deletion(&self) -> serde_json::Result<Self> {
+        let (key, elements) = (self.key.clone(), RawValue::from_string("[]".into())?);
+        let mut options = AppendOptions::default();
+        options.replace = true;
+        Ok(Self { key, kind: CollectionKind::List, elements, options, has_expired: false })
+    }
+}
+
 /// Returns whether a line is meant to append to a collection.
 pub(super) fn is_append_line(line: &[u8]) -> bool {
     str::from_utf8(line)

@@ -11,6 +11,7 @@ use tokio::{sync::mpsc::Receiver, task::JoinSet};
 use super::{
     batcher::{ImportBatch, OnInvalid, ReaderMessage},
     send::{RetryingSender, SendError, SendResult, with_key},
+    skipped_collections::SkippedCollections,
     state::{ImportState, ImportTotals},
 };
 use crate::{
@@ -45,6 +46,8 @@ pub(super) struct BatchSender {
     /// Batches that completed before an earlier batch, by sequence number. Each has the number of
     /// its items that the server rejected.
     completed_early: BTreeMap<u64, (Box<ImportBatch>, u64)>,
+    /// Unlike the copy in `state`, this also covers the batches that completed early.
+    collections: SkippedCollections,
     next_sequence: u64,
     first_unstored_sequence: u64,
     invalid_count: u64,
@@ -74,6 +77,7 @@ impl BatchSender {
         );
         Self {
             sender: Arc::new(sender),
+            collections: state.collections.clone(),
             state,
             file,
             progress,
@@ -200,8 +204,12 @@ impl BatchSender {
     fn send(&mut self, number: u64, batch: Box<ImportBatch>) {
         let (sender, skipped_lines) =
             (Arc::clone(&self.sender), self.state.skipped_lines(&batch.range));
+        let plan = batch.append.as_ref().map(|request| self.collections.plan(request));
         self.in_flight.spawn(async move {
-            let result = sender.send(&batch, &skipped_lines).await;
+            let result = match batch.append.as_ref().zip(plan) {
+                Some((request, plan)) => sender.send_append(&batch, request, plan).await,
+                None => sender.send(&batch, &skipped_lines).await,
+            };
             (number, batch, result)
         });
     }
@@ -217,6 +225,9 @@ impl BatchSender {
                     &format!("{} {line}", batch.unit),
                     &with_key(reason, &batch, *line),
                 );
+            }
+            if let Some(request) = batch.append.as_ref().filter(|_| !sent.rejected.is_empty()) {
+                self.collections.skip(request);
             }
             if sent.needs_resend {
                 self.state.skip_lines(&batch.range, sent.rejected.iter().map(|(line, _)| *line));
@@ -240,6 +251,12 @@ impl BatchSender {
                 {
                     self.first_unstored_sequence += 1;
                     self.bytes_read = batch.bytes_read;
+                    if let Some(request) = &batch.append {
+                        self.state.collections.plan(request);
+                        if rejected > 0 {
+                            self.state.collections.skip(request);
+                        }
+                    }
                     self.state.mark_stored(batch.range, batch.totals, rejected);
                 }
             }

@@ -28,6 +28,7 @@ mod redis;
 mod repeated_keys;
 mod row_options;
 mod send;
+mod skipped_collections;
 mod state;
 mod suspect_keys;
 mod table;

@@ -12,6 +12,7 @@ use super::{
     append::AppendRequest,
     batcher::{ImportBatch, OnInvalid},
     key_display::display_key,
+    skipped_collections::AppendPlan,
 };
 use crate::{frontend::Frontend, json::RawFields, retry::OutageTracker};
 
@@ -92,9 +93,6 @@ impl RetryingSender {
         skipped_lines: &[u64],
     ) -> Result<SendResult, SendError> {
         let mut sent = SendResult::default();
-        if let Some(request) = &batch.append {
-            return self.send_append(batch, request).await.map(|()| sent);
-        }
         let mut rest = (!skipped_lines.is_empty()).then(|| {
             without_lines(&batch.items, &batch.lines, |line| skipped_lines.contains(&line))
         });
@@ -140,16 +138,46 @@ impl RetryingSender {
         Ok(sent)
     }
 
-    /// Appends to a collection. A rejected line is never skipped, because the following lines
-    /// would then build a collection with a gap, or extend the value that it should have replaced.
-    async fn send_append(
+    /// Sends one line of a collection. If the line is rejected and can be skipped, this deletes the
+    /// elements of the earlier lines.
+    pub(super) async fn send_append(
         &self,
         batch: &ImportBatch,
         request: &AppendRequest,
+        plan: AppendPlan,
+    ) -> Result<SendResult, SendError> {
+        if plan == AppendPlan::Omit {
+            return Ok(SendResult::default());
+        }
+        let may_skip = plan == AppendPlan::Skippable && self.on_invalid == OnInvalid::Skip;
+        match self.append(batch, request, 0).await {
+            Err(SendError::Server(error, lines))
+                if may_skip && matches!(error.status(), Some(400 | 413)) =>
+            {
+                if !request.options.replace {
+                    let deletion = request.deletion().map_err(|error| {
+                        SendError::Server(ClientError::BadAnswer(error.to_string()), lines.clone())
+                    })?;
+                    self.append(batch, &deletion, 1).await?;
+                }
+                let reason = format!("the whole collection {:?} was skipped: {error}", request.key);
+                let rejected = lines.into_iter().zip([reason]).collect();
+                Ok(SendResult { rejected, needs_resend: false })
+            }
+            result => result.map(|()| SendResult::default()),
+        }
+    }
+
+    async fn append(
+        &self,
+        batch: &ImportBatch,
+        request: &AppendRequest,
+        rejected: usize,
     ) -> Result<(), SendError> {
         let failed = |error| SendError::Server(error, batch.lines.clone());
         let mut options = request.options.clone();
-        options.idempotency = Some(parse_key(&self.idempotency_key(batch, 0)).map_err(failed)?);
+        options.idempotency =
+            Some(parse_key(&self.idempotency_key(batch, rejected)).map_err(failed)?);
         let AppendRequest { key, kind, elements, .. } = request;
         let append = || self.client.append_elements(key, *kind, elements, &options);
         match self.send_with_retries(append).await.ok_or(SendError::Stopped)? {

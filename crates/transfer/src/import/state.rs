@@ -9,7 +9,7 @@ use std::{io, path::Path};
 use anyhow::{Context, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::input::ImportInput;
+use super::{input::ImportInput, skipped_collections::SkippedCollections};
 use crate::resume_file::ResumeFile;
 
 const FORMAT: u32 = 2;
@@ -58,6 +58,9 @@ pub(super) struct ImportState {
     /// For a restore with metadata, the rejected lines of the batch after `tail`. The other entries
     /// of that batch may already be stored.
     passed_over: Option<SkippedLines>,
+    /// The state of the collections at the end of `tail`.
+    #[serde(default)]
+    pub(super) collections: SkippedCollections,
 }
 
 /// The lines of a batch that the server rejected before the remaining lines were sent.
@@ -92,6 +95,7 @@ impl ImportState {
             totals: ImportTotals::default(),
             refused: 0,
             passed_over: None,
+            collections: SkippedCollections::default(),
         })
     }
 

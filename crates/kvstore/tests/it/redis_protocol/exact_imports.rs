@@ -2,6 +2,8 @@
 
 use std::net::TcpListener;
 
+use serde_json::json;
+
 use super::{
     migration::import,
     port,
@@ -121,4 +123,31 @@ fn closed_connection_suggests_tls() {
     std::thread::spawn(move || drop(listener.accept()));
     let (_, stderr) = import(&server, &["--from-redis", &url], b"", 2);
     assert!(stderr.contains("rediss://"), "{stderr}");
+}
+
+#[test]
+fn collection_with_a_rejected_element_is_skipped_as_a_whole() {
+    let (server, dir) = start(&["--max-value-bytes", "1000"]);
+    let mut wire = RespClient::connect(&server);
+    let line = |key: &str, replace: bool, bytes: usize| {
+        let append = json!({"type": "list", "replace": replace, "elements": ["x".repeat(bytes)]});
+        format!("{}\n", json!({"key": key, "append": append}))
+    };
+    wire.query("RPUSH old a");
+    let beginning = [
+        line("old", true, 2_000),
+        line("old", false, 1),
+        line("jobs", true, 1),
+        line("jobs", false, 2_000),
+    ]
+    .concat();
+    let state = dir.path().join("state");
+    let arguments = ["-", "--skip-invalid", "--resume", "--state", state.to_str().unwrap()];
+    let (_, stderr) = import(&server, &arguments, format!("{beginning}cut off").as_bytes(), 2);
+    assert!(stderr.contains("the whole collection \"jobs\" was skipped"), "{stderr}");
+    let input = [beginning, line("jobs", false, 1), line("later", true, 1)].concat();
+    assert_eq!(import(&server, &arguments, input.as_bytes(), 0).0, "1 entry stored, 2 skipped\n");
+    // These elements extend an existing key, which must not be deleted.
+    import(&server, &["-", "--skip-invalid"], line("old", false, 2_000).as_bytes(), 2);
+    assert_eq!(wire.query("LRANGE old 0 -1; EXISTS jobs; LLEN later"), "[a]; :0; :1");
 }

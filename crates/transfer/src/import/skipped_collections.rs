@@ -1,0 +1,48 @@
+//! Decides what `--skip-invalid` does with the lines of a collection. If the server rejects one
+//! line, the whole collection is skipped, because it would otherwise have a gap.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::append::AppendRequest;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SkippedCollections {
+    /// The key of the latest line with `replace`.
+    replaced: Option<String>,
+    skipped: BTreeSet<String>,
+}
+
+/// How to send one line of a collection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AppendPlan {
+    /// An earlier line was rejected, so this one is not sent.
+    Omit,
+    /// This import replaces the key, so it may delete the elements that it has stored there.
+    Skippable,
+    /// The key may have elements from before the import, so a rejection stops the import.
+    Required,
+}
+
+impl SkippedCollections {
+    /// Call this for each line, in the order of the input.
+    pub(super) fn plan(&mut self, request: &AppendRequest) -> AppendPlan {
+        let key = request.key.as_str();
+        if request.options.replace {
+            self.skipped.remove(key);
+            self.replaced = Some(key.to_owned());
+        }
+        if self.skipped.contains(key) {
+            AppendPlan::Omit
+        } else if self.replaced.as_deref() == Some(key) {
+            AppendPlan::Skippable
+        } else {
+            AppendPlan::Required
+        }
+    }
+
+    pub(super) fn skip(&mut self, request: &AppendRequest) {
+        self.skipped.insert(request.key.as_str().to_owned());
+    }
+}
