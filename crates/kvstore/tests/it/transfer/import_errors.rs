@@ -217,7 +217,7 @@ fn hint_after_an_invalid_line_completes_the_import() {
 
 /// A dry run must warn about a value that exceeds the server's default size limit.
 #[test]
-fn dry_run_warns_about_values_that_a_server_may_reject() {
+fn dry_run_counts_values_above_the_default_limit() {
     let line = format!("{{\"key\":\"large\",\"value\":\"{}\"}}\n", "v".repeat(17_000_000));
     let output = run(
         kvstore(&["import", "--dry-run", "-"]),
@@ -225,16 +225,25 @@ fn dry_run_warns_about_values_that_a_server_may_reject() {
             .as_bytes(),
     );
     assert_eq!(
-        expect_exit(&output, 0),
-        "5 read: 5 would be stored, 0 had expired, 0 can't be stored\n"
+        expect_exit(&output, 2),
+        "5 read: 4 would be stored, 0 had expired, 1 can't be stored\n"
     );
     let stderr = text(&output.stderr);
     assert!(
-        stderr.starts_with("line 3: the item has 17000026 bytes")
+        stderr.starts_with("line 3: the value has 17000000 bytes")
             && stderr.contains("16777216 bytes unless --max-value-bytes"),
         "{stderr}"
     );
     assert_eq!(stderr.lines().count(), 1, "{stderr}");
+
+    let encoded = line.replace('}', ",\"encoding\":\"base64\"}");
+    expect_exit(&run(kvstore(&["import", "--dry-run", "-"]), encoded.as_bytes()), 0);
+    let append =
+        line.replace("\"value\":", r#""append":{"type":"list","elements":["#).replace('}', "]}}");
+    let output = run(kvstore(&["import", "--dry-run", "-"]), append.repeat(2).as_bytes());
+    assert!(
+        expect_exit(&output, 2).ends_with("0 would be stored, 0 had expired, 1 can't be stored\n")
+    );
 }
 
 #[test]
