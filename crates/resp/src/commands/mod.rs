@@ -185,6 +185,7 @@ const SPECS: &[CommandSpec] = commands! {
 
     "xadd"             -5 Write    First        Value streams::xadd;
     "xtrim"            -4 Write    First        Value streams::xtrim;
+    "xsetid"           -3 Write    First        Value streams::xsetid;
     "xdel"             -3 Write    First        Value streams::xdel;
     "xlen"              2 Read     First        Value |context, arguments| collections::length(context, Stream, arguments);
     "xrange"           -4 Read     First        Value |context, arguments| streams::xrange(context, false, arguments);

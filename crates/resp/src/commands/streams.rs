@@ -217,6 +217,40 @@ pub(super) fn xdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     })
 }
 
+/// The options set statistics that streams do not keep here, so they are only validated.
+pub(super) fn xsetid(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, id], options) = split(arguments)?;
+    let (id, mut added) = (parse_id(id)?, u64::MAX);
+    let too_small = |other| format!("ERR The ID specified in XSETID is smaller than the {other}");
+    for option in options.chunks(2) {
+        let [option, value] = option else { return Err(SYNTAX) };
+        match keyword(option).as_str() {
+            "entriesadded" => {
+                added = u64::try_from(parse_integer(value)?)
+                    .map_err(|_| CommandError::text("ERR entries_added must be positive"))?;
+            }
+            "maxdeletedid" if parse_id(value)? <= id => {}
+            "maxdeletedid" => return Err(too_small("provided max_deleted_entry_id").into()),
+            _ => return Err(SYNTAX),
+        }
+    }
+    update(context, name, Stream, |context, stream| {
+        if !stream.exists() {
+            return Err(CommandError::text("ERR no such key"));
+        }
+        if stream.rank_after(context.view, id)? < stream.len() {
+            return Err(too_small("target stream top item").into());
+        }
+        if added < stream.len() {
+            return Err(CommandError::text(
+                "ERR The entries_added specified in XSETID is smaller than the target stream length",
+            ));
+        }
+        stream.set_last_id(id);
+        Ok(Reply::OK)
+    })
+}
+
 /// Implements `XRANGE` and `XREVRANGE`.
 pub(super) fn xrange(
     context: &mut CommandContext<'_>,

@@ -108,6 +108,11 @@ impl Collection {
         self.head.last_key
     }
 
+    /// Sets the last ID of a stream, which must not be less than the ID of any entry.
+    pub const fn set_last_id(&mut self, id: u128) {
+        (self.head.last_key, self.is_changed) = (id, true);
+    }
+
     /// Returns the ID for a new entry of a stream, or `None` if all IDs are used up.
     #[must_use]
     pub fn next_id(&self, view: &TransactionView) -> Option<u128> {

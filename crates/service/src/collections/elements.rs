@@ -219,8 +219,7 @@ impl AppendStep {
                 .ok_or_else(|| {
                     invalid("last_id must be an ID, and only a stream has one".into())
                 })?;
-            collection.head.last_key = collection.head.last_key.max(id);
-            collection.is_changed = true;
+            collection.set_last_id(collection.last_id().max(id));
         }
         if let Some(code) = self.ttl_code {
             collection.ttl =

@@ -175,6 +175,24 @@ fn contents_are_identical_after_an_import_and_an_export() {
     assert_same_contents(&mut destination.wire, &expected);
     let (_, stderr) = import(&server, &["-"], &exported.stdout[..100], 2);
     assert!(stderr.contains("redis-cli --pipe"), "{stderr}");
+
+    RespClient::connect(&server).query("FLUSHALL");
+    let piped = text(&redis_cli(super::port(&server), &["--pipe"], &exported.stdout));
+    assert!(piped.contains("errors: 0,"), "{piped}");
+    assert_same_contents(&mut RespClient::connect(&server), &expected);
+}
+
+#[test]
+fn xsetid_replies_as_redis_does() {
+    let commands = "XSETID s 1; SET t v; XSETID t 1; XADD s 5-1 f v; XSETID s 5; XSETID s x; \
+        XSETID s 9 ENTRIESADDED -1; XSETID s 9 ENTRIESADDED 0; XSETID s 9 MAXDELETEDID 10; \
+        XSETID s 9 ENTRIESADDED; XSETID s 9 ENTRIESADDED 3 MAXDELETEDID 2; XADD s 8 f v; \
+        XSETID s 7-3; XADD s 7-* f v";
+    let (server, _dir) = start(&[]);
+    assert_eq!(
+        RespClient::connect(&server).query(commands),
+        RealRedis::start().wire.query(commands)
+    );
 }
 
 #[test]
