@@ -1,6 +1,6 @@
 //! The Redis databases, whose keys are stored as [`redis_names`] describes.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Once};
 
 use kvstore_types::{Key, escape, limits::REDIS_NAME_BYTES_MAX, redis_names};
 
@@ -9,6 +9,18 @@ use crate::{
     limits::DATABASES,
     numbers::integer,
 };
+
+fn warn_if_shortened(key: &str) {
+    static WARNED: Once = Once::new();
+    if redis_names::is_shortened(key) {
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "a long Redis key name was shortened, so KEYS and SCAN patterns cannot match its \
+                 end; this is logged only once"
+            );
+        });
+    }
+}
 
 /// A Redis database number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -36,7 +48,7 @@ impl DatabaseNumber {
 
     /// Converts a Redis key name to the string form of the stored key.
     pub(crate) fn key_text(self, name: &[u8]) -> Result<Cow<'_, str>, CommandError> {
-        redis_names::stored_key(self.0, name).ok_or_else(|| {
+        redis_names::stored_key(self.0, name).inspect(|key| warn_if_shortened(key)).ok_or_else(|| {
             let bytes = name.len();
             format!("ERR the key is {bytes} bytes long, but keys must have 1 to {REDIS_NAME_BYTES_MAX} bytes").into()
         })

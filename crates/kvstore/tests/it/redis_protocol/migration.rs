@@ -370,4 +370,5 @@ fn long_key_names_work_and_are_listed_in_shortened_form() {
     assert!(too_long.ends_with("keys must have 1 to 1048576 bytes"), "{too_long}");
     let over_http = server.client(&["put", &"k".repeat(256), "v"], b"");
     expect_exit(&over_http, 2);
+    assert_eq!(server.stop().matches("key name was shortened").count(), 1);
 }
