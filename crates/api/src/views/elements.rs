@@ -34,7 +34,7 @@ use crate::{
 ///
 /// If `revision` differs between two pages of a list or sorted set, elements may have been skipped
 /// or repeated. For the other types, the pages contain every element that exists from the first
-/// request to the last.
+/// request to the last. If a set or hash is replaced, its cursors get 400, and you must start again.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/elements/{key}/",

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use super::{
     collection::Collection,
     element::{Element, format_stream_id, parse_stream_id},
-    part_keys::idempotency_record_key,
+    part_keys::{hash, idempotency_record_key},
 };
 use crate::{ServiceError, TransactionView, ViewError, limits::ELEMENTS_PAGE_BYTES_MAX};
 
@@ -107,6 +107,10 @@ impl From<AppendElements> for AppendStep {
 /// Reads one page of elements, starting at a cursor. A cursor consists of a sort key and the number
 /// of elements with that sort key to skip. Adding or removing elements with other sort keys
 /// therefore does not change the element that the cursor points to.
+///
+/// The sort keys of a set or hash are unique, so all counts above 0 are equivalent. Its cursor uses
+/// the count to identify the tree, because another tree has other sort keys for the same members.
+/// Nodes of earlier versions accept such a cursor, and their own cursors have a count of 1.
 pub(super) fn read_page(
     view: &mut TransactionView,
     key: &Key,
@@ -127,6 +131,11 @@ pub(super) fn read_page(
         return Ok(ElementsOutcome::WrongType);
     };
     let collection = Collection::open(view, key.clone(), kind)?;
+    let has_counters = matches!(kind, CollectionKind::Set | CollectionKind::Hash);
+    let tree = collection.head.paged().map(|head| hash(head.tree.as_str().as_bytes()) as u64 | 2);
+    if has_counters && skipped > 1 && tree != Some(skipped) {
+        return Ok(ElementsOutcome::BadCursor);
+    }
     let length = collection.len();
     // An inline set is returned whole. Its head does not store the insertion counters, so removing
     // a member would shift the position of a cursor.
@@ -153,6 +162,7 @@ pub(super) fn read_page(
     let next = match kind {
         _ if end >= length => None,
         CollectionKind::List => Some(end),
+        _ if has_counters && tree.is_some() => tree,
         _ => Some(end.saturating_sub(collection.rank_of(view, last_key)?)),
     };
     let elements = String::from_utf8(json).ok().and_then(|json| RawValue::from_string(json).ok());

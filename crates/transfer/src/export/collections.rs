@@ -1,7 +1,7 @@
 //! Reads a large collection page by page and converts it to lines with an `append` field.
 //!
-//! If a list or sorted set changes between two pages, or if any collection is replaced by another
-//! type, the export starts that collection again.
+//! If a list or sorted set changes between two pages, or if a set or hash is replaced, or if the key
+//! gets another type, the export starts that collection again.
 //!
 //! The lines of the abandoned attempt stay in the output, because a pipe cannot take them back. The
 //! export therefore follows them with a line that deletes the key. Relying on the `replace` flag of
@@ -111,7 +111,7 @@ impl<'a> CollectionReader<'a> {
                 self.page_lines(page, attempt.expires_at, false).map(Some)
             }
             Ok(_) => Ok(None),
-            // The key now holds another type, for which the cursor is not valid.
+            // The key now holds another value, for which the cursor is not valid.
             Err(error) if matches!(error.status(), Some(400 | 409)) => Ok(None),
             Err(error) => Err(error.into()),
         }

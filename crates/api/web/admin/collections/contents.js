@@ -27,7 +27,14 @@ async function readOnce(key, charsMax) {
     if (contents.chars > charsMax) throw new Error(`The collection ${JSON.stringify(key)} is too large for this action in the browser. Use kvstore export.`);
     if (page.elements.length) contents.pages.push(json);
     if (!page.next_cursor) return contents;
-    page = await api.elementsPage(key, { cursor: page.next_cursor, limit: PAGE_ELEMENTS });
+    /** @type {Page | null} */
+    const next = await api.elementsPage(key, { cursor: page.next_cursor, limit: PAGE_ELEMENTS }).catch((error) => {
+      // The server rejects a cursor if the key now contains another collection.
+      if (error.status === 400) return null;
+      throw error;
+    });
+    if (!next) break;
+    page = next;
   }
   return null;
 }

@@ -194,6 +194,27 @@ fn list_that_changes_during_an_export_is_read_again() {
 }
 
 #[test]
+fn set_or_hash_that_is_replaced_during_an_export_is_read_again() {
+    let dir = TempDir::new().expect("a directory");
+    let (source, target) = (start(&dir, "source"), start(&dir, "target"));
+    for kind in ["set", "hash"] {
+        let element = |name| if kind == "set" { json!(name) } else { json!([name, "v"]) };
+        let mut elements: Vec<_> = (0..1_200).map(|n| element(format!("{n:01000}"))).collect();
+        let mut replace = || {
+            elements.reverse();
+            let body = json!({ "type": kind, "elements": elements, "replace": true });
+            call(&source, "POST elements/live/", &body);
+        };
+        replace();
+        let (lines, output) =
+            export_while(&source, |attempt| (attempt == 1).then(&mut replace).unwrap_or_default());
+        expect_exit(&output, 0);
+        expect_exit(&target.client(&["import", "-"], lines.as_bytes()), 0);
+        assert_eq!(get(&target, "elements/live/?limit=1")["length"], 1_200, "{kind}");
+    }
+}
+
+#[test]
 fn export_fails_if_an_element_is_too_large_to_import() {
     let dir = TempDir::new().expect("a directory");
     let limits = ["--max-body-bytes", "100000000", "--memory-mb", "4096"];
