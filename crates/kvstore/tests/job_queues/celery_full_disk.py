@@ -14,8 +14,10 @@ if sys.argv[1] == "fill":
 else:
     with TestCase().assertRaisesRegex(Exception, "free disk space"):
         add.apply_async((0, 0), retry=False)
+    # Subscribe before any result is published, as the producer of these jobs did.
+    jobs = [app.backend.add_pending_result(app.AsyncResult(f"job-{number}")) for number in range(20)]
+    redis = Redis.from_url(PATIENT_URL)
+    wait_until("the subscriptions are active", lambda: len(redis.pubsub_channels("*-job-*")) == 20)
     with worker(WORKER):
-        results = [app.AsyncResult(f"job-{number}").get(DEADLINE) for number in range(20)]
-        expect(results, list(range(1, 21)))
-        redis = Redis.from_url(PATIENT_URL)
+        expect([job.get(DEADLINE) for job in jobs], list(range(1, 21)))
         wait_until("all jobs are acknowledged", lambda: not redis.exists("celery", "unacked"))
