@@ -401,7 +401,7 @@ impl RedisSource {
         let listed = others.map(|database| database.to_string()).collect::<Vec<_>>().join(", ");
         (!listed.is_empty()).then(|| {
             format!(
-                "only database {imported} was imported, but these databases also contain keys: \
+                "only database {imported} was read, but these databases also contain keys: \
                  {listed}; to import all of them, remove the number from the URL"
             )
         })
