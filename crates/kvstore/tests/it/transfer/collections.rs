@@ -199,7 +199,7 @@ fn set_or_hash_that_is_replaced_during_an_export_is_read_again() {
     let (source, target) = (start(&dir, "source"), start(&dir, "target"));
     for kind in ["set", "hash"] {
         let element = |name| if kind == "set" { json!(name) } else { json!([name, "v"]) };
-        let mut elements: Vec<_> = (0..1_200).map(|n| element(format!("{n:01000}"))).collect();
+        let mut elements: Vec<_> = (0..4_000).map(|n| element(format!("{n:0300}"))).collect();
         let mut replace = || {
             elements.reverse();
             let body = json!({ "type": kind, "elements": elements, "replace": true });
@@ -210,7 +210,7 @@ fn set_or_hash_that_is_replaced_during_an_export_is_read_again() {
             export_while(&source, |attempt| (attempt == 1).then(&mut replace).unwrap_or_default());
         expect_exit(&output, 0);
         expect_exit(&target.client(&["import", "-"], lines.as_bytes()), 0);
-        assert_eq!(get(&target, "elements/live/?limit=1")["length"], 1_200, "{kind}");
+        assert_eq!(get(&target, "elements/live/?limit=1")["length"], 4_000, "{kind}");
     }
 }
 
