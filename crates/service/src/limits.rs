@@ -102,7 +102,9 @@ pub(crate) const COLLECTED_TREES_MAX: usize = 4;
 pub(crate) const WORKER_GROWTH_BYTES_MAX: i64 = 16 << 10;
 /// Below the floor, the other records of workers may add this much more than removals have freed.
 pub(crate) const WORKER_RECORD_BYTES_MAX: i64 = 16 << 20;
-/// With less free disk space, a write is accepted only if it removes more than it adds.
+/// The higher limit for writes whose rejection would lose a job.
+pub(crate) const JOB_RECORD_BYTES_MAX: i64 = 48 << 20;
+/// With less free disk space, only those writes and removals are accepted.
 pub(crate) const WORKER_FREE_BYTES_MIN: u64 = 64 << 20;
 /// Below the floor, a Sidekiq job of up to this age is assumed to come from a producer.
 pub(crate) const NEW_JOB_SECONDS_MAX: u64 = 1;

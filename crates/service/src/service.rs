@@ -305,7 +305,10 @@ impl Service {
         batch: &Arc<WriteBatch>,
     ) -> Result<BatchWriteOutcome, ServiceError> {
         match self.store.write(Arc::clone(batch)).await? {
-            Outcome::Applied(applied) => Ok(BatchWriteOutcome::Applied(applied)),
+            Outcome::Applied(applied) => {
+                self.low_space.record_success(batch);
+                Ok(BatchWriteOutcome::Applied(applied))
+            }
             Outcome::Unchanged => Ok(BatchWriteOutcome::Unchanged),
             Outcome::ConditionFailed(failed) => Ok(BatchWriteOutcome::ConditionFailed(failed)),
             Outcome::PatchFailed(conflicts) => Ok(BatchWriteOutcome::PatchConflict(conflicts)),

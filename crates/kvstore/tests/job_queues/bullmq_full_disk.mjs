@@ -14,7 +14,12 @@ if (process.argv[2] === "fill") {
 } else {
   await assert.rejects(queue.add("add", {}), /OOM/);
   const errors = [];
-  const worker = new Worker("jobs", (job) => perform(job.data), { connection, concurrency: 4, lockDuration: LONG_LOCK_MS, stalledInterval: 100 });
+  const handle = async (job) => {
+    await job.updateProgress(50);
+    await job.log("halfway");
+    return perform(job.data);
+  };
+  const worker = new Worker("jobs", handle, { connection, concurrency: 4, lockDuration: LONG_LOCK_MS, stalledInterval: 100 });
   worker.on("error", (error) => errors.push(error));
   await waitUntil("the queue is empty", async () => errors.length || !(await queue.getJobCountByTypes("waiting", "active", "delayed")));
   assert.deepEqual(errors, []);

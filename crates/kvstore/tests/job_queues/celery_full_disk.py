@@ -5,12 +5,15 @@ from unittest import TestCase
 
 from redis import Redis
 
-from celery_jobs import WORKER, add, app
-from harness import DEADLINE, PATIENT_URL, expect, wait_until, worker
+from celery_jobs import WORKER, add, app, flaky
+from harness import DEADLINE, PATIENT_URL, attempts, expect, wait_until, worker
 
 if sys.argv[1] == "fill":
     for number in range(20):
         add.apply_async((number, 1), task_id=f"job-{number}")
+    for number in range(5):
+        add.apply_async((number, 1), queue="later")
+    flaky.apply_async(queue="later")
 else:
     with TestCase().assertRaisesRegex(Exception, "free disk space"):
         add.apply_async((0, 0), retry=False)
@@ -21,3 +24,10 @@ else:
     with worker(WORKER):
         expect([job.get(DEADLINE) for job in jobs], list(range(1, 21)))
         wait_until("all jobs are acknowledged", lambda: not redis.exists("celery", "unacked"))
+    # Once another application has used up the allowance, results are lost, but all jobs still run.
+    with TestCase().assertRaisesRegex(Exception, "free disk space"):
+        for number in range(999):
+            redis.sadd(number, "x" * 60_000)
+    with worker(f"{WORKER} --queues later"):
+        wait_until("the job has been retried twice", lambda: len(attempts("flaky")) >= 3)
+        wait_until("all jobs are acknowledged", lambda: not redis.exists("later", "unacked"))

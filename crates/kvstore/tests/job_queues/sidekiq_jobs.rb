@@ -95,6 +95,8 @@ if ARGV == ["fill"]
   exit
 elsif ARGV == ["drain"]
   expect((aged(Add, -DEADLINE).perform_async(0, 0) rescue $!.message[/OOM/]), "OOM")
+  # Another application uses up the allowance for small writes.
+  expect((Sidekiq.redis { |redis| 999.times { |key| redis.sadd(key, "x" * 60_000) } } rescue $!.message[/OOM/]), "OOM")
   with_worker do
     Process.kill("TERM", wait_until("the due job has started") { lines("stopped").first }.to_i)
     wait_until("the interrupted job is back in the queue") { queue.size == 1 }

@@ -1,6 +1,9 @@
 //! Tests a backup during which the server's disk fills up.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use super::create::{checkpoint_count, file_names, with_small_disk};
 use crate::support::{
@@ -8,17 +11,25 @@ use crate::support::{
     running::{ServerProcess, eventually, expect_exit, free_address, kvstore, run, text},
 };
 
+/// Starts a server whose disk is below the floor once it holds 384 MiB. Also returns the path under
+/// which this process can reach that disk.
+pub(crate) fn start_on_own_disk(disk: &Path) -> (ServerProcess, PathBuf) {
+    let (path, binary) = (disk.display(), env!("CARGO_BIN_EXE_kvstore"));
+    let line = format!(
+        "mount -o remount,size=1g '{path}' && \
+         exec '{binary}' serve --listen {} --data-dir '{path}/data' --free-space-floor-mb 640 \
+         --redis-listen 127.0.0.1:0",
+        free_address()
+    );
+    let server = ServerProcess::start_command(with_small_disk(disk, &line, ""));
+    let mounted = PathBuf::from(format!("/proc/{}/root{path}", server.pid().as_raw_nonzero()));
+    (server, mounted)
+}
+
 #[test]
 fn backup_is_aborted_and_releases_its_checkpoint() {
     let (disk, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (path, binary) = (disk.path().display(), env!("CARGO_BIN_EXE_kvstore"));
-    let line = format!(
-        "mount -o remount,size=1g '{path}' && \
-         exec '{binary}' serve --listen {} --data-dir '{path}/data' --free-space-floor-mb 640",
-        free_address()
-    );
-    let server = ServerProcess::start_command(with_small_disk(disk.path(), &line, ""));
-    let mounted = PathBuf::from(format!("/proc/{}/root{path}", server.pid().as_raw_nonzero()));
+    let (server, mounted) = start_on_own_disk(disk.path());
     let value = noise(1, 12 << 20);
     for key in ["a", "b", "c", "d", "e"] {
         expect_exit(&server.client(&["put", key, "-"], &value), 0);

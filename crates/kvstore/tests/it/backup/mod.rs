@@ -2,6 +2,6 @@
 
 mod check;
 pub(crate) mod create;
-mod full_disk;
+pub(crate) mod full_disk;
 mod restore;
 mod scheduled;

@@ -3,10 +3,13 @@
 use std::{path::Path, process::Command};
 
 use super::wire::{LISTEN, RespClient, start};
-use crate::support::{
-    cluster_nodes::{ClusterLayout, wait_for_leader},
-    noise::noise,
-    running::{ServerProcess, eventually, expect_exit, run, text},
+use crate::{
+    backup::full_disk::start_on_own_disk,
+    support::{
+        cluster_nodes::{ClusterLayout, wait_for_leader},
+        noise::noise,
+        running::{ServerProcess, eventually, expect_exit, run, text},
+    },
 };
 
 const MIB: usize = 1 << 20;
@@ -82,6 +85,22 @@ fn compact_reclaims_small_amounts_and_health_counts_all_files() {
     });
 }
 
+#[test]
+fn ttl_changes_use_an_allowance_that_each_full_disk_renews() {
+    let disk = tempfile::tempdir().unwrap();
+    let (server, mounted) = start_on_own_disk(disk.path());
+    let mut wire = RespClient::connect(&server);
+    wire.call(&[b"SET", b"large", &noise(1, MIB)]);
+    for _ in 0..2 {
+        std::fs::write(mounted.join("other"), vec![0; 384 * MIB]).unwrap();
+        eventually("the disk is full", || wire.query("INCR probe").starts_with("-OOM"));
+        let accepted = (900..940).filter(|ttl| wire.query(&format!("EXPIRE large {ttl}")) == ":1");
+        assert_eq!(accepted.count(), 16);
+        std::fs::remove_file(mounted.join("other")).unwrap();
+        eventually("writes resume", || wire.query("INCR probe").starts_with(':'));
+    }
+}
+
 /// With this much memory, the write buffers never fill up and trigger a flush.
 const SHORT_LOG: [&str; 6] =
     ["--redis-listen", "127.0.0.1:0", "--changes-kept-mb", "1", "--memory-mb", "2048"];
@@ -93,6 +112,9 @@ fn overwrite_one_key(leader: &ServerProcess, nodes: &[ServerProcess]) {
         assert_eq!(wire.call(&[b"SET", b"hot", &value]).to_string(), "+OK");
     }
     for node in nodes {
+        eventually("the metrics are current", || {
+            metric(node, "kvstore_engine_wal_bytes_total") > 72 * MIB
+        });
         eventually("the log is short", || metric(node, "kvstore_engine_wal_size_bytes") < 72 * MIB);
     }
 }

@@ -25,6 +25,8 @@ fn producers_are_rejected_and_consumers_continue() {
         "SADD set a",
         "ZADD zset 1 a",
         "XADD stream * a b",
+        "XADD app:events * a b",
+        "RPUSH app:logs a",
         "HSET hash a b",
         "SET new a",
         "SET new a EX 60",
