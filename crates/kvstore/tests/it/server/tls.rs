@@ -196,13 +196,14 @@ fn stalled_handshake_is_evicted_at_the_connection_limit() {
         stream.set_read_timeout(Some(DEADLINE)).expect("the timeout is set");
     }
     expect_exit(&fixture.curl(&["-f", &format!("{}/kv-store/v1/kv/", server.url)]), 0);
-    let closed = silent
-        .iter_mut()
-        .filter_map(|stream| stream.read(&mut [0]).ok())
-        .take(2)
-        .filter(|read| *read == 0)
-        .count();
-    assert_eq!(closed, 2, "the oldest stalled connections must be closed");
+    for stream in &mut silent[..2] {
+        // The connection is reset if the server closes it before it has read the bytes.
+        let read = stream.read(&mut [0]).map_err(|error| error.kind());
+        assert!(
+            matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)),
+            "the oldest stalled connections must be closed: {read:?}"
+        );
+    }
     server.stop();
 }
 
