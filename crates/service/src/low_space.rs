@@ -2,7 +2,7 @@
 //!
 //! The store itself then accepts only deletes. However, a pop rewrites pages, and the workers of a
 //! job queue also store locks and results. A rejected batch is therefore compared with the stored
-//! entries, and submitted again if it helps to remove data. This costs nothing while there is space.
+//! entries, and submitted again if it helps to remove data.
 
 mod key_change;
 mod returned_jobs;

@@ -3,9 +3,11 @@
 //! Sidekiq and Celery remove such a job with one command and add it with another, so rejecting the
 //! addition would lose the job. Producers send the same commands, and only the job itself differs.
 
+use std::borrow::Cow;
+
 use kvstore_types::{Mutation, Timestamp, WriteBatch};
 
-use crate::limits::NEW_JOB_SECONDS_MAX;
+use crate::limits::{INLINE_READ_BYTES_MAX, NEW_JOB_SECONDS_MAX};
 
 /// Sidekiq 8 counts milliseconds since 1970, and earlier versions count seconds.
 const MILLISECOND_TIMES_START: f64 = 1e11;
@@ -14,14 +16,22 @@ const MILLISECOND_TIMES_START: f64 = 1e11;
 /// are pages, single elements, or small collections, whose JSON escapes the quotes in the jobs.
 pub(super) fn puts_job_back(batch: &WriteBatch, now: Timestamp) -> bool {
     let mut texts = batch.items().iter().filter_map(|item| match &item.mutation {
-        Mutation::Put { value, .. } | Mutation::Update { value } => {
-            Some(String::from_utf8_lossy(&value.bytes))
-        }
+        Mutation::Put { value, .. } | Mutation::Update { value } => searchable_text(&value.bytes),
         _ => None,
     });
     let newest = texts.clone().filter_map(|text| newest_sidekiq_job(&text)).max();
     newest.is_some_and(|created| created.plus_seconds(NEW_JOB_SECONDS_MAX) < now)
         || texts.any(|text| has_celery_retry(&text))
+}
+
+/// Only pages mix jobs with binary data, and they are small. A large binary value is therefore not
+/// converted, which would occupy an async worker for too long.
+fn searchable_text(bytes: &[u8]) -> Option<Cow<'_, str>> {
+    if bytes.len() <= INLINE_READ_BYTES_MAX {
+        Some(String::from_utf8_lossy(bytes))
+    } else {
+        str::from_utf8(bytes).ok().map(Cow::from)
+    }
 }
 
 fn has_celery_retry(text: &str) -> bool {
