@@ -22,6 +22,13 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk left"
           description: "Free disk space, or move the data to a larger disk."
 
+      - alert: KvstoreBackgroundJobFails
+        expr: kvstore_failing_jobs > 0
+        for: 5m
+        annotations:
+          summary: "A background job on {{ $labels.instance }} keeps failing"
+          description: "The log and the health response show the job and its error."
+
       - alert: KvstoreWriteOutcomeUnknown
         expr: increase(kvstore_requests_total{status="504"}[5m]) > 0
         annotations:

@@ -126,15 +126,10 @@ impl<E: Engine> SweeperThread<E> {
                 self.adjust_clock()?;
             }
             let started = Instant::now();
-            match self.reclaim()? {
-                Ok(SweepProgress::Finished) => return Some(()),
-                Ok(SweepProgress::More) => {}
-                Err(error) => {
-                    tracing::warn!(%error, "could not read expired entries, so their space is not \
-                        being reclaimed; run `kvstore check` on a backup, or on the data \
-                        directory after stopping the server");
-                    return Some(());
-                }
+            let progress = self.reclaim()?;
+            kvstore_storage::job_health::record("reclaim expired entries", &progress);
+            if !matches!(progress, Ok(SweepProgress::More)) {
+                return Some(());
             }
             if !self.signal.wait(started.elapsed()) {
                 return None;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_storage::{ArchiveHealth, StoreState, StoreStatus};
+use kvstore_storage::{ArchiveHealth, StoreState, StoreStatus, job_health};
 
 use crate::{BackupHealth, OtherNodes, Service};
 
@@ -13,6 +13,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub struct NodeHealth {
     pub status: StoreStatus,
+    /// Whether a background job keeps failing.
+    pub has_failing_jobs: bool,
     /// The latency of the test read, or `None` if it failed or timed out.
     pub probe: Option<Duration>,
     /// The states of the other nodes at their last probe.
@@ -41,8 +43,12 @@ impl Service {
     /// Checks the store and returns the node's health. This takes at most two seconds.
     pub async fn health(&self) -> NodeHealth {
         let probe = tokio::time::timeout(PROBE_TIMEOUT, self.store.probe()).await;
+        let (mut status, job_problem) = (self.store.status(), job_health::problem());
+        let has_failing_jobs = job_problem.is_some();
+        status.problem = status.problem.or(job_problem);
         NodeHealth {
-            status: self.store.status(),
+            status,
+            has_failing_jobs,
             probe: probe.ok().and_then(Result::ok),
             others: self.others.clone(),
             backup: self.backup_tracker.health(),

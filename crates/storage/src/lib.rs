@@ -15,6 +15,7 @@ mod compaction;
 pub mod contract;
 mod error;
 mod forwarding;
+pub mod job_health;
 pub mod limits;
 pub mod metrics;
 pub mod permissions;
@@ -54,5 +55,7 @@ pub use rejection::{Rejection, RejectionClass, RejectionReason};
 pub use response_memory::{
     ResponseReservation, ValueReservation, reserve_for_entry, reserve_for_patch,
 };
-pub use store::{CacheStatus, NO_CHANGE_FEED, Store, StoreCapabilities, StoreStatus, ValueVisitor};
+pub use store::{
+    CacheStatus, NO_CHANGE_FEED, PART_PREFIX, Store, StoreCapabilities, StoreStatus, ValueVisitor,
+};
 pub use store_state::StoreState;

@@ -25,3 +25,7 @@ pub const READ_QUEUE_MAX: usize = 4_096;
 pub const READ_WAIT_MS_MAX: u64 = 30_000;
 /// The interval between scans for expired entries.
 pub const RECLAIM_INTERVAL_MS: u64 = 1_000;
+/// A background job is reported once it has failed this many times in a row.
+pub const JOB_FAILURES_REPORTED_MIN: u64 = 3;
+/// Its warning is repeated after this many further failures.
+pub const JOB_FAILURES_PER_WARNING: u64 = 300;

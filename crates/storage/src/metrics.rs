@@ -103,6 +103,11 @@ pub fn describe_metrics() {
     );
     describe_counter!("kvstore_reclaimed_entries_total", "Expired entries removed from storage.");
     describe_gauge!(
+        "kvstore_failing_jobs",
+        "Background jobs that have failed at least three times in a row. The log and the health \
+         field `storage.problem` name them."
+    );
+    describe_gauge!(
         "kvstore_reclaim_lag_seconds",
         "On PostgreSQL, how long the oldest expired row has been waiting for cleanup. If this \
          value keeps growing, `expire` events are late and the table grows."

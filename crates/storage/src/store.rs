@@ -261,6 +261,9 @@ pub struct StoreCapabilities {
     pub common_snapshot: bool,
 }
 
+/// The prefix of the hidden entries of collections. A change feed may omit their changes.
+pub const PART_PREFIX: &str = "\u{10ffff}\u{10ffff}kv-part:";
+
 #[derive(Debug, Clone)]
 pub struct StoreStatus {
     /// The name of the backend: `embedded`, `memory` or `postgres`.

@@ -216,8 +216,8 @@ struct Storage {
     /// `failed`.
     #[cfg_attr(test, schema(example = "ready"))]
     state: &'static str,
-    /// Explains why the store serves reads but rejects writes, and how to fix it. Omitted if the
-    /// store accepts writes.
+    /// Explains why the store rejects writes, or which background job keeps failing. Omitted if
+    /// there is no problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
     /// The latency of a small test read in milliseconds, or null if the read failed.
@@ -345,7 +345,7 @@ pub(crate) async fn health(
     let health = api.session.health().await;
     let can_serve = health.can_serve();
     let (status_code, status) = match health.status.state {
-        StoreState::Ready if can_serve => (StatusCode::OK, "healthy"),
+        StoreState::Ready if can_serve && !health.has_failing_jobs => (StatusCode::OK, "healthy"),
         _ if can_serve => (StatusCode::OK, "degraded"),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "unhealthy"),
     };

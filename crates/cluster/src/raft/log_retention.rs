@@ -104,15 +104,11 @@ impl<E: Replica> LocalMember<E> {
             inbox.remove_if_idle(Instant::now());
             engine.persisted().map(|persisted| (persisted.number, engine.disk_usage()))
         });
-        let inputs = match read.await {
-            Ok(Ok((persisted, disk))) => self.retention_inputs(persisted, disk),
-            Ok(Err(error)) => {
-                return tracing::warn!(%error, "cannot determine how much of the log has been \
-                    flushed, so no log files are purged");
-            }
-            // The node is shutting down.
-            Err(_) => return,
-        };
+        // The task only fails if the node is shutting down.
+        let Ok(read) = read.await else { return };
+        kvstore_storage::job_health::record("purge the Raft log", &read);
+        let Ok((persisted, disk)) = read else { return };
+        let inputs = self.retention_inputs(persisted, disk);
         let purgeable_end =
             log.oldest_files_while(|file| !inputs.retains(file)).map_or(0, |file| file.end);
         // Raft only purges entries that a snapshot covers. Request a snapshot even if there is

@@ -212,7 +212,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// whether a flush would allow more files to be deleted.
     pub(crate) fn purge_log(&self, shortfall_bytes: u64) -> bool {
         let flushed = self.last_flushed_record().map(|record| record.number);
-        let flushed = flushed.inspect_err(|error| tracing::warn!(%error, "keeping all log files, because the flushed position could not be read"));
+        kvstore_storage::job_health::record("delete old log files", &flushed);
         let Ok(flushed) = flushed else { return false };
         self.log.purge(flushed, &self.change_retention, shortfall_bytes)
     }

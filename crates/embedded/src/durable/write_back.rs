@@ -171,16 +171,12 @@ impl WriteBack {
         let work = move || {
             // Requests have priority. If this thread falls behind, writers do some of its work.
             let _ = rustix::process::nice(NICENESS);
-            let mut error_was_logged = false;
             while thread_signal.wait() {
                 let written = database.load_full().write_back(WhenFull::Wait);
-                if let Err(error) = &written
-                    && !error_was_logged
-                {
-                    tracing::warn!(%error, "logged writes could not be written to the storage \
-                        engine, so they are served from memory");
-                }
-                error_was_logged = written.is_err();
+                kvstore_storage::job_health::record(
+                    "move logged writes to the storage engine",
+                    &written,
+                );
             }
         };
         let thread = std::thread::Builder::new().name("write-back".into()).spawn(work)?;

@@ -154,7 +154,10 @@ fn reclaim(
             ..=IDLE_WRITE_BYTES_PER_SECOND_MAX => Urgency::Idle,
             _ => Urgency::Busy,
         });
-        // Other errors are either temporary, or also fail the next write, which reports them.
+        // A lack of space has its own reports, and the other errors are temporary.
+        if let Ok(_) | Err(CompactionError::Failed(_)) = result {
+            kvstore_storage::job_health::record("reclaim the space of deleted data", &result);
+        }
         let has_room = result != Err(CompactionError::NoRoom);
         if had_room && !has_room {
             tracing::warn!("{}", CompactionError::NoRoom);

@@ -36,6 +36,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
             "kvstore_entry_cache_",
             "kvstore_idempotency_",
             "kvstore_reclaim",
+            "kvstore_failing_jobs",
         ],
     ),
     ("Write-ahead log", &["kvstore_engine_wal_", "kvstore_log_sync_"]),
