@@ -178,10 +178,11 @@ impl PostgresState {
     ) -> Result<(), AttemptFailure> {
         let (rows, records) = (plan.rows(), plan.records());
         let hidden = if self.pool.is_feed_on() { plan.hidden_changes() } else { Vec::new() };
-        let chunks = RowArrays::in_chunks(&rows, snapshot.latest_arrival);
+        let mut chunks = RowArrays::in_chunks(&rows, snapshot.latest_arrival);
         let hidden = RowArrays::in_chunks(&hidden, snapshot.latest_arrival);
         let records = RecordArrays::build(&records);
         if let [chunk] = &chunks[..]
+            && (!pooled.is_distributed || rows.len() == 1)
             && hidden.is_empty()
             && records.keys.is_empty()
             && plan.deadline.is_none()
@@ -191,10 +192,16 @@ impl PostgresState {
         {
             return self.write_autocommit(pooled, chunk).await;
         }
+        if pooled.is_distributed && !records.keys.is_empty() {
+            // An empty upsert forces a two-phase commit (see `distribute.rs`).
+            chunks.push(RowArrays::build(&[], snapshot.latest_arrival));
+        }
         let in_transaction = pooled.in_transaction();
         // The clock query also identifies the server, which is needed because a pooler may have
         // switched to a different server since the snapshot was read.
-        let needs_clock = plan.deadline.is_some() || pooled.pooling == PoolingMode::Transaction;
+        let needs_clock = plan.deadline.is_some()
+            || pooled.pooling == PoolingMode::Transaction
+            || pooled.is_distributed;
         pooled.mark_in_transaction();
         let result = with_response_timeout(async {
             let (connection, statements) = (&*pooled, &*pooled.statements);
@@ -205,9 +212,7 @@ impl PostgresState {
                     connection.begin_transaction(TransactionKind::Write).await
                 }
             };
-            let upserts = join_all(chunks.iter().map(|chunk| async {
-                connection.query_one(&statements.upsert, &chunk.parameters()).await
-            }));
+            let upserts = join_all(chunks.iter().map(|chunk| connection.upsert(chunk)));
             // Log the changes that the feed's triggers cannot see. Each insert draws a number from
             // the sequence that orders commits in the feed (see `feed/mod.rs`). The inserts run
             // after the upserts have locked the rows, so a later writer of the same key always
@@ -238,10 +243,7 @@ impl PostgresState {
                 return Ok(None);
             }
             begin_result?;
-            let mut written = 0;
-            for upsert in upserts {
-                written += upsert?.try_get::<_, i64>(0)?.unsigned_abs();
-            }
+            let written = upserts.into_iter().sum::<Result<u64, _>>()?;
             logged.into_iter().try_for_each(|logged| logged.map(drop))?;
             Ok(Some((written + records_written?, clock?)))
         });
@@ -258,9 +260,7 @@ impl PostgresState {
         };
         let expected = (rows.len() + records.keys.len()) as u64;
         if written != expected
-            || self
-                .is_plan_stale(plan, snapshot.server, clock.as_ref())
-                .map_err(AttemptFailure::Final)?
+            || self.is_plan_stale(plan, snapshot, clock.as_ref()).map_err(AttemptFailure::Final)?
         {
             roll_back(pooled).await;
             return Err(conflict());
@@ -304,18 +304,19 @@ impl PostgresState {
         }
     }
 
-    /// Returns whether an entry that the plan treats as live has expired, or the server differs
-    /// from the one that served the snapshot. The rows are locked, so no reader can confirm an
-    /// expiry between this check and the commit.
+    /// Returns whether the write is late, an entry that the plan treats as live has expired, or the
+    /// server differs from the one that served the snapshot. The rows are locked, so no reader can
+    /// confirm an expiry between this check and the commit.
     fn is_plan_stale(
         &self,
         plan: &CommitPlan<'_>,
-        server: u64,
+        snapshot: &DatabaseSnapshot,
         clock: Option<&Row>,
     ) -> Result<bool, StoreError> {
         let Some(clock) = clock else { return Ok(false) };
         let now = self.time.read(clock, 0)?.at;
-        Ok(rows::number(clock, 2)? != server
+        Ok(rows::number(clock, 2)? != snapshot.server
+            || rows::column::<i64>(clock, 0)? > snapshot.latest_arrival
             || plan.deadline.is_some_and(|deadline| now >= deadline))
     }
 }

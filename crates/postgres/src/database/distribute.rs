@@ -3,10 +3,9 @@
 //!
 //! Only `kv` is distributed, by key. The other tables and the sequence stay on the coordinator, to
 //! which all nodes connect, because every write needs the same few rows from them. Citus commits an
-//! `INSERT ... SELECT` such as `upsert.sql` in two phases, so a write and its idempotency record
-//! are atomic even if the coordinator crashes. An `INSERT ... VALUES` would be committed on the
-//! worker before the coordinator commits, so a crash in between could leave the write without its
-//! record.
+//! `INSERT ... VALUES` into one shard before the coordinator commits, so a crash in between could
+//! leave a write without its idempotency record. Such a write therefore also runs `upsert.sql` with
+//! no rows, because an `INSERT ... SELECT` makes Citus commit in two phases.
 
 use std::time::{Duration, Instant};
 

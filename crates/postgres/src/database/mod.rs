@@ -140,6 +140,7 @@ mod table_lock;
 mod target;
 mod time;
 mod tls;
+mod upsert;
 mod visibility;
 mod write_group;
 mod write_queue;

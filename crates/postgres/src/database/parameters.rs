@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use tokio_postgres::types::ToSql;
+use tokio_postgres::types::{ToSql, Type};
 
 use super::{
     limits::DATABASE_STATEMENT_ROWS_MAX,
@@ -29,7 +29,7 @@ impl<'a> RowArrays<'a> {
         chunks.map(|rows| Self::build(rows, latest_arrival)).collect()
     }
 
-    fn build(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Self {
+    pub(super) fn build(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Self {
         let numbers = |build: fn(&FinalRow<'_>) -> i64| rows.iter().map(build).collect::<Vec<_>>();
         Self {
             keys: rows.iter().map(|row| row.key.as_str()).collect(),
@@ -54,6 +54,19 @@ impl<'a> RowArrays<'a> {
                 .collect(),
             latest_arrival,
         }
+    }
+
+    /// Returns the columns of one row after another.
+    pub(super) fn parameters_by_row(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
+        let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
+        let rows = self.keys.iter().zip(&self.values).zip(&self.expires).zip(&self.media_types);
+        for (row, (((key, value), expires), media_type)) in rows.enumerate() {
+            parameters.extend([(key as _, Type::TEXT), (value as _, Type::BYTEA)]);
+            let numbers = self.integer_columns.iter().filter_map(|column| column.get(row));
+            parameters.extend(numbers.map(|number| (number as _, Type::INT8)));
+            parameters.extend([(expires as _, Type::INT8), (media_type as _, Type::TEXT)]);
+        }
+        parameters
     }
 
     pub(super) fn parameters(&self) -> [&(dyn ToSql + Sync); 11] {

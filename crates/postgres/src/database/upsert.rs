@@ -1,0 +1,27 @@
+//! Writes rows within a transaction.
+//!
+//! For an `INSERT ... SELECT` such as `upsert.sql`, Citus opens one connection for each shard and
+//! ignores its pool limits. A distributed table therefore gets a multi-row `VALUES`, which needs one
+//! connection for each worker. That form cannot check the arrival time, so the caller must.
+
+use tokio_postgres::Error;
+
+use super::{connection::DatabaseConnection, parameters::RowArrays};
+
+const UPSERT_VALUES: &str = include_str!("sql/upsert_values.sql");
+
+impl DatabaseConnection {
+    /// Returns the number of rows that were written.
+    pub(super) async fn upsert(&self, rows: &RowArrays<'_>) -> Result<u64, Error> {
+        if !self.is_distributed || rows.keys.is_empty() {
+            let row = self.query_one(&self.statements.upsert, &rows.parameters()).await?;
+            return Ok(row.try_get::<_, i64>(0)?.unsigned_abs());
+        }
+        let parameters = rows.parameters_by_row();
+        let names: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
+        let tuples = names.chunks(names.len() / rows.keys.len()).map(|row| row.join(","));
+        let values = format!("VALUES ({})", tuples.collect::<Vec<_>>().join("),("));
+        let sql = self.statements.schema.qualify(UPSERT_VALUES).replace("VALUES ()", &values);
+        self.client.execute_typed(&sql, &parameters).await
+    }
+}
