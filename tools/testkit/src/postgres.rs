@@ -71,7 +71,7 @@ impl PostgresServer {
         chown_to_postgres(dir.path())?;
         let data = dir.path().join("data");
         init_data_dir(&data)?;
-        let access = "local all all trust\nhost all guarded all scram-sha-256\nhost all all \
+        let access = "local all,replication all trust\nhost all guarded all scram-sha-256\nhost all all \
             127.0.0.1/32 trust\n";
         fs::write(data.join("pg_hba.conf"), access)?;
         if let Some(certificate) = &options.certificate {

@@ -67,6 +67,7 @@ struct ProxyState {
     /// Counters that are incremented to half-close each direction.
     closes_to_server: u64,
     closes_to_client: u64,
+    received_bytes: Arc<AtomicUsize>,
 }
 
 /// A proxy to a server on a loopback port. It stops when this value is dropped.
@@ -179,7 +180,7 @@ impl Proxy {
                 to_client: TrafficFlow::Pass,
                 refusing: false,
                 held: BTreeSet::new(),
-                ..*state
+                ..state.clone()
             };
         });
     }
@@ -188,6 +189,12 @@ impl Proxy {
     #[must_use]
     pub fn accepted(&self) -> usize {
         self.accepted.load(Ordering::SeqCst)
+    }
+
+    /// Returns the number of bytes that the server has sent.
+    #[must_use]
+    pub fn received_bytes(&self) -> usize {
+        self.state.borrow().received_bytes.load(Ordering::SeqCst)
     }
 
     /// Returns the number of open connections.
@@ -291,6 +298,9 @@ async fn forward(
                     continue;
                 }
             };
+            if direction == TrafficDirection::ToClient {
+                states.borrow().received_bytes.fetch_add(read, Ordering::SeqCst);
+            }
             let flow = states.borrow().flow(direction, client);
             if let (TrafficFlow::Latency(latency), Some(bytes @ [_, ..])) =
                 (flow, buffer.get(..read))

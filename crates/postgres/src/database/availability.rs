@@ -8,11 +8,16 @@ use std::{
 
 use kvstore_storage::StoreState;
 
+/// The problem that is reported while commits cannot finish.
+pub(super) const NO_STANDBY: &str = "the database waits for a synchronous standby that is missing \
+    or not responding, so writes get 504; restore the standby, or change synchronous_standby_names";
+
 /// The most recently observed state of the database.
 #[derive(Debug, Default)]
 pub(super) struct DatabaseAvailability {
     is_unreachable: AtomicBool,
     is_read_only: AtomicBool,
+    lacks_standby: AtomicBool,
 }
 
 impl DatabaseAvailability {
@@ -49,6 +54,14 @@ impl DatabaseAvailability {
         }
     }
 
+    pub(super) fn record_standby(&self, is_missing: bool) {
+        match (self.lacks_standby.swap(is_missing, Ordering::AcqRel), is_missing) {
+            (false, true) => tracing::warn!("{NO_STANDBY}"),
+            (true, false) => tracing::info!("the database no longer waits for a standby"),
+            _ => {}
+        }
+    }
+
     pub(super) fn is_read_only(&self) -> bool {
         self.is_read_only.load(Ordering::Acquire)
     }
@@ -58,6 +71,8 @@ impl DatabaseAvailability {
             StoreState::Unreachable
         } else if self.is_read_only() {
             StoreState::ReadOnly
+        } else if self.lacks_standby.load(Ordering::Acquire) {
+            StoreState::Stalled
         } else {
             StoreState::Ready
         }

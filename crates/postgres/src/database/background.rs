@@ -1,12 +1,14 @@
 //! The background tasks of a node.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::StoreError;
+use kvstore_storage::{StoreError, StoreState, job_health};
 use tokio::{
     task::AbortHandle,
     time::{MissedTickBehavior, interval},
 };
+
+use super::shared::PostgresState;
 
 /// Work that is repeated at an interval.
 pub(super) trait PeriodicJob: Send + 'static {
@@ -24,15 +26,21 @@ impl BackgroundTask {
         Self(tokio::spawn(task).abort_handle())
     }
 
-    pub(super) fn repeat<Job: PeriodicJob>(every: Duration, mut job: Job) -> Self {
+    pub(super) fn repeat<Job: PeriodicJob>(
+        shared: &Arc<PostgresState>,
+        every: Duration,
+        mut job: Job,
+    ) -> Self {
+        let shared = Arc::clone(shared);
         Self::spawn(async move {
             let mut ticks = interval(every);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;
-                // The next round tries again. Requests already report an unavailable database.
-                if let Err(error) = job.run_round().await {
-                    tracing::debug!(%error, "failed to {}", Job::NAME);
+                let result = job.run_round().await;
+                // An outage is already reported with its cause.
+                if result.is_ok() || shared.pool.availability().state() == StoreState::Ready {
+                    job_health::record(Job::NAME, &result);
                 }
             }
         })

@@ -21,6 +21,8 @@ pub(super) enum SchemaError {
          run kvstore migrate"
     )]
     Older { found: i32, supported: i32 },
+    #[error("the database lacks kvstore's functions, which pg_dump -t omits; run kvstore migrate")]
+    MissingFunctions,
     #[error(
         "cannot change the database schema: {0}; run kvstore migrate with a role that is allowed \
          to create tables and owns the existing ones"

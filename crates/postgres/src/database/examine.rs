@@ -9,7 +9,7 @@ use tokio_postgres::{Client, Error};
 use super::{
     config::PostgresConfig,
     error::{ConnectError, SchemaError},
-    schema::{current_version, supported_version},
+    schema::{current_version, has_functions, supported_version},
     target::EstablishedConnection,
 };
 
@@ -53,6 +53,12 @@ pub struct DatabaseFacts {
     /// be determined.
     pub schema: Result<i32, String>,
     pub schema_supported: i32,
+    /// Whether the functions of the change feed exist.
+    pub has_functions: bool,
+    /// The number of transactions since the oldest snapshot that holds back vacuum.
+    pub snapshot_transactions: i64,
+    /// The age in seconds of the oldest such transaction that the role may see.
+    pub snapshot_seconds: i64,
 }
 
 impl DatabaseFacts {
@@ -108,6 +114,7 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
         .ok()
         .and_then(|row| row.try_get::<_, Option<i64>>(0).ok().flatten())
         .unwrap_or_default();
+    let snapshot = client.query_typed_one(include_str!("sql/oldest_snapshot.sql"), &[]).await?;
     Ok(DatabaseFacts {
         server_version: row.try_get("server_version")?,
         server_version_number: row.try_get("server_number")?,
@@ -130,5 +137,8 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
         missing_privileges: row.try_get("missing")?,
         schema,
         schema_supported: supported_version(),
+        has_functions: has_functions(client).await.unwrap_or(false),
+        snapshot_transactions: snapshot.try_get(0)?,
+        snapshot_seconds: snapshot.try_get(1)?,
     })
 }

@@ -9,17 +9,11 @@ use super::{
     config::PostgresConfig,
     distribute::is_distributed,
     error::{SchemaError, schema_error},
-    limits::{DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_WAIT_MS_MAX},
+    limits::DATABASE_MIGRATION_WAIT_MS_MAX,
     qualifier::SchemaQualifier,
     schema::{DISABLE_CHANGE_FEED, change_schema},
-    table_lock::SET_VACUUM_LOCK_TIMEOUT,
     target::EstablishedConnection,
 };
-
-/// Locks autovacuum out of the feed's tables. This lock mode does not block reads or writes, even
-/// while the statement is waiting for the lock.
-const LOCK_OUT_FEED_VACUUM: &str =
-    "LOCK TABLE kv_changes, kv_commits IN SHARE UPDATE EXCLUSIVE MODE";
 
 /// Connects and turns the feed on or off. The schema must be current.
 pub(crate) async fn switch_feed(config: PostgresConfig, is_on: bool) -> Result<(), OpenError> {
@@ -49,10 +43,6 @@ async fn switch(client: &Client, is_on: bool) -> Result<(), SchemaError> {
                 .into(),
         ));
     }
-    let lock = format!(
-        "{SET_VACUUM_LOCK_TIMEOUT}; {LOCK_OUT_FEED_VACUUM}; SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}"
-    );
-    client.batch_execute(&lock).await.map_err(failed)?;
     // Drop the triggers and empty the log. The log must also be emptied when the feed is turned on,
     // because a node may have logged a few changes before it noticed that the feed was off.
     client.batch_execute(DISABLE_CHANGE_FEED).await.map_err(failed)?;

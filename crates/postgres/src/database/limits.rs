@@ -111,6 +111,8 @@ pub(crate) const FEED_POLL_CHANGES_MAX: usize = 20_000;
 pub(crate) const FEED_ADVANCE_SECONDS_MAX: u64 = 3_600;
 /// The maximum number of polls whose changes a node keeps in memory.
 pub(crate) const FEED_RECENT_SEGMENTS_MAX: usize = 256;
+/// If readers watch more prefixes than this, a poll reads the values of all keys.
+pub(crate) const FEED_VALUE_PREFIXES_MAX: usize = 64;
 /// The maximum number of watchers that query the change log at the same time.
 pub(crate) const FEED_QUERIES_MAX: usize = 2;
 /// How long a watcher that is behind searches for matching changes before it gets an empty page.

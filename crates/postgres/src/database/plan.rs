@@ -300,7 +300,8 @@ impl<'a> CommitPlan<'a> {
         let deleted = self.states.iter().filter(|(_, state)| {
             state.is_changed && state.stored.is_none() && state.current.is_none()
         });
-        overwritten.chain(deleted.map(|(key, state)| self.final_row(key, state))).collect()
+        let rows = overwritten.chain(deleted.map(|(key, state)| self.final_row(key, state)));
+        rows.filter(|row| !row.key.as_str().starts_with(kvstore_storage::PART_PREFIX)).collect()
     }
 
     fn final_row<'b>(&self, key: &'b Key, state: &'b PlannedKeyState) -> FinalRow<'b> {

@@ -18,7 +18,9 @@ use super::{
     limits::{
         DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_PAUSE_MS, DATABASE_MIGRATION_WAIT_MS_MAX,
     },
-    table_lock::{LOCK_OUT_VACUUM, SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock},
+    table_lock::{
+        LOCK_OUT_FEED_VACUUM, LOCK_OUT_VACUUM, SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock,
+    },
     target::EstablishedConnection,
 };
 
@@ -27,8 +29,11 @@ const MIGRATIONS: &[(&str, &str)] = &[
     ("V1__entries", include_str!("migrations/V1__entries.sql")),
     ("V2__fence", include_str!("migrations/V2__fence.sql")),
     ("V3__media_types", include_str!("migrations/V3__media_types.sql")),
-    ("V4__change_feed", include_str!("migrations/V4__change_feed.sql")),
+    ("V4__change_feed", CHANGE_FEED),
+    ("V5__publications", PUBLICATIONS),
 ];
+const CHANGE_FEED: &str = include_str!("migrations/V4__change_feed.sql");
+const PUBLICATIONS: &str = include_str!("migrations/V5__publications.sql");
 
 /// PostgreSQL 13 added the 64-bit transaction IDs that the change feed needs.
 const SERVER_VERSION_MIN: i32 = 130_000;
@@ -94,7 +99,10 @@ pub(super) async fn ensure(
     let runner = runner()?;
     let supported = newest(&runner);
     match current_version(client).await? {
-        same if same == supported => return Ok(0),
+        same if same == supported && has_functions(client).await? => return Ok(0),
+        same if same == supported && migrate == MigrationPolicy::Check => {
+            return Err(SchemaError::MissingFunctions);
+        }
         newer if newer > supported => return Err(SchemaError::Newer { found: newer, supported }),
         older if migrate == MigrationPolicy::Check => {
             return Err(SchemaError::Older { found: older, supported });
@@ -158,8 +166,11 @@ async fn retry_while_locked<T, F: Future<Output = Result<T, SchemaError>>>(
 }
 
 async fn limit_lock_waits(client: &Client) -> Result<(), Error> {
-    if has_tables(client).await? {
-        client.batch_execute(&format!("{SET_VACUUM_LOCK_TIMEOUT}; {LOCK_OUT_VACUUM}")).await?;
+    for (table, lock) in [("kv", LOCK_OUT_VACUUM), ("kv_changes", LOCK_OUT_FEED_VACUUM)] {
+        let exists = format!("SELECT to_regclass('{table}') IS NOT NULL");
+        if client.query_typed_one(&exists, &[]).await?.try_get(0)? {
+            client.batch_execute(&format!("{SET_VACUUM_LOCK_TIMEOUT}; {lock}")).await?;
+        }
     }
     client
         .batch_execute(&format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}"))
@@ -175,11 +186,27 @@ async fn run_migrations(client: &Client, runner: &Runner) -> Result<usize, Schem
         },
         _ => SchemaError::Failed(error.to_string()),
     })?;
-    Ok(report.applied_migrations().len())
+    let ran = report.applied_migrations().len();
+    if has_functions(client).await? {
+        return Ok(ran);
+    }
+    // A dump of selected tables omits the functions and therefore loses the triggers. Repeat the
+    // parts of the migrations that create them.
+    let start = CHANGE_FEED.find("CREATE FUNCTION kv_advance").unwrap_or_default();
+    let repair = format!(
+        "{DISABLE_CHANGE_FEED}; {PUBLICATIONS} SET LOCAL citus.enable_ddl_propagation = off; \
+         DROP FUNCTION IF EXISTS kv_advance; {}",
+        CHANGE_FEED.get(start..).unwrap_or_default()
+    );
+    client.batch_execute(&repair).await.map_err(|error| schema_error(&error))?;
+    Ok(ran.max(1))
 }
 
-async fn has_tables(client: &Client) -> Result<bool, Error> {
-    client.query_typed_one("SELECT to_regclass('kv') IS NOT NULL", &[]).await?.try_get(0)
+/// Returns whether the functions of the change feed exist.
+pub(super) async fn has_functions(client: &Client) -> Result<bool, SchemaError> {
+    let sql = "SELECT (to_regproc('kv_capture'), to_regproc('kv_advance')) IS NOT NULL";
+    let row = client.query_typed_one(sql, &[]).await;
+    row.and_then(|row| row.try_get(0)).map_err(|error| schema_error(&error))
 }
 
 /// Lets refinery run inside the transaction that holds the advisory lock. By default, it would

@@ -103,7 +103,7 @@ impl PostgresState {
         Ok(clock)
     }
 
-    /// Runs a statement of a read, and retries it after lock timeouts. The retries of all reads
+    /// Runs a read or a fence operation, and retries it after lock timeouts. All such retries
     /// take turns, so that a row that stays locked cannot make them occupy the whole pool.
     pub(super) async fn retry_lock_timeouts<T, F: Future<Output = Result<T, StoreError>>>(
         &self,

@@ -52,7 +52,7 @@ statements! {
     fence_lock, fence_read, fence_nodes, fence_heartbeat, fence_close, fence_open, fence_remove,
     fence_leave,
     first_expiry, mark_reclaimed, reclaim, expired_rows, write_tombstones, remove,
-    remove_idempotency, idempotency_cutoff, save_time, table_bytes,
+    remove_idempotency, idempotency_cutoff, save_time, table_bytes, lacks_standby,
     last_revision, advance_revision, record_incarnation, skip_revisions,
 }
 

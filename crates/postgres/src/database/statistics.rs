@@ -14,6 +14,7 @@ impl PeriodicJob for StatisticsSampler {
     async fn run_round(&mut self) -> Result<(), StoreError> {
         let Self(shared) = self;
         shared.sample_last_revision().await?;
+        shared.check_standby().await?;
         // The coordinator of a distributed table does not know its size.
         if !shared.pool.is_distributed() {
             let row =
@@ -25,6 +26,16 @@ impl PeriodicJob for StatisticsSampler {
 }
 
 impl PostgresState {
+    pub(super) async fn check_standby(&self) -> Result<(), StoreError> {
+        let read = async {
+            retried!(self, pooled => pooled.query_one(&pooled.statements.lacks_standby, &[]))
+        };
+        // A hardened database may hide its statistics views, which must not fail the health check.
+        let Ok::<_, StoreError>(row) = read.await else { return Ok(()) };
+        self.pool.availability().record_standby(rows::column(&row, 0)?);
+        Ok(())
+    }
+
     /// Reads the last revision that any node has allocated.
     #[expect(clippy::cast_precision_loss, reason = "revisions stay below 2^53")]
     pub(super) async fn sample_last_revision(&self) -> Result<(), StoreError> {

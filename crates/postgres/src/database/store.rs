@@ -21,6 +21,7 @@ use kvstore_types::{
 use parking_lot::Mutex;
 
 use super::{
+    availability::NO_STANDBY,
     background::BackgroundTask,
     config::PostgresConfig,
     error::{ConnectError, SchemaError, describe_error},
@@ -117,9 +118,14 @@ impl PostgresStore {
         let feed = ChangeFeed::start(&shared);
         let maintenance = reclaim_every.map_or_else(Vec::new, |every| {
             vec![
-                BackgroundTask::repeat(every, Sweeper::new(&shared, idempotency_bytes)),
-                BackgroundTask::repeat(every, FeedTrimmer::new(&shared, &feed, changes_kept)),
+                BackgroundTask::repeat(&shared, every, Sweeper::new(&shared, idempotency_bytes)),
                 BackgroundTask::repeat(
+                    &shared,
+                    every,
+                    FeedTrimmer::new(&shared, &feed, changes_kept),
+                ),
+                BackgroundTask::repeat(
+                    &shared,
                     every * STATISTICS_INTERVAL_SWEEPS,
                     StatisticsSampler(Arc::clone(&shared)),
                 ),
@@ -223,7 +229,7 @@ fn fatal_open_error(error: &ConnectError) -> Option<OpenError> {
 #[async_trait]
 impl BackingStore for PostgresStore {
     async fn fence(&self, node: NodeId, operation: &FenceOperation) -> Result<Fence, StoreError> {
-        self.shared.fence(node, operation).await
+        self.shared.retry_lock_timeouts(|| self.shared.fence(node, operation)).await
     }
 
     async fn write_guarded(
@@ -325,7 +331,11 @@ impl Store for PostgresStore {
         } else {
             self.shared.pool.availability().state()
         };
-        let problem = (state == StoreState::ReadOnly).then(|| READ_ONLY.to_owned());
+        let problem = match state {
+            StoreState::ReadOnly => Some(READ_ONLY.to_owned()),
+            StoreState::Stalled => Some(NO_STANDBY.to_owned()),
+            _ => None,
+        };
         StoreStatus {
             backend: "postgres",
             state,
@@ -345,6 +355,7 @@ impl Store for PostgresStore {
         self.shared.read_clock().await?;
         let latency = start.elapsed();
         self.shared.sample_last_revision().await?;
+        self.shared.check_standby().await?;
         Ok(latency)
     }
 

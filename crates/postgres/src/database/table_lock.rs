@@ -23,6 +23,9 @@ pub(super) const SET_VACUUM_LOCK_TIMEOUT: &str = "SELECT set_config('lock_timeou
 /// even while the statement is waiting for the lock. A stronger lock acquired afterwards does not
 /// have to wait for autovacuum.
 pub(super) const LOCK_OUT_VACUUM: &str = "LOCK TABLE kv IN SHARE UPDATE EXCLUSIVE MODE";
+/// The same lock for the tables of the change feed.
+pub(super) const LOCK_OUT_FEED_VACUUM: &str =
+    "LOCK TABLE kv_changes, kv_commits IN SHARE UPDATE EXCLUSIVE MODE";
 
 /// Begins a transaction that holds the advisory lock for schema changes. The lock belongs to the
 /// transaction, because behind a pooler a session-level lock could stay with a session that this

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvstore_storage::StoreError;
+use kvstore_storage::{FenceOperation, NodeId, StoreError};
 use kvstore_types::{Consistency, KeyRange, RangeQuery, RestoreOutcome, Revision};
 
 use crate::{
@@ -96,5 +96,16 @@ fn restore_waits_for_a_slow_sweep() {
         let restore = try_restore(&*node, Revision(0), "k");
         let outcome = while_locked(&database, "LOCK TABLE kv IN ROW EXCLUSIVE MODE", restore).await;
         assert!(matches!(outcome, RestoreOutcome::Restored { .. }), "{outcome:?}");
+    });
+}
+
+#[test]
+fn fence_operation_waits_for_another_node() {
+    run(async {
+        let database = Database::new().await;
+        let node = kvstore_postgres::open_postgres(database.config()).await.expect("a store");
+        let close = node.fence(NodeId(1), &FenceOperation::Close);
+        let fence = while_locked(&database, "SELECT FROM kv_fence FOR UPDATE", close).await;
+        assert_eq!(fence.nodes.len(), 1);
     });
 }

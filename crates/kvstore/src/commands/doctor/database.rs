@@ -18,6 +18,10 @@ const PERMISSIONS: &str = "rights";
 const COMMITS: &str = "commits";
 const POOL: &str = "pool";
 const CLOCK: &str = "db clock";
+const SNAPSHOTS: &str = "snapshots";
+/// A snapshot of this age, in seconds or in transactions, slows down busy keys noticeably.
+const SNAPSHOT_SECONDS_MAX: i64 = 60;
+const SNAPSHOT_TRANSACTIONS_MAX: i64 = 1_000;
 /// The oldest PostgreSQL version that still receives upstream fixes.
 const SERVER_VERSION_MIN: i64 = 140_000;
 /// A query to a database in the same data center is faster than this.
@@ -48,6 +52,7 @@ fn evaluate(address: &str, facts: &DatabaseFacts, settings: &ServerSettings) -> 
         commits(facts),
         pool(facts, settings.database_connections),
         clock(skew),
+        snapshots(facts),
     ]
 }
 
@@ -90,6 +95,11 @@ fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
             TABLES,
             format!("their version can't be told: {error}"),
             "give the role the rights on them",
+        ),
+        Ok(4..) if !facts.has_functions => Diagnosis::problem(
+            TABLES,
+            "their functions are missing, which happens after `pg_dump -t`",
+            "run `kvstore migrate`, which creates them again",
         ),
         Ok(found) if *found == supported && facts.revisions_behind > 0 => {
             let detail = format!(
@@ -228,6 +238,19 @@ fn evaluate_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str
     }
 }
 
+fn snapshots(facts: &DatabaseFacts) -> Diagnosis {
+    let (transactions, seconds) = (facts.snapshot_transactions, facts.snapshot_seconds);
+    let detail = format!(
+        "the oldest open snapshot is {transactions} transactions and at least {seconds} s old"
+    );
+    if transactions < SNAPSHOT_TRANSACTIONS_MAX && seconds < SNAPSHOT_SECONDS_MAX {
+        return Diagnosis::ok(SNAPSHOTS, detail);
+    }
+    let advice = "queues get slower until it ends; look for long transactions in pg_stat_activity, \
+        and for standbys with hot_standby_feedback";
+    Diagnosis::warning(SNAPSHOTS, detail, advice)
+}
+
 fn clock(skew: Duration) -> Diagnosis {
     if skew > CLOCK_SKEW_MAX {
         let detail =
@@ -271,6 +294,9 @@ mod tests {
             missing_privileges: Vec::new(),
             schema: Ok(2),
             schema_supported: 2,
+            has_functions: true,
+            snapshot_transactions: 0,
+            snapshot_seconds: 0,
         }
     }
 
@@ -310,7 +336,7 @@ mod tests {
             let mut facts = healthy_facts();
             introduce_problem(&mut facts);
             let expected: Vec<_> =
-                (0..6).map(|at| if at == check { level } else { DiagnosisLevel::Ok }).collect();
+                (0..7).map(|at| if at == check { level } else { DiagnosisLevel::Ok }).collect();
             assert_eq!(levels(&facts), expected, "case {number}");
         }
         let empty = DatabaseFacts { schema: Ok(0), may_create: true, ..healthy_facts() };

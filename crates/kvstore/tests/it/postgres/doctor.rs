@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::support::running::{expect_exit, kvstore, run};
 
-fn doctor(url: &str, arguments: &[&str]) -> Output {
+pub(super) fn doctor(url: &str, arguments: &[&str]) -> Output {
     let mut command = kvstore(&[
         "doctor",
         "--storage",
@@ -25,7 +25,7 @@ fn doctor(url: &str, arguments: &[&str]) -> Output {
 }
 
 /// Returns one line per check, in the format `check|level|detail|advice`.
-fn check_lines(output: &Output, code: i32) -> String {
+pub(super) fn check_lines(output: &Output, code: i32) -> String {
     let document: Value = serde_json::from_str(&expect_exit(output, code)).expect("JSON");
     let checks = document.get("checks").and_then(Value::as_array).expect("a list").iter();
     let field = |check: &Value, name: &str| {
@@ -38,7 +38,7 @@ fn check_lines(output: &Output, code: i32) -> String {
 }
 
 #[track_caller]
-fn assert_has_check(check_lines: &str, prefix: &str, part: &str) {
+pub(super) fn assert_has_check(check_lines: &str, prefix: &str, part: &str) {
     assert!(
         check_lines.lines().any(|line| line.starts_with(prefix) && line.contains(part)),
         "no line starts with {prefix} and contains {part}: {check_lines}"

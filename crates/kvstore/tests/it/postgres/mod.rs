@@ -4,6 +4,7 @@ mod cache;
 mod changes;
 mod doctor;
 mod nodes;
+mod operation;
 mod pooler;
 mod serve;
 mod tls;

@@ -14,7 +14,7 @@ use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, r
 const SERVE: [&str; 6] =
     ["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"];
 
-fn serve(url: &str) -> ServerProcess {
+pub(super) fn serve(url: &str) -> ServerProcess {
     let mut command = kvstore(&SERVE);
     command.arg(url);
     ServerProcess::start_command(command)
@@ -112,7 +112,7 @@ fn permanent_database_errors_fail_startup_and_name_the_setting() {
     assert!(stderr.contains("run kvstore migrate"), "{stderr}");
     let mut command = kvstore(&["migrate", "--storage", "postgres", "--database-url"]);
     command.arg(&url);
-    assert_eq!(expect_exit(&run(command, b""), 0), "4 migrations ran\n");
+    assert_eq!(expect_exit(&run(command, b""), 0), "5 migrations ran\n");
     let mut command = kvstore(&SERVE);
     command.args([&url, "--migrate", "check"]);
     ServerProcess::start_command(command).stop();

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use kvstore_storage::{RejectionReason, StoreError};
-use kvstore_types::{ChangeEvent, Entry, FeedCursor, FeedQuery, Projection, Revision};
+use kvstore_types::{ChangeEvent, Entry, FeedCursor, FeedQuery, Revision};
 use tokio::time::timeout;
 use tokio_postgres::{Row, types::ToSql};
 
@@ -87,22 +87,23 @@ impl PostgresState {
     }
 
     /// Reads the commits after the query's cursor, up to position `until`, with their matching
-    /// changes. It stops after the commit in which the query's limit is reached.
+    /// changes. It stops after the commit in which the query's limit is reached. Only keys with
+    /// one of `value_prefixes` get their values.
     pub(super) async fn read_segment(
         &self,
         query: &FeedQuery,
         until: u64,
+        value_prefixes: &[Box<str>],
     ) -> Result<Segment, StoreError> {
         let FeedCursor { record, changes: revision, .. } = query.after;
         let (after, until, revision) = (bigint(record), bigint(until), bigint(revision));
         // PostgreSQL rejects strings that contain a NUL character. No key contains one, so replace
         // such a prefix with SQL NULL, which matches no key.
         let prefix = Some(&*query.prefix).filter(|prefix| !prefix.contains('\0'));
-        let (limit, with_values) =
-            (bigint(query.limit as u64), query.projection == Projection::Full);
+        let limit = bigint(query.limit as u64);
         let range: [&(dyn ToSql + Sync); 2] = [&after, &until];
         let filter: [&(dyn ToSql + Sync); 6] =
-            [&after, &until, &prefix, &revision, &limit, &with_values];
+            [&after, &until, &prefix, &revision, &limit, &value_prefixes];
         let (commit_rows, change_rows) = retried!(self, pooled => pooled.with_index_scans(TransactionKind::Snapshot, async {
             let commits = pooled.query(&pooled.statements.feed_commits, &range);
             let changes = pooled.query(&pooled.statements.feed_changes, &filter);

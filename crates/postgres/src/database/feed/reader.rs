@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{Budget, RejectionReason, ReservedRead, StoreError};
-use kvstore_types::{FeedCursor, FeedPage, FeedQuery, Projection};
+use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, timeout, timeout_at},
@@ -78,7 +78,7 @@ impl ChangeFeed {
         wait: Duration,
     ) -> Result<ReservedRead<FeedPage>, StoreError> {
         let (started_at, call) = (Instant::now(), self.tail.next_call());
-        let _follower = (!wait.is_zero()).then(|| self.tail.follow());
+        let _follower = (!wait.is_zero()).then(|| self.tail.follow(&query));
         // If numbering fails, the commits that were numbered before can still be served.
         let mut numbered =
             if wait.is_zero() { Some(self.tail.end(call).await.map(drop)) } else { None };
@@ -158,8 +158,7 @@ impl ChangeFeed {
     ) -> Result<(FeedPageBuilder<'a>, bool), StoreError> {
         let _permit = self.query_permit().await?;
         let until = query.after.record.saturating_add(FEED_STATEMENT_COMMITS_MAX);
-        let headers = FeedQuery { projection: Projection::Header, ..query.clone() };
-        let segment = self.shared.read_segment(&headers, until).await?;
+        let segment = self.shared.read_segment(query, until, &[]).await?;
         let mut page = FeedPageBuilder::new(query, &self.budget);
         page.add(segment.after(&query.after).ok_or(StoreError::Purged)?)?;
         Ok((page, segment.end().position == until))

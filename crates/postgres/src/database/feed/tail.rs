@@ -5,7 +5,7 @@
 //! the load on the database does not grow with the number of readers.
 
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -30,13 +30,13 @@ use crate::database::{
     limits::{
         DATABASE_LOCK_RETRY_MS_MAX, DATABASE_RESPONSE_MS_MAX, FEED_ADVANCE_SECONDS_MAX,
         FEED_CALL_INTERVAL_MS_MIN, FEED_LINGER_MS, FEED_POLL_CHANGES_MAX, FEED_POLL_MS,
-        FEED_RECENT_BYTES_MAX, FEED_RECENT_SEGMENTS_MAX,
+        FEED_RECENT_BYTES_MAX, FEED_RECENT_SEGMENTS_MAX, FEED_VALUE_PREFIXES_MAX,
     },
     shared::PostgresState,
 };
 
-/// The commits that one poll found, with all their changes. The values are omitted if their total
-/// size is too large.
+/// The commits that one poll found, with all their changes. Values are omitted if no reader wants
+/// them or if their total size is too large.
 pub(super) struct RecentSegment {
     pub(super) segment: Segment,
     sorted_keys: Vec<Key>,
@@ -87,14 +87,18 @@ impl WaitingReaders {
     }
 }
 
+/// The waiting readers by the prefix whose values they want, or `None` if they want only headers.
+type ReadersByPrefix = HashMap<Option<Box<str>>, WaitingReaders>;
+
 /// Keeps the task polling until it is dropped.
-pub(super) struct WaitingReaderGuard<'a>(&'a Mutex<WaitingReaders>);
+pub(super) struct WaitingReaderGuard<'a>(&'a Mutex<ReadersByPrefix>, Option<Box<str>>);
 
 impl Drop for WaitingReaderGuard<'_> {
     fn drop(&mut self) {
-        let mut waiting_readers = self.0.lock();
-        waiting_readers.count -= 1;
-        waiting_readers.last_left_at = Some(Instant::now());
+        if let Some(readers) = self.0.lock().get_mut(&self.1) {
+            readers.count -= 1;
+            readers.last_left_at = Some(Instant::now());
+        }
     }
 }
 
@@ -106,7 +110,7 @@ pub(super) struct RecentChanges {
     started_calls: AtomicU64,
     last_call: watch::Sender<(CallNumber, Result<LogEnd, StoreError>)>,
     call_requested: Notify,
-    waiting_readers: Mutex<WaitingReaders>,
+    waiting_readers: Mutex<ReadersByPrefix>,
     /// Subscribers are notified whenever the end of the log moves or cursors become invalid.
     pub(super) recent: watch::Sender<RecentCommits>,
 }
@@ -151,13 +155,31 @@ impl RecentChanges {
         }
     }
 
-    pub(super) fn follow(&self) -> WaitingReaderGuard<'_> {
+    pub(super) fn follow(&self, query: &FeedQuery) -> WaitingReaderGuard<'_> {
+        // PostgreSQL rejects strings with a NUL character, and no key has one.
+        let wants_values = query.projection == Projection::Full && !query.prefix.contains('\0');
+        let prefix = wants_values.then(|| query.prefix.clone());
         let mut waiting_readers = self.waiting_readers.lock();
-        if !waiting_readers.needs_polling() {
+        if waiting_readers.is_empty() {
             self.call_requested.notify_one();
         }
-        waiting_readers.count += 1;
-        WaitingReaderGuard(&self.waiting_readers)
+        waiting_readers.entry(prefix.clone()).or_default().count += 1;
+        WaitingReaderGuard(&self.waiting_readers, prefix)
+    }
+
+    /// Forgets the readers that have left, and returns whether any remain.
+    fn has_readers(&self) -> bool {
+        let mut waiting_readers = self.waiting_readers.lock();
+        waiting_readers.retain(|_, readers| readers.needs_polling());
+        !waiting_readers.is_empty()
+    }
+
+    fn value_prefixes(&self) -> Vec<Box<str>> {
+        let waiting_readers = self.waiting_readers.lock();
+        if waiting_readers.len() > FEED_VALUE_PREFIXES_MAX {
+            return vec!["".into()];
+        }
+        waiting_readers.keys().flatten().cloned().collect()
     }
 
     /// Ends all current and future waits.
@@ -177,7 +199,7 @@ impl RecentChanges {
             let call = CallNumber(self.started_calls.fetch_add(1, Ordering::SeqCst) + 1);
             let result = shared.advance_log(extended_timeout).await;
             extended_timeout = next_timeout(extended_timeout, started_at.elapsed(), &result);
-            let is_polling = self.waiting_readers.lock().needs_polling();
+            let is_polling = self.has_readers();
             match result {
                 Ok(end) if is_polling => {
                     if loaded != Some(end) {
@@ -214,7 +236,7 @@ impl RecentChanges {
     /// commits start again at `end`, and readers that are behind it query the tables.
     async fn load(&self, shared: &PostgresState, from: Option<LogEnd>, end: LogEnd) {
         let segment = match from {
-            Some(from) => read_recent(shared, from, end).await,
+            Some(from) => read_recent(shared, from, end, &self.value_prefixes()).await,
             None => None,
         };
         self.recent.send_modify(|RecentCommits { segments, .. }| {
@@ -256,15 +278,23 @@ fn next_timeout<T>(
 /// Reads the commits from `from` to `end`, with their values if those are small enough. Returns
 /// `None` if there are too many changes, if they cannot be read, or if `from` and `end` belong to
 /// different histories.
-async fn read_recent(shared: &PostgresState, from: LogEnd, end: LogEnd) -> Option<RecentSegment> {
+async fn read_recent(
+    shared: &PostgresState,
+    from: LogEnd,
+    end: LogEnd,
+    value_prefixes: &[Box<str>],
+) -> Option<RecentSegment> {
     let is_small = end.total_bytes.checked_sub(from.total_bytes)? <= FEED_RECENT_BYTES_MAX;
     let query = FeedQuery {
         after: from.id.end(),
         prefix: "".into(),
         limit: FEED_POLL_CHANGES_MAX,
-        projection: if is_small { Projection::Full } else { Projection::Header },
+        projection: Projection::Header,
     };
     let until = end.id.position.min(from.id.position + FEED_POLL_CHANGES_MAX as u64);
-    let segment = shared.read_segment(&query, until).await.ok()?;
+    let segment = shared
+        .read_segment(&query, until, if is_small { value_prefixes } else { &[] })
+        .await
+        .ok()?;
     (segment.start == from.id && segment.end() == end.id).then(|| RecentSegment::new(segment))
 }

@@ -90,6 +90,8 @@ impl PeriodicJob for FeedTrimmer {
         if (is_full_check || end != self.trimmed_end)
             && !self.shared.pool.availability().is_read_only()
         {
+            // After a failure, the next round tries again even if the log has not grown.
+            self.trimmed_end = 0;
             while self.trim().await? {}
             self.trimmed_end = end;
         }
