@@ -78,7 +78,8 @@ impl<'a> ImportLine<'a> {
         let parsed = WireEntry::parse(text, |name, raw| {
             match name {
                 "ttl" if ttl.replace(raw).is_some() => return Err("duplicate field `ttl`".into()),
-                "ttl" => {}
+                // `paged` only says how the exporting server stored the value.
+                "ttl" | "paged" => {}
                 _ => _ = unknown.get_or_insert_with(|| name.to_owned()),
             }
             Ok(())

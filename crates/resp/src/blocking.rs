@@ -22,7 +22,7 @@ use crate::{
     limits::BLOCKED_RETRY_INTERVAL,
     reply::Reply,
     transaction::{CommandResults, TransactionMode},
-    wait_queues::QueuedClient,
+    wait_queues::{QueuedClient, WakeTurn},
 };
 
 /// A blocking command can wait on this many keys without reserving memory. Each further key needs a
@@ -38,7 +38,7 @@ pub(crate) struct BlockingCall {
 
 /// Why a client has stopped waiting.
 enum WaitEnd<'a> {
-    TryAgain(Option<SemaphorePermit<'a>>),
+    TryAgain(Option<WakeTurn>, Option<SemaphorePermit<'a>>),
     TimedOut,
     Revoked,
 }
@@ -81,10 +81,12 @@ impl RespConnection<'_> {
         let keys = call.keys(self.client.database).take(awaited).map(|(key, _)| key);
         let mut queued = node.waiters.join(keys, kind);
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let (mut unadmitted, mut permit) = (1, None);
+        let (mut unadmitted, mut turn, mut permit) = (1, None, None);
         let result = loop {
             queued.begin_attempt();
-            let attempt = Box::pin(self.attempt(caller, &mut call, &mut unadmitted)).await;
+            let attempt = Box::pin(self.attempt(caller, &mut call, &mut unadmitted));
+            // The first poll queues the attempt for the key's lock.
+            let (attempt, ()) = tokio::join!(biased; attempt, async { drop(turn) });
             drop(permit);
             let found_nothing = match attempt {
                 Ok(results) if is_empty(&results) => true,
@@ -100,7 +102,7 @@ impl RespConnection<'_> {
             };
             queued.block(&node.service, found_nothing);
             match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
-                WaitEnd::TryAgain(granted) => permit = granted,
+                WaitEnd::TryAgain(next, granted) => (turn, permit) = (next, granted),
                 WaitEnd::TimedOut => break Ok(CommandResults::new(vec![Ok(Reply::NullArray)])),
                 WaitEnd::Revoked => {
                     self.is_closing = true;
@@ -180,12 +182,13 @@ impl RespConnection<'_> {
             }
         };
         let change = async {
-            if found_nothing {
+            let turn = if found_nothing {
                 queued.woken().await
             } else {
-                sleep(BLOCKED_RETRY_INTERVAL).await
-            }
-            queued.permit_attempt().await
+                sleep(BLOCKED_RETRY_INTERVAL).await;
+                None
+            };
+            WaitEnd::TryAgain(turn, queued.permit_attempt().await)
         };
         let revocation = caller.revocation();
         let end = tokio::select! {
@@ -194,7 +197,7 @@ impl RespConnection<'_> {
             () = revocation.cancelled() => WaitEnd::Revoked,
             () = self.node.service.stopping().cancelled() => WaitEnd::TimedOut,
             () = timeout => WaitEnd::TimedOut,
-            permit = change => WaitEnd::TryAgain(permit),
+            end = change => end,
         };
         if self.socket.stream.is_closed_by_peer() {
             return Err(io::ErrorKind::UnexpectedEof.into());

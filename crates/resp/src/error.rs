@@ -21,10 +21,13 @@ pub(crate) const WRONG_TYPE: CommandError =
     CommandError::text("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub(crate) const NO_KEY: CommandError = CommandError::text("ERR no such key");
 pub(crate) const NO_AUTH: CommandError = CommandError::text("NOAUTH Authentication required.");
-pub(crate) const TIMED_OUT: CommandError =
-    CommandError::Limit("the command ran for too long and was rolled back");
-pub(crate) const REPLY_TOO_LARGE: CommandError =
-    CommandError::Limit("the reply is too large; request less data at a time");
+pub(crate) const TIMED_OUT: CommandError = CommandError::Limit(
+    "the command ran for too long and was rolled back (the limit is 5 seconds, or 60 for a listing)",
+);
+pub(crate) const REPLY_TOO_LARGE: CommandError = CommandError::Limit(
+    "the reply is too large; request less data at a time (the limit is 64 MiB, or less with \
+     a small --memory-mb)",
+);
 pub(crate) const ABANDONED: CommandError =
     CommandError::Limit("the command was stopped because the client closed the connection");
 

@@ -155,7 +155,7 @@ impl RespNode {
         match (call.spec.kind, call.spec.name) {
             // `PUBLISH` counts the subscribers of the node that runs it.
             (_, "publish" | "spublish") => Placement::LocalFirst,
-            (_, "script" | "zscan") => Placement::Local,
+            (_, "script") => Placement::Local,
             (CommandKind::Script, name) => match self.script_of(call) {
                 Some(script) if script.may_scan => Placement::Local,
                 Some(script) if !script.may_publish => Placement::Leader,

@@ -5,20 +5,19 @@
 //! value in the view may be older than the cached one. The caller must write the changes back to
 //! the view before any other command uses the value and before the commit.
 //!
-//! A small hash is stored as one JSON object. When a write-back first makes it large (see
+//! A small hash is stored as one JSON object. If it is large when it is written back (see
 //! `is_large`), it is converted to a *paged* hash, whose fields are spread over several entries.
 
 use foldhash::HashMap;
 use kvstore_service::{
-    Budget, Collection, Permission, RejectionReason, Reservation, TransactionValue, TransactionView,
+    Budget, Collection, Permission, RejectionReason, Reservation, TransactionValue,
+    TransactionView, ViewError,
 };
-use kvstore_types::{CollectionKind, Key, MediaType, Projection, Ttl};
+use kvstore_types::{
+    CollectionKind, Key, MediaType, Projection, limits::HASH_CONVERTED_FIELDS_MAX,
+};
 
-use crate::{
-    error::CommandError,
-    hash::RedisHash,
-    limits::{ALWAYS_JSON_FIELDS_MAX, PAGED_FIELDS_MAX},
-};
+use crate::{error::CommandError, hash::RedisHash, limits::DEFERRED_FIELDS_MAX};
 
 /// Smaller hashes are parsed and written by each command, which is cheaper than caching them.
 const CACHED_BYTES_MIN: usize = 512;
@@ -35,9 +34,6 @@ pub(crate) struct OpenHash {
     /// An upper bound on the number of bytes that the unwritten changes add to `stored_bytes`.
     growth_bytes: usize,
     reservation: Option<Reservation>,
-    /// Whether `is_large` was already true when the hash was parsed. Such a hash stays a JSON
-    /// object, because a hash is only converted by the write that makes it large.
-    was_large: bool,
     has_tried_conversion: bool,
 }
 
@@ -58,10 +54,10 @@ impl HashCache {
         match (content, self.0.remove(key)) {
             (None, _) => Ok(OpenHash::default()),
             (Some(_), Some(cached)) => Ok(cached),
-            (Some(content), None) => match OpenHash::parse(view, &content, budget) {
+            (Some(content), None) => match OpenHash::parse(&content, budget) {
                 Err(error) if error.is_retryable() && !self.is_empty() => {
                     self.evict_all(view)?;
-                    OpenHash::parse(view, &content, budget)
+                    OpenHash::parse(&content, budget)
                 }
                 parsed => parsed,
             },
@@ -86,9 +82,8 @@ impl HashCache {
         let mut open = self.open(view, budget, &key)?;
         // Convert a growing hash to a paged hash early. Otherwise a long pipeline could add more
         // fields than one transaction can convert.
-        let is_conversion_due = !open.was_large
-            && (PAGED_FIELDS_MAX / 3..PAGED_FIELDS_MAX).contains(&open.hash.len())
-            && is_large(view, open.hash.len(), open.stored_bytes + open.hash.memory_bytes())
+        let is_conversion_due = open.hash.len() >= DEFERRED_FIELDS_MAX
+            && is_large(view, open.stored_bytes + open.hash.memory_bytes())
             && !std::mem::replace(&mut open.has_tried_conversion, true);
         let can_defer_write = open.stored_bytes >= CACHED_BYTES_MIN
             && !is_conversion_due
@@ -110,7 +105,11 @@ impl HashCache {
             return Err(error);
         }
         let result = command(&mut open.hash)?;
-        open.write(view, &key).map(|()| result)
+        open.write(view, &key)?;
+        if is_conversion_due {
+            self.put_back(key, open);
+        }
+        Ok(result)
     }
 
     /// Writes all changes to the view.
@@ -140,26 +139,14 @@ impl HashCache {
 }
 
 impl OpenHash {
-    fn parse(
-        view: &TransactionView,
-        content: &TransactionValue,
-        budget: &Budget,
-    ) -> Result<Self, CommandError> {
+    fn parse(content: &TransactionValue, budget: &Budget) -> Result<Self, CommandError> {
         let (mut reservation, stored_bytes) = (None, content.bytes.len());
         let hash =
             RedisHash::parse(content, &mut |bytes| reserve(&mut reservation, budget, bytes))?;
         if stored_bytes >= CACHED_BYTES_MIN {
             reserve(&mut reservation, budget, hash.memory_bytes())?;
         }
-        let was_large = is_large(view, hash.len(), stored_bytes);
-        Ok(Self {
-            hash,
-            stored_bytes,
-            growth_bytes: 0,
-            reservation,
-            was_large,
-            has_tried_conversion: false,
-        })
+        Ok(Self { hash, stored_bytes, growth_bytes: 0, reservation, has_tried_conversion: false })
     }
 
     /// Writes the changes only if the key still exists, because setting a TTL in the past deletes
@@ -186,13 +173,8 @@ impl OpenHash {
         } else {
             let (bytes, ttl) = (self.hash.to_json(), view.ttl_before_write(key)?.flatten());
             let length = bytes.len();
-            if !self.was_large
-                && is_large(view, self.hash.len(), length)
-                && self.hash.len() <= PAGED_FIELDS_MAX
-                && view.supports_collections()
-                && self.hash.has_only_strings()
-            {
-                view.atomically(|view| self.write_paged(view, key, ttl)).map(|()| 0)?
+            if is_large(view, length) && self.write_paged(view, key, |_, _| Ok(()))?.is_some() {
+                0
             } else {
                 let media_type = Some(MediaType::json());
                 view.put(key, TransactionValue { bytes, media_type, ttl }).map(|()| length)?
@@ -202,24 +184,48 @@ impl OpenHash {
         Ok(())
     }
 
-    fn write_paged(
+    /// Stores the hash as a paged hash, after applying `edit`. Returns `None` and changes nothing
+    /// if it must stay a JSON object.
+    pub(crate) fn write_paged<T>(
         &self,
         view: &mut TransactionView,
         key: &Key,
-        ttl: Option<Ttl>,
-    ) -> Result<(), CommandError> {
-        let mut paged = Collection::empty(key.clone(), CollectionKind::Hash, ttl);
-        for [field, value] in self.hash.pairs() {
-            paged.append_field(view, &field.bytes(), &value.bytes())?;
+        edit: impl FnOnce(&mut Collection, &mut TransactionView) -> Result<T, CommandError>,
+    ) -> Result<Option<T>, CommandError> {
+        // If one command has made the hash this long, the limit on arguments bounds it.
+        let is_too_long =
+            is_large(view, self.stored_bytes) && self.hash.len() > HASH_CONVERTED_FIELDS_MAX;
+        if is_too_long || !view.supports_collections() || !self.hash.has_only_strings() {
+            return Ok(None);
         }
-        Ok(paged.save(view)?)
+        let ttl = view.ttl_before_write(key)?.flatten();
+        let result = view.atomically(|view| {
+            let mut paged = Collection::empty(key.clone(), CollectionKind::Hash, ttl);
+            for [field, value] in self.hash.pairs() {
+                paged.append_field(view, &field.bytes(), &value.bytes())?;
+            }
+            let result = edit(&mut paged, view)?;
+            Ok(paged.save(view).map(|()| Some(result))?)
+        });
+        match result {
+            // The JSON object may still fit into the transaction.
+            Err(CommandError::Rejected(error)) if needs_too_much(&error) => Ok(None),
+            result => result,
+        }
     }
 }
 
-/// Returns whether a hash has enough bytes and enough fields to be converted to a paged hash.
-const fn is_large(view: &TransactionView, fields: usize, bytes: usize) -> bool {
+const fn needs_too_much(error: &ViewError) -> bool {
+    match error {
+        ViewError::Service(error) => error.is_too_large_to_read(),
+        error => matches!(error, ViewError::TooManyKeys | ViewError::TooManyBytes(_)),
+    }
+}
+
+/// Returns whether a hash of this size should be paged.
+pub(crate) const fn is_large(view: &TransactionView, bytes: usize) -> bool {
     let limit = view.collections().hash_document_bytes_max;
-    limit > 0 && bytes > limit && fields > ALWAYS_JSON_FIELDS_MAX
+    limit > 0 && bytes > limit
 }
 
 /// Reserves memory for a hash. The reservation is capped at a third of the budget even if the hash

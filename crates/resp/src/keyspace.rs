@@ -1,4 +1,4 @@
-//! Estimated key counts for `INFO` without arguments. The store does not maintain a count, and
+//! Estimated key counts for `INFO` and `INFO ALL`. The store does not maintain a count, and
 //! clients send `INFO` whenever they connect, so the keys are counted in the background and the
 //! result is cached. The more keys there are, the longer the result is cached.
 
@@ -30,6 +30,9 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 /// A large or slow count is cached for this many times its duration, which limits the load to 5% of
 /// one thread.
 const REUSE_FACTOR: u32 = 20;
+/// A large count is cached at least this long for each key, so that the average cost of polling
+/// does not grow with the data.
+const REUSE_PER_KEY: Duration = Duration::from_micros(250);
 
 /// The number of keys in one database.
 #[derive(Debug, Clone, Copy, Default)]
@@ -104,10 +107,11 @@ async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<
         // `INFO` must work while the store is failing, so an error keeps the previous counts.
         estimate.counts = counts.unwrap_or(estimate.counts);
         estimate.is_slow = duration > WAIT_MAX;
-        let is_cheap = !estimate.is_slow
-            && estimate.counts.iter().map(|count| count.keys).sum::<usize>() < ALWAYS_RECOUNT_BELOW;
-        estimate.next_count =
-            Some(Instant::now() + if is_cheap { Duration::ZERO } else { duration * REUSE_FACTOR });
+        let keys: usize = estimate.counts.iter().map(|count| count.keys).sum();
+        let is_cheap = !estimate.is_slow && keys < ALWAYS_RECOUNT_BELOW;
+        let reuse =
+            (duration * REUSE_FACTOR).max(REUSE_PER_KEY * keys.try_into().unwrap_or(u32::MAX));
+        estimate.next_count = Some(Instant::now() + if is_cheap { Duration::ZERO } else { reuse });
         estimate.is_counting = false;
     });
 }

@@ -36,6 +36,7 @@ mod parse;
 mod pipeline;
 mod reads;
 mod reply;
+mod scan_cursors;
 mod serve;
 mod socket;
 mod subscriptions;

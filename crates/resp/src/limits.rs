@@ -7,9 +7,9 @@ pub(crate) const DATABASES: u8 = kvstore_types::limits::REDIS_DATABASES;
 /// The maximum number of arguments in a command, including its name. It allows a `DEL` of about as
 /// many keys as `KEYS` can return.
 pub(crate) const ARGUMENTS_MAX: usize = 250_001;
-/// The maximum number of arguments in commands other than bulk deletes. It allows an `MSET` of as
-/// many keys as fit in a batch.
-pub(crate) const OTHER_ARGUMENTS_MAX: usize = 20_001;
+/// The memory used by one parsed argument.
+pub(crate) const ARGUMENT_BYTES: usize =
+    size_of::<bytes::Bytes>() + size_of::<std::ops::Range<usize>>();
 /// The maximum number of arguments in a command from an unauthenticated client.
 pub(crate) const ANONYMOUS_ARGUMENTS_MAX: usize = 10;
 /// The maximum size of a command from an unauthenticated client.
@@ -50,15 +50,21 @@ pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
 pub(crate) const TRANSACTION_TIME_MAX: Duration = Duration::from_secs(5);
 /// The time limit for `KEYS` or `DBSIZE` outside a transaction.
 pub(crate) const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
-/// The maximum total size of the replies of one transaction.
+/// The maximum total size of the replies of one transaction, as they are sent.
 pub(crate) const REPLIES_BYTES_MAX: usize = 64 << 20;
 
 /// The number of keys that one `SCAN` examines, unless `COUNT` asks for more.
 pub(crate) const SCAN_KEYS_MIN: usize = 1_000;
 /// The maximum number of pages that one `SCAN` reads from the store.
 pub(crate) const SCAN_PAGES_MAX: usize = 20;
-/// The maximum number of `SCAN` cursors that a node keeps.
-pub(crate) const CURSORS_MAX: usize = 4_096;
+/// The maximum number of unused `SCAN` cursors that a node keeps.
+pub(crate) const OPEN_CURSORS_MAX: usize = 32_768;
+/// The maximum total size of their keys.
+pub(crate) const OPEN_CURSORS_BYTES_MAX: usize = 4 << 20;
+/// The share of one connection in those cursors.
+pub(crate) const CONNECTION_CURSORS_MAX: usize = 16;
+/// The number of further cursors that a node keeps, such as used ones.
+pub(crate) const SPARE_CURSORS_MAX: usize = 4_096;
 /// The maximum total size of the key names that `KEYS` returns.
 pub(crate) const KEYS_BYTES_MAX: usize = 16 << 20;
 /// The maximum size of a pattern or a client name.
@@ -69,17 +75,11 @@ pub(crate) const BIT_OFFSET_MAX: usize = u32::MAX as usize;
 /// A `BITFIELD` that extends a string by more than this runs on a blocking thread.
 pub(crate) const INLINE_PADDING_BYTES_MAX: usize = 64 << 10;
 
-/// A hash with at most this many fields stays a JSON object, however large it is.
-pub(crate) const ALWAYS_JSON_FIELDS_MAX: usize = 8;
-/// A JSON object with more fields cannot become a paged hash in one transaction.
-pub(crate) const PAGED_FIELDS_MAX: usize = 30_000;
+/// A hash that grows during a pipeline becomes paged at this size at the latest.
+pub(crate) const DEFERRED_FIELDS_MAX: usize = 10_000;
 /// The number of elements that one scan of a paged collection examines, unless `COUNT` asks for
 /// more.
 pub(crate) const SCAN_ELEMENTS_MIN: usize = 100;
-/// A scan of a collection ends its page once it has examined this many bytes.
-pub(crate) const SCAN_REPLY_BYTES_MAX: usize = 4 << 20;
-/// The maximum total size of the members that `ZSCAN` cursors point to.
-pub(crate) const MEMBER_CURSORS_BYTES_MAX: usize = 32 << 20;
 /// The number of entries that `XADD` and `XTRIM` remove at most with `~` and without `LIMIT`.
 pub(crate) const APPROXIMATE_TRIM_LIMIT: u64 = 10_000;
 /// The number of elements in each batch of a removal that is too large for one transaction.

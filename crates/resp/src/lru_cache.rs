@@ -39,12 +39,10 @@ impl<K: Hash + Eq + Clone, V: Clone> LruCache<K, V> {
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V, bytes: usize) {
+        self.remove(&key);
         self.uses += 1;
-        let replaced = self
-            .values
-            .insert(key.clone(), (value, self.uses))
-            .and_then(|(_, last_use)| self.order.remove(&last_use));
-        self.bytes = self.bytes + bytes - replaced.map_or(0, |(_, bytes)| bytes);
+        self.values.insert(key.clone(), (value, self.uses));
+        self.bytes += bytes;
         self.order.insert(self.uses, (key, bytes));
         while (self.order.len() > self.entries_max || self.bytes > self.bytes_max)
             && let Some((_, (oldest, bytes))) = self.order.pop_first()
@@ -52,6 +50,12 @@ impl<K: Hash + Eq + Clone, V: Clone> LruCache<K, V> {
             self.values.remove(&oldest);
             self.bytes -= bytes;
         }
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        let (value, last_use) = self.values.remove(key)?;
+        self.bytes -= self.order.remove(&last_use).map_or(0, |(_, bytes)| bytes);
+        Some(value)
     }
 
     pub(crate) fn clear(&mut self) {

@@ -10,17 +10,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_service::{Budget, Element, Service, TransactionManager};
-use kvstore_types::Key;
+use kvstore_service::{Budget, Service, TransactionManager};
 use parking_lot::Mutex;
 
 use crate::{
     channels::Channels,
     client::ClientSettings,
     keyspace::Keyspace,
-    limits::{CURSORS_MAX, MEMBER_CURSORS_BYTES_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
+    limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
     lru_cache::LruCache,
     monitors::Monitors,
+    scan_cursors::ScanCursors,
     wait_queues::WaitQueues,
 };
 
@@ -39,7 +39,7 @@ pub(crate) struct CompiledScript {
     /// Whether the source mentions `PUBLISH`, which counts the subscribers of the node that runs
     /// it.
     pub(crate) may_publish: bool,
-    /// Whether the source mentions `SCAN` or `ZSCAN`, whose cursors are only valid on one node.
+    /// Whether the source mentions `SCAN`, whose cursors are only valid on one node.
     pub(crate) may_scan: bool,
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.
@@ -90,11 +90,7 @@ pub(crate) struct RespNode {
     pub(crate) started_at: Instant,
     /// The settings of each connection, keyed by connection ID.
     pub(crate) clients: Mutex<BTreeMap<u64, Arc<ClientSettings>>>,
-    /// The last key of each `SCAN` in progress. It is stored here because clients expect a cursor
-    /// to be a number, which cannot hold a key.
-    pub(crate) cursors: Mutex<LruCache<u64, Key>>,
-    /// The last element of each `ZSCAN` in progress.
-    pub(crate) member_cursors: Mutex<LruCache<u64, Element>>,
+    pub(crate) cursors: Mutex<ScanCursors>,
     pub(crate) waiters: Arc<WaitQueues>,
     /// Compiled scripts, keyed by the SHA-1 digest of their source.
     pub(crate) scripts: Mutex<LruCache<String, CompiledScript>>,
@@ -116,8 +112,7 @@ impl RespNode {
             port,
             started_at: Instant::now(),
             clients: Mutex::default(),
-            cursors: Mutex::new(LruCache::new(CURSORS_MAX, usize::MAX)),
-            member_cursors: Mutex::new(LruCache::new(CURSORS_MAX, MEMBER_CURSORS_BYTES_MAX)),
+            cursors: Mutex::default(),
             waiters: Arc::default(),
             scripts: Mutex::new(LruCache::new(SCRIPTS_MAX, SCRIPTS_BYTES_MAX)),
         }

@@ -19,7 +19,7 @@ use crate::{
     commands::check_subcommand,
     connection::{RespConnection, RespRequest},
     error::{ABANDONED, CommandError},
-    limits::{GROUP_KEYS_MAX, OTHER_ARGUMENTS_MAX},
+    limits::{ARGUMENT_BYTES, GROUP_KEYS_MAX},
     reply::{Reply, RespVersion},
     transaction::CommandResults,
 };
@@ -108,6 +108,13 @@ impl RespConnection<'_> {
             CommandKind::Write if keys > 1 => {
                 ResourceDemand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 }
             }
+            CommandKind::Write | CommandKind::Script
+                if first.argument_ranges.len() > GROUP_KEYS_MAX =>
+            {
+                ResourceDemand::Entries {
+                    bytes: (first.argument_ranges.len() * ARGUMENT_BYTES) as u64,
+                }
+            }
             _ => ResourceDemand::Entries { bytes: 0 },
         };
         let node = self.node;
@@ -143,13 +150,6 @@ impl RespConnection<'_> {
         request: &RespRequest<'_>,
     ) -> Result<(&'static CommandSpec, Arc<Caller>), CommandError> {
         let spec = request.valid_spec().ok_or_else(|| request.validation_error())?;
-        if request.argument_ranges.len() > OTHER_ARGUMENTS_MAX
-            && !matches!(spec.name, "del" | "unlink")
-        {
-            return Err(CommandError::Limit(
-                "the command has too many arguments; split it into smaller commands",
-            ));
-        }
         check_subcommand(spec.name, request.argument(1), request.argument_ranges.len())?;
         let caller = match spec.name {
             "auth" | "hello" | "quit" | "reset" => Arc::clone(Caller::anonymous()),

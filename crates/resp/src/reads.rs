@@ -4,7 +4,6 @@
 
 use std::{io, sync::Arc, time::Instant};
 
-use bytes::Bytes;
 use kvstore_service::{Caller, ReadPool, ReadRequirement, Session, TransactionView};
 use kvstore_types::{CollectionKind, Projection, ValueParts};
 use tokio_util::sync::CancellationToken;
@@ -16,15 +15,13 @@ use crate::{
     connection::{RespConnection, RespRequest},
     deadline::Deadline,
     error::{ABANDONED, CommandError},
-    limits::{LISTING_TIME_MAX, READ_SLICE_TIME, SEND_BYTES},
+    limits::{ARGUMENT_BYTES, LISTING_TIME_MAX, READ_SLICE_TIME, SEND_BYTES},
     memory_meter::MemoryMeter,
     node::RespNode,
     reply::{Reply, write_value},
     transaction::CommandResults,
 };
 
-/// The memory used by one parsed argument.
-const ARGUMENT_BYTES: usize = size_of::<Bytes>() + size_of::<std::ops::Range<usize>>();
 /// A pattern longer than this can take a long time to match against a large hash.
 const SHORT_PATTERN_BYTES_MAX: usize = 64;
 

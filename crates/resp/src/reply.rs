@@ -70,7 +70,16 @@ impl Reply {
 
     /// Returns the approximate memory usage.
     pub(crate) fn memory_bytes(&self) -> usize {
-        size_of::<Self>()
+        self.size(size_of::<Self>())
+    }
+
+    /// Returns the approximate size of the encoded reply.
+    pub(crate) fn wire_bytes(&self) -> usize {
+        self.size("$10\r\n\r\n".len())
+    }
+
+    fn size(&self, overhead: usize) -> usize {
+        overhead
             + match self {
                 Self::Status(bytes)
                 | Self::Error(bytes)
@@ -82,7 +91,7 @@ impl Reply {
                 | Self::Map(items)
                 | Self::Push(items)
                 | Self::Pairs(items)
-                | Self::PairMap(items) => items.iter().map(Self::memory_bytes).sum(),
+                | Self::PairMap(items) => items.iter().map(|item| item.size(overhead)).sum(),
                 Self::Integer(_) | Self::Double(_) | Self::Null | Self::NullArray => 0,
             }
     }

@@ -36,7 +36,7 @@ impl CommandResults {
         calls: &[CommandCall],
         aborts_all: fn(&CommandError) -> bool,
     ) -> Result<Self, CommandError> {
-        let mut results = Vec::with_capacity(calls.len());
+        let (mut results, mut wire_bytes) = (Vec::with_capacity(calls.len()), 0);
         for call in calls {
             context.check_deadline()?;
             let before = context.state.meter.bytes();
@@ -46,7 +46,8 @@ impl CommandResults {
             };
             let reply_bytes =
                 result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
-            if before + reply_bytes > REPLIES_BYTES_MAX {
+            wire_bytes += result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
+            if wire_bytes > REPLIES_BYTES_MAX {
                 return Err(REPLY_TOO_LARGE);
             }
             context.state.meter.release_to(before + reply_bytes);

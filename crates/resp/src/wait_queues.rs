@@ -4,8 +4,12 @@
 //! watches the change feed, which reports the writes of all nodes and both protocols. For each
 //! change, it wakes as many of the oldest clients as the collection has elements, so that they
 //! commit as one group. A client that leaves after it was woken passes the wake-up on.
+//!
+//! The runtime does not run woken tasks in order, so each client waits until the one before it has
+//! started its attempt.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     sync::{
         Arc,
@@ -18,7 +22,7 @@ use foldhash::HashMap;
 use kvstore_service::Service;
 use kvstore_types::{ChangeEvent, CollectionKind, Key};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use crate::limits::{BLOCKED_RETRY_INTERVAL, WATCH_LINGER, WOKEN_ATTEMPTS_MAX};
 
@@ -39,12 +43,21 @@ struct WaitTable {
     blocked: usize,
     last_blocked: Option<Instant>,
     is_watching: bool,
+    /// Completes when the turn of the last woken client ends.
+    last_turn: Cell<Option<oneshot::Receiver<()>>>,
 }
 
 #[derive(Default)]
 struct WakeSignal {
     is_set: AtomicBool,
-    notify: Notify,
+    /// Present while the client waits to be woken.
+    sleeper: Mutex<Option<oneshot::Sender<WakeTurn>>>,
+}
+
+/// A woken client's place in line. Dropping it lets the next client start its attempt.
+pub(crate) struct WakeTurn {
+    previous: Option<oneshot::Receiver<()>>,
+    _end: oneshot::Sender<()>,
 }
 
 /// A client's place in the queues of its keys.
@@ -138,7 +151,11 @@ impl WaitTable {
             queue.values().take(if key.1 == CollectionKind::Stream { usize::MAX } else { count })
         {
             signal.is_set.store(true, Ordering::SeqCst);
-            signal.notify.notify_one();
+            if let Some(sleeper) = signal.sleeper.lock().take() {
+                let (end, ended) = oneshot::channel();
+                let previous = self.last_turn.replace(Some(ended));
+                let _ = sleeper.send(WakeTurn { previous, _end: end });
+            }
         }
         queue.len()
     }
@@ -180,10 +197,17 @@ impl<'a> QueuedClient<'a> {
     }
 
     /// Waits until a key may have elements for this client.
-    pub(crate) async fn woken(&self) {
-        while !self.signal.is_set.load(Ordering::SeqCst) {
-            self.signal.notify.notified().await;
+    pub(crate) async fn woken(&self) -> Option<WakeTurn> {
+        let (sleeper, wake_up) = oneshot::channel();
+        *self.signal.sleeper.lock() = Some(sleeper);
+        if self.signal.is_set.load(Ordering::SeqCst) {
+            return None;
         }
+        let mut turn = wake_up.await.ok()?;
+        if let Some(previous) = turn.previous.take() {
+            let _ = previous.await;
+        }
+        Some(turn)
     }
 }
 

@@ -21,19 +21,19 @@
 //! keys that were deleted in the gap. The cursor advances only when that page has been returned, so
 //! the flag cannot be lost.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{RejectionReason, Reservation, ReservedRead, StoreError};
 use kvstore_types::{
-    ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, Key, KeyRange, KnownKeys,
-    Projection, RangeQuery, limits::PAGE_BYTES_MAX,
+    ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection,
+    RangeQuery,
 };
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     Caller, Permission, ResourceDemand, Service, ServiceError, Session,
-    collections::{cannot_be_assembled, is_hash_head, is_part},
+    collections::{AssembledPage, WatchedDocuments, is_part},
     messages,
     read_page::read_page,
 };
@@ -311,6 +311,7 @@ impl Watcher {
             limit: *limit,
             projection: *projection,
         };
+        let mut documents = WatchedDocuments::default();
         let skip_deadline = deadline.max(Instant::now() + SKIP_TIME_MAX);
         loop {
             let wait = deadline.saturating_duration_since(Instant::now());
@@ -341,9 +342,10 @@ impl Watcher {
                     !event.key().is_of_access_document() && !is_part(event.key().as_str())
                 })
                 .filter_map(|event| messages::for_watcher(event, prefix));
-            match self.with_documents(visible.collect(), query.limit > 1).await {
-                Ok(Some(events)) => page.value.events = events,
-                Ok(None) => {
+            match documents.assemble(&self.service, &query, visible.collect()).await {
+                Ok(AssembledPage::Events(events)) => page.value.events = events,
+                Ok(AssembledPage::Outdated) => continue,
+                Ok(AssembledPage::TooLarge) => {
                     query.limit = (query.limit / 8).max(1);
                     continue;
                 }
@@ -360,63 +362,5 @@ impl Watcher {
             }
             query.after = page.value.next;
         }
-    }
-
-    /// Gives each change to a paged hash the hash's JSON object as its value. The feed itself
-    /// contains only the head, which refers to the fields (see the `collections` module). If the
-    /// hash has changed again since, the earlier change is omitted, because that version of the
-    /// hash can no longer be read. Returns `None` if the page becomes too large and `can_shrink` is
-    /// set.
-    async fn with_documents(
-        &self,
-        events: Vec<ChangeEvent>,
-        can_shrink: bool,
-    ) -> Result<Option<Vec<ChangeEvent>>, ServiceError> {
-        let is_head = |event: &_| matches!(event, ChangeEvent::Put(entry) if is_hash_head(entry));
-        if !events.iter().any(is_head) {
-            return Ok(Some(events));
-        }
-        let last_changes: HashMap<Key, usize> =
-            events.iter().enumerate().map(|(index, event)| (event.key().clone(), index)).collect();
-        let (mut assembled, mut bytes) = (Vec::with_capacity(events.len()), 0);
-        for (index, event) in events.into_iter().enumerate() {
-            match event {
-                ChangeEvent::Put(head) if is_hash_head(&head) => {
-                    if last_changes.get(&head.key) != Some(&index) {
-                        continue;
-                    }
-                    if bytes >= PAGE_BYTES_MAX && can_shrink {
-                        return Ok(None);
-                    }
-                    // A batch is never split across pages. Once the page is full, each remaining
-                    // hash is returned as its head instead of its JSON object.
-                    let (projection, consistency) =
-                        (self.query.projection, Consistency::Linearizable);
-                    let document = self.service.document_at(head.clone(), projection, consistency);
-                    let entry = match (bytes < PAGE_BYTES_MAX).then(|| Box::pin(document)) {
-                        None => Some(head),
-                        Some(document) => match document.await {
-                            Err(error)
-                                if bytes > 0 && error.may_succeed_in_parts() && can_shrink =>
-                            {
-                                return Ok(None);
-                            }
-                            Err(error)
-                                if (bytes > 0 && error.may_succeed_in_parts())
-                                    || cannot_be_assembled(&error) =>
-                            {
-                                Some(head)
-                            }
-                            entry => entry?,
-                        },
-                    };
-                    bytes +=
-                        entry.iter().flat_map(|entry| &entry.value).map(|v| v.len()).sum::<usize>();
-                    assembled.extend(entry.map(ChangeEvent::Put));
-                }
-                event => assembled.push(event),
-            }
-        }
-        Ok(Some(assembled))
     }
 }

@@ -87,6 +87,18 @@ pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
 pub(crate) const PART_CACHE_BYTES_MAX: usize = 2 << 20;
 /// A page of elements ends once its JSON has this size.
 pub(crate) const ELEMENTS_PAGE_BYTES_MAX: usize = 1 << 20;
+/// The number of members that a page of a scan has at most, unless many of them share a score.
+pub(crate) const SCAN_MEMBERS_MAX: usize = 1_000;
+/// The higher limit for members that share a score.
+pub(crate) const SCAN_TIED_MEMBERS_MAX: usize = 50_000;
+/// A page of a scan ends once its elements have this size.
+pub(crate) const SCAN_BYTES_MAX: u64 = 4 << 20;
+/// Looking up one member in the index costs about as much as reading this many in order.
+pub(crate) const MEMBERS_PER_LOOKUP: u64 = 16;
+/// A trim of more elements than this copies the remaining ones to a new tree, if they are fewer.
+pub(crate) const TRIMMED_IN_PLACE_MAX: u64 = 20_000;
+/// The maximum total size of the elements that a trim copies.
+pub(crate) const TRIM_COPIED_BYTES_MAX: u64 = 8 << 20;
 /// A page of a listing ends once assembling its paged hashes has taken this long.
 pub(crate) const DOCUMENT_PAGE_MS_MAX: u64 = 1_000;
 /// The maximum number of attempts that a multi-key read makes to get all of its paged hashes from

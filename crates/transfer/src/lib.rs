@@ -15,6 +15,7 @@ mod frontend;
 mod import;
 mod json;
 mod limits;
+mod paged_hash;
 mod resume_file;
 mod retry;
 mod table;

@@ -60,3 +60,5 @@ pub(crate) const REDIS_CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;
 pub(crate) const REDIS_INLINE_BYTES_MAX: usize = 4 << 10;
 pub(crate) const REDIS_INLINE_ELEMENTS_MAX: usize = 128;
 pub(crate) const REDIS_INLINE_HASH_BYTES_MAX: usize = HASH_DOCUMENT_KB_MAX_DEFAULT << 10;
+/// The scanned members of a sorted set are sorted in runs that use this much memory.
+pub(crate) const REDIS_SORTED_BYTES_MAX: u64 = 64 << 20;

@@ -4,7 +4,7 @@
 use crate::{
     Edit, Expiry, Header, IdempotencyKey, Key, Patch, RequestHash, Revision, Timestamp, Ttl, Value,
     encoding::Writer,
-    limits::{BATCH_ITEMS_MAX, TRANSACTION_ITEMS_MAX},
+    limits::{BATCH_ITEMS_MAX, TRANSACTION_KEYS_MAX},
 };
 use foldhash::{HashMap, HashMapExt, HashSet, HashSetExt};
 
@@ -256,7 +256,7 @@ impl WriteBatch {
     /// Creates a batch from a sequence of writes, keeping only the last item for each key.
     ///
     /// # Errors
-    /// Fails if there are no items, or more than [`TRANSACTION_ITEMS_MAX`] distinct keys.
+    /// Fails if there are no items, or more than [`TRANSACTION_KEYS_MAX`] distinct keys.
     pub fn last_of_each(mut items: Vec<Item>) -> Result<Self, BatchError> {
         if items.len() > 1 {
             let mut seen = HashSet::with_capacity(items.len());
@@ -266,7 +266,7 @@ impl WriteBatch {
         }
         match items.len() {
             0 => Err(BatchError::Empty),
-            1..=TRANSACTION_ITEMS_MAX => Ok(Self::from_validated(items, None)),
+            1..=TRANSACTION_KEYS_MAX => Ok(Self::from_validated(items, None)),
             items => Err(BatchError::TooLong { items }),
         }
     }

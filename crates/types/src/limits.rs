@@ -18,9 +18,11 @@ pub const BODY_BYTES_MAX_DEFAULT: usize = 64 << 20;
 pub const ITEM_OVERHEAD_BYTES: usize = 256;
 /// The maximum number of items in a batch.
 pub const BATCH_ITEMS_MAX: usize = 10_000;
-/// The maximum number of entries in the commit of a transaction. It is higher than the limit for a
+/// The maximum number of entries that a transaction changes. It is higher than the limit for a
 /// client's batch, because the scripts of job queues use several entries for each job.
-pub const TRANSACTION_ITEMS_MAX: usize = 100_000;
+pub const TRANSACTION_ITEMS_MAX: usize = 200_000;
+/// The maximum number of entries that a transaction reads or changes.
+pub const TRANSACTION_KEYS_MAX: usize = 1_000_000;
 /// The maximum number of keys in a multi-key read.
 pub const READ_KEYS_MAX: usize = 1_000;
 /// The maximum number of entries in a page. A larger `limit` is reduced to this value.
@@ -39,6 +41,8 @@ pub const SCAN_RECORDS_MAX: usize = 20_000;
 pub const SEARCH_RECORDS_MAX: usize = 100_000;
 /// The default size in KiB beyond which a Redis write turns a hash into a paged collection.
 pub const HASH_DOCUMENT_KB_MAX_DEFAULT: usize = 16;
+/// A JSON object with more fields cannot become a paged hash, which must happen in one transaction.
+pub const HASH_CONVERTED_FIELDS_MAX: usize = 100_000;
 /// The maximum number of elements in one HTTP response or request for a collection.
 pub const ELEMENTS_MAX: usize = 10_000;
 /// The maximum TTL, which is ten years of 365 days.

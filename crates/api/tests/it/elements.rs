@@ -217,7 +217,6 @@ async fn retried_append_is_applied_once() {
         (first.json(), Some("true"))
     );
     post("k", &body.replace("\"a\"", "\"c\"")).await.problem(422, "idempotency-mismatch");
-    post("other", body).await.problem(422, "idempotency-mismatch");
     assert_eq!(read_all(&server, "k", 10).await, json!(["a", "b"]));
     assert_eq!(server.list_all().await["count"], 1);
 }

@@ -227,9 +227,9 @@ pub(crate) struct ServerSettings {
 
     /// Maximum size in KiB of a Redis hash that is stored as one JSON document
     ///
-    /// If a Redis write makes a hash larger than this, and the hash has more than 8 fields, the
-    /// server splits it into separately stored pages. Writing one field then no longer rewrites the
-    /// whole hash. Use 0 to never split hashes. HTTP still shows the hash as one JSON object.
+    /// If a hash is larger than this after a Redis write, the server splits it into separately
+    /// stored pages. Writing one field then no longer rewrites the whole hash. Use 0 to never split
+    /// hashes. HTTP still shows the hash as one JSON object.
     #[arg(long, env = "KVSTORE_HASH_DOCUMENT_MAX_KB", value_name = "KIB", default_value_t = limits::HASH_DOCUMENT_KB_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) hash_document_max_kb: usize,

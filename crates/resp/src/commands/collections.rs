@@ -3,14 +3,14 @@
 use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element};
+use kvstore_service::{Collection, Element, format_double};
 use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
 
 use super::scan::{ScanOptions, parse_cursor};
 use crate::{
     command::{CommandContext, CommandResult, parse_integer},
     error::{CommandError, SYNTAX},
-    limits::{SCAN_ELEMENTS_MIN, SCAN_REPLY_BYTES_MAX},
+    limits::{SCAN_ELEMENTS_MIN, SEND_BYTES},
     numbers::integer,
     reply::Reply,
 };
@@ -176,59 +176,41 @@ pub(super) fn timeout_from_millis(millis: i64) -> Result<Option<Duration>, Comma
     }
 }
 
-/// Implements `SSCAN`, and `HSCAN` for a paged hash. The cursor is an insertion counter, so it needs
-/// no state and stays valid while other members come and go.
-pub(super) fn scan_by_counter(
+/// Implements `SSCAN`, `ZSCAN`, and `HSCAN` for a paged hash.
+pub(super) fn scan(
     context: &mut CommandContext<'_>,
     kind: CollectionKind,
     arguments: &[Bytes],
 ) -> CommandResult {
     let [name, cursor, options @ ..] = arguments else { return Err(SYNTAX) };
-    let cursor = parse_cursor(cursor)?;
-    let collection = open(context, name, kind)?;
-    let start = match collection.paged_bytes() {
-        Some(_) => collection.rank_of(context.view, cursor.into())?,
-        None => 0,
-    };
-    let to_replies = |element: &Element| match kind {
-        CollectionKind::Hash => element.fields().collect(),
-        _ => vec![element.payload.clone()],
-    };
-    let (replies, last) = scan_page(context, &collection, start, options, to_replies)?;
-    let next = last.map_or(0, |last| last.sort_key + 1);
-    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
-}
-
-/// Returns one page of a scan. If the scan is incomplete, also returns the last element that was
-/// examined. `to_strings` converts an element to its strings in the reply: first the member or
-/// field name, and then its score or value if it has one. An inline collection is returned whole,
-/// as in Redis.
-pub(super) fn scan_page(
-    context: &mut CommandContext<'_>,
-    collection: &Collection,
-    start: u64,
-    options: &[Bytes],
-    to_strings: impl Fn(&Element) -> Vec<Bytes>,
-) -> Result<(Vec<Reply>, Option<Element>), CommandError> {
+    let (cursor, collection) = (parse_cursor(cursor)?, open(context, name, kind)?);
     let options = ScanOptions::parse(if collection.exists() { options } else { &[] })?;
     if options.type_name.is_some() {
         return Err(SYNTAX);
     }
-    let count = match collection.paged_bytes() {
-        Some(_) => options.count.clamp(SCAN_ELEMENTS_MIN, ELEMENTS_MAX) as u64,
-        None => u64::MAX,
-    };
-    let (deadline, mut end, mut bytes, mut last) = (context.deadline, start, 0, None);
-    let range = take(start..collection.len(), count, false);
-    let replies = replies_while(context, collection, (range, false), |element, replies| {
-        let strings = to_strings(&element);
+    let count = options.count.clamp(SCAN_ELEMENTS_MIN, ELEMENTS_MAX);
+    let ((elements, next), mut replies) =
+        (collection.scan(context.view, cursor, count)?, Vec::new());
+    for element in elements {
+        let strings = match kind {
+            CollectionKind::Hash => element.fields().collect(),
+            CollectionKind::SortedSet => {
+                vec![element.payload.clone(), format_double(element.score()).into()]
+            }
+            _ => vec![element.payload.clone()],
+        };
         if let Some(member) = strings.first()
-            && options.pattern.matches_with_deadline(member, deadline)?
+            && options.pattern.matches_with_deadline(member, context.deadline)?
         {
+            context.charge(element.payload.len() + strings.len() * size_of::<Reply>())?;
             replies.extend(strings.into_iter().map(Reply::Bulk));
         }
-        (end, bytes, last) = (end + 1, bytes + element.payload.len(), Some(element));
-        Ok(bytes < SCAN_REPLY_BYTES_MAX)
-    })?;
-    Ok((replies, last.filter(|_| end < collection.len())))
+    }
+    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
+}
+
+/// Prepares one of a page's elements for a reply. A slice would keep the whole page in memory,
+/// so it is copied unless it is large enough to have its own entry.
+pub(super) fn detached(bytes: Bytes) -> Bytes {
+    if bytes.len() >= SEND_BYTES { bytes } else { Bytes::copy_from_slice(&bytes) }
 }

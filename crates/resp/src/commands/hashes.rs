@@ -12,6 +12,7 @@ use crate::{
     command::{CommandContext, CommandResult, parse_integer, split},
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW, SYNTAX},
     hash::{HashElement, RedisHash},
+    hash_cache::is_large,
     numbers::{Float, integer},
     reply::Reply,
 };
@@ -122,10 +123,9 @@ fn read(
 }
 
 fn paged_value(context: &mut CommandContext<'_>, hash: &Collection, field: &[u8]) -> CommandResult {
-    // A slice would keep the value's whole page in memory.
     let value = hash.field(context.view, field)?;
     context.charge(size_of::<Reply>() + value.as_ref().map_or(0, Bytes::len))?;
-    Ok(value.map(|value| Bytes::copy_from_slice(&value)).into())
+    Ok(value.map(collections::detached).into())
 }
 
 /// Returns the selected columns of every field of a paged hash. Column 0 is the field's name, and
@@ -137,7 +137,7 @@ fn paged_columns(
 ) -> Result<Vec<Reply>, CommandError> {
     collections::replies_while(context, hash, (0..hash.len(), false), |element, replies| {
         let strings = element.fields().take(columns.end).skip(columns.start);
-        replies.extend(strings.map(|string| Reply::Bulk(Bytes::copy_from_slice(&string))));
+        replies.extend(strings.map(|string| Reply::Bulk(collections::detached(string))));
         Ok(true)
     })
 }
@@ -184,9 +184,24 @@ pub(super) fn hset(
 ) -> CommandResult {
     let ([name], added) = split(arguments)?;
     let fields = pairs(command, added)?;
-    update(context, name, added, |hash| {
-        count_where(fields, |[field, value]| hash.set(field, value))
-    })
+    let set =
+        |hash: &mut HashEditor<'_>| count_where(fields, |[field, value]| hash.set(field, value));
+    // A value that makes the hash large goes directly into a page, without being encoded as JSON.
+    if is_large(context.view, added.iter().map(Bytes::len).max().unwrap_or(0)) {
+        let key = context.key(name)?;
+        context.view.caller().check_key(Permission::Write, &key)?;
+        context.state.hashes.evict(context.view, &key)?;
+        if !is_paged(context, &key)?
+            && let open =
+                context.state.hashes.open(context.view, &context.node.reply_budget, &key)?
+            && let Some(reply) = open.write_paged(context.view, &key, |paged, view| {
+                set(&mut HashEditor::Paged(paged, view))
+            })?
+        {
+            return Ok(reply);
+        }
+    }
+    update(context, name, added, set)
 }
 
 pub(super) fn hsetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -340,6 +355,6 @@ pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
             }
             Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(found)]))
         },
-        |context, _| collections::scan_by_counter(context, CollectionKind::Hash, arguments),
+        |context, _| collections::scan(context, CollectionKind::Hash, arguments),
     )
 }

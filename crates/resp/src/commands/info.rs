@@ -27,16 +27,18 @@ const ENTRY_HEADER_BYTES: u64 = 48;
 pub(crate) enum KeyCounts {
     /// The client requested the section explicitly, so all keys are counted.
     Exact,
-    /// The section is included by default, so estimates are used.
+    /// Clients and monitoring tools poll these forms, so estimates are used.
     Estimated,
     Omitted,
 }
 
 impl KeyCounts {
     pub(crate) fn from_arguments(arguments: &[Bytes]) -> Self {
-        if requests_section(arguments, &["keyspace", "all", "everything"]) {
+        if requests_section(arguments, &["keyspace"]) {
             Self::Exact
-        } else if arguments.is_empty() || requests_section(arguments, &["default"]) {
+        } else if arguments.is_empty()
+            || requests_section(arguments, &["default", "all", "everything"])
+        {
             Self::Estimated
         } else {
             Self::Omitted

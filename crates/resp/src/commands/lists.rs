@@ -265,6 +265,11 @@ pub(super) fn ltrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
     update(context, name, List, |context, list| {
         let kept = Some(index_range(list.len(), start, stop)).filter(|kept| !kept.is_empty());
         let kept = kept.unwrap_or(0..0);
+        if context.state.removal.is_none()
+            && list.try_keep_only(context.view, std::slice::from_ref(&kept))?
+        {
+            return Ok(Reply::OK);
+        }
         let after = remove_range(context, list, kept.end..list.len(), true)?.cast_signed();
         let before = remove_range(context, list, 0..kept.start, false)?.cast_signed();
         if let Some(batch) = &mut context.state.removal {

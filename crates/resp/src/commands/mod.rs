@@ -156,7 +156,7 @@ const SPECS: &[CommandSpec] = commands! {
     "sinter"           -2 Read     All          Value sets::sinter;
     "sdiff"            -2 Read     All          Value sets::sdiff;
     "smembers"          2 Read     First        Value sets::sunion;
-    "sscan"            -3 Read     First        Value |context, arguments| collections::scan_by_counter(context, Set, arguments);
+    "sscan"            -3 Read     First        Value |context, arguments| collections::scan(context, Set, arguments);
 
     "zadd"             -4 Write    First        Value |context, arguments| sorted_sets::zadd(context, false, arguments);
     "zincrby"           4 Write    First        Value |context, arguments| sorted_sets::zadd(context, true, arguments);
@@ -166,7 +166,7 @@ const SPECS: &[CommandSpec] = commands! {
     "zmscore"          -3 Read     First        Value sorted_sets::zmscore;
     "zrank"            -3 Read     First        Value |context, arguments| sorted_sets::zrank(context, false, arguments);
     "zrevrank"         -3 Read     First        Value |context, arguments| sorted_sets::zrank(context, true, arguments);
-    "zscan"            -3 Read     First        Value sorted_sets::zscan;
+    "zscan"            -3 Read     First        Value |context, arguments| collections::scan(context, SortedSet, arguments);
     "zpopmin"          -2 Write    First        Value |context, arguments| sorted_sets::zpop(context, false, arguments);
     "zpopmax"          -2 Write    First        Value |context, arguments| sorted_sets::zpop(context, true, arguments);
     "bzpopmin"         -3 Blocking AllButLast   Value |context, arguments| sorted_sets::bzpop(context, false, arguments);

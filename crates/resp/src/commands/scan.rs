@@ -19,9 +19,7 @@ use crate::{
     reply::Reply,
 };
 
-/// Cursors stay below this value so that JavaScript and Lua do not lose precision.
-pub(super) const CURSOR_LIMIT: u64 = 100_000_000_000_000;
-pub(super) const UNKNOWN_CURSOR: CommandError = CommandError::text(
+const UNKNOWN_CURSOR: CommandError = CommandError::text(
     "ERR invalid cursor; it has expired or belongs to another node, so restart the scan with \
      cursor 0",
 );
@@ -92,7 +90,7 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let (cursor, options, database) =
         (parse_cursor(cursor)?, ScanOptions::parse(options)?, context.client.database);
     let after = (cursor != 0)
-        .then(|| context.node.cursors.lock().get(&cursor).ok_or(UNKNOWN_CURSOR))
+        .then(|| context.node.cursors.lock().resolve(cursor).ok_or(UNKNOWN_CURSOR))
         .transpose()?;
     let mut listing = KeyListing::new(
         context.view.caller(),
@@ -124,11 +122,8 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
             break;
         }
     }
-    let next = listing.into_cursor().map_or(0, |key| {
-        let cursor = rand::random_range(1..CURSOR_LIMIT);
-        context.node.cursors.lock().insert(cursor, key, 0);
-        cursor
-    });
+    let issue = |key| context.node.cursors.lock().issue(context.client.id, key);
+    let next = listing.into_cursor().map_or(0, issue);
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(names)]))
 }
 
@@ -151,7 +146,7 @@ pub(super) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
             names.push(Reply::bulk(name));
         }
         if name_bytes > KEYS_BYTES_MAX {
-            Err(CommandError::Limit("too many keys match; use SCAN"))
+            Err(CommandError::Limit("too many keys match; use SCAN for more than 16 MiB of names"))
         } else {
             Ok(())
         }

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use kvstore_service::Collection;
 use kvstore_types::CollectionKind::Set;
 
-use super::collections::{open, parse_count, parse_signed, payloads, replies_while, update};
+use super::collections::{
+    detached, open, parse_count, parse_signed, payloads, replies_while, update,
+};
 use crate::{
     command::{CommandContext, CommandResult, split},
     error::{CommandError, REPLY_TOO_LARGE, SYNTAX},
@@ -25,7 +27,8 @@ fn contains(
 
 fn member_at(context: &mut CommandContext<'_>, set: &Collection, rank: u64) -> CommandResult {
     context.check_deadline()?;
-    Ok(payloads(context, set, (rank..rank + 1, false))?.pop().unwrap_or(Reply::Null))
+    let member = Reply::Bulk(detached(set.get(context.view, rank)?.payload));
+    context.charge(member.memory_bytes()).map(|()| member)
 }
 
 fn open_all(
@@ -138,8 +141,12 @@ pub(super) fn sunion(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comma
     for name in names {
         let set = open(context, name, Set)?;
         members.extend(replies_while(context, &set, (0..set.len(), false), |element, replies| {
-            if names.len() == 1 || seen.insert(element.payload.clone()) {
+            if names.len() == 1 {
                 replies.push(Reply::Bulk(element.payload));
+            } else if !seen.contains(&element.payload) {
+                let member = detached(element.payload);
+                seen.insert(member.clone());
+                replies.push(Reply::Bulk(member));
             }
             Ok(true)
         })?);
@@ -169,15 +176,16 @@ fn filter(
 ) -> CommandResult {
     let CommandContext { view, state, node, deadline, .. } = context;
     let mut members = Vec::new();
+    let others = others.iter().map(|other| other.filter(view, set.len()));
+    let others = others.collect::<Result<Vec<_>, _>>()?;
     set.visit(view, 0..set.len(), false, |view, element| {
-        for other in others {
+        for other in &others {
             deadline.check()?;
-            if other.sort_key_of(view, &element.payload)?.is_some() != must_be_member {
+            if other.contains(view, &element.payload)? != must_be_member {
                 return Ok(true);
             }
         }
-        // A slice would keep the member's whole page in memory.
-        let member = Reply::Bulk(Bytes::copy_from_slice(&element.payload));
+        let member = Reply::Bulk(detached(element.payload));
         state.meter.add(&node.reply_budget, member.memory_bytes())?;
         members.push(member);
         Ok::<_, CommandError>(true)

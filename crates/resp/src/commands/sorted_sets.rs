@@ -1,15 +1,12 @@
-//! The sorted set commands that work on single members or pop them, and `ZSCAN`.
+//! The sorted set commands that work on single members or pop them.
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, format_double, parse_score, score_key};
+use kvstore_service::{Collection, Element, parse_score, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
-use super::{
-    collections::{open, parse_count, parse_timeout, replies_while, scan_page, take, update},
-    scan::{CURSOR_LIMIT, UNKNOWN_CURSOR, parse_cursor},
-};
+use super::collections::{open, parse_count, parse_timeout, replies_while, take, update};
 use crate::{
     command::{CommandContext, CommandResult, keyword, split},
     error::{CommandError, NOT_FLOAT, SYNTAX},
@@ -195,27 +192,4 @@ pub(super) fn bzpop(
         }
     }
     Ok(Reply::NullArray)
-}
-
-/// Scans in the order of the scores, so a member whose score changes can be missed.
-pub(super) fn zscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let ([name, cursor], options) = split(arguments)?;
-    let (cursor, set) = (parse_cursor(cursor)?, open(context, name, SortedSet)?);
-    let mut start = 0;
-    if cursor != 0 && set.paged_bytes().is_some() {
-        let last = context.node.member_cursors.lock().get(&cursor).ok_or(UNKNOWN_CURSOR)?;
-        let ties = set.rank_of(context.view, last.sort_key)?
-            ..set.rank_after(context.view, last.sort_key)?;
-        start = set.partition_point(context.view, ties, |member| member <= &*last.payload)?;
-    }
-    let to_strings =
-        |element: &Element| vec![element.payload.clone(), format_double(element.score()).into()];
-    let (replies, last) = scan_page(context, &set, start, options, to_strings)?;
-    let next = last.map_or(0, |Element { sort_key, payload, .. }| {
-        let cursor = rand::random_range(1..CURSOR_LIMIT);
-        let last = Element::new(sort_key, Bytes::copy_from_slice(&payload));
-        context.node.member_cursors.lock().insert(cursor, last, payload.len());
-        cursor
-    });
-    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
 }

@@ -65,7 +65,7 @@ pub(crate) fn compile(source: &[u8]) -> Result<CompiledScript, CommandError> {
             source: Bytes::copy_from_slice(source),
             may_publish: source.windows(7).any(|word| word.eq_ignore_ascii_case(b"publish")),
             may_scan: source.windows(5).any(|word| {
-                matches!(word, [before, rest @ ..] if rest.eq_ignore_ascii_case(b"scan") && !b"hsHS".contains(before))
+                matches!(word, [before, rest @ ..] if rest.eq_ignore_ascii_case(b"scan") && !b"hszHSZ".contains(before))
             }),
             bytecode: bytecode.into(),
             is_read_only,

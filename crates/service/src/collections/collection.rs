@@ -5,17 +5,20 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kvstore_storage::{RejectionReason, StoreError};
-use kvstore_types::{CollectionKind, Key, Projection, Ttl};
+use kvstore_types::{CollectionKind, Key, Projection, Ttl, limits::TRANSACTION_ITEMS_MAX};
 
 use super::{
-    element::Element,
+    element::{Element, has_members},
     head::{CollectionHead, HeadBody, PagedHead, is_paged_head},
     paged::{LeafCell, PagedElements},
     part_keys::{TreeId, hash},
 };
 use crate::{
     Permission, ServiceError, TransactionValue, TransactionView, ViewError,
-    limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX},
+    limits::{
+        INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX, PREFETCHED_PARTS_MAX, TRIM_COPIED_BYTES_MAX,
+        TRIMMED_IN_PLACE_MAX,
+    },
 };
 
 /// A collection that a transaction has opened. A missing key is an empty collection.
@@ -143,9 +146,14 @@ impl Collection {
             HeadBody::Paged(head) => {
                 let mut paged = self.paged(view, *head);
                 while !range.is_empty() {
-                    let cells = paged.next_cells(&mut range, reverse)?;
-                    paged.prefetch_payloads(&cells);
-                    for cell in cells {
+                    let mut cells = paged.next_cells(&mut range, reverse)?.into_iter();
+                    for index in 0..cells.len() {
+                        if index.is_multiple_of(PREFETCHED_PARTS_MAX) {
+                            paged.prefetch_payloads(
+                                cells.as_slice().iter().take(PREFETCHED_PARTS_MAX),
+                            );
+                        }
+                        let Some(cell) = cells.next() else { break };
                         let element = paged.load(cell)?;
                         if !visit(paged.view, element)? {
                             return Ok(());
@@ -277,8 +285,11 @@ impl Collection {
         view: &mut TransactionView,
         range: Range<u64>,
     ) -> Result<(), ViewError> {
-        if range.is_empty() {
+        if range.is_empty() || self.try_keep_only(view, &[0..range.start, range.end..self.len()])? {
             return Ok(());
+        }
+        if has_members(self.kind) && range.end - range.start > TRANSACTION_ITEMS_MAX as u64 {
+            return Err(ViewError::TooManyKeys);
         }
         let Some(PagedHead { tree, length, .. }) =
             self.head.paged().copied().filter(|_| range == (0..self.len()))
@@ -292,6 +303,34 @@ impl Collection {
         }
         (self.head.body, self.is_changed) = (HeadBody::Inline(Vec::new()), true);
         Ok(())
+    }
+
+    /// Removes all other ranks by copying `kept` to a new tree, and leaves the old tree to the
+    /// garbage collector. Returns `false` and changes nothing unless this saves much work.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn try_keep_only(
+        &mut self,
+        view: &mut TransactionView,
+        kept: &[Range<u64>],
+    ) -> Result<bool, ViewError> {
+        let count: u64 = kept.iter().map(|range| range.end.saturating_sub(range.start)).sum();
+        let is_cheaper = count <= TRANSACTION_ITEMS_MAX as u64 / 2
+            && self.len().saturating_sub(count) > TRIMMED_IN_PLACE_MAX.max(count * 2);
+        let Some(head) = self.head.paged().filter(|_| is_cheaper) else { return Ok(false) };
+        let (mut paged, mut bytes) = (self.paged(view, *head), 0);
+        for mut range in kept.iter().cloned() {
+            while !range.is_empty() {
+                let cells = paged.next_cells(&mut range, false)?;
+                bytes += cells.iter().map(|cell| cell.size(self.kind)).sum::<u64>();
+                if bytes > TRIM_COPIED_BYTES_MAX {
+                    return Ok(false);
+                }
+            }
+        }
+        (self.head, self.is_changed) = (self.copy(view, self.key.clone(), kept)?.head, true);
+        Ok(true)
     }
 
     /// Writes the head if the collection has changed. Deletes the key if no element remains, unless
@@ -338,12 +377,26 @@ impl Collection {
     /// See [`ViewError`].
     pub fn copy_to(&self, view: &mut TransactionView, to: Key) -> Result<(), ViewError> {
         view.caller().check_key(Permission::Write, &to)?;
+        if has_members(self.kind) && self.len() > TRANSACTION_ITEMS_MAX as u64 {
+            return Err(ViewError::TooManyKeys);
+        }
+        self.copy(view, to, std::slice::from_ref(&(0..self.len())))?.save(view)
+    }
+
+    fn copy(
+        &self,
+        view: &mut TransactionView,
+        to: Key,
+        ranges: &[Range<u64>],
+    ) -> Result<Self, ViewError> {
         let mut copy = Self::empty(to, self.kind, self.ttl);
-        self.visit(view, 0..self.len(), false, |view, element| {
-            copy.insert(view, copy.len(), element).map(|()| true)
-        })?;
+        for range in ranges {
+            self.visit(view, range.clone(), false, |view, element| {
+                copy.insert(view, copy.len(), element).map(|()| true)
+            })?;
+        }
         (copy.head.last_key, copy.is_changed) = (self.head.last_key, true);
-        copy.save(view)
+        Ok(copy)
     }
 
     pub(super) fn paged<'a>(
@@ -351,7 +404,7 @@ impl Collection {
         view: &'a mut TransactionView,
         head: PagedHead,
     ) -> PagedElements<'a> {
-        PagedElements { view, key: &self.key, kind: self.kind, head }
+        PagedElements { view, key: &self.key, kind: self.kind, head, steps: 0 }
     }
 
     fn edit(
@@ -370,7 +423,7 @@ impl Collection {
             }
             HeadBody::Paged(head) => {
                 let mut paged =
-                    PagedElements { view, key: &self.key, kind: self.kind, head: *head };
+                    PagedElements { view, key: &self.key, kind: self.kind, head: *head, steps: 0 };
                 paged.splice(range, element)?;
                 *head = paged.head;
             }

@@ -57,12 +57,10 @@ impl Service {
     }
 
     pub(crate) async fn collect_garbage_or_warn(&self) {
-        match self.collect_garbage().await {
-            Err(error) if !error.is_retryable() => {
-                tracing::warn!(%error, "failed to delete the elements of deleted collections")
-            }
-            _ => {}
-        }
+        kvstore_storage::job_health::record(
+            "delete the elements of deleted collections",
+            &self.collect_garbage().await,
+        );
     }
 
     /// Runs one round. An error in one tree does not keep the others from being collected.
@@ -134,7 +132,7 @@ impl Service {
         // head is still missing, the transaction marks the tree as dead by storing an empty owner
         // record, and the next round deletes the tree.
         let caller = Arc::clone(Caller::unrestricted());
-        self.transact_on_key((caller, key.clone()), (1, false), move |view| {
+        self.transact_on_key((caller, key.clone()), (1, false, u32::MAX), move |view| {
             let head = view.get(&key, Projection::Full)?;
             if !head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes))
                 && view.read_validated_part(&tree.owner_key())?.as_ref() == Some(&name)

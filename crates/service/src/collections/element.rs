@@ -212,25 +212,29 @@ pub(super) fn write_json_string(bytes: &[u8], out: &mut impl io::Write) {
     let _ = serde_json::to_writer(out, &escape::to_text(bytes));
 }
 
+/// Returns the number of bytes that [`write_json_string`] writes.
 fn json_size(bytes: &[u8]) -> u64 {
-    struct ByteCounter(u64);
-
-    impl io::Write for ByteCounter {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0 += bytes.len() as u64;
-            Ok(bytes.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
-    let mut counter = ByteCounter(0);
-    write_json_string(bytes, &mut counter);
-    counter.0
+    let escapes = bytes.iter().map(|byte| {
+        let is_short = matches!(byte, b'"' | b'\\' | 8..=10 | 12 | 13);
+        u64::from(is_short) + 5 * u64::from(!is_short & matches!(byte, 1..0x20))
+    });
+    2 + escape::to_text(bytes).len() as u64 + escapes.sum::<u64>()
 }
 
 fn unpack(mut payload: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || payload.take_bytes().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_size_is_exact_for_every_byte() {
+        for byte in 0..=u8::MAX {
+            let (bytes, mut json) = ([0xc3, byte, b'a'], Vec::new());
+            write_json_string(&bytes, &mut json);
+            assert_eq!(json_size(&bytes), json.len() as u64, "{byte}");
+        }
+    }
 }

@@ -186,14 +186,25 @@ impl AppendStep {
         view: &mut TransactionView,
         key: &Key,
     ) -> Result<AppendOutcome, ViewError> {
-        let record =
-            self.idempotency.as_ref().map(|(key, hash)| (idempotency_record_key(key), hash));
-        if let Some((record_key, hash)) = &record
-            && let Some(stored) = view.read_validated_part(record_key)?
-        {
-            let length = stored.strip_prefix(&hash[..]).and_then(|length| length.try_into().ok());
-            let length = u64::from_le_bytes(length.ok_or(ServiceError::IdempotencyMismatch)?);
-            return Ok(AppendOutcome::Appended { length, replayed: true });
+        let mut records = Vec::new();
+        if let Some((name, hash)) = &self.idempotency {
+            // Earlier versions share one record among all collections. It is kept for retries
+            // during an upgrade, but it does not cause a mismatch.
+            for (name, is_shared) in [(&format!("{}\0{name}", key.as_str()), false), (name, true)] {
+                let record_key = idempotency_record_key(name);
+                let Some(stored) = view.read_validated_part(&record_key)? else {
+                    records.push((record_key, hash));
+                    continue;
+                };
+                match stored.strip_prefix(&hash[..]).and_then(|length| length.try_into().ok()) {
+                    Some(length) => {
+                        let length = u64::from_le_bytes(length);
+                        return Ok(AppendOutcome::Appended { length, replayed: true });
+                    }
+                    None if is_shared => {}
+                    None => return Err(ServiceError::IdempotencyMismatch.into()),
+                }
+            }
         }
         let length = match view.atomically(|view| self.append(view, key)) {
             Ok(length) => length,
@@ -203,7 +214,7 @@ impl AppendStep {
             }
             Err(error) => return Err(error),
         };
-        if let Some((record_key, hash)) = record {
+        for (record_key, hash) in records {
             let stored = Bytes::from([&hash[..], &length.to_le_bytes()].concat());
             let ttl = Ttl::from_seconds(IDEMPOTENCY_KEPT_SECONDS).ok();
             view.write_part(&record_key, Some(stored), ttl)?;

@@ -7,16 +7,64 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use kvstore_storage::Reservation;
 use kvstore_types::CollectionKind;
 
 use super::{
     collection::Collection,
     element::{Element, write_json_string},
     head::HeadBody,
+    part_keys::hash,
 };
-use crate::{TransactionView, ViewError};
+use crate::{TransactionView, ViewError, limits::MEMBERS_PER_LOOKUP};
+
+/// Tests many members for membership in one collection.
+pub struct MemberFilter<'a> {
+    collection: &'a Collection,
+    /// The sorted hashes of all members, if reading them is cheaper than using the index.
+    hashes: Option<(Vec<u128>, Reservation)>,
+}
+
+impl MemberFilter<'_> {
+    /// Returns whether the collection has a member.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn contains(&self, view: &mut TransactionView, member: &[u8]) -> Result<bool, ViewError> {
+        Ok(match &self.hashes {
+            Some((hashes, _)) => hashes.binary_search(&hash(member)).is_ok(),
+            None => self.collection.sort_key_of(view, member)?.is_some(),
+        })
+    }
+}
 
 impl Collection {
+    /// Prepares for about this number of membership tests.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn filter(
+        &self,
+        view: &mut TransactionView,
+        tests: u64,
+    ) -> Result<MemberFilter<'_>, ViewError> {
+        let mut filter = MemberFilter { collection: self, hashes: None };
+        if let Some(head) = self.head.paged()
+            && head.length / MEMBERS_PER_LOOKUP < tests
+            && let Ok(reservation) = view.reserve(head.length as usize * size_of::<u128>())
+        {
+            let (mut paged, mut range) = (self.paged(view, *head), 0..head.length);
+            let mut hashes = Vec::with_capacity(head.length as usize);
+            while !range.is_empty() {
+                let cells = paged.next_cells(&mut range, false)?;
+                hashes.extend(cells.iter().map(|cell| cell.member_hash(self.kind)));
+            }
+            hashes.sort_unstable();
+            filter.hashes = Some((hashes, reservation));
+        }
+        Ok(filter)
+    }
+
     /// Returns the sort key of a member, or `None` if it is not in the collection.
     ///
     /// # Errors

@@ -5,7 +5,7 @@
 //! is *paged*: its head names a counted B+tree whose *parts* are entries under a reserved prefix.
 //! A paged collection stays paged until it is empty.
 //!
-//! Commands use only point reads and commit one batch, so no store needs to know about collections.
+//! Commands use ordinary reads and commit one batch, so no store needs to know about collections.
 //! Storing one entry per element would write less data. However, each pop from a queue would then
 //! scan over the tombstones of earlier pops, and finding an element by rank would take linear time.
 //!
@@ -26,20 +26,25 @@ mod members;
 mod page;
 mod paged;
 mod part_keys;
+mod patches;
 mod requests;
+mod scan;
 mod settings;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod watched;
 
 pub use self::{
     collection::Collection,
     element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
     elements::{AppendElements, AppendOutcome, ElementsOutcome, ElementsPage},
+    members::MemberFilter,
     settings::CollectionSettings,
 };
 pub(crate) use self::{
-    documents::{cannot_be_assembled, is_hash_head},
+    documents::is_hash_head,
     head::{CollectionSize, check_inline_head, is_paged_head},
     part_keys::{AFTER_PARTS, BEFORE_PARTS, is_part},
+    watched::{AssembledPage, WatchedDocuments},
 };

@@ -36,15 +36,38 @@ pub(super) struct PagedElements<'a> {
     pub(super) key: &'a Key,
     pub(super) kind: CollectionKind,
     pub(super) head: PagedHead,
+    /// The number of calls of `next_cells`. Each reads more leaves than the last, so a long scan
+    /// rarely descends from the root, and a scan that stops early reads little.
+    pub(super) steps: usize,
 }
 
 /// An element as its leaf stores it.
+#[derive(Clone)]
 pub(super) enum LeafCell {
     InPage(Element),
     Overflow { sort_key: u128, member_hash: u128, part: u64, size: u64 },
 }
 
 impl LeafCell {
+    pub(super) const fn sort_key(&self) -> u128 {
+        let (Self::InPage(Element { sort_key, .. }) | Self::Overflow { sort_key, .. }) = self;
+        *sort_key
+    }
+
+    pub(super) fn member_hash(&self, kind: CollectionKind) -> u128 {
+        match self {
+            Self::InPage(element) => hash(element.member(kind)),
+            Self::Overflow { member_hash, .. } => *member_hash,
+        }
+    }
+
+    pub(super) fn size(&self, kind: CollectionKind) -> u64 {
+        match self {
+            Self::InPage(element) => element.size(kind),
+            Self::Overflow { size, .. } => *size,
+        }
+    }
+
     /// Returns the number of the overflow value, if there is one that is small enough to prefetch.
     const fn prefetchable_part(&self) -> Option<u64> {
         match self {
@@ -61,19 +84,20 @@ impl PagedElements<'_> {
         range: &mut Range<u64>,
         reverse: bool,
     ) -> Result<Vec<LeafCell>, ViewError> {
-        let mut cells = self.tree().cells(self, range.clone(), reverse)?;
+        self.steps += 1;
+        let mut cells = self.tree().cells(self, range.clone(), reverse, self.steps)?;
         if reverse {
             cells.reverse();
             range.end -= cells.len() as u64;
         } else {
             range.start += cells.len() as u64;
         }
-        cells.iter().map(|cell| self.decode(cell).ok_or_else(|| self.inconsistency())).collect()
+        cells.iter().map(|cell| self.decode(cell)).collect()
     }
 
     /// Reads the small overflow values of several cells at once, where that saves round trips.
-    pub(super) fn prefetch_payloads(&mut self, cells: &[LeafCell]) {
-        self.prefetch(cells.iter().filter_map(LeafCell::prefetchable_part));
+    pub(super) fn prefetch_payloads<'c>(&mut self, cells: impl Iterator<Item = &'c LeafCell>) {
+        self.prefetch(cells.filter_map(LeafCell::prefetchable_part));
     }
 
     pub(super) fn load(&mut self, cell: LeafCell) -> Result<Element, ViewError> {
@@ -111,7 +135,7 @@ impl PagedElements<'_> {
             let cells = self.next_cells(&mut remaining, false)?;
             let mut parts = cells.iter().filter_map(LeafCell::prefetchable_part);
             is_read_ahead_due |= parts.any(|part| part.is_multiple_of(READ_AHEAD_INTERVAL));
-            cells.into_iter().try_for_each(|cell| self.release(cell))?;
+            cells.iter().try_for_each(|cell| self.release(cell))?;
         }
         let cell = element.map(|element| self.store(element)).transpose()?;
         let mut tree = self.tree();
@@ -169,24 +193,23 @@ impl PagedElements<'_> {
     }
 
     /// Deletes the overflow value and the index entry of a cell.
-    fn release(&mut self, cell: LeafCell) -> Result<(), ViewError> {
-        let is_indexed = has_members(self.kind);
-        let (member_hash, size) = match cell {
-            LeafCell::InPage(element) => {
-                (is_indexed.then(|| hash(element.member(self.kind))), element.size(self.kind))
-            }
-            LeafCell::Overflow { member_hash, part, size, .. } => {
-                self.write(part, None)?;
-                (is_indexed.then_some(member_hash), size)
-            }
-        };
-        self.head.bytes = self.head.bytes.saturating_sub(size);
-        member_hash.map_or(Ok(()), |member_hash| {
-            self.view.write_part(&self.head.tree.index_key(member_hash), None, None)
-        })
+    fn release(&mut self, cell: &LeafCell) -> Result<(), ViewError> {
+        if let LeafCell::Overflow { part, .. } = cell {
+            self.write(*part, None)?;
+        }
+        self.head.bytes = self.head.bytes.saturating_sub(cell.size(self.kind));
+        if has_members(self.kind) {
+            let key = self.head.tree.index_key(cell.member_hash(self.kind));
+            self.view.write_part(&key, None, None)?;
+        }
+        Ok(())
     }
 
-    fn decode(&self, cell: &Bytes) -> Option<LeafCell> {
+    pub(super) fn decode(&self, cell: &Bytes) -> Result<LeafCell, ViewError> {
+        self.parse(cell).ok_or_else(|| self.inconsistency())
+    }
+
+    fn parse(&self, cell: &Bytes) -> Option<LeafCell> {
         let (sort_key, mut rest) = cell.split_at_checked(sort_key_bytes(self.kind))?;
         let sort_key = decode_sort_key(sort_key);
         match rest.take_u8().ok()? {
@@ -201,11 +224,11 @@ impl PagedElements<'_> {
         }
     }
 
-    fn encode_sort_key(&self, sort_key: u128) -> Vec<u8> {
+    pub(super) fn encode_sort_key(&self, sort_key: u128) -> Vec<u8> {
         sort_key.to_be_bytes().into_iter().skip(16 - sort_key_bytes(self.kind)).collect()
     }
 
-    fn tree(&self) -> CountedTree {
+    pub(super) fn tree(&self) -> CountedTree {
         CountedTree {
             key_bytes: sort_key_bytes(self.kind),
             page_bytes: self.view.collections().page_bytes,
@@ -239,6 +262,6 @@ impl PageStore for PagedElements<'_> {
     }
 }
 
-fn decode_sort_key(bytes: &[u8]) -> u128 {
+pub(super) fn decode_sort_key(bytes: &[u8]) -> u128 {
     bytes.iter().fold(0, |key, byte| key << 8 | u128::from(*byte))
 }

@@ -11,9 +11,8 @@
 
 use std::{fmt::Write as _, sync::LazyLock};
 
+use kvstore_storage::PART_PREFIX as PREFIX;
 use kvstore_types::{Key, KeyRange};
-
-const PREFIX: &str = "\u{10ffff}\u{10ffff}kv-part:";
 
 /// The greatest key that sorts before all parts. It is reserved itself, and never stored.
 pub(crate) static BEFORE_PARTS: LazyLock<Key> = LazyLock::new(|| key(PREFIX));
@@ -64,6 +63,11 @@ impl TreeId {
         self.key_with(format_args!(":{member_hash:032x}"))
     }
 
+    /// Returns the range of the index entries.
+    pub(super) fn index(&self) -> KeyRange {
+        KeyRange::prefix(&[PREFIX, "t", self.as_str(), ":"].concat())
+    }
+
     /// Returns the range of all parts of the tree except its owner record.
     pub(super) fn parts(&self) -> KeyRange {
         KeyRange::prefix(&[PREFIX, "t", self.as_str()].concat())
@@ -76,6 +80,11 @@ impl TreeId {
         let _ = text.write_fmt(suffix);
         key(&text)
     }
+}
+
+/// Reverses [`TreeId::index_key`].
+pub(super) fn member_hash_of(index_key: &Key) -> Option<u128> {
+    u128::from_str_radix(index_key.as_str().rsplit(':').next()?, 16).ok()
 }
 
 /// Returns the range of the owner records of all trees.

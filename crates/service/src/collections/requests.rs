@@ -77,7 +77,7 @@ impl Session<'_> {
             Some(outcome) => Ok(outcome),
             None => {
                 let request = CollectionRequest::Elements { cursor, limit };
-                let response = self.run_request(key, request).await?;
+                let response = self.run_request(key, request, u32::MAX).await?;
                 let _reservation = self.reserve(response.len() as u64)?;
                 decode(&response)
             }
@@ -96,7 +96,7 @@ impl Session<'_> {
         let key = append.key.clone();
         self.caller.check_key(Permission::Write, &key)?;
         self.caller.check_key(Permission::Read, &key)?;
-        decode(&self.run_request(&key, CollectionRequest::Append(append.into())).await?)
+        decode(&self.run_request(&key, CollectionRequest::Append(append.into()), u32::MAX).await?)
     }
 }
 
@@ -133,6 +133,7 @@ impl Service {
         &self,
         key: &Key,
         request: CollectionRequest,
+        retries: u32,
     ) -> Result<Bytes, ServiceError> {
         if self.store.is_follower()
             && let Ok(body) = serde_json::to_vec(&(key.as_str(), &request))
@@ -147,13 +148,14 @@ impl Service {
                 Ok(None) | Err(_) => {}
             }
         }
-        self.run_locally(key.clone(), request).await
+        self.run_locally(key.clone(), request, retries).await
     }
 
     async fn run_locally(
         &self,
         key: Key,
         request: CollectionRequest,
+        retries: u32,
     ) -> Result<Bytes, ServiceError> {
         // A read gets its own group, so that it sees a committed header. It declares the maximum
         // number of steps, so that it is not combined with transactions that arrive at the same
@@ -163,7 +165,7 @@ impl Service {
             _ => (COMBINED_STEPS_MAX, true),
         };
         let caller = Arc::clone(Caller::unrestricted());
-        self.transact_on_key((caller, key.clone()), (steps, is_alone), move |view| {
+        self.transact_on_key((caller, key.clone()), (steps, is_alone, retries), move |view| {
             request.run(view, &key)
         })
         .await
@@ -175,7 +177,7 @@ impl Service {
         let request = serde_json::from_slice::<(String, CollectionRequest)>(&body).ok();
         let result = match request.and_then(|(key, request)| Some((Key::new(&key).ok()?, request)))
         {
-            Some((key, request)) => self.run_locally(key, request).await.map(Some),
+            Some((key, request)) => self.run_locally(key, request, u32::MAX).await.map(Some),
             None => Ok(None),
         };
         if !result.as_ref().is_err_and(ServiceError::is_outcome_unknown) {

@@ -26,7 +26,9 @@ async fn transact<T: Send + 'static>(
     service: &Service,
     body: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
 ) -> Result<T, ServiceError> {
-    service.transact_on_key((Arc::clone(Caller::unrestricted()), key("a")), (1, false), body).await
+    service
+        .transact_on_key((Arc::clone(Caller::unrestricted()), key("a")), (1, false, u32::MAX), body)
+        .await
 }
 
 async fn stored(service: &Service, range: KeyRange) -> Vec<Entry> {
@@ -157,5 +159,22 @@ proptest! {
         prop_assert_eq!(score_key(a).cmp(&score_key(b)), a.partial_cmp(&b).unwrap());
         prop_assert_eq!(Element::new(score_key(a), Bytes::new()).score(), a);
         prop_assert_eq!(parse_score(format_double(a).as_bytes()), Some(a));
+    }
+}
+
+#[tokio::test]
+async fn collector_that_keeps_failing_appears_in_health() {
+    let (service, owner) = (service(), part_keys::TreeId::random().unwrap().owner_key());
+    for (name, is_failing) in [("\0", false), ("\0", false), ("\0", true), ("valid", false)] {
+        let owner = owner.clone();
+        transact(&service, move |view| view.write_part(&owner, Some(name.into()), None))
+            .await
+            .unwrap();
+        service.collect_garbage_or_warn().await;
+        let health = service.health().await;
+        assert_eq!(
+            health.status.problem.is_some_and(|text| text.contains("owner record")),
+            is_failing
+        );
     }
 }

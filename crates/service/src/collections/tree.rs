@@ -62,13 +62,18 @@ struct PageEdit<'a> {
 
 impl CountedTree {
     /// Returns the first cells of a range of ranks, or the last ones if `from_end` is set. They are
-    /// in rank order and come from one leaf. The range must not be empty.
+    /// in rank order and come from at most `leaves_max` leaves. The range must not be empty.
     pub(super) fn cells<S: PageStore>(
         &self,
         store: &mut S,
         range: Range<u64>,
         from_end: bool,
+        leaves_max: usize,
     ) -> Result<Vec<Bytes>, S::Error> {
+        let in_range = |leaf: &TreePage, base: u64| {
+            let at = |rank: u64| usize::try_from(rank.saturating_sub(base)).unwrap_or(usize::MAX);
+            leaf.shared_cells(at(range.start)..at(range.end))
+        };
         let (mut page, mut base) = (self.root(store)?, 0);
         while page.level() > 0 {
             let mut end = base;
@@ -84,12 +89,65 @@ impl CountedTree {
                 children.reverse();
             }
             store.prefetch(children.iter().map(|(_, child)| child.page));
+            children.truncate(leaves_max);
+            if page.level() == 1 && children.len() > 1 {
+                children.sort_unstable_by_key(|(start, _)| *start);
+                let mut cells = Vec::new();
+                for (index, (start, child)) in children.iter().enumerate() {
+                    store.prefetch(children.iter().skip(index).map(|(_, child)| child.page));
+                    cells.extend(in_range(&self.child(store, &page, *child)?, *start));
+                }
+                return Ok(cells);
+            }
             let &(start, child) = children.first().ok_or_else(|| store.inconsistency())?;
             (page, base) = (self.child(store, &page, child)?, start);
         }
-        let position = |rank: u64| usize::try_from(rank.saturating_sub(base)).unwrap_or(usize::MAX);
-        let cells = page.shared_cells(position(range.start)..position(range.end));
+        let cells = in_range(&page, base);
         if cells.is_empty() { Err(store.inconsistency()) } else { Ok(cells) }
+    }
+
+    /// Returns the leaves that can contain any of these sort keys, which must be in order. It reads
+    /// one level at a time, so that a database can return many pages at once.
+    pub(super) fn leaves_with<S: PageStore>(
+        &self,
+        store: &mut S,
+        keys: &[Vec<u8>],
+    ) -> Result<Vec<ChildRef>, S::Error> {
+        let mut pages = vec![(ChildRef { page: ROOT_PAGE, count: self.length }, keys)];
+        for level in (1..=self.root(store)?.level()).rev() {
+            let parents = std::mem::take(&mut pages);
+            for (index, (parent, keys)) in parents.iter().enumerate() {
+                store.prefetch(parents.iter().skip(index).map(|(parent, _)| parent.page));
+                let page = self.load_at(store, *parent, level)?;
+                let lowest = page.cells().map(|cell| cell.get(..self.key_bytes));
+                let mut children = lowest.zip(page.children()).peekable();
+                while let Some((lowest, child)) = children.next() {
+                    let start = keys.partition_point(|key| Some(&**key) < lowest);
+                    // Equal sort keys can span several pages.
+                    let end = children.peek().map_or(keys.len(), |(next, _)| {
+                        keys.partition_point(|key| Some(&**key) <= *next)
+                    });
+                    if let Some(keys @ [_, ..]) = keys.get(start..end) {
+                        pages.push((child, keys));
+                    }
+                }
+            }
+        }
+        Ok(pages.into_iter().map(|(leaf, _)| leaf).collect())
+    }
+
+    /// Returns all cells of some leaves.
+    pub(super) fn cells_of<S: PageStore>(
+        &self,
+        store: &mut S,
+        leaves: &[ChildRef],
+    ) -> Result<Vec<Bytes>, S::Error> {
+        let mut cells = Vec::new();
+        for (index, leaf) in leaves.iter().enumerate() {
+            store.prefetch(leaves.iter().skip(index).map(|leaf| leaf.page));
+            cells.extend(self.load_at(store, *leaf, 0)?.shared_cells(0..usize::MAX));
+        }
+        Ok(cells)
     }
 
     /// Returns the number of cells whose sort key is less than `key`.
@@ -262,9 +320,18 @@ impl CountedTree {
         parent: &TreePage,
         child: ChildRef,
     ) -> Result<TreePage, S::Error> {
+        let level = parent.level().checked_sub(1).ok_or_else(|| store.inconsistency())?;
+        self.load_at(store, child, level)
+    }
+
+    fn load_at<S: PageStore>(
+        &self,
+        store: &mut S,
+        child: ChildRef,
+        level: u8,
+    ) -> Result<TreePage, S::Error> {
         let page = self.load(store, child)?;
-        let fits = parent.level().checked_sub(1) == Some(page.level());
-        if fits { Ok(page) } else { Err(store.inconsistency()) }
+        if page.level() == level { Ok(page) } else { Err(store.inconsistency()) }
     }
 
     fn load<S: PageStore>(&self, store: &mut S, child: ChildRef) -> Result<TreePage, S::Error> {

@@ -51,11 +51,13 @@ impl KeyContents {
         let kind = CollectionKind::of(media_type);
         let size = kind.and_then(|kind| CollectionSize::of_head(kind, value));
         let size = size.unwrap_or(CollectionSize { length: 1, bytes: value_len, is_paged: false });
+        // A hash has the size of its JSON object, so converting it does not count as growth.
+        let separators = if kind == Some(CollectionKind::Hash) { 2 } else { size.length };
         Self {
             bytes: ENTRY_OVERHEAD_BYTES
                 + item.key.as_bytes().len() as u64
                 + size.bytes
-                + size.length,
+                + separators,
             length: size.length,
             kind,
             // A small hash is stored as a JSON object.

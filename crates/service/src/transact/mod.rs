@@ -18,12 +18,12 @@ mod undo_log;
 mod view;
 mod view_error;
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{RejectionReason, ReservedRead};
 use kvstore_types::{
     Consistency, Entry, Item, Key, Mutation, Patch, Projection, Value, WriteBatch,
-    limits::{READ_KEYS_MAX, TRANSACTION_ITEMS_MAX},
+    limits::{READ_KEYS_MAX, TRANSACTION_KEYS_MAX},
 };
 use tokio::{
     runtime::Handle,
@@ -42,7 +42,8 @@ pub use self::{
 };
 use crate::{
     BatchOutcome, Caller, Channel, Permission, Service, ServiceError, Session,
-    limits::TRANSACTION_WAIT_MS_MAX, messages,
+    limits::{COMBINED_STEPS_MAX, TRANSACTION_WAIT_MS_MAX},
+    messages,
 };
 
 /// How often an overdue transaction checks whether it has returned to the lock queue, where it can
@@ -66,10 +67,7 @@ impl Session<'_> {
             std::ptr::eq(self.caller, &*transaction.caller),
             "the transaction must belong to the session's caller"
         );
-        let keys = &transaction.keys;
-        if keys.len() > TRANSACTION_ITEMS_MAX
-            && keys.iter().map(|(key, _)| key).collect::<HashSet<_>>().len() > TRANSACTION_ITEMS_MAX
-        {
+        if transaction.keys.len() > TRANSACTION_KEYS_MAX {
             return Err(ViewError::TooManyKeys);
         }
         let mut transaction = transaction;
@@ -256,13 +254,38 @@ impl Service {
     pub(crate) async fn transact_on_key<T: Send + 'static>(
         &self,
         (caller, key): (Arc<Caller>, Key),
-        (steps, is_alone): (usize, bool),
+        (steps, is_alone, retries): (usize, bool, u32),
         closure: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
     ) -> Result<T, ServiceError> {
         let keys = vec![(key, ReadRequirement::Value)];
-        let spec = TransactionSpec { caller, keys, steps, may_block: true, retries: u32::MAX };
+        let spec = TransactionSpec { caller, keys, steps, may_block: true, retries };
         let result = TransactionManager::new(self.clone()).run(spec, is_alone, closure).await?;
         Ok(result.ok_or(RejectionReason::Contention)??)
+    }
+
+    /// Keeps this node's transactions from using some keys until the result is dropped. A
+    /// conditional write of a busy key would otherwise always lose against them.
+    pub(crate) async fn lock_keys(
+        &self,
+        keys: impl Iterator<Item = Key>,
+    ) -> Result<oneshot::Sender<()>, ServiceError> {
+        let keys = keys.map(|key| (key, ReadRequirement::Nothing)).collect();
+        let (caller, steps) = (Arc::clone(Caller::unrestricted()), COMBINED_STEPS_MAX);
+        let spec = TransactionSpec { caller, keys, steps, may_block: true, retries: 0 };
+        let ((lock, locked), (guard, released)) = (oneshot::channel(), oneshot::channel());
+        let mut channels = Some((lock, released));
+        let hold = move |view: &mut TransactionView| {
+            view.require_thread()?;
+            if let Some((lock, released)) = channels.take() {
+                let _ = (lock.send(()), released.blocking_recv());
+            }
+            Ok::<_, ServiceError>(())
+        };
+        let manager = TransactionManager::new(self.clone());
+        tokio::select! {
+            Ok(()) = locked => Ok(guard),
+            result = manager.run(spec, true, hold) => Err(result.err().map_or(RejectionReason::Contention.into(), Into::into)),
+        }
     }
 
     /// Reads the parts of a collection on a thread, without its lock. Returns `None` if its head

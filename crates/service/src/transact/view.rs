@@ -12,7 +12,10 @@ use foldhash::{HashMap, HashMapExt};
 use kvstore_storage::{Budget, RejectionReason, Reservation, Store, StoreError};
 use kvstore_types::{
     Consistency, Entry, Item, Key, Mutation, Projection, Revision, Timestamp, Ttl, WriteBatch,
-    limits::{BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX, ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX},
+    limits::{
+        BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX, ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX,
+        TRANSACTION_KEYS_MAX,
+    },
 };
 use tokio::runtime::Handle;
 
@@ -53,6 +56,7 @@ pub struct TransactionView {
     resources: ViewResources,
     /// The total size of the values in pending writes.
     written_bytes: usize,
+    written_keys: usize,
     /// The memory of undeclared keys and of parts that has not been reserved yet.
     unreserved_bytes: usize,
     messages: usize,
@@ -105,6 +109,7 @@ impl TransactionView {
         Self {
             resources,
             written_bytes: 0,
+            written_keys: 0,
             unreserved_bytes: 0,
             messages: 0,
             reads_locally: false,
@@ -305,13 +310,13 @@ impl TransactionView {
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
-        let (savepoint, written_bytes) = (self.undo_log.begin(), self.written_bytes);
+        let (savepoint, written) = (self.undo_log.begin(), (self.written_bytes, self.written_keys));
         let result = step(self);
         if result.is_ok() {
             self.undo_log.release(savepoint, &mut self.slots);
         } else {
             self.undo_log.roll_back(savepoint, &mut self.slots);
-            self.written_bytes = written_bytes;
+            (self.written_bytes, self.written_keys) = written;
         }
         result
     }
@@ -377,7 +382,7 @@ impl TransactionView {
 
     fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
         let index = self.slot_indexes.get(key).copied().unwrap_or(self.slots.len());
-        if index == self.slots.len() && index < TRANSACTION_ITEMS_MAX {
+        if index == self.slots.len() && index < TRANSACTION_KEYS_MAX {
             self.slot_indexes.insert(key.clone(), index);
             self.slots.push(KeySlot::new(key.clone(), None));
         }
@@ -432,9 +437,10 @@ impl TransactionView {
     /// Charges the memory budget for a slot that admission control has not reserved memory for,
     /// such as an undeclared key or a part. A large value is not counted here, because it has its
     /// own reservation.
-    fn charge_slot(&mut self, value: Option<&Bytes>) -> Result<(), ServiceError> {
+    fn charge_slot(&mut self, key: &Key, value: Option<&Bytes>) -> Result<(), ServiceError> {
         let value_bytes = value.map(Bytes::len).filter(|bytes| *bytes <= INLINE_VALUE_BYTES_MAX);
-        self.unreserved_bytes += ITEM_OVERHEAD_BYTES + value_bytes.unwrap_or(0);
+        self.unreserved_bytes +=
+            ITEM_OVERHEAD_BYTES.max(key.as_bytes().len()) + value_bytes.unwrap_or(0);
         if self.unreserved_bytes >= UNRESERVED_BYTES_MAX {
             let reservation = self.reserve(self.unreserved_bytes)?;
             self.reservations.push(reservation);
@@ -449,17 +455,23 @@ impl TransactionView {
 
     fn change(&mut self, key: &Key, change: BufferedWrite) -> Result<(), ViewError> {
         if self.slots.len() >= BATCH_ITEMS_MAX && self.find_slot(key).is_none() {
-            self.charge_slot(None)?;
+            self.charge_slot(key, None)?;
         }
         let (written_bytes, limit) = (self.written_bytes, self.resources.written_bytes_max);
         let (index, slot) = self.slot(key)?;
         let written_bytes =
             written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(Some(&change));
+        let written_keys = usize::from(slot.change.is_none()) + self.written_keys;
+        if written_keys > TRANSACTION_ITEMS_MAX {
+            self.has_reached_limit = true;
+            return Err(ViewError::TooManyKeys);
+        }
         if written_bytes > limit {
             self.has_reached_limit = true;
             return Err(ViewError::TooManyBytes(limit));
         }
-        (self.written_bytes, self.usage.has_written) = (written_bytes, true);
+        (self.written_bytes, self.written_keys) = (written_bytes, written_keys);
+        self.usage.has_written = true;
         self.undo_log.replace(&mut self.slots, index, change);
         Ok(())
     }

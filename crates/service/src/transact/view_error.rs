@@ -1,24 +1,29 @@
 //! The errors that a transaction gets from its view.
 
 use kvstore_storage::RejectionReason;
-use kvstore_types::limits::TRANSACTION_ITEMS_MAX;
+use kvstore_types::limits::{TRANSACTION_ITEMS_MAX, TRANSACTION_KEYS_MAX};
 
-use crate::{ServiceError, limits::MESSAGES_MAX};
+use crate::{
+    ServiceError,
+    limits::{MESSAGES_MAX, PARTS_TIME_MS_MAX},
+};
 
 /// The reason why an access to a view failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ViewError {
     /// The commit would have too many entries.
     #[error(
-        "a transaction can use at most {TRANSACTION_ITEMS_MAX} keys, including the entries that \
-         hold the elements that it changes, and can publish at most {MESSAGES_MAX} messages"
+        "a transaction can use at most {TRANSACTION_KEYS_MAX} keys, change at most \
+         {TRANSACTION_ITEMS_MAX} keys, members and pages of collections, and publish at most \
+         {MESSAGES_MAX} messages"
     )]
     TooManyKeys,
     /// The commit would exceed the maximum request size.
     #[error("a transaction can write at most {0} bytes (max_body_bytes)")]
     TooManyBytes(usize),
     /// The transaction spent too much time on the parts of collections.
-    #[error("the command ran for too long and was rolled back")]
+    #[error("the command ran for too long and was rolled back (the limit is {} seconds, or 60 for a \
+         listing)", PARTS_TIME_MS_MAX / 1_000)]
     TimedOut,
     /// The key does not hold the expected kind of collection.
     #[error("the key holds a different type of value")]

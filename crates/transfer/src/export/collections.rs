@@ -72,20 +72,20 @@ impl<'a> CollectionReader<'a> {
                 return Ok(lines);
             }
             self.failed_attempts += 1;
-            if self.failed_attempts >= EXPORT_COLLECTION_ATTEMPTS_MAX {
-                bail!(
-                    "the collection {:?} changed during each of {EXPORT_COLLECTION_ATTEMPTS_MAX} \
-                     attempts to read it; pause the programs that write to it, or use `kvstore \
-                     backup`",
-                    self.key
-                );
-            }
+            let mut lines = Vec::new();
             if std::mem::take(&mut self.has_lines) {
-                let mut lines = serde_json::to_vec(&AppendLine::deletion(&self.key))?;
+                serde_json::to_writer(&mut lines, &AppendLine::deletion(&self.key))?;
                 lines.push(b'\n');
-                return Ok(CollectionLines { lines, end: None });
+            }
+            if !lines.is_empty() || self.has_given_up() {
+                return Ok(CollectionLines { lines, end: self.has_given_up().then_some(false) });
             }
         }
+    }
+
+    /// Returns whether the collection has changed during every attempt.
+    pub(super) const fn has_given_up(&self) -> bool {
+        self.failed_attempts >= EXPORT_COLLECTION_ATTEMPTS_MAX
     }
 
     /// Starts an attempt. Returns `None` if the key changed between the requests.

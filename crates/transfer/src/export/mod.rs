@@ -169,8 +169,14 @@ impl ExportOptions {
         }
         let output_format = self.output_format(checkpoint.lock().columns.clone());
         let has_collections = checkpoint.lock().deferred_next > 0;
-        let mut sink =
-            ExportSink::new(target, self.compression(), output_format, checkpoint, deferred_keys);
+        let mut sink = ExportSink::new(
+            fetcher.client.clone(),
+            target,
+            self.compression(),
+            output_format,
+            checkpoint,
+            deferred_keys,
+        );
         let mut end = PassOutcome::Complete;
         // Ordinary entries must precede the collections. If a resumed export has already written a
         // collection, do not list the range again, because it may contain new keys.

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use kvstore_client::{Backoff, Client, PageQuery, Pages, RawPage};
 use kvstore_types::limits::PAGE_ENTRIES_MAX;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     frontend::{Frontend, ProgressReporter, StopSignals},
-    limits::EXPORT_PAGE_BYTES,
+    limits::{EXPORT_COLLECTION_ATTEMPTS_MAX, EXPORT_PAGE_BYTES},
     retry::OutageTracker,
 };
 
@@ -34,7 +34,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const WRITER_FAILED: &str = "the writer thread failed";
 
 pub(super) struct PageFetcher<'a> {
-    client: Client,
+    pub(super) client: Client,
     query: PageQuery,
     frontend: &'a dyn Frontend,
     outage: OutageTracker,
@@ -119,14 +119,29 @@ impl<'a> PageFetcher<'a> {
         mut sink: ExportSink,
     ) -> anyhow::Result<(ExportSink, PassOutcome)> {
         let signals = Self::signals(&mut self.signals, self.frontend)?;
+        let mut busy = Vec::new();
         while let Some(key) = sink.next_collection()? {
-            let mut reader = CollectionReader::new(&self.client, &self.outage, key, sink.format());
+            if busy.first() == Some(&key) {
+                let names: Vec<_> = busy.iter().map(|key| format!("{key:?}")).collect();
+                bail!(
+                    "{} changed during each of {EXPORT_COLLECTION_ATTEMPTS_MAX} attempts and could \
+                     not be exported, but all other keys were; pause the programs that write \
+                     there, or use `kvstore backup`",
+                    names.join(", ")
+                );
+            }
+            let mut reader =
+                CollectionReader::new(&self.client, &self.outage, key.clone(), sink.format());
             let mut is_complete = false;
             while !is_complete {
                 let Some(lines) = self.tracker.run(signals, reader.next()).await? else {
                     return Ok((sink, PassOutcome::Interrupted));
                 };
                 is_complete = lines.end.is_some();
+                if reader.has_given_up() {
+                    sink.defer_again(&key)?;
+                    busy.push(key.clone());
+                }
                 let writing = spawn_blocking(move || sink.write_collection(lines));
                 sink = writing.await.context(WRITER_FAILED)??;
             }

@@ -11,9 +11,10 @@ use std::{
 };
 
 use anyhow::Context;
-use kvstore_client::{ClientError, PageEntry, PageValue, RawPage};
-use kvstore_types::Key;
+use kvstore_client::{Client, ClientError, PageEntry, PageValue, RawPage};
+use kvstore_types::{Key, limits::HASH_CONVERTED_FIELDS_MAX};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 
 use super::{
     csv_layout::CsvLayout,
@@ -22,7 +23,11 @@ use super::{
     redis_commands::RedisCommandWriter,
     state::ExportCheckpoint,
 };
-use crate::{compression::Compression, escape::escape_json};
+use crate::{
+    compression::Compression,
+    escape::escape_json,
+    paged_hash::{HashLine, mark_as_paged},
+};
 
 /// The output format of an entry.
 pub(super) enum ExportEntryFormat {
@@ -89,7 +94,7 @@ pub(super) struct UnresumableError(pub(super) String);
 pub(super) struct CollectionLines {
     pub(super) lines: Vec<u8>,
     /// `None` if more lines follow, `Some(true)` if these lines complete the collection, and
-    /// `Some(false)` if the key was deleted before it could be exported.
+    /// `Some(false)` if the key was deleted or kept changing.
     pub(super) end: Option<bool>,
 }
 
@@ -125,6 +130,7 @@ const COMPRESSED_CHUNK_BYTES: usize = 1 << 20;
 
 /// Writes pages of entries to the output.
 pub(super) struct ExportSink {
+    client: Client,
     target: ExportTarget,
     compression: Compression,
     format: Arc<ExportEntryFormat>,
@@ -144,6 +150,7 @@ pub(super) struct ExportSink {
 impl ExportSink {
     /// Creates a sink that continues from `checkpoint` and advances it after each chunk.
     pub(super) fn new(
+        client: Client,
         target: ExportTarget,
         compression: Compression,
         format: ExportEntryFormat,
@@ -158,6 +165,7 @@ impl ExportSink {
             table.write_header(&mut lines);
         }
         Self {
+            client,
             target,
             compression,
             format: Arc::new(format),
@@ -197,13 +205,33 @@ impl ExportSink {
             COMPRESSED_CHUNK_BYTES
         };
         let (mut last, mut scratch) = (None, Vec::new());
+        // A restore cannot create pages. It keeps the metadata of a hash unless the hash has too
+        // many fields for a later write to convert it.
+        let has_metadata = matches!(*self.format, ExportEntryFormat::WithMetadata);
+        let fields_min = if has_metadata { HASH_CONVERTED_FIELDS_MAX } else { 0 };
+        let mut asks_server =
+            !matches!(*self.format, ExportEntryFormat::Csv(_) | ExportEntryFormat::Resp(_));
         for item in items {
             let start = self.lines.len();
             write(&item, &mut self.lines);
-            if is_paged_collection(self.lines.get(start..).unwrap_or_default())? {
+            let (line, mut is_paged_hash) = (self.lines.get(start..).unwrap_or_default(), false);
+            if asks_server
+                && line.len() > fields_min
+                && HashLine::parse(line).is_some_and(|hash| hash.value.len() > fields_min)
+            {
+                // The line is complete either way, so an outage is left to the next listing.
+                match Handle::current().block_on(self.client.read_elements(&key(&item)?, None, 1)) {
+                    Ok(page) => is_paged_hash = page.is_some(),
+                    Err(error) => asks_server = error.status() == Some(409),
+                }
+            }
+            if is_paged_collection(line)? || is_paged_hash && has_metadata {
                 self.lines.truncate(start);
                 self.defer(key(&item)?)?;
             } else {
+                if is_paged_hash {
+                    mark_as_paged(&mut self.lines);
+                }
                 self.format.finish_line(&mut self.lines, start, &mut scratch)?;
                 self.count += 1;
             }
@@ -258,6 +286,14 @@ impl ExportSink {
         let (key, next) = self.deferred_keys.read(deferred_next)?;
         self.collection = CollectionProgress { file_bytes: 0, deferred_next: next };
         Ok(Some(key))
+    }
+
+    /// Queues a collection again, so that a resumed export retries it.
+    pub(super) fn defer_again(&mut self, key: &Key) -> anyhow::Result<()> {
+        let end = self.checkpoint.lock().deferred_end;
+        let end = self.deferred_keys.write(end, std::slice::from_ref(key))?;
+        self.checkpoint.lock().deferred_end = end;
+        Ok(())
     }
 
     /// Writes lines of the current collection as one chunk. The checkpoint covers the collection

@@ -7,14 +7,20 @@ use kvstore_types::{
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use crate::{append_line::AppendLine, json::RawFields};
+use crate::{
+    append_line::AppendLine,
+    json::RawFields,
+    limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
+    paged_hash::HashLine,
+};
 
 /// The request for one line.
 #[derive(Debug)]
 pub(super) struct AppendRequest {
     pub(super) key: Key,
     pub(super) kind: CollectionKind,
-    pub(super) elements: Box<RawValue>,
+    /// The elements, as one JSON array for each call of the server.
+    pub(super) arrays: Vec<Box<RawValue>>,
     pub(super) options: AppendOptions,
     /// Whether the collection has expired, in which case the request is not sent.
     pub(super) has_expired: bool,
@@ -26,7 +32,13 @@ impl AppendRequest {
         let (key, elements) = (self.key.clone(), RawValue::from_string("[]".into())?);
         let mut options = AppendOptions::default();
         options.replace = true;
-        Ok(Self { key, kind: CollectionKind::List, elements, options, has_expired: false })
+        Ok(Self {
+            key,
+            kind: CollectionKind::List,
+            arrays: vec![elements],
+            options,
+            has_expired: false,
+        })
     }
 }
 
@@ -42,22 +54,54 @@ pub(super) fn is_append_line(line: &[u8]) -> bool {
 pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendRequest, String> {
     let AppendLine::<Box<RawValue>> { key, append, expires_at } = serde_json::from_slice(line)
         .map_err(|error| format!("it is not a valid append line: {}", json_error(&error)))?;
-    let key = Key::new(&key).map_err(|error| error.to_string())?;
     let count = serde_json::from_str::<Vec<IgnoredAny>>(append.elements.get())
         .map_err(|_| "elements must be an array")?
         .len();
     if count > ELEMENTS_MAX {
         return Err(format!("it has {count} elements, but the limit for a line is {ELEMENTS_MAX}"));
     }
+    let mut request =
+        request(&key, append.kind, vec![append.elements], expires_at.as_deref(), now)?;
+    (request.options.replace, request.options.last_id) = (append.replace, append.last_id);
+    Ok(request)
+}
+
+/// Returns the request for a valid line, if it was exported from a paged hash.
+pub(super) fn parse_paged_hash(line: &[u8], now: Timestamp) -> Option<AppendRequest> {
+    memchr::memmem::rfind(line.last_chunk::<32>()?, b"\"paged\"")?;
+    let hash = HashLine::parse(line).filter(|hash| hash.paged && hash.ttl.is_none())?;
+    let (mut arrays, mut fields) = (Vec::new(), hash.value.iter());
+    while fields.len() > 0 {
+        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        while bytes < IMPORT_BATCH_BYTES_MAX
+            && pairs.len() < IMPORT_BATCH_ITEMS_MAX
+            && let Some(pair) = fields.next()
+        {
+            bytes += pair.0.len() + pair.1.len();
+            pairs.push(pair);
+        }
+        arrays.push(serde_json::value::to_raw_value(&pairs).ok()?);
+    }
+    request(&hash.key, CollectionKind::Hash, arrays, hash.expires_at.as_deref(), now).ok()
+}
+
+/// Returns a request that replaces a key.
+fn request(
+    key: &str,
+    kind: CollectionKind,
+    arrays: Vec<Box<RawValue>>,
+    expires_at: Option<&str>,
+    now: Timestamp,
+) -> Result<AppendRequest, String> {
+    let key = Key::new(key).map_err(|error| error.to_string())?;
     let mut options = AppendOptions::default();
-    options.replace = append.replace;
-    options.last_id = append.last_id;
-    let deadline = expires_at.as_deref().map(parse_time).transpose()?;
+    options.replace = true;
+    let deadline = expires_at.map(parse_time).transpose()?;
     if let Some(deadline) = deadline {
         options.expiry = Expiry::Set(Some(Ttl::until(deadline)));
     }
     let has_expired = deadline.is_some_and(|deadline| deadline <= now);
-    Ok(AppendRequest { key, kind: append.kind, elements: append.elements, options, has_expired })
+    Ok(AppendRequest { key, kind, arrays, options, has_expired })
 }
 
 fn parse_time(time: &str) -> Result<Timestamp, &'static str> {

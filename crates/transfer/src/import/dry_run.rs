@@ -79,7 +79,7 @@ pub(super) async fn run(
 fn largest_value_bytes(batch: &ImportBatch) -> Option<usize> {
     let is_large = |json: &&str| json.len() > VALUE_BYTES_MAX_DEFAULT;
     if let Some(append) = &batch.append {
-        let json = Some(append.elements.get()).filter(is_large)?;
+        let json = append.arrays.iter().map(|array| array.get()).find(is_large)?;
         let elements: Vec<Value> = serde_json::from_str(json).ok()?;
         let parts = elements
             .iter()

@@ -8,7 +8,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
 use super::{
-    append::{is_append_line, parse_append_line},
+    append::{is_append_line, parse_append_line, parse_paged_hash},
     batcher::{Batcher, ParsedLine, SourceRecord},
     input::ImportInput,
     losses::{TTL_CLAMPED, UNKNOWN_FIELDS},
@@ -95,6 +95,12 @@ pub(super) fn parse_line<'a>(
     }
     match ImportLine::parse(text, parse_mode) {
         Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
+        Ok(_)
+            if let Lines::Puts(now) = parse_mode
+                && let Some(request) = parse_paged_hash(text, now) =>
+        {
+            (ParsedLine::Append(Box::new(request)), None)
+        }
         Ok(item) => {
             item.write_to(json);
             if let Err(reason) = check_content_type(json) {

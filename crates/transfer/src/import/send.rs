@@ -154,11 +154,11 @@ impl RetryingSender {
             Err(SendError::Server(error, lines))
                 if may_skip && matches!(error.status(), Some(400 | 413)) =>
             {
-                if !request.options.replace {
+                if !request.options.replace || request.arrays.len() > 1 {
                     let deletion = request.deletion().map_err(|error| {
                         SendError::Server(ClientError::BadAnswer(error.to_string()), lines.clone())
                     })?;
-                    self.append(batch, &deletion, 1).await?;
+                    self.append(batch, &deletion, request.arrays.len()).await?;
                 }
                 let reason = format!("the whole collection {:?} was skipped: {error}", request.key);
                 let rejected = lines.into_iter().zip([reason]).collect();
@@ -172,22 +172,25 @@ impl RetryingSender {
         &self,
         batch: &ImportBatch,
         request: &AppendRequest,
-        rejected: usize,
+        first_call: usize,
     ) -> Result<(), SendError> {
         let failed = |error| SendError::Server(error, batch.lines.clone());
-        let mut options = request.options.clone();
-        options.idempotency =
-            Some(parse_key(&self.idempotency_key(batch, rejected)).map_err(failed)?);
-        let AppendRequest { key, kind, elements, .. } = request;
-        let append = || self.client.append_elements(key, *kind, elements, &options);
-        match self.send_with_retries(append).await.ok_or(SendError::Stopped)? {
-            Err(error) if !is_stored_already(&error) => Err(failed(error)),
-            _ => Ok(()),
+        let (AppendRequest { key, kind, arrays, .. }, mut options) =
+            (request, request.options.clone());
+        for (call, elements) in (first_call..).zip(arrays) {
+            options.idempotency =
+                Some(parse_key(&self.idempotency_key(batch, call)).map_err(failed)?);
+            let append = || self.client.append_elements(key, *kind, elements, &options);
+            match self.send_with_retries(append).await.ok_or(SendError::Stopped)? {
+                Err(error) if !is_stored_already(&error) => return Err(failed(error)),
+                _ => options.replace = false,
+            }
         }
+        Ok(())
     }
 
     /// Returns the idempotency key, which depends only on the import, the batch's offset and
-    /// content, and the number of rejected items.
+    /// content, and the number of rejected items or earlier calls.
     fn idempotency_key(&self, batch: &ImportBatch, rejected: usize) -> String {
         let hash = batch.range.blake3.get(..HASH_DIGITS).unwrap_or_default();
         format!("{}-{}-{hash}-{rejected}", self.idempotency_prefix, batch.range.from)

@@ -7,7 +7,7 @@ const KEY_CHARS_MAX = 255;
 const EXAMPLES_MAX = 5;
 const EXAMPLE_CHARS_MAX = 60;
 const TTL_SECONDS_MAX = 315_360_000;
-export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", "version", "revision", "created_at", "updated_at"];
+export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", "version", "revision", "created_at", "updated_at", "paged"];
 
 export const quoted = JSON.stringify;
 

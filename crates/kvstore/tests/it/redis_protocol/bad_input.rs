@@ -124,29 +124,11 @@ fn oversized_keys_and_values_are_rejected_per_command() {
         .into_iter()
         .chain(names(10_000).flat_map(|name| [name, b"1".into()]))
         .collect();
-    let [mget, too_many, del] = [("MGET", 2_500), ("MGET", 20_001), ("DEL", 100_001)]
-        .map(|(name, count)| [split_command(name), names(count).collect()].concat());
-    let replies = wire
-        .pipeline(&[
-            mset,
-            mget,
-            too_many,
-            split_command("MULTI"),
-            del,
-            split_command("EXEC"),
-            split_command("EXISTS many:0"),
-        ])
-        .expect("replies");
-    let too_many = [
-        "-ERR the command has too many arguments; split it into smaller commands",
-        "-ERR a transaction can use at most 100000 keys",
-    ];
-    let ones = WireReply::List('*', vec![WireReply::Bulk(b"1".into()); 2_500]).to_string();
-    let first_clause = |reply: &WireReply| reply.to_string().split(',').take(1).collect::<String>();
-    assert_eq!(
-        replies.iter().map(first_clause).collect::<Vec<_>>(),
-        ["+OK", &ones, too_many[0], "+OK", "+QUEUED", too_many[1], ":1"]
-    );
+    let mget = [split_command("MGET"), names(2_500).collect()].concat();
+    let ones = WireReply::List('*', vec![WireReply::Bulk(b"1".into()); 2_500]);
+    assert!(wire.pipeline(&[mset, mget]).expect("replies").pop() == Some(ones));
+    wire.send(b"*250002\r\n").expect("sent");
+    assert!(wire.next().ends_with("the limit is 250001 arguments per command"));
 }
 
 #[test]

@@ -151,3 +151,17 @@ fn collection_with_a_rejected_element_is_skipped_as_a_whole() {
     import(&server, &["-", "--skip-invalid"], line("old", false, 2_000).as_bytes(), 2);
     assert_eq!(wire.query("LRANGE old 0 -1; EXISTS jobs; LLEN later"), "[a]; :0; :1");
 }
+
+#[test]
+fn scanned_sorted_set_is_written_in_score_order() {
+    let ((source, _source_dir), (target, _target_dir)) = (start(&[]), start(&[]));
+    let members: String = (0..5_000).map(|n| format!(" {n} member-{n}")).collect();
+    RespClient::connect(&source).query(&format!("ZADD z{members}"));
+    import(&target, &["--from-redis", &format!("redis://127.0.0.1:{}", port(&source))], b"", 0);
+    // Any other order would split pages, so the tree would have more of them.
+    let pages = [&source, &target].map(|server| {
+        let head = server.http_get("/kv-store/v1/kv/z/?raw=true");
+        head.split_once("\"length\"").expect("a head").1.to_owned()
+    });
+    assert_eq!(pages[0], pages[1]);
+}

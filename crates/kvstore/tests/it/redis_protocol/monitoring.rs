@@ -78,3 +78,15 @@ fn redis_cli_shows_statistics_and_the_largest_keys() {
     let line = line.expect("a line of statistics").expect("text");
     assert!(line.starts_with("3 ") && !line.contains('-'), "{line}");
 }
+
+#[test]
+fn info_all_reuses_the_count_of_many_keys() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    wire.fill((0..20_000).map(|number| format!("many:{number}")));
+    eventually("an earlier count is reused", || {
+        let replies = wire.query("DEL new; INFO ALL; SET new 1; INFO ALL");
+        replies.matches("db0:keys=20000,").count() == 2
+    });
+    assert!(wire.query("INFO keyspace").contains("db0:keys=20001,"));
+}

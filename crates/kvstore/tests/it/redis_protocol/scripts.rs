@@ -38,11 +38,11 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
         assert_eq!(wire.query("DBSIZE"), ":0", "after {ending}");
     }
     // On a slow machine, this script reaches the time limit before the limit on keys.
-    let many_keys = "redis.call('SET', 'k', 'written') for from = 0, 100000, 200 do \
-        local all = {} for i = 1, 200 do all[i] = from + i end redis.pcall('DEL', unpack(all)) end";
+    let many_keys = "redis.call('SET', 'k', 'written') for from = 0, 400000, 200 do \
+        local all = {} for i = 1, 200 do all[i] = from + i end redis.pcall('MSET', unpack(all)) end";
     let reply = wire.call(&[b"EVAL", many_keys.as_bytes(), b"0"]).to_string();
     if reply != TIMEOUT_ERROR {
-        assert_starts_with(&reply, "-ERR a transaction can use at most 100000 keys");
+        assert!(reply.contains("change at most 200000 keys"), "{reply}");
     }
     assert_eq!(wire.query("DBSIZE"), ":0", "after {reply}");
     for text in [

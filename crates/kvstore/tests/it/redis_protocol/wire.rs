@@ -17,7 +17,7 @@ pub(super) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 pub(super) const SMALL_PAGES: [&str; 4] =
     ["--collection-page-bytes", "64", "--hash-document-max-kb", "1"];
 
-pub(super) const TIMEOUT_ERROR: &str = "-ERR the command ran for too long and was rolled back";
+pub(super) const TIMEOUT_ERROR: &str = "-ERR the command ran for too long and was rolled back (the limit is 5 seconds, or 60 for a listing)";
 
 pub(super) type CommandArgs = Vec<Vec<u8>>;
 

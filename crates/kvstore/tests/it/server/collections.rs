@@ -269,3 +269,25 @@ fn small_set_is_returned_in_one_response_regardless_of_the_limit() {
     assert_eq!((&page["elements"], &page["next_cursor"]), (&json!(["a", "b", "c"]), &Value::Null));
     server.stop();
 }
+
+#[test]
+fn idempotency_key_of_an_append_belongs_to_its_collection() {
+    let (server, _dir) = crate::redis_protocol::start(&[]);
+    for (key, element, expected) in [
+        ("a", "1", "200"),
+        ("b", "2", "200"),
+        ("a", "1", "200"),
+        ("b", "2", "200"),
+        ("b", "3", "422"),
+    ] {
+        let body = json!({ "type": "list", "elements": [element] });
+        let response = request(
+            &server,
+            &format!("POST elements/{key}/"),
+            "Idempotency-Key: photo-17\r\n",
+            &body,
+        );
+        assert_eq!(status(&response), expected, "{response}");
+        assert_eq!(get(&server, &format!("elements/{key}/"))["length"], 1);
+    }
+}

@@ -164,7 +164,10 @@ fn list_that_changes_during_an_export_is_read_again() {
         expect_exit(&target.client(&["import", "-"], lines.as_bytes()), 0)
     };
     store_long_list(&source);
-    let (_, output) = export_while(&source, |_| push());
+    store(&source, "later", "list", 200, None);
+    let (lines, output) = export_while(&source, |_| push());
+    assert!(lines.contains("\"key\":\"later\""), "the other keys should be exported");
+    call(&source, "DELETE kv/?prefix=later", &Value::Null);
     expect_exit(&output, 2);
     let stderr = text(&output.stderr);
     assert!(stderr.contains("\"jobs\" changed during each of 3 attempts"), "{stderr}");

@@ -101,7 +101,7 @@ impl TreeModel {
     fn read(&mut self, mut range: Range<u64>, from_end: bool) -> Result<Vec<Bytes>, ()> {
         let mut found = Vec::new();
         while !range.is_empty() {
-            let cells = self.tree.cells(&mut self.store, range.clone(), from_end)?;
+            let cells = self.tree.cells(&mut self.store, range.clone(), from_end, 3)?;
             if from_end {
                 range.end -= cells.len() as u64;
                 found.splice(0..0, cells);

@@ -9,12 +9,13 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{RejectionReason, StoreError};
-use kvstore_types::{Consistency, Header, Key, Projection, Ttl, limits::ITEM_OVERHEAD_BYTES};
+use kvstore_types::{Consistency, Header, Item, Key, Projection, Ttl, limits::ITEM_OVERHEAD_BYTES};
 use tokio::runtime::Handle;
 
 use super::{TransactionView, is_paged_entry};
 use crate::{
     CollectionSettings, ServiceError, TransactionValue, ViewError,
+    collections::is_part,
     limits::{
         INLINE_TIME_MS_MAX, PART_CACHE_BYTES_MAX, PARTS_TIME_MS_MAX, PREFETCHED_PART_BYTES_MAX,
         PREFETCHED_PARTS_MAX,
@@ -94,10 +95,17 @@ impl TransactionView {
     ) -> Result<(), ViewError> {
         self.check_time()?;
         if bytes.is_some() && self.find_slot(key).is_none() {
-            self.charge_slot(bytes.as_ref())?;
+            self.charge_slot(key, bytes.as_ref())?;
         }
         let bytes = bytes.map(|bytes| self.reserve_if_large(bytes)).transpose()?;
         self.change(key, bytes.map(|bytes| TransactionValue { bytes, media_type: None, ttl }))
+    }
+
+    /// Empties a view that will not commit, and returns its items for parts.
+    pub(crate) fn take_part_writes(&mut self) -> Vec<Item> {
+        self.slot_indexes.clear();
+        let is_written = |slot: &KeySlot| slot.change.is_some() && is_part(slot.key.as_str());
+        self.slots.drain(..).filter(is_written).filter_map(KeySlot::into_item).collect()
     }
 
     /// Reads several parts from a remote store into the cache with one query. It stops before the

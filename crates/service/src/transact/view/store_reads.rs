@@ -32,13 +32,38 @@ impl TransactionView {
     pub fn list(
         &mut self,
         query: &RangeQuery,
-        mut visit: impl FnMut(&Key, &TransactionValue),
+        visit: impl FnMut(&Key, &TransactionValue),
     ) -> Result<Option<Key>, ViewError> {
         self.caller.check_range(Permission::Read, &query.range)?;
         self.usage.may_see_others = true;
         let store = Arc::clone(&self.resources.store);
-        let ReservedRead { value: Page { entries, next, .. }, reservation: _reservation } =
-            self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
+        let page = self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
+        let is_visible = |key: &str| !messages::is_reserved(key) && !is_part(key);
+        Ok(self.visit_page(query, page, is_visible, visit))
+    }
+
+    /// Like [`Self::list`], but for parts that a head guards.
+    pub(crate) fn list_parts(
+        &mut self,
+        query: &RangeQuery,
+        visit: impl FnMut(&Key, &TransactionValue),
+    ) -> Result<Option<Key>, ViewError> {
+        self.check_time()?;
+        (self.usage.may_see_others, self.has_read_parts) = (true, true);
+        let store = Arc::clone(&self.resources.store);
+        let page = self.block_on_read(store.read_range(query, self.consistency))?;
+        Ok(self.visit_page(query, page, is_part, visit))
+    }
+
+    /// Visits the unchanged entries of a page, and then the pending writes that belong to it.
+    fn visit_page(
+        &self,
+        query: &RangeQuery,
+        page: ReservedRead<Page>,
+        is_visible: fn(&str) -> bool,
+        mut visit: impl FnMut(&Key, &TransactionValue),
+    ) -> Option<Key> {
+        let Page { entries, next, .. } = page.value;
         let is_changed = |key| self.find_slot(key).is_some_and(|slot| slot.change.is_some());
         entries
             .iter()
@@ -46,15 +71,14 @@ impl TransactionView {
             .for_each(|entry| visit(&entry.key, &TransactionValue::from_entry(entry)));
         let is_on_page = |key: &Key| {
             query.range.contains(key)
-                && !messages::is_reserved(key.as_str())
-                && !is_part(key.as_str())
+                && is_visible(key.as_str())
                 && query.after.as_ref().is_none_or(|after| key > after)
                 && next.as_ref().is_none_or(|last| key <= last)
         };
         for slot in self.slots.iter().filter(|slot| is_on_page(&slot.key)) {
             slot.change.iter().flatten().for_each(|content| visit(&slot.key, content));
         }
-        Ok(next)
+        next
     }
 
     /// Prepares for reads of undeclared keys. `has_read` says whether a linearizable read has
@@ -111,7 +135,7 @@ impl TransactionView {
                 |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
             let before = slot.stored.as_ref().map(revision);
             let entry = self.read_stored(key, projection)?;
-            self.charge_slot(entry.as_ref().and_then(|entry| entry.value.as_ref()))?;
+            self.charge_slot(key, entry.as_ref().and_then(|entry| entry.value.as_ref()))?;
             self.torn
                 .extend(before.filter(|before| *before != revision(&entry)).map(|_| key.clone()));
             self.slot(key)?.1.stored = Some(entry);

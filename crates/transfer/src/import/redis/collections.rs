@@ -4,7 +4,7 @@
 //! scan. A stream is read by ID. A list can only be read by position, so a list that changes
 //! between two pages is read again.
 
-use std::collections::HashMap;
+use std::{cmp::Ordering, collections::HashMap};
 
 use kvstore_types::CollectionKind;
 use redis::{Cmd, Value, cmd, pipe};
@@ -15,7 +15,9 @@ use super::{
     visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor, StreamEntryId},
     writer::RedisWriter,
 };
-use crate::limits::{REDIS_FETCH_BYTES, REDIS_LIST_ATTEMPTS_MAX, REDIS_PAGE_ELEMENTS_MAX};
+use crate::limits::{
+    REDIS_FETCH_BYTES, REDIS_LIST_ATTEMPTS_MAX, REDIS_PAGE_ELEMENTS_MAX, REDIS_SORTED_BYTES_MAX,
+};
 
 /// The number of elements in the first page. Their size determines the length of the next page.
 const FIRST_PAGE_ELEMENTS: usize = 32;
@@ -109,6 +111,15 @@ impl RedisPage {
     }
 }
 
+fn by_score(left: &RedisElement, right: &RedisElement) -> Ordering {
+    let (RedisElement::Scored(left, left_score), RedisElement::Scored(right, right_score)) =
+        (left, right)
+    else {
+        return Ordering::Equal;
+    };
+    left_score.total_cmp(right_score).then_with(|| left.cmp(right))
+}
+
 fn parse_id(text: &str) -> Option<StreamEntryId> {
     let (milliseconds, sequence) = text.split_once('-')?;
     Some((milliseconds.parse().ok()?, sequence.parse().ok()?))
@@ -163,11 +174,20 @@ impl CollectionCopy<'_, '_> {
         trailer: &mut CollectionTrailer,
         bytes: &mut u64,
     ) -> CopyResult<()> {
+        let (mut pending, mut written_bytes) = (Vec::new(), *bytes);
         loop {
             let count = page.next_count();
             *bytes += page.bytes() as u64;
             trailer.has_field_ttls = trailer.has_field_ttls || self.has_field_ttls(&page)?;
-            page.elements.into_iter().try_for_each(|element| self.writer.element(element))?;
+            pending.append(&mut page.elements);
+            // In the random order of a scan, each member would make the server rewrite a page.
+            let pending_bytes = *bytes - written_bytes + size_of_val(&*pending) as u64;
+            let is_sorted_set = self.kind == CollectionKind::SortedSet;
+            if !is_sorted_set || page.next.is_none() || pending_bytes >= REDIS_SORTED_BYTES_MAX {
+                pending.sort_by(by_score);
+                pending.drain(..).try_for_each(|element| self.writer.element(element))?;
+                written_bytes = *bytes;
+            }
             let Some(next) = page.next else { return Ok(Ok(())) };
             page = match self.fetch(next, count)? {
                 Ok(page) => page,

@@ -230,7 +230,8 @@ impl OpenCollection {
         options.last_id = last_id.map(format_id);
         options.expiry = Expiry::Set(self.target.expiry);
         let (key, kind) = (self.target.key.clone(), self.kind);
-        let request = AppendRequest { key, kind, elements, options, has_expired: false };
+        let request =
+            AppendRequest { key, kind, arrays: vec![elements], options, has_expired: false };
         batcher.push(SourceRecord::from_entry(ParsedLine::Append(Box::new(request)), None))
     }
 }

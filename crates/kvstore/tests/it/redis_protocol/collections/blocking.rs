@@ -235,3 +235,15 @@ fn ten_thousand_blocked_clients_each_get_one_element() {
     // Let the server close first, so that the client ports are freed immediately.
     server.stop();
 }
+
+#[test]
+fn clients_that_are_woken_together_get_elements_in_arrival_order() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    for _ in 0..10 {
+        let waiters =
+            [(); 5].map(|()| block(RespClient::connect(&server), &mut wire, "BLPOP other q 0"));
+        assert_eq!(wire.query("RPUSH q a b c d e"), ":5");
+        assert_eq!(waiters.map(|mut waiter| waiter.next()).concat(), "[q a][q b][q c][q d][q e]");
+    }
+}

@@ -185,3 +185,27 @@ pub(super) fn with_workers(
         }
     });
 }
+
+/// Scans the collection `key` and passes each page to `visit`, as pairs of a member and its score or
+/// value. Fails if the scan does not end.
+pub(super) fn scan(
+    wire: &mut RespClient,
+    kind: &str,
+    key: &str,
+    mut visit: impl FnMut(&mut RespClient, Vec<(String, String)>),
+) {
+    let (command, mut cursor) = (format!("{kind:.1}scan"), "0".to_owned());
+    for _ in 0..200 {
+        let mut page = items(wire.call(&[command.as_bytes(), key.as_bytes(), cursor.as_bytes()]));
+        let mut texts = items(page.remove(1)).into_iter().map(|text| text.to_string());
+        let pairs = std::iter::from_fn(|| {
+            Some((texts.next()?, if kind == "set" { String::new() } else { texts.next()? }))
+        });
+        visit(wire, pairs.collect());
+        cursor = page.remove(0).to_string();
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!(cursor, "0", "the scan of the {kind} did not end");
+}

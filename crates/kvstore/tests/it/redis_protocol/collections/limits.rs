@@ -11,43 +11,42 @@ use crate::{
     support::running::eventually,
 };
 
-const TOO_MANY_ENTRIES: &str = "-ERR a transaction can use at most 100000";
-
-/// Creates a collection, and removes all but the last `PAGED_LENGTH` of its elements with one
-/// command. Inside `MULTI`, that command must fail because it exceeds a transaction's limits. On
-/// its own, it must succeed.
-fn remove_in_batches(wire: &mut RespClient, kind: &str, length: usize) {
+fn fill(wire: &mut RespClient, kind: &str, length: usize) {
     for start in (0..length).step_by(2_000) {
         let commands = add(kind, kind, start..length.min(start + 2_000));
         assert!(!query_patiently(wire, &commands).contains("-ERR"));
     }
-    let removed = length - PAGED_LENGTH;
+}
+
+/// Creates a collection, and removes the first 60% of its elements with one command. Inside
+/// `MULTI`, that command must fail because it exceeds a transaction's limits. On its own, it must
+/// succeed.
+fn remove_in_batches(wire: &mut RespClient, kind: &str, length: usize) {
+    fill(wire, kind, length);
+    let (removed, kept) = (length / 5 * 3, length / 5 * 2);
     let (count, removal, reply, first) = match kind {
-        "list" => ("LLEN list", format!("LTRIM list -{PAGED_LENGTH} -1"), "+OK", "LINDEX list 0"),
+        "list" => ("LLEN list", format!("LTRIM list -{kept} -1"), "+OK", "LINDEX list 0"),
         _ => ("ZCARD zset", format!("ZREMRANGEBYSCORE zset 0 ({removed}"), ":", "ZRANGE zset 0 0"),
     };
-    let replies = wire.query(&format!("MULTI; {removal}; EXEC"));
-    assert!(replies.contains(TOO_MANY_ENTRIES) || replies.ends_with(TIMEOUT_ERROR), "{replies}");
+    assert_starts_with(&wire.query(&format!("MULTI; {removal}; EXEC")), "+OK; +QUEUED; -ERR");
     assert_eq!(wire.query(count), format!(":{length}"));
-    let first_reply = wire.query(&removal);
-    assert!(!first_reply.starts_with(TOO_MANY_ENTRIES), "{first_reply}");
     // A slow machine can interrupt the removal. A retry then counts only the remaining elements, so
     // the count is checked only if the first attempt succeeded.
+    let first_reply = wire.query(&removal);
     if first_reply.starts_with(':') {
         assert_eq!(first_reply, format!(":{removed}"));
     }
     eventually("the removal is complete", || wire.query(&removal).starts_with(reply));
-    assert_eq!(wire.query(count), format!(":{PAGED_LENGTH}"));
+    assert_eq!(wire.query(count), format!(":{kept}"));
     assert_eq!(wire.query(first).trim_matches(['[', ']']), element(removed));
 }
 
-/// With small pages, each element takes several entries, so fewer elements are needed to exceed a
-/// transaction's limit on entries.
+/// With small pages and little memory, fewer elements are needed to exceed a transaction's limits.
 #[test]
 fn range_removals_beyond_the_transaction_limit_continue_in_batches() {
-    let (server, _dir) = start(&SMALL_PAGES);
+    let (server, _dir) = start(&[&SMALL_PAGES[..], &["--memory-mb", "64"]].concat());
     let mut wire = RespClient::connect(&server);
-    remove_in_batches(&mut wire, "zset", 44_000);
+    remove_in_batches(&mut wire, "zset", 50_000);
     assert_eq!(
         wire.query(&format!("ZMSCORE zset {} {}", element(7), element(43_999))),
         "[nil 43999]"
@@ -56,23 +55,71 @@ fn range_removals_beyond_the_transaction_limit_continue_in_batches() {
 }
 
 #[test]
+fn trim_that_keeps_few_elements_leaves_the_others_to_the_collector() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    for (kind, trim) in [
+        ("list", "LTRIM list 0 299"),
+        ("zset", "ZREMRANGEBYSCORE zset 300 inf"),
+        ("stream", "XADD stream MAXLEN 300 1-* f v"),
+    ] {
+        fill(&mut wire, kind, 22_000);
+        let tree = || {
+            server
+                .http_get(&format!("/kv-store/v1/kv/{kind}/?raw=true"))
+                .split_once("tree")
+                .map(|(_, id)| format!("{id:.35}"))
+        };
+        let before = tree();
+        succeed(&mut wire, &format!("MULTI; EXPIRE {kind} 9000; {trim}; EXEC"));
+        assert_ne!(tree(), before, "{kind}");
+        assert_eq!(wire.query(&format!("PERSIST {kind}")), ":1");
+    }
+    assert_intact(&mut wire, "list", "list", 300);
+    assert_intact(&mut wire, "zset", "zset", 300);
+    assert_eq!(wire.query("XLEN stream; XADD stream 1-* f v"), ":300; 1-22001");
+}
+
+#[test]
+fn commands_take_ten_thousand_pairs_and_return_a_million_ids() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    for kind in ["zset", "hash"] {
+        assert_eq!(query_patiently(&mut wire, &add(kind, kind, 0..10_000)), ":10000");
+    }
+    succeed(&mut wire, &format!("RPUSH ids{}", format!(" {:036}", 1).repeat(10_000)));
+    let replies =
+        query_patiently(&mut wire, &format!("MULTI; {}EXEC", "LRANGE ids 0 -1; ".repeat(100)));
+    assert_eq!(replies.matches('1').count(), 1_000_000);
+}
+
+#[test]
+fn popped_members_do_not_keep_their_pages_in_memory() {
+    let (server, _dir) = start(&["--memory-mb", "128"]);
+    let mut wire = RespClient::connect(&server);
+    fill(&mut wire, "set", 60_000);
+    let before = server.memory_kib("VmHWM");
+    assert_eq!(query_patiently(&mut wire, "SPOP set 40000").matches("element").count(), 40_000);
+    let growth = server.memory_kib("VmHWM") - before;
+    assert!(growth < 64 << 10, "{growth} KiB");
+}
+
+#[test]
 #[ignore = "takes a minute; run it with `make test-redis`"]
 fn concurrent_batched_trims_keep_the_last_elements() {
     let (server, _dir) = start(&SMALL_PAGES);
     let mut wire = RespClient::connect(&server);
     for (kind, length, trim, count) in [
-        ("zset", 50_000, "ZREMRANGEBYRANK zset 0 -101", "ZCARD zset"),
-        ("list", 90_000, "LTRIM list -100 -1", "LLEN list"),
+        ("zset", 210_000, "ZREMRANGEBYRANK zset 0 -110001", "ZCARD zset"),
+        ("list", 290_000, "LTRIM list -110000 -1", "LLEN list"),
     ] {
-        for start in (0..length).step_by(2_000) {
-            succeed(&mut wire, &add(kind, kind, start..start + 2_000));
-        }
+        fill(&mut wire, kind, length);
         std::thread::scope(|scope| {
             for mut client in [(); 2].map(|()| RespClient::connect(&server)) {
                 scope.spawn(move || succeed(&mut client, trim));
             }
         });
-        assert_eq!(wire.query(count), ":100", "{trim}");
+        assert_eq!(wire.query(count), ":110000", "{trim}");
     }
 }
 
@@ -80,22 +127,22 @@ fn concurrent_batched_trims_keep_the_last_elements() {
 #[ignore = "takes a minute; run it with `make test-redis`"]
 fn one_command_removes_half_a_million_members() {
     let (server, _dir) = start(&[]);
-    remove_in_batches(&mut RespClient::connect(&server), "zset", 500_000 + PAGED_LENGTH);
+    remove_in_batches(&mut RespClient::connect(&server), "zset", 850_000);
 }
 
-/// BullMQ's `clean` uses this many keys in one script.
+/// BullMQ's `drain` deletes six keys for each job, of which only one usually exists.
 #[test]
-fn script_uses_sixty_thousand_keys() {
+fn script_drains_fifty_thousand_jobs() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
-    wire.fill((0..60_000).map(|number| format!("job:{number}")));
-    let clean = "local deleted = 0 for start = 0, 59999, 100 do local keys = {} \
-        for i = 1, 100 do keys[i] = 'job:' .. (start + i - 1) end \
-        deleted = deleted + redis.call('DEL', unpack(keys)) end return deleted";
+    wire.fill((1..=50_000).map(|number| format!("job:{number}")));
+    let clean = "local deleted = 0 for id = 1, 50000 do local k = 'job:' .. id \
+        deleted = deleted + redis.call('DEL', k, k..'a', k..'b', k..'c', k..'d', k..'e') end \
+        return deleted";
     // On an overloaded machine, the script cannot finish in time. It must then change nothing.
     let reply = wire.call(&[b"EVAL", clean.as_bytes(), b"0"]).to_string();
     let expected =
-        if reply == TIMEOUT_ERROR { (TIMEOUT_ERROR, ":60000") } else { (":60000", ":0") };
+        if reply == TIMEOUT_ERROR { (TIMEOUT_ERROR, ":50000") } else { (":50000", ":0") };
     assert_eq!((&*reply, &*wire.query("DBSIZE")), expected);
 }
 

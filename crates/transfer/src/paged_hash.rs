@@ -1,0 +1,35 @@
+//! The NDJSON line of a paged hash. It is an ordinary line with a JSON object, so that scripts can
+//! read it, and it has `"paged":true`, so that an import stores it in pages again.
+
+use indexmap::IndexMap;
+use kvstore_types::{escape, limits::HASH_DOCUMENT_KB_MAX_DEFAULT};
+use serde::Deserialize;
+
+#[derive(Deserialize)]
+pub(crate) struct HashLine {
+    pub(crate) key: String,
+    pub(crate) value: IndexMap<String, String>,
+    pub(crate) expires_at: Option<String>,
+    pub(crate) ttl: Option<u64>,
+    #[serde(default)]
+    pub(crate) paged: bool,
+}
+
+impl HashLine {
+    /// Returns `None` unless the line is large and a paged hash could hold its value exactly.
+    pub(crate) fn parse(line: &[u8]) -> Option<Self> {
+        if line.len() <= HASH_DOCUMENT_KB_MAX_DEFAULT << 10 {
+            return None;
+        }
+        let line: Self = serde_json::from_slice(line).ok()?;
+        let survives = |text: &String| escape::to_text(&escape::to_bytes(text)) == **text;
+        let is_exact = line.value.keys().chain(line.value.values()).all(survives);
+        (is_exact && !line.value.is_empty()).then_some(line)
+    }
+}
+
+/// Adds the field `paged` to the last line, which must not have its line break yet.
+pub(crate) fn mark_as_paged(lines: &mut Vec<u8>) {
+    lines.pop();
+    lines.extend_from_slice(b",\"paged\":true}");
+}
