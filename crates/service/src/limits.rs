@@ -81,9 +81,11 @@ pub(crate) const INLINE_HEAD_BYTES_MAX: usize = 64 << 10;
 pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
 /// The maximum number of parts that are read ahead at once.
 pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
+/// A transaction starts to read local parts in batches after this many reads from the disk.
+pub(crate) const SLOW_READS_BEFORE_PREFETCH: u32 = 16;
 /// Parts that exceed this size are neither read ahead nor cached.
 pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
-/// The size of a transaction's cache of the parts that it has read from a database.
+/// The size of a transaction's cache of the parts that it has read.
 pub(crate) const PART_CACHE_BYTES_MAX: usize = 2 << 20;
 /// A page of elements ends once its JSON has this size.
 pub(crate) const ELEMENTS_PAGE_BYTES_MAX: usize = 1 << 20;

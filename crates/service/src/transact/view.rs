@@ -69,7 +69,9 @@ pub struct TransactionView {
     has_read_parts: bool,
     /// Whether a large element has been read since the last change to a paged collection.
     pub(crate) has_read_large_element: bool,
-    /// Recently read parts, if the store is remote, and their total size.
+    /// The number of reads for which the running job had to wait.
+    slow_reads: u32,
+    /// Parts that were prefetched or read from a remote store, and their total size.
     part_cache: (HashMap<Key, Option<Bytes>>, usize),
     part_accesses: u32,
     /// Whether an access was rejected because of the limit on keys, bytes or memory.
@@ -119,6 +121,7 @@ impl TransactionView {
             has_read_large_element: false,
             part_cache: Default::default(),
             part_accesses: 0,
+            slow_reads: 0,
             started: None,
             has_reached_limit: false,
             caller,
@@ -335,7 +338,7 @@ impl TransactionView {
         now: Instant,
         time_limit: Option<Instant>,
     ) {
-        self.started = Some(now);
+        (self.started, self.slow_reads) = (Some(now), 0);
         (self.job, self.caller, self.time_limit) = (self.job + 1, caller, time_limit);
     }
 

@@ -18,7 +18,7 @@ use crate::{
     collections::is_part,
     limits::{
         INLINE_TIME_MS_MAX, PART_CACHE_BYTES_MAX, PARTS_TIME_MS_MAX, PREFETCHED_PART_BYTES_MAX,
-        PREFETCHED_PARTS_MAX,
+        PREFETCHED_PARTS_MAX, SLOW_READS_BEFORE_PREFETCH,
     },
     transact::slot::{KeySlot, ReadDependency},
 };
@@ -64,6 +64,9 @@ impl TransactionView {
             return Ok(change.as_ref().map(|content| content.bytes.clone()));
         }
         self.has_read_parts = true;
+        if let Some(cached) = self.part_cache.0.get(key) {
+            return Ok(cached.clone());
+        }
         if self.reads_locally {
             return Ok(self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value));
         }
@@ -71,9 +74,6 @@ impl TransactionView {
             // A store without a common snapshot can make a new head visible before its parts.
             // Validating the head is then not enough, so each part needs its own condition.
             return self.read_validated_part(key);
-        }
-        if let Some(cached) = self.part_cache.0.get(key) {
-            return Ok(cached.clone());
         }
         let value = self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value);
         self.cache_part(key.clone(), value.clone());
@@ -108,11 +108,12 @@ impl TransactionView {
         self.slots.drain(..).filter(is_written).filter_map(KeySlot::into_item).collect()
     }
 
-    /// Reads several parts from a remote store into the cache with one query. It stops before the
-    /// first part that the transaction has already cached or written.
+    /// Reads several parts into the cache at once, unless they seem to be in local memory. It stops
+    /// before the first part that the transaction has already cached or written.
     pub(crate) fn prefetch_parts(&mut self, keys: impl Iterator<Item = Key>) {
         let store = &self.resources.store;
-        if self.reads_locally || !store.capabilities().common_snapshot {
+        let is_in_memory = self.reads_locally && self.slow_reads < SLOW_READS_BEFORE_PREFETCH;
+        if is_in_memory || !store.capabilities().common_snapshot {
             return;
         }
         let is_unknown =

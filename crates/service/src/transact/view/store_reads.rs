@@ -110,7 +110,10 @@ impl TransactionView {
         let entry = match self.reads_locally.then(|| (&mut read).now_or_never()).flatten() {
             Some(Ok(entry)) if self.is_on_thread() || is_small(&entry) => entry,
             Some(result) => self.block_on_read(async { result })?,
-            None => self.block_on_read(read)?,
+            None => {
+                self.slow_reads += 1;
+                self.block_on_read(read)?
+            }
         };
         if self.reads_locally {
             self.consistency = Consistency::Stale;
