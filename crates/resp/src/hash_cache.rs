@@ -195,7 +195,11 @@ impl OpenHash {
         // If one command has made the hash this long, the limit on arguments bounds it.
         let is_too_long =
             is_large(view, self.stored_bytes) && self.hash.len() > HASH_CONVERTED_FIELDS_MAX;
-        if is_too_long || !view.supports_collections() || !self.hash.has_only_strings() {
+        if is_too_long
+            || !view.can_afford(self.hash.len(), self.stored_bytes)
+            || !view.supports_collections()
+            || !self.hash.has_only_strings()
+        {
             return Ok(None);
         }
         let ttl = view.ttl_before_write(key)?.flatten();

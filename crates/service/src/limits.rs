@@ -83,6 +83,8 @@ pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
 pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
 /// A transaction starts to read local parts in batches after this many reads from the disk.
 pub(crate) const SLOW_READS_BEFORE_PREFETCH: u32 = 16;
+/// The maximum number of parts that a read gets from one snapshot after repeated conflicts.
+pub(crate) const SNAPSHOT_PARTS_MAX: usize = 10_000;
 /// Parts that exceed this size are neither read ahead nor cached.
 pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
 /// The size of a transaction's cache of the parts that it has read.

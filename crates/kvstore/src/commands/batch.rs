@@ -69,7 +69,13 @@ impl BatchCommand {
              line"
         );
         let mut items = EncodedItems::default();
-        raw.iter().for_each(|item| items.push(item.get().as_bytes()));
+        for item in &raw {
+            // The mark of an exported hash is only meant for `kvstore import`.
+            match item.get().strip_suffix(",\"paged\":true}") {
+                Some(unmarked) => items.push(format!("{unmarked}}}").as_bytes()),
+                None => items.push(item.get().as_bytes()),
+            }
+        }
         let response = client.batch_encoded(&items, self.idempotency_key.as_ref()).await;
         let response = response.map_err(|error| explain_patch(with_keys(error, &raw)))?;
         if self.output_args.is_json() {

@@ -130,14 +130,17 @@ impl PagedElements<'_> {
         element: Option<Element>,
     ) -> Result<(), ViewError> {
         let (at_front, at_back) = (range.start == 0, range.end == self.head.length);
-        let (mut remaining, mut is_read_ahead_due) = (range.clone(), false);
+        let (mut remaining, mut is_read_ahead_due, mut freed) = (range.clone(), false, None);
         while !remaining.is_empty() {
             let cells = self.next_cells(&mut remaining, false)?;
             let mut parts = cells.iter().filter_map(LeafCell::prefetchable_part);
             is_read_ahead_due |= parts.any(|part| part.is_multiple_of(READ_AHEAD_INTERVAL));
+            if let [LeafCell::Overflow { part, .. }] = *cells {
+                freed = Some(part);
+            }
             cells.iter().try_for_each(|cell| self.release(cell))?;
         }
-        let cell = element.map(|element| self.store(element)).transpose()?;
+        let cell = element.map(|element| self.store(element, freed)).transpose()?;
         let mut tree = self.tree();
         tree.splice(self, range, cell.as_deref())?;
         self.head.length = tree.length;
@@ -166,8 +169,9 @@ impl PagedElements<'_> {
         Ok(())
     }
 
-    /// Writes an element's overflow value and index entry, and returns its cell.
-    fn store(&mut self, element: Element) -> Result<Vec<u8>, ViewError> {
+    /// Writes an element's overflow value and index entry, and returns its cell. A value keeps the
+    /// number of the one that it replaces, so that a reader who retries knows which parts it needs.
+    fn store(&mut self, element: Element, freed: Option<u64>) -> Result<Vec<u8>, ViewError> {
         let (mut cell, size) = (self.encode_sort_key(element.sort_key), element.size(self.kind));
         let is_large = element.payload.len() > self.view.collections().payload_in_page_bytes();
         let is_indexed = has_members(self.kind);
@@ -178,7 +182,7 @@ impl PagedElements<'_> {
         }
         self.head.bytes += size;
         if is_large {
-            let part = self.allocate();
+            let part = freed.unwrap_or_else(|| self.allocate());
             cell.push(IN_OVERFLOW);
             cell.extend_from_slice(&member_hash.to_le_bytes());
             cell.put_varint(part);

@@ -156,7 +156,10 @@ fn patch_hash(
     patch: &Patch,
 ) -> Result<Result<PatchedHash, PatchError>, ViewError> {
     let mut hash = Collection::open(view, key, CollectionKind::Hash)?;
-    let Some(current) = hash.document(view)? else { return Ok(Err(PatchError::NotJson)) };
+    let Some(current) = hash.document(view)? else {
+        let bytes = hash.paged_bytes().unwrap_or(0) as usize + 1;
+        return Ok(Err(PatchError::TooLarge { bytes }));
+    };
     let reservation = view.reserve(patch.memory_bytes(current.len() as u64) as usize)?;
     let current = Value::new(current, Some(MediaType::json())).map_err(|_| PatchError::NotJson);
     let document = match current.and_then(|current| patch.apply(Some(current))) {

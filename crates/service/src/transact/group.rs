@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     Caller, Service, ServiceError,
-    limits::{RETRY_DELAY_MS_MAX, TRANSACTION_READS_MAX},
+    limits::{RETRY_DELAY_MS_MAX, SNAPSHOT_PARTS_MAX, TRANSACTION_READS_MAX},
     service::BatchWriteOutcome,
 };
 
@@ -116,7 +116,7 @@ impl TransactionGroup {
     /// Runs the jobs and commits them, retrying until there is no conflict. Jobs that fail or
     /// return to the queue are removed from `jobs`.
     async fn commit(&mut self, jobs: &mut Vec<TransactionJob>) -> Result<(), ServiceError> {
-        let (mut conflicts, mut snapshot) = (0, None);
+        let (mut conflicts, mut snapshot, mut parts) = (0, None, HashSet::new());
         while let Some(caller) = jobs.first().map(|job| Arc::clone(&job.transaction.caller)) {
             let view = match snapshot.take() {
                 Some(view) => view,
@@ -126,19 +126,30 @@ impl TransactionGroup {
                 jobs.iter_mut().for_each(|job| job.prepare_for_parts(&view));
             }
             let has_multiple_jobs = jobs.len() > 1;
-            let GroupAttempt { jobs: ran, postponed, batch, torn, has_reached_limit: is_full } =
-                match self.pool_for(&view, jobs) {
-                    None => GroupAttempt::run(view, std::mem::take(jobs)),
-                    // These jobs are unrelated, so split the group. Otherwise a job that could run
-                    // on an async worker would wait for a thread that only the other jobs need.
-                    Some(_) if self.is_combined => {
-                        drop(view);
-                        self.split(std::mem::take(jobs));
-                        break;
-                    }
-                    Some(pool) => attempt_on_thread(pool, view, jobs).await?,
-                };
+            let GroupAttempt {
+                jobs: ran,
+                postponed,
+                batch,
+                torn,
+                remote_parts,
+                has_reached_limit: is_full,
+            } = match self.pool_for(&view, jobs) {
+                None => GroupAttempt::run(view, std::mem::take(jobs)),
+                // These jobs are unrelated, so split the group. Otherwise a job that could run
+                // on an async worker would wait for a thread that only the other jobs need.
+                Some(_) if self.is_combined => {
+                    drop(view);
+                    self.split(std::mem::take(jobs));
+                    break;
+                }
+                Some(pool) => attempt_on_thread(pool, view, jobs).await?,
+            };
             *jobs = ran;
+            // Another node can change a collection faster than this node reads its parts one by
+            // one. After a conflict, the next snapshot therefore includes them.
+            if conflicts > 0 && parts.len() + remote_parts.len() <= SNAPSHOT_PARTS_MAX {
+                parts.extend(remote_parts);
+            }
             self.requeue(postponed);
             if jobs.is_empty() {
                 break;
@@ -160,7 +171,8 @@ impl TransactionGroup {
                 None => break,
                 Some(batch)
                     if is_read_only
-                        && let Some(view) = self.snapshot(jobs, &batch, caller).await? =>
+                        && let Some(view) =
+                            self.snapshot(jobs, (&batch, &parts), caller).await? =>
                 {
                     snapshot.insert(view).failed_conditions(&batch).collect()
                 }
@@ -216,11 +228,12 @@ impl TransactionGroup {
 
     /// Reads the keys of a read-only batch from one snapshot, which validates the batch without a
     /// write. If the validation fails, the jobs run again on this snapshot and cannot conflict a
-    /// second time. Returns `None` if the store cannot provide such a snapshot.
+    /// second time, unless they need other parts. Returns `None` if the store cannot provide such a
+    /// snapshot.
     async fn snapshot(
         &self,
         jobs: &mut [TransactionJob],
-        batch: &WriteBatch,
+        (batch, parts): (&WriteBatch, &HashSet<Key>),
         caller: Arc<Caller>,
     ) -> Result<Option<TransactionView>, ServiceError> {
         let service = &self.resources.service;
@@ -232,7 +245,7 @@ impl TransactionGroup {
         if keys.len() > READ_KEYS_MAX || !service.store.capabilities().common_snapshot {
             return Ok(None);
         }
-        let keys = Vec::from_iter(keys);
+        let keys = Vec::from_iter(keys.union(parts).cloned());
         // On a cluster node, the attempt that is being validated has already waited for a read
         // barrier, so the node's local data is recent enough for this read.
         let is_local = service.store.capabilities().store_wide_order;

@@ -126,6 +126,8 @@ pub(super) struct GroupAttempt {
     pub(super) batch: Option<WriteBatch>,
     /// Keys that changed while the jobs ran.
     pub(super) torn: Vec<Key>,
+    /// The parts of collections that were read from a remote store.
+    pub(super) remote_parts: Vec<Key>,
     /// Whether a job reached the limit on keys, bytes or memory.
     pub(super) has_reached_limit: bool,
 }
@@ -191,6 +193,7 @@ impl GroupAttempt {
             jobs,
             postponed,
             torn: std::mem::take(&mut view.torn),
+            remote_parts: std::mem::take(&mut view.remote_parts),
             has_reached_limit: view.has_reached_limit,
             batch: view.into_batch(),
         }

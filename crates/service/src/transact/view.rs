@@ -74,6 +74,8 @@ pub struct TransactionView {
     /// Parts that were prefetched or read from a remote store, and their total size.
     part_cache: (HashMap<Key, Option<Bytes>>, usize),
     part_accesses: u32,
+    /// The parts that were read from a remote store outside a snapshot.
+    pub(super) remote_parts: Vec<Key>,
     /// Whether an access was rejected because of the limit on keys, bytes or memory.
     pub(super) has_reached_limit: bool,
     caller: Arc<Caller>,
@@ -121,6 +123,7 @@ impl TransactionView {
             has_read_large_element: false,
             part_cache: Default::default(),
             part_accesses: 0,
+            remote_parts: Vec::new(),
             slow_reads: 0,
             started: None,
             has_reached_limit: false,
@@ -290,7 +293,7 @@ impl TransactionView {
     pub fn reserve(&mut self, bytes: usize) -> Result<Reservation, ServiceError> {
         self.resources.budget.reserve(bytes as u64).ok_or_else(|| {
             self.has_reached_limit = true;
-            let limit = self.resources.budget.limit() / 4 * 3;
+            let limit = self.resources.budget.limit() / 2;
             let is_too_large = (self.bytes_read()
                 + self.written_bytes
                 + self.slots.len() * ITEM_OVERHEAD_BYTES

@@ -25,7 +25,7 @@ const HIGH: &str = "%F4%8F%BF%BF%F4%8F%BF%BF";
 
 /// Sends a request with a JSON body, unless the body is null. Returns the raw response. HTTP/1.0
 /// keeps the response from being chunked.
-fn request(server: &ServerProcess, line: &str, headers: &str, body: &Value) -> String {
+pub(crate) fn request(server: &ServerProcess, line: &str, headers: &str, body: &Value) -> String {
     let (method, path) = line.split_once(' ').expect("a method and a path");
     let body = if body.is_null() { String::new() } else { body.to_string() };
     let mut stream = server.connect();

@@ -9,7 +9,10 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{RejectionReason, StoreError};
-use kvstore_types::{Consistency, Header, Item, Key, Projection, Ttl, limits::ITEM_OVERHEAD_BYTES};
+use kvstore_types::{
+    Consistency, Header, Item, Key, Projection, Ttl,
+    limits::{ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX},
+};
 use tokio::runtime::Handle;
 
 use super::{TransactionView, is_paged_entry};
@@ -18,7 +21,7 @@ use crate::{
     collections::is_part,
     limits::{
         INLINE_TIME_MS_MAX, PART_CACHE_BYTES_MAX, PARTS_TIME_MS_MAX, PREFETCHED_PART_BYTES_MAX,
-        PREFETCHED_PARTS_MAX, SLOW_READS_BEFORE_PREFETCH,
+        PREFETCHED_PARTS_MAX, SLOW_READS_BEFORE_PREFETCH, SNAPSHOT_PARTS_MAX,
     },
     transact::slot::{KeySlot, ReadDependency},
 };
@@ -37,6 +40,15 @@ impl TransactionView {
     #[must_use]
     pub fn supports_collections(&self) -> bool {
         self.resources.store.supports_collections()
+    }
+
+    /// Returns whether the transaction can do optional work that writes this many entries and bytes,
+    /// and still leave enough of its limits and of the memory budget for its other work.
+    #[must_use]
+    pub fn can_afford(&self, entries: usize, bytes: usize) -> bool {
+        let memory_bytes = (entries * ITEM_OVERHEAD_BYTES + bytes) as u64;
+        self.written_keys + entries <= TRANSACTION_ITEMS_MAX / 4 * 3
+            && self.resources.budget.reserve(memory_bytes * 2).is_some()
     }
 
     /// Returns whether the value of any declared key is the head of a paged collection.
@@ -62,6 +74,11 @@ impl TransactionView {
         self.usage.may_see_others = true;
         if let Some(change) = self.find_slot(key).and_then(|slot| slot.change.as_ref()) {
             return Ok(change.as_ref().map(|content| content.bytes.clone()));
+        }
+        if self.snapshot_slot_count > 0
+            && let Some(stored) = self.find_slot(key).and_then(|slot| slot.stored.as_ref())
+        {
+            return Ok(stored.as_ref().and_then(|entry| entry.value.clone()));
         }
         self.has_read_parts = true;
         if let Some(cached) = self.part_cache.0.get(key) {
@@ -174,6 +191,9 @@ impl TransactionView {
     }
 
     fn cache_part(&mut self, key: Key, value: Option<Bytes>) {
+        if !self.reads_locally && self.remote_parts.len() <= SNAPSHOT_PARTS_MAX {
+            self.remote_parts.push(key.clone());
+        }
         let ((parts, total), bytes) = (&mut self.part_cache, value.as_ref().map_or(0, Bytes::len));
         if bytes as u64 <= PREFETCHED_PART_BYTES_MAX {
             if *total > PART_CACHE_BYTES_MAX {

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use super::fixtures::{add, assert_intact, element, succeed, with_workers};
 use crate::{
     redis_protocol::wire::{LISTEN, RespClient, WireReply, start},
-    server::collections::{call, get},
+    server::collections::{call, get, request},
     support::{
-        backend::{Backend, test_each_backend},
+        backend::{Backend, TestDatabase, test_each_backend},
         running::{ServerProcess, expect_exit},
     },
 };
@@ -47,6 +47,8 @@ fn imported_hash_is_paged_and_a_document_is_converted_by_a_redis_write() {
         }
         assert_eq!(wire.query("EXPIRETIME h"), ":2000000000");
     }
+    succeed(&mut RespClient::connect(&source), "PERSIST h");
+    expect_exit(&source.client(&["batch"], &source.client(&["export"], b"").stdout), 0);
 }
 
 #[test]
@@ -59,6 +61,8 @@ fn binary_field_has_the_size_limit_of_a_string() {
         assert!(wire.call(&[b"HGET", key, b"data"]) == WireReply::Bulk(value.clone()));
     }
     assert_eq!(wire.query("HGET old a; PERSIST old"), "1; :1");
+    let response = request(&server, "PATCH kv/old/", "", &json!({ "merge": { "a": "2" } }));
+    assert!(response.contains(" 413 ") && response.contains("100000"), "{response}");
 }
 
 /// Runs `main` while three clients increment a field of the paged hash `h` and write another key.
@@ -104,5 +108,41 @@ fn watcher_follows_a_busy_hash(backend: Backend) {
             }
         }
         assert!(states >= 5, "only {states} of 10 pages had the hash");
+    });
+}
+
+#[test]
+fn document_stays_writable_if_its_pages_do_not_fit_into_memory() {
+    let (server, _dir) = start(&["--memory-mb", "64"]);
+    let mut wire = RespClient::connect(&server);
+    let object: Value = (0..45_000).map(|number| (format!("f{number}"), "x")).collect();
+    call(&server, "PUT kv/h/", &json!({ "value": object }));
+    assert_eq!(wire.query("HSET h a 1; HDEL h f0"), ":1; :1");
+    let reply = wire.query(&add("set", "s", 0..50_000));
+    assert!(reply.starts_with("-ERR"), "{reply}");
+}
+
+#[test]
+fn busy_hash_is_read_on_another_postgres_node() {
+    let database = TestDatabase::create();
+    let [writer, reader] = [(); 2].map(|()| database.start_node(&LISTEN));
+    let ([mut wire, mut other], large) =
+        ([&writer, &reader].map(RespClient::connect), "x".repeat(20_000));
+    (0..30).for_each(|field| drop(succeed(&mut wire, &format!("HSET h {field} 0{large} n 0"))));
+    let mut count = 0;
+    let write = || {
+        count += 1;
+        succeed(&mut wire, &format!("HSET h 0 {count}{large} n {count}"));
+    };
+    with_workers([write], || {
+        for _ in 0..5 {
+            let replied = succeed(&mut other, "GET h").parse().expect("JSON");
+            for hash in [get(&reader, "kv/h/")["value"].take(), replied] {
+                assert_eq!(
+                    hash["0"].as_str().map(|text| text.trim_end_matches('x')),
+                    hash["n"].as_str()
+                );
+            }
+        }
     });
 }
