@@ -34,7 +34,6 @@ pub(crate) struct OpenHash {
     /// An upper bound on the number of bytes that the unwritten changes add to `stored_bytes`.
     growth_bytes: usize,
     reservation: Option<Reservation>,
-    has_tried_conversion: bool,
 }
 
 impl HashCache {
@@ -84,7 +83,7 @@ impl HashCache {
         // fields than one transaction can convert.
         let is_conversion_due = open.hash.len() >= DEFERRED_FIELDS_MAX
             && is_large(view, open.stored_bytes + open.hash.memory_bytes())
-            && !std::mem::replace(&mut open.has_tried_conversion, true);
+            && !is_large(view, open.stored_bytes);
         let can_defer_write = open.stored_bytes >= CACHED_BYTES_MIN
             && !is_conversion_due
             && open.stored_bytes + open.growth_bytes + growth_bytes <= value_bytes_max
@@ -105,11 +104,7 @@ impl HashCache {
             return Err(error);
         }
         let result = command(&mut open.hash)?;
-        open.write(view, &key)?;
-        if is_conversion_due {
-            self.put_back(key, open);
-        }
-        Ok(result)
+        open.write(view, &key).map(|()| result)
     }
 
     /// Writes all changes to the view.
@@ -146,7 +141,7 @@ impl OpenHash {
         if stored_bytes >= CACHED_BYTES_MIN {
             reserve(&mut reservation, budget, hash.memory_bytes())?;
         }
-        Ok(Self { hash, stored_bytes, growth_bytes: 0, reservation, has_tried_conversion: false })
+        Ok(Self { hash, stored_bytes, growth_bytes: 0, reservation })
     }
 
     /// Writes the changes only if the key still exists, because setting a TTL in the past deletes
