@@ -27,12 +27,13 @@ const ESTIMATES_MAX: usize = 64;
 const ALWAYS_RECOUNT_BELOW: usize = 2_000;
 /// How long `INFO` waits for a count that is expected to be fast.
 const WAIT_MAX: Duration = Duration::from_millis(250);
-/// A large or slow count is cached for this many times its duration, which limits the load to 5% of
-/// one thread.
-const REUSE_FACTOR: u32 = 20;
-/// A large count is cached at least this long for each key, so that the average cost of polling
+/// A large count is cached for this many times its duration, so that the average cost of polling
 /// does not grow with the data.
-const REUSE_PER_KEY: Duration = Duration::from_micros(250);
+const REUSE_FACTOR: u32 = 1_000;
+/// The limit on that time for each key, because a stall can make even a small count slow.
+const REUSE_PER_KEY_MAX: Duration = Duration::from_millis(1);
+/// This factor always applies, which limits the load to 5% of one thread.
+const REUSE_FACTOR_MIN: u32 = 20;
 
 /// The number of keys in one database.
 #[derive(Debug, Clone, Copy, Default)]
@@ -109,8 +110,9 @@ async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<
         estimate.is_slow = duration > WAIT_MAX;
         let keys: usize = estimate.counts.iter().map(|count| count.keys).sum();
         let is_cheap = !estimate.is_slow && keys < ALWAYS_RECOUNT_BELOW;
-        let reuse =
-            (duration * REUSE_FACTOR).max(REUSE_PER_KEY * keys.try_into().unwrap_or(u32::MAX));
+        let reuse = (duration * REUSE_FACTOR)
+            .min(REUSE_PER_KEY_MAX * keys.try_into().unwrap_or(u32::MAX))
+            .max(duration * REUSE_FACTOR_MIN);
         estimate.next_count = Some(Instant::now() + if is_cheap { Duration::ZERO } else { reuse });
         estimate.is_counting = false;
     });
