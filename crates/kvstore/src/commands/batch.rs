@@ -70,7 +70,7 @@ impl BatchCommand {
         );
         let mut items = EncodedItems::default();
         for item in &raw {
-            // The mark of an exported hash is only meant for `kvstore import`.
+            // Only `kvstore import` uses the `paged` field of an exported hash.
             match item.get().strip_suffix(",\"paged\":true}") {
                 Some(unmarked) => items.push(format!("{unmarked}}}").as_bytes()),
                 None => items.push(item.get().as_bytes()),

@@ -1,8 +1,8 @@
 //! Writes rows within a transaction.
 //!
 //! For an `INSERT ... SELECT` such as `upsert.sql`, Citus opens one connection for each shard and
-//! ignores its pool limits. A distributed table therefore gets a multi-row `VALUES`, which needs one
-//! connection for each worker. That form cannot check the arrival time, so the caller must.
+//! ignores its pool limits. A distributed table therefore gets a multi-row `VALUES`, which needs
+//! one connection for each worker. That form cannot check the arrival time, so the caller must.
 
 use tokio_postgres::Error;
 

@@ -42,8 +42,8 @@ impl TransactionView {
         self.resources.store.supports_collections()
     }
 
-    /// Returns whether the transaction can do optional work that writes this many entries and bytes,
-    /// and still leave enough of its limits and of the memory budget for its other work.
+    /// Returns whether the transaction can do optional work that writes this many entries and
+    /// bytes, and still leave enough of its limits and of the memory budget for its other work.
     #[must_use]
     pub fn can_afford(&self, entries: usize, bytes: usize) -> bool {
         let memory_bytes = (entries * ITEM_OVERHEAD_BYTES + bytes) as u64;

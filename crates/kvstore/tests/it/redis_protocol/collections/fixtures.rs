@@ -186,8 +186,8 @@ pub(super) fn with_workers(
     });
 }
 
-/// Scans the collection `key` and passes each page to `visit`, as pairs of a member and its score or
-/// value. Fails if the scan does not end.
+/// Scans the collection `key` and passes each page to `visit`, as pairs of a member and its score
+/// or value. Fails if the scan does not end.
 pub(super) fn scan(
     wire: &mut RespClient,
     kind: &str,
