@@ -119,18 +119,20 @@ impl PostgresState {
 
     /// Reads several keys. Small values are read with their headers. Larger values are read after
     /// memory has been reserved for them, and only if the row still has the same revision as its
-    /// header.
+    /// header. A retry reads them with their headers too, so that a busy key cannot starve it.
     pub(super) async fn read_many(
         &self,
         keys: &[Key],
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let names: Vec<_> = keys.iter().map(Key::as_str).collect();
-        let small = bigint(INLINE_VALUE_BYTES_MAX as u64);
+        let (mut small, mut reserved) = (bigint(INLINE_VALUE_BYTES_MAX as u64), None);
         for _ in 0..DATABASE_ATTEMPTS_MAX {
             let rows = retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &small]))?;
             let (mut found, just_expired) = self.classify_rows(rows)?;
+            drop(reserved.take());
             let mut reservation = ResponseReservation::new(&self.budget);
             for entry in keys.iter().filter_map(|key| found.get(key)) {
+                small = small.max(bigint(entry.header.value_len * 2));
                 reservation
                     .reserve(&entry.key, entry.header.value_len)
                     .map_err(EngineError::from)?;
@@ -142,6 +144,7 @@ impl PostgresState {
                     reservation.attach(keys.iter().map(|key| found.get(key).cloned()).collect())
                 );
             }
+            reserved = Some(reservation);
         }
         Err(RejectionReason::Contention.into())
     }

@@ -135,7 +135,7 @@ fn busy_hash_is_read_on_another_postgres_node() {
         succeed(&mut wire, &format!("HSET h 0 {count}{large} n {count}"));
     };
     with_workers([write], || {
-        for _ in 0..5 {
+        for _ in 0..15 {
             let replied = succeed(&mut other, "GET h").parse().expect("JSON");
             for hash in [get(&reader, "kv/h/")["value"].take(), replied] {
                 assert_eq!(
