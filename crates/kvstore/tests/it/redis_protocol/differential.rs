@@ -67,6 +67,10 @@ fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
                 ours.sort();
                 theirs.sort();
             }
+            if matches!(name, "HSCAN" | "ZSCAN") {
+                ours.as_chunks_mut::<2>().0.sort();
+                theirs.as_chunks_mut::<2>().0.sort();
+            }
             our_kind == their_kind
                 && ours.len() == theirs.len()
                 && ours.iter().zip(&theirs).all(|(a, b)| is_same(name, a, b))
