@@ -344,7 +344,11 @@ impl Watcher {
                 .filter_map(|event| messages::for_watcher(event, prefix));
             match documents.assemble(&self.service, &query, visible.collect()).await {
                 Ok(AssembledPage::Events(events)) => page.value.events = events,
-                Ok(AssembledPage::Outdated) => continue,
+                Ok(AssembledPage::Outdated) => {
+                    // A read that may wait does not necessarily reach the latest change.
+                    let _ = self.service.store.changes_end().await;
+                    continue;
+                }
                 Ok(AssembledPage::TooLarge) => {
                     query.limit = (query.limit / 8).max(1);
                     continue;

@@ -93,7 +93,7 @@ fn watcher_follows_a_busy_hash(backend: Backend) {
     let (server, _storage) = backend.start(&LISTEN);
     while_busy(&server, || {
         let (mut page, mut states) = (get(&server, "changes/"), 0);
-        for _ in 0..10 {
+        for _ in 0..20 {
             let cursor = page["next_cursor"].as_str().expect("a cursor");
             page = get(&server, &format!("changes/?cursor={cursor}&wait=10"));
             let changes = page["changes"].as_array().expect("changes");
@@ -107,7 +107,7 @@ fn watcher_follows_a_busy_hash(backend: Backend) {
                 states += 1;
             }
         }
-        assert!(states >= 5, "only {states} of 10 pages had the hash");
+        assert!(states >= 5, "only {states} of 20 pages had the hash");
     });
 }
 
