@@ -7,7 +7,7 @@ use kvstore_service::{
     AuthenticationFailure, Rejection, RejectionClass, RejectionReason, ServiceError, ViewError,
 };
 
-use crate::reply::Reply;
+use crate::protocol::reply::Reply;
 
 pub(crate) const SYNTAX: CommandError = CommandError::text("ERR syntax error");
 pub(crate) const NOT_INTEGER: CommandError =

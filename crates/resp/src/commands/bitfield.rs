@@ -6,12 +6,11 @@ use kvstore_service::{Permission, TransactionValue};
 
 use super::values::read_string;
 use crate::{
-    command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    data::hash::is_json,
     error::{CommandError, SYNTAX},
-    hash::is_json,
+    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
     limits::{BIT_OFFSET_MAX, INLINE_PADDING_BYTES_MAX},
-    numbers::integer,
-    reply::Reply,
+    protocol::{numbers::integer, reply::Reply},
 };
 
 pub(super) fn bitfield(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

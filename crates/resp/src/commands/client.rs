@@ -6,13 +6,15 @@ use kvstore_types::Consistency;
 
 use super::{info::REDIS_VERSION, subcommands::other_subcommand};
 use crate::{
-    client::{ClientSettings, ReplyMode},
-    command::{CommandContext, CommandResult, keyword, split},
-    databases::DatabaseNumber,
+    data::databases::DatabaseNumber,
     error::{CommandError, SYNTAX, display_bytes},
+    handler::command::{CommandContext, CommandResult, keyword, split},
     limits::PATTERN_BYTES_MAX,
-    numbers::integer,
-    reply::{Reply, RespVersion},
+    node::client::{ClientSettings, ReplyMode},
+    protocol::{
+        numbers::integer,
+        reply::{Reply, RespVersion},
+    },
 };
 
 const WRONG_PASSWORD: CommandError =

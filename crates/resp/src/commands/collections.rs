@@ -8,11 +8,10 @@ use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
 
 use super::scan::{ScanOptions, parse_cursor};
 use crate::{
-    command::{CommandContext, CommandResult, parse_integer},
     error::{CommandError, SYNTAX},
+    handler::command::{CommandContext, CommandResult, parse_integer},
     limits::{SCAN_ELEMENTS_MIN, SEND_BYTES},
-    numbers::integer,
-    reply::Reply,
+    protocol::{numbers::integer, reply::Reply},
 };
 
 pub(super) fn open(

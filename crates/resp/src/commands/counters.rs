@@ -7,11 +7,13 @@ use kvstore_types::{Key, MediaType};
 
 use super::values::read_string;
 use crate::{
-    command::{CommandContext, CommandResult, parse_integer, split},
+    data::hash::is_json,
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW},
-    hash::is_json,
-    numbers::{Float, json_number},
-    reply::Reply,
+    handler::command::{CommandContext, CommandResult, parse_integer, split},
+    protocol::{
+        numbers::{Float, json_number},
+        reply::Reply,
+    },
 };
 
 /// Returns the amount that a command adds, or `None` if the command is not an integer increment.

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use kvstore_types::{Key, Projection, Timestamp, Ttl};
 
 use crate::{
-    command::{CommandContext, CommandResult, keyword, parse_integer, split},
     error::{CommandError, display_bytes},
-    reply::Reply,
+    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    protocol::reply::Reply,
 };
 
 /// The unit of a time argument, and whether the time is absolute or relative.

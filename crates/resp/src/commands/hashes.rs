@@ -9,12 +9,16 @@ use kvstore_types::{CollectionKind, Key, Projection, limits::INLINE_VALUE_BYTES_
 
 use super::{collections, scan, strings::pairs};
 use crate::{
-    command::{CommandContext, CommandResult, parse_integer, split},
+    data::{
+        hash::{HashElement, RedisHash},
+        hash_cache::is_large,
+    },
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW, SYNTAX},
-    hash::{HashElement, RedisHash},
-    hash_cache::is_large,
-    numbers::{Float, integer},
-    reply::Reply,
+    handler::command::{CommandContext, CommandResult, parse_integer, split},
+    protocol::{
+        numbers::{Float, integer},
+        reply::Reply,
+    },
 };
 
 /// The maximum length in bytes of the number that `HINCRBY` or `HINCRBYFLOAT` can store.

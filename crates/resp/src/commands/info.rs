@@ -8,12 +8,11 @@ use kvstore_types::{CollectionKind, Projection};
 
 use super::{scan, subcommands::other_subcommand};
 use crate::{
-    channels::SubscriptionKind,
-    command::{CommandContext, CommandResult, keyword, parse_integer, split},
-    databases::DatabaseNumber,
+    data::databases::DatabaseNumber,
     error::{CommandError, SYNTAX},
-    keyspace::KeyCount,
-    reply::Reply,
+    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    node::{channels::SubscriptionKind, keyspace::KeyCount},
+    protocol::reply::Reply,
 };
 
 /// The Redis version reported to clients. Frameworks reject a server that reports an older version,

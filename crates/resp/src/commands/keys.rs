@@ -6,10 +6,10 @@ use kvstore_types::{Key, Projection};
 
 use super::values::type_name;
 use crate::{
-    command::{CommandContext, CommandResult, keyword, split},
-    databases::DatabaseNumber,
+    data::databases::DatabaseNumber,
     error::{CommandError, NO_KEY, SYNTAX},
-    reply::Reply,
+    handler::command::{CommandContext, CommandResult, keyword, split},
+    protocol::reply::Reply,
 };
 
 const SAME_KEY: CommandError =

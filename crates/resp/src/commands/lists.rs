@@ -11,9 +11,9 @@ use super::collections::{
     remove_range, take, update,
 };
 use crate::{
-    command::{CommandContext, CommandResult, keyword, parse_integer, split},
     error::{CommandError, NO_KEY, SYNTAX},
-    reply::Reply,
+    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    protocol::reply::Reply,
 };
 
 /// One end of a list.

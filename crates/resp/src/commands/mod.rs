@@ -37,11 +37,11 @@ use self::{
     sorted_ranges::RangeBy,
 };
 use crate::{
-    command::{
+    error::CommandError,
+    handler::command::{
         CommandContext, CommandKind, CommandResult, CommandSpec, CommandTable, KeyPositions,
     },
-    error::CommandError,
-    reply::Reply,
+    protocol::reply::Reply,
 };
 
 pub(crate) static COMMAND_TABLE: LazyLock<CommandTable> =

@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use super::subcommands::other_subcommand;
 use crate::{
-    channels::{SubscriptionKind, parse_channel},
-    command::{CommandContext, CommandResult, keyword, split},
-    glob::Glob,
-    reply::Reply,
+    data::glob::Glob,
+    handler::command::{CommandContext, CommandResult, keyword, split},
+    node::channels::{SubscriptionKind, parse_channel},
+    protocol::reply::Reply,
 };
 
 pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

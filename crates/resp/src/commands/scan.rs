@@ -8,15 +8,12 @@ use kvstore_types::{Key, Projection, limits::PAGE_ENTRIES_MAX};
 
 use super::values::type_name;
 use crate::{
-    command::{CommandContext, CommandResult, keyword, parse_integer, split},
-    databases::DatabaseNumber,
+    data::{databases::DatabaseNumber, glob::Glob, listing::KeyListing},
     error::{CommandError, SYNTAX},
-    glob::Glob,
-    keyspace::KeyCount,
+    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
     limits::{KEYS_BYTES_MAX, SCAN_KEYS_MIN, SCAN_PAGES_MAX},
-    listing::KeyListing,
-    node::RespSettings,
-    reply::Reply,
+    node::{keyspace::KeyCount, state::RespSettings},
+    protocol::reply::Reply,
 };
 
 const UNKNOWN_CURSOR: CommandError = CommandError::text(

@@ -7,12 +7,12 @@ use kvstore_service::Permission;
 
 use super::subcommands::other_subcommand;
 use crate::{
-    command::{CommandContext, CommandResult, keyword, parse_integer, split},
     error::CommandError,
+    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
     limits::SCRIPT_RUNS_ON_THREAD,
     lua::{self, ScriptAccess},
-    node::CompiledScript,
-    reply::Reply,
+    node::state::CompiledScript,
+    protocol::reply::Reply,
 };
 
 /// Rejects a token that cannot access any keys, so that it cannot occupy the script threads.

@@ -4,13 +4,13 @@ use bytes::Bytes;
 
 use super::subcommands::other_subcommand;
 use crate::{
-    command::{
+    data::glob::Glob,
+    error::{CommandError, SYNTAX},
+    handler::command::{
         CommandContext, CommandKind, CommandResult, CommandSpec, KeyPositions, keyword, split,
     },
-    error::{CommandError, SYNTAX},
-    glob::Glob,
     limits::DATABASES,
-    reply::Reply,
+    protocol::reply::Reply,
 };
 
 pub(super) fn ping(_: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

@@ -10,10 +10,10 @@ use super::collections::{
     detached, open, parse_count, parse_signed, payloads, replies_while, update,
 };
 use crate::{
-    command::{CommandContext, CommandResult, split},
     error::{CommandError, REPLY_TOO_LARGE, SYNTAX},
+    handler::command::{CommandContext, CommandResult, split},
     limits::REPLIES_BYTES_MAX,
-    reply::Reply,
+    protocol::reply::Reply,
 };
 
 fn contains(

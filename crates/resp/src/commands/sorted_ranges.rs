@@ -11,9 +11,9 @@ use super::{
     sorted_sets::members_with_scores,
 };
 use crate::{
-    command::{CommandContext, CommandResult, keyword, parse_integer, split},
     error::{CommandError, SYNTAX},
-    reply::Reply,
+    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    protocol::reply::Reply,
 };
 
 /// The kind of bounds that a range has.

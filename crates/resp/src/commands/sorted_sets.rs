@@ -8,9 +8,9 @@ use kvstore_types::CollectionKind::SortedSet;
 
 use super::collections::{open, parse_count, parse_timeout, replies_while, take, update};
 use crate::{
-    command::{CommandContext, CommandResult, keyword, split},
     error::{CommandError, NOT_FLOAT, SYNTAX},
-    reply::Reply,
+    handler::command::{CommandContext, CommandResult, keyword, split},
+    protocol::reply::Reply,
 };
 
 /// The options of `ZADD`, named as in Redis.

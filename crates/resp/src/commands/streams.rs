@@ -8,11 +8,10 @@ use kvstore_types::CollectionKind::Stream;
 
 use super::collections::{open, remove_range, replies_while, take, timeout_from_millis, update};
 use crate::{
-    command::{CommandContext, CommandResult, keyword, parse_integer, split},
     error::{CommandError, SYNTAX},
+    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
     limits::APPROXIMATE_TRIM_LIMIT,
-    numbers::integer,
-    reply::Reply,
+    protocol::{numbers::integer, reply::Reply},
 };
 
 const INVALID_ID: CommandError =

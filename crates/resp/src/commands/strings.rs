@@ -10,11 +10,10 @@ use super::{
     values::{read_string, read_text},
 };
 use crate::{
-    command::{CommandContext, CommandResult, keyword, parse_integer, split},
-    databases::DatabaseNumber,
+    data::{databases::DatabaseNumber, hash::is_json},
     error::{CommandError, SYNTAX},
-    hash::is_json,
-    reply::Reply,
+    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    protocol::reply::Reply,
 };
 
 /// The expiration option of `SET` or `GETEX`.

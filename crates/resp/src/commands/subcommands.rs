@@ -2,9 +2,9 @@
 //! transaction.
 
 use crate::{
-    command::{CommandResult, arity_allows, keyword},
     error::CommandError,
-    reply::Reply,
+    handler::command::{CommandResult, arity_allows, keyword},
+    protocol::reply::Reply,
 };
 
 /// Returns a command's subcommands and their arities. As in Redis, the arity includes both the

@@ -5,9 +5,9 @@ use kvstore_service::{Collection, TransactionValue};
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{
-    command::CommandContext,
+    data::hash::is_hash,
     error::{CommandError, WRONG_TYPE},
-    hash::is_hash,
+    handler::command::CommandContext,
 };
 
 pub(super) fn type_name(content: &TransactionValue) -> &'static str {

@@ -7,11 +7,10 @@ use mlua::{Lua, Table, Value};
 
 use super::quota::{ELEMENT_BYTES, ScriptQuota};
 use crate::{
-    command::CommandResult,
     error::{CommandError, REPLY_TOO_LARGE, TIMED_OUT},
+    handler::{command::CommandResult, memory_meter::MemoryMeter},
     limits::{ARGUMENTS_MAX, REPLIES_BYTES_MAX, TABLE_DEPTH_MAX},
-    memory_meter::MemoryMeter,
-    reply::{Reply, nest_pairs},
+    protocol::reply::{Reply, nest_pairs},
 };
 
 /// Converts a command's reply to a Lua value.

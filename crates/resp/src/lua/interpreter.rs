@@ -26,10 +26,10 @@ use super::{
     quota::ScriptQuota,
 };
 use crate::{
-    command::CommandResult,
     error::{CommandError, TIMED_OUT, display_bytes},
+    handler::command::CommandResult,
     limits::{LOADED_SCRIPTS_BYTES_MAX, TABLE_DEPTH_MAX},
-    reply::Reply,
+    protocol::reply::Reply,
 };
 
 /// The bytecode of the chunks that initialize an interpreter.

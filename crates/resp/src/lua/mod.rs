@@ -22,11 +22,11 @@ use self::{
     quota::ScriptQuota,
 };
 use crate::{
-    command::{CommandContext, CommandKind, CommandResult},
     commands::{streams::StreamRead, subcommands::has_wrong_arity},
     error::{CommandError, display_bytes},
+    handler::command::{CommandContext, CommandKind, CommandResult},
     limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
-    node::CompiledScript,
+    node::state::CompiledScript,
 };
 
 /// The stack size for Luau's compiler, which recurses once per nesting level of the source, up to

@@ -1,5 +1,5 @@
 // @ts-check
-// Maps Redis databases to key prefixes, as `crates/resp/src/databases.rs` does. Database N contains the keys under `dbN:`, and database 0
+// Maps Redis databases to key prefixes, as `crates/resp/src/data/databases.rs` does. Database N contains the keys under `dbN:`, and database 0
 // contains all other keys. The API has no range for database 0, so its listings and counts skip the other databases here.
 
 import { may } from "../access.js";

@@ -1,0 +1,211 @@
+//! Blocking commands, which repeat an ordinary attempt until it finds something. Between attempts,
+//! a connection holds no session, lock or thread. Nothing cancels an attempt that has started, so a
+//! timeout cannot lose an element.
+
+use std::{future::pending, io, sync::Arc, time::Duration};
+
+use kvstore_service::{
+    Caller, Collection, ReadRequirement, RejectionReason, ResourceDemand, Session, ViewError,
+    format_stream_id,
+};
+use kvstore_types::{CollectionKind, Consistency, limits::ITEM_OVERHEAD_BYTES};
+use tokio::{
+    sync::SemaphorePermit,
+    time::{Instant, sleep, sleep_until},
+};
+
+use crate::{
+    commands::{parse_timeout, streams::StreamRead},
+    connection::state::{RespConnection, RespRequest},
+    error::{CommandError, NO_AUTH},
+    execution::transaction::{CommandResults, TransactionMode},
+    handler::command::{CommandCall, KeyPositions},
+    limits::BLOCKED_RETRY_INTERVAL,
+    node::wait_queues::{QueuedClient, WakeTurn},
+    protocol::reply::Reply,
+};
+
+/// A blocking command can wait on this many keys without reserving memory. Each further key needs a
+/// reservation for its entry in the wait queue.
+const UNRESERVED_KEYS_MAX: usize = 8;
+
+/// A blocking command with the kind of collection that it waits for.
+pub(crate) struct BlockingCall {
+    call: CommandCall,
+    kind: CollectionKind,
+    timeout: Option<Duration>,
+}
+
+/// Why a client has stopped waiting.
+enum WaitEnd<'a> {
+    TryAgain(Option<WakeTurn>, Option<SemaphorePermit<'a>>),
+    TimedOut,
+    Revoked,
+}
+
+impl BlockingCall {
+    /// Returns `None` if the command does not block, or has an error that its handler will report.
+    pub(crate) fn parse(request: &RespRequest<'_>) -> Option<Self> {
+        let call = request.call()?;
+        let (kind, timeout) = match call.spec.name {
+            "xread" => (CollectionKind::Stream, StreamRead::parse(&call.arguments).ok()?.block?),
+            "blmpop" => (CollectionKind::List, parse_timeout(call.arguments.first()?).ok()?),
+            name => {
+                let is_sorted = name.starts_with("bz");
+                let kind = if is_sorted { CollectionKind::SortedSet } else { CollectionKind::List };
+                (kind, parse_timeout(call.arguments.last()?).ok()?)
+            }
+        };
+        Some(Self { call, kind, timeout })
+    }
+}
+
+impl RespConnection<'_> {
+    /// Runs a blocking command and sends its reply.
+    pub(crate) async fn block(
+        &mut self,
+        caller: &Arc<Caller>,
+        request: &RespRequest<'_>,
+        BlockingCall { mut call, kind, timeout }: BlockingCall,
+    ) -> io::Result<()> {
+        // Send the earlier replies before joining the wait queues. Otherwise a client that does not
+        // read its replies could stall at the front of a queue and delay the clients behind it.
+        self.socket.flush().await?;
+        let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
+        let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
+        let Some(_reservation) = node.reply_budget.reserve(bytes as u64) else {
+            return self.send_result(request, Err(RejectionReason::MemoryFull.into())).await;
+        };
+        // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
+        let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };
+        let keys = call.keys(self.client.database).take(awaited).map(|(key, _)| key);
+        let mut queued = node.waiters.join(keys, kind);
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let (mut unadmitted, mut turn, mut permit) = (1, None, None);
+        let result = loop {
+            queued.begin_attempt();
+            let attempt = Box::pin(self.attempt(caller, &mut call, &mut unadmitted));
+            // The first poll queues the attempt for the key's lock.
+            let (attempt, ()) = tokio::join!(biased; attempt, async { drop(turn) });
+            drop(permit);
+            let found_nothing = match attempt {
+                Ok(results) if is_empty(&results) => true,
+                // Keep waiting after a retryable error, because the workers of several job queue
+                // libraries exit when they receive one.
+                Err(error) if error.is_retryable() => false,
+                // Redis clients learn of an unknown outcome by losing their connection.
+                Err(error) if error.is_outcome_unknown() => {
+                    let _counted = error.into_text();
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+                result => break result,
+            };
+            queued.block(&node.service, found_nothing);
+            match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
+                WaitEnd::TryAgain(next, granted) => (turn, permit) = (next, granted),
+                WaitEnd::TimedOut => break Ok(CommandResults::new(vec![Ok(Reply::NullArray)])),
+                WaitEnd::Revoked => {
+                    self.is_closing = true;
+                    break Err(NO_AUTH);
+                }
+            }
+        };
+        drop(queued);
+        let CommandResults { mut results, meter: _meter } =
+            result.unwrap_or_else(|error| CommandResults::new(vec![Err(error)]));
+        self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
+    }
+
+    /// Makes one attempt. The command counts toward the rate limit only once, the first time that
+    /// an attempt passes admission control.
+    async fn attempt(
+        &mut self,
+        caller: &Arc<Caller>,
+        call: &mut CommandCall,
+        unadmitted: &mut usize,
+    ) -> Result<CommandResults, CommandError> {
+        let demand = ResourceDemand::Entries { bytes: 0 };
+        let (session, _) = self.node.service.enter_group(caller, *unadmitted, demand)?;
+        *unadmitted = 0;
+        if call.spec.keys == KeyPositions::Streams {
+            self.resolve_last_ids(&session, caller, call).await?;
+        }
+        self.transact_one(&session, caller, (call, TransactionMode::Pipeline)).await
+    }
+
+    /// Replaces each `$` of an `XREAD` with its stream's last ID, which must not move while the
+    /// client waits.
+    async fn resolve_last_ids(
+        &self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        call: &mut CommandCall,
+    ) -> Result<(), CommandError> {
+        let names = StreamRead::parse(&call.arguments)?.names.to_vec();
+        let first_id = call.arguments.len() - names.len();
+        let mut unresolved = Vec::new();
+        for (name, id) in names.iter().zip(call.arguments.iter_mut().skip(first_id)) {
+            if **id == *b"$" {
+                unresolved.push((self.client.database.key(name)?, id));
+            }
+        }
+        if unresolved.is_empty() {
+            return Ok(());
+        }
+        let keys = unresolved.iter().map(|(key, _)| (key.clone(), ReadRequirement::Value));
+        let mut view = session.snapshot(caller, keys.collect(), Consistency::Linearizable).await?;
+        for (key, id) in unresolved {
+            match Collection::open(&mut view, key, CollectionKind::Stream) {
+                Ok(stream) => *id = format_stream_id(stream.last_id()).into(),
+                // Leave this error to the `XREAD` handler, which reports errors in argument order.
+                Err(ViewError::WrongType) => {}
+                Err(error) => return Err(error.into()),
+            }
+            tokio::task::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the next attempt is due. Fails if the client disconnects, so that no element is
+    /// taken for it.
+    async fn wait_for_change<'a>(
+        &mut self,
+        caller: &Caller,
+        queued: &QueuedClient<'a>,
+        found_nothing: bool,
+        deadline: Option<Instant>,
+    ) -> io::Result<WaitEnd<'a>> {
+        let timeout = async {
+            match deadline {
+                Some(deadline) => sleep_until(deadline).await,
+                None => pending().await,
+            }
+        };
+        let change = async {
+            let turn = if found_nothing {
+                queued.woken().await
+            } else {
+                sleep(BLOCKED_RETRY_INTERVAL).await;
+                None
+            };
+            WaitEnd::TryAgain(turn, queued.permit_attempt().await)
+        };
+        let revocation = caller.revocation();
+        let end = tokio::select! {
+            biased;
+            error = self.socket.disconnected() => return Err(error),
+            () = revocation.cancelled() => WaitEnd::Revoked,
+            () = self.node.service.stopping().cancelled() => WaitEnd::TimedOut,
+            () = timeout => WaitEnd::TimedOut,
+            end = change => end,
+        };
+        if self.socket.stream.is_closed_by_peer() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(end)
+    }
+}
+
+fn is_empty(results: &CommandResults) -> bool {
+    matches!(*results.results, [Ok(Reply::Null | Reply::NullArray)])
+}

@@ -1,0 +1,12 @@
+//! Everything that needs a client's socket: receiving commands, dividing them into groups, and
+//! sending replies and messages.
+
+pub(crate) mod blocking;
+pub(crate) mod metrics;
+pub(crate) mod monitor_lines;
+pub(crate) mod multi;
+pub(crate) mod pipeline;
+pub(crate) mod serve;
+pub(crate) mod socket;
+pub(crate) mod state;
+pub(crate) mod subscriptions;

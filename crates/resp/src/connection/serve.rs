@@ -1,0 +1,323 @@
+//! Serves the Redis protocol on `kvstore-net` connections. An idle connection holds no buffers, and
+//! a busy connection regularly yields to the others.
+//!
+//! `kvstore-net` is responsible for accepting, limiting and closing connections.
+
+use std::{
+    future::{pending, poll_fn},
+    io,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    task::Poll,
+    time::Instant,
+};
+
+use futures_util::future::{BoxFuture, Either};
+use kvstore_net::{
+    AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit,
+    ListenerOptions, ListenerProtocol, RequestTracker, listen,
+};
+use kvstore_service::{CallerCache, RejectionReason, Service};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    commands::COMMAND_TABLE,
+    connection::{
+        metrics::CommandMetrics,
+        socket::RespSocket,
+        state::{RespConnection, RespRequest},
+    },
+    error::CommandError,
+    limits::{
+        ANONYMOUS_ARGUMENTS_MAX, ANONYMOUS_COMMAND_BYTES_MAX, ARGUMENTS_MAX, COMMAND_TIMEOUT,
+        ITERATION_BYTES_MAX, ITERATION_COMMANDS_MAX,
+    },
+    node::{
+        client::ClientSettings,
+        state::{RespNode, RespSettings},
+    },
+    protocol::parse::{CommandLimits, ProtocolError, RespParser},
+};
+
+/// Serves connections until `shutdown` is canceled, and then drains them within the configured time
+/// limit. Returns the number of connections that were closed forcibly.
+// The future is boxed, because an `async fn` would be compiled again by each crate that awaits it.
+pub fn serve(
+    listener: TcpListener,
+    service: Service,
+    settings: RespSettings,
+    options: ListenerOptions,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, usize> {
+    let port = listener.local_addr().map_or(0, |address| address.port());
+    let protocol = RespProtocol {
+        node: Arc::new(RespNode::new(service, settings, port)),
+        metrics: CommandMetrics::new(&COMMAND_TABLE),
+    };
+    let followers = Arc::clone(&protocol.node).serve_followers(shutdown.clone());
+    Box::pin(async move {
+        // A separate task, so that forwarded transactions do not wait for the accept loop.
+        tokio::spawn(followers);
+        listen(listener, protocol, options, shutdown).await
+    })
+}
+
+struct RespProtocol {
+    node: Arc<RespNode>,
+    metrics: CommandMetrics,
+}
+
+impl RespProtocol {
+    fn connection(
+        &self,
+        stream: ClientStream,
+        tracker: &RequestTracker,
+    ) -> Box<RespConnection<'_>> {
+        let id = self.node.stats.connections.fetch_add(1, Ordering::Relaxed) + 1;
+        let connection = Box::new(RespConnection {
+            node: &self.node,
+            metrics: &self.metrics,
+            client: Arc::new(ClientSettings::new(id, stream.peer_addr().ok(), Instant::now())),
+            socket: RespSocket::new(
+                stream,
+                Arc::clone(&tracker.state),
+                &self.node.anonymous_budget,
+            ),
+            callers: CallerCache::default(),
+            queue: None,
+            watched: None,
+            subscriptions: None,
+            monitor: None,
+            incomplete_since: None,
+            is_closing: false,
+        });
+        connection.register();
+        connection
+    }
+}
+
+impl ListenerProtocol for RespProtocol {
+    // The memory of an idle connection is its task and this future. Tasks have a large alignment,
+    // so boxing the future separately lets both fit into smaller allocator blocks.
+    fn serve(
+        &self,
+        stream: ClientStream,
+        permit: ConnectionPermit,
+        allowed_requests: AllowedRequests,
+        closer: &ConnectionCloser,
+    ) -> impl Future<Output = ()> + Send {
+        if allowed_requests == AllowedRequests::Probes {
+            return Either::Left(Box::pin(async move {
+                let _permit = permit;
+                closer.reject(stream, &self.overload_response()).await;
+            }));
+        }
+        let tracker = RequestTracker::new(&permit);
+        let mut connection = self.connection(stream, &tracker);
+        Either::Right(Box::pin(async move {
+            let CloseReason::Protocol(Ok(())) = closer
+                .drive(&permit, &tracker, &mut pin!(connection.serve(&tracker, closer)), |_| ())
+                .await
+            else {
+                return;
+            };
+            Box::pin(closer.reject(&mut connection.socket.stream, b"")).await;
+        }))
+    }
+
+    fn overload_response(&self) -> Vec<u8> {
+        let _counted = CommandError::from(RejectionReason::TooManyConnections).into_text();
+        self.node.stats.rejected_connections.fetch_add(1, Ordering::Relaxed);
+        b"-ERR max number of clients reached\r\n".into()
+    }
+
+    fn tls_required_response(&self) -> Vec<u8> {
+        b"-ERR this port speaks TLS; connect with rediss://, or with redis-cli --tls\r\n".into()
+    }
+
+    fn stop_waiting(&self) {
+        self.node.service.stop_watchers();
+    }
+}
+
+impl RespConnection<'_> {
+    /// Runs the connection's main loop. Returns `Ok` if the server closes the connection and the
+    /// client has yet to read the last reply.
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an `async fn` would store its arguments twice for as long as the connection is \
+            idle"
+    )]
+    fn serve(
+        &mut self,
+        tracker: &RequestTracker,
+        closer: &ConnectionCloser,
+    ) -> impl Future<Output = io::Result<()>> + Send {
+        async move {
+            let mut parser = RespParser::default();
+            while !self.is_closing && !closer.is_draining() {
+                if self.socket.input.is_empty()
+                    && self.subscriptions.is_none()
+                    && self.monitor.is_none()
+                {
+                    if self.queue.is_none() && self.watched.is_none() && !self.client.no_evict {
+                        tracker.state.mark_idle();
+                    }
+                    poll_fn(|cx| self.poll_receive(cx, closer)).await?;
+                } else if self.socket.input.is_empty() || self.incomplete_since.is_some() {
+                    Box::pin(self.wait(tracker, closer)).await?;
+                } else {
+                    tokio::task::yield_now().await;
+                }
+                tracker.start_request();
+                // The future is boxed, so that an idle connection does not hold its memory.
+                let made_progress = Box::pin(self.process_input(&mut parser)).await?;
+                self.incomplete_since = (!made_progress && !self.socket.input.is_empty())
+                    .then(|| self.incomplete_since.unwrap_or_else(Instant::now));
+            }
+            Box::pin(self.socket.finish()).await
+        }
+    }
+
+    fn poll_receive(
+        &mut self,
+        cx: &mut std::task::Context<'_>,
+        closer: &ConnectionCloser,
+    ) -> Poll<io::Result<()>> {
+        self.socket.send_backlog(cx)?;
+        if closer.is_draining() {
+            Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
+        } else {
+            self.socket.poll_receive(cx)
+        }
+    }
+
+    /// Waits for the rest of a command. A subscriber or a monitor also waits for its next message
+    /// or line.
+    async fn wait(
+        &mut self,
+        tracker: &RequestTracker,
+        closer: &ConnectionCloser,
+    ) -> io::Result<()> {
+        let incomplete_since = self.incomplete_since;
+        let subscriber = self.subscriptions.as_ref().map(|subscriptions| {
+            (Arc::clone(&subscriptions.mailbox), Arc::clone(&subscriptions.caller))
+        });
+        let message = async {
+            let Some((mailbox, caller)) = subscriber else { return pending().await };
+            caller
+                .revocation()
+                .run_until_cancelled_owned(mailbox.wakeup.notified())
+                .await
+                .ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
+        };
+        let mut monitor = self.monitor.take();
+        let line = async {
+            let Some(monitor) = &mut monitor else { return pending().await };
+            let line = monitor.caller.revocation().run_until_cancelled_owned(monitor.lines.recv());
+            line.await.ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
+        };
+        let timeout = async {
+            let Some(since) = incomplete_since else { return pending().await };
+            tracker.state.mark_stalled();
+            tokio::time::sleep_until((since + COMMAND_TIMEOUT).into()).await;
+        };
+        let result = tokio::select! {
+            received = poll_fn(|cx| self.poll_receive(cx, closer)) => received.map(|()| None),
+            message = message => message.map(|()| None),
+            line = line => line.map(Some),
+            () = timeout => Err(io::ErrorKind::TimedOut.into()),
+        };
+        self.monitor = monitor;
+        tracker.state.clear_stalled();
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                self.close_with_error(RejectionReason::MemoryFull.into()).await
+            }
+            Ok(Some(line)) => self.send_monitor_line(line).await,
+            result => result.map(drop),
+        }
+    }
+
+    /// Runs one iteration of the main loop, which executes the fully received commands up to the
+    /// per-iteration limits. Returns `false` if there was no complete command.
+    async fn process_input(&mut self, parser: &mut RespParser) -> io::Result<bool> {
+        let (node, body_bytes) = (self.node, self.node.service.limits().body_bytes_max);
+        // An unauthenticated connection runs one command per iteration, because that command may be
+        // the `AUTH` that allows the next one to be large.
+        let (bounds, commands_max) = if self.has_token() {
+            self.socket.set_authenticated(node.service.budget(), &node.reply_budget, body_bytes);
+            (CommandLimits { arguments: ARGUMENTS_MAX, bytes: body_bytes }, ITERATION_COMMANDS_MAX)
+        } else {
+            (
+                CommandLimits {
+                    arguments: ANONYMOUS_ARGUMENTS_MAX,
+                    bytes: ANONYMOUS_COMMAND_BYTES_MAX,
+                },
+                1,
+            )
+        };
+        let estimate = (self.socket.input.len() / 32).min(commands_max) + 1;
+        let (mut argument_ranges, mut ends, mut parsed) =
+            (Vec::with_capacity(estimate * 3), Vec::with_capacity(estimate), 0);
+        let mut protocol_error = None;
+        while ends.len() < commands_max && parsed < ITERATION_BYTES_MAX {
+            match parser.next(&mut self.socket.input, parsed, bounds, &mut argument_ranges) {
+                Ok(Some(end)) => parsed = end,
+                unparsed => {
+                    protocol_error = unparsed.err();
+                    break;
+                }
+            }
+            ends.push(argument_ranges.len());
+        }
+        // If no command is complete yet, leave the input buffer as it is. It is still growing, and
+        // splitting it would force a copy.
+        let bytes = if parsed > 0 {
+            self.socket.input.split_to(parsed).freeze()
+        } else {
+            bytes::Bytes::new()
+        };
+        let (mut requests, mut start) = (Vec::with_capacity(ends.len()), 0);
+        for end in ends {
+            let argument_ranges =
+                argument_ranges.get(std::mem::replace(&mut start, end)..end).unwrap_or_default();
+            let Some(name) = argument_ranges.first().and_then(|name| bytes.get(name.clone()))
+            else {
+                continue;
+            };
+            let (table_index, spec) = COMMAND_TABLE.find(name).unzip();
+            requests.push(RespRequest {
+                spec,
+                table_index: table_index.unwrap_or(COMMAND_TABLE.specs.len()),
+                bytes: &bytes,
+                argument_ranges,
+            });
+        }
+        self.execute_pipeline(&requests).await?;
+        if self.subscriptions.is_some() {
+            Box::pin(self.deliver()).await?;
+        }
+        if self.monitor.is_some() {
+            Box::pin(self.send_monitor_lines()).await?;
+        }
+        match protocol_error {
+            Some(ProtocolError::Malformed(text)) if !self.is_closing => {
+                Box::pin(self.close_with_error(text.into())).await?
+            }
+            Some(_) => self.is_closing = true,
+            None => {}
+        }
+        self.socket.end_iteration().await?;
+        Ok(parsed > 0)
+    }
+
+    /// Sends the reply for an error that makes the remaining input unusable, discards that input
+    /// and marks the connection for closing.
+    async fn close_with_error(&mut self, error: CommandError) -> io::Result<()> {
+        self.is_closing = true;
+        self.socket.input.clear();
+        self.socket.send(error.into_reply(), self.client.version).await
+    }
+}

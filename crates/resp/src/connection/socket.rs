@@ -1,0 +1,330 @@
+//! A connection's socket and its buffers, which are only allocated while they contain data. This
+//! module writes replies but does not interpret commands.
+
+use std::{
+    future::poll_fn,
+    io,
+    mem::MaybeUninit,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::{Buf, BytesMut};
+use kvstore_net::{ClientStream, ConnectionState};
+use kvstore_service::{Budget, Reservation};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::Instant,
+};
+
+use crate::{
+    limits::{
+        DISCONNECT_GRACE, ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT,
+        SEND_TIMEOUT_WITHOUT_MEMORY,
+    },
+    protocol::reply::{Reply, ReplyBody, RespVersion},
+};
+
+/// The factor by which the memory for received bytes may exceed their size. The buffer doubles as
+/// it grows, and a value is copied once on its way to the disk.
+const MEMORY_FACTOR: u64 = 2;
+/// How often a slow command, such as a listing, checks whether its client is still connected.
+const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct RespSocket {
+    pub(crate) stream: ClientStream,
+    state: Arc<ConnectionState>,
+    /// Received bytes that have not been parsed yet.
+    pub(crate) input: BytesMut,
+    pub(crate) output: Vec<u8>,
+    /// The number of bytes received in this iteration of the connection's main loop, plus the
+    /// earlier bytes that have not been processed yet. `reservation` covers their memory.
+    received: usize,
+    reservation: Reservation,
+    /// The maximum input that is buffered while the client is not reading. Many clients send a
+    /// whole pipeline before they read any reply.
+    read_ahead_bytes: usize,
+    backlog: Option<Box<ReplyBacklog>>,
+    /// The budget for the backlog, or `None` if no backlog is allowed.
+    backlog_budget: Option<Budget>,
+    /// The budget for the buffers of a connection that is waiting for its client to read.
+    reply_budget: Budget,
+}
+
+/// Buffers replies for a client that is still sending a pipeline and is not reading yet, so that
+/// the server can process the pipeline as it arrives. Replies are only added while the backlog is
+/// no larger than the unparsed input. That is enough for a long pipeline of writes, whose replies
+/// are short.
+struct ReplyBacklog {
+    bytes: BytesMut,
+    reservation: Reservation,
+}
+
+impl RespSocket {
+    pub(crate) fn new(stream: ClientStream, state: Arc<ConnectionState>, budget: &Budget) -> Self {
+        let (input, output, reservation) =
+            (BytesMut::new(), Vec::new(), budget.empty_reservation());
+        let reply_budget = budget.clone();
+        Self {
+            stream,
+            state,
+            input,
+            output,
+            received: 0,
+            reservation,
+            read_ahead_bytes: 0,
+            backlog: None,
+            backlog_budget: None,
+            reply_budget,
+        }
+    }
+
+    /// Switches to the budgets and the read-ahead limit of an authenticated connection.
+    pub(crate) fn set_authenticated(
+        &mut self,
+        budget: &Budget,
+        reply_budget: &Budget,
+        read_ahead_bytes: usize,
+    ) {
+        if self.read_ahead_bytes != read_ahead_bytes {
+            (self.reservation, self.read_ahead_bytes) =
+                (budget.empty_reservation(), read_ahead_bytes);
+            (self.backlog_budget, self.reply_budget) = (Some(budget.clone()), reply_budget.clone());
+        }
+    }
+
+    /// Runs a potentially slow command. Returns `None` if the client disconnects first.
+    pub(crate) async fn while_connected<T>(&self, command: impl Future<Output = T>) -> Option<T> {
+        let disconnected = async {
+            while !self.stream.is_closed_by_peer() {
+                tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
+            }
+            tokio::time::sleep(DISCONNECT_GRACE).await;
+        };
+        tokio::select! {
+            biased;
+            result = command => Some(result),
+            () = disconnected => None,
+        }
+    }
+
+    /// Resolves when the client disconnects. Until then, this buffers the commands that it sends,
+    /// up to the limit of one iteration.
+    pub(crate) async fn disconnected(&mut self) -> io::Error {
+        while self.input.len() < ITERATION_BYTES_MAX {
+            if let Err(error) = poll_fn(|cx| self.poll_receive(cx)).await {
+                return error;
+            }
+        }
+        while !self.stream.is_closed_by_peer() {
+            if let Err(error) = poll_fn(|cx| Poll::Ready(self.send_backlog(cx))).await {
+                return error;
+            }
+            tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
+        }
+        io::ErrorKind::UnexpectedEof.into()
+    }
+
+    /// Receives more input, up to the limit of one iteration. Fails with `OutOfMemory` if the
+    /// budget is exhausted, and with `UnexpectedEof` at the end of the stream.
+    pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let (before, mut read) = (self.input.len(), ready!(self.poll_read(cx))?);
+        while read == RECEIVE_BYTES && self.input.len() - before < ITERATION_BYTES_MAX {
+            // An error can be ignored here, because it recurs after the received commands have been
+            // processed.
+            let Poll::Ready(Ok(more)) = self.poll_read(cx) else { break };
+            read = more;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.received > RECEIVE_BYTES
+            && !self.reservation.resize((self.received + RECEIVE_BYTES) as u64 * MEMORY_FACTOR)
+        {
+            return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+        }
+        let mut space = [MaybeUninit::uninit(); RECEIVE_BYTES];
+        let mut buffer = ReadBuf::uninit(&mut space);
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
+        self.input.extend_from_slice(buffer.filled());
+        self.received += buffer.filled().len();
+        Poll::Ready(if buffer.filled().is_empty() {
+            Err(io::ErrorKind::UnexpectedEof.into())
+        } else {
+            Ok(buffer.filled().len())
+        })
+    }
+
+    /// Flushes the remaining output of an iteration and frees its buffers.
+    pub(crate) async fn end_iteration(&mut self) -> io::Result<()> {
+        self.flush().await?;
+        self.output = Vec::new();
+        if self.input.len() <= RECEIVE_BYTES {
+            // Copy the remaining input, because it would keep a large buffer alive.
+            self.input = BytesMut::from(&*self.input);
+            self.received = self.input.len();
+            let _ = self.reservation.resize(0);
+        } else if self.input.len() < self.received / 2 {
+            self.input = BytesMut::from(&*self.input);
+            self.received = self.input.len();
+            let _ = self
+                .reservation
+                .resize(self.reservation.bytes().min(self.received as u64 * MEMORY_FACTOR));
+        }
+        Ok(())
+    }
+
+    /// Sends the final replies.
+    pub(crate) async fn finish(&mut self) -> io::Result<()> {
+        self.backlog_budget = None;
+        self.flush().await
+    }
+
+    /// Sends as much of the backlog as the socket accepts without blocking.
+    pub(crate) fn send_backlog(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.backlog.is_some() {
+            let _ = self.poll_write(cx, &mut &[][..])?;
+        }
+        Ok(())
+    }
+
+    pub(crate) const fn is_full(&self) -> bool {
+        self.output.len() >= SEND_BYTES
+    }
+
+    /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
+    pub(crate) async fn send(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
+        let (mut next, mut open_aggregates) = (Some(reply), Vec::new());
+        loop {
+            match next.map(|reply| reply.write_header(&mut self.output, version)) {
+                Some(ReplyBody::Empty) => {}
+                Some(ReplyBody::Elements(elements)) => open_aggregates.push(elements.into_iter()),
+                Some(ReplyBody::Bytes(bytes)) => {
+                    if bytes.len() < SEND_BYTES {
+                        self.output.extend_from_slice(&bytes);
+                    } else {
+                        self.flush().await?;
+                        self.write(&bytes, self.output.capacity()).await?;
+                    }
+                    self.output.extend_from_slice(b"\r\n");
+                }
+                None => drop(open_aggregates.pop()),
+            }
+            if self.is_full() {
+                self.flush().await?;
+            }
+            let Some(innermost) = open_aggregates.last_mut() else { return Ok(()) };
+            next = innermost.next();
+        }
+    }
+
+    pub(crate) async fn flush(&mut self) -> io::Result<()> {
+        if !self.output.is_empty() || self.backlog.is_some() {
+            let output = std::mem::take(&mut self.output);
+            self.write(&output, output.capacity()).await?;
+            self.output = output;
+            self.output.clear();
+        }
+        Ok(())
+    }
+
+    /// Writes `bytes` to the socket or the backlog. `buffer_bytes` is the size of the output
+    /// buffer. If the write has to wait, this memory is reserved from the reply budget in the
+    /// meantime.
+    async fn write(&mut self, mut bytes: &[u8], buffer_bytes: usize) -> io::Result<()> {
+        if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await
+        {
+            return done;
+        }
+        // While it waits, the connection keeps its output buffer and its parsed commands, which are
+        // a few times larger than their encoding.
+        let reservation = self
+            .reply_budget
+            .reserve((buffer_bytes + (4 * self.received).min(2 * ITERATION_BYTES_MAX)) as u64);
+        let send_timeout =
+            if reservation.is_some() { SEND_TIMEOUT } else { SEND_TIMEOUT_WITHOUT_MEMORY };
+        let mut timeout = pin!(tokio::time::sleep(send_timeout));
+        let done = poll_fn(|cx| {
+            let before = (bytes.len() + self.backlog_bytes(), self.received);
+            if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
+                return Poll::Ready(done);
+            }
+            loop {
+                if self.append_to_backlog(bytes) {
+                    return Poll::Ready(Ok(()));
+                }
+                if self.input.len() >= self.read_ahead_bytes
+                    || !matches!(self.poll_receive(cx), Poll::Ready(Ok(())))
+                {
+                    break;
+                }
+            }
+            if before != (bytes.len() + self.backlog_bytes(), self.received) {
+                self.state.clear_stalled();
+                timeout.as_mut().reset(Instant::now() + send_timeout);
+            }
+            self.state.mark_stalled();
+            timeout.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        })
+        .await;
+        self.state.clear_stalled();
+        done
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        self.backlog.as_ref().map_or(0, |backlog| backlog.bytes.len())
+    }
+
+    /// Appends bytes to the backlog if they fit, and returns whether they did.
+    fn append_to_backlog(&mut self, bytes: &[u8]) -> bool {
+        let length = self.backlog_bytes() + bytes.len();
+        let Some(budget) = self
+            .backlog_budget
+            .as_ref()
+            .filter(|_| length.max(ITERATION_BYTES_MAX) <= self.input.len())
+        else {
+            return false;
+        };
+        let backlog = self.backlog.get_or_insert_with(|| {
+            Box::new(ReplyBacklog {
+                bytes: BytesMut::new(),
+                reservation: budget.empty_reservation(),
+            })
+        });
+        let is_reserved = backlog
+            .reservation
+            .resize(backlog.reservation.bytes().max(length as u64 * MEMORY_FACTOR));
+        if is_reserved {
+            backlog.bytes.extend_from_slice(bytes);
+        }
+        is_reserved
+    }
+
+    /// Writes the backlog and then `bytes`.
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &mut &[u8]) -> Poll<io::Result<()>> {
+        if let Some(backlog) = &mut self.backlog {
+            ready!(poll_write_all(&mut self.stream, cx, &mut backlog.bytes))?;
+        }
+        ready!(poll_write_all(&mut self.stream, cx, bytes))?;
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        self.backlog = None;
+        Poll::Ready(Ok(()))
+    }
+}
+
+fn poll_write_all(
+    stream: &mut ClientStream,
+    cx: &mut Context<'_>,
+    bytes: &mut impl Buf,
+) -> Poll<io::Result<()>> {
+    while bytes.has_remaining() {
+        match ready!(Pin::new(&mut *stream).poll_write(cx, bytes.chunk()))? {
+            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            written => bytes.advance(written),
+        }
+    }
+    Poll::Ready(Ok(()))
+}

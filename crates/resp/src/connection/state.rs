@@ -1,0 +1,217 @@
+//! The state that a connection keeps between commands, and the code that passes each reply to the
+//! metrics, the request log and the socket.
+
+use std::{
+    collections::HashMap,
+    io,
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
+
+use bytes::Bytes;
+use kvstore_service::{Caller, CallerCache, Reservation};
+use kvstore_types::{Key, Revision};
+
+use crate::{
+    connection::{metrics::CommandMetrics, socket::RespSocket},
+    error::{CommandError, display_bytes},
+    handler::command::{CommandCall, CommandKind, CommandResult, CommandSpec},
+    node::{
+        channels::{Subscription, SubscriptionKind},
+        client::{ClientSettings, ReplyMode},
+        mailbox::Mailbox,
+        monitors::MonitorReceiver,
+        state::RespNode,
+    },
+    protocol::reply::Reply,
+};
+
+/// A command as it was received.
+#[derive(Clone, Copy)]
+pub(crate) struct RespRequest<'a> {
+    /// The command's specification. `table_index` is its index in the command table, or an index
+    /// past the end if the command is unknown.
+    pub(crate) spec: Option<&'static CommandSpec>,
+    pub(crate) table_index: usize,
+    pub(crate) bytes: &'a Bytes,
+    /// The ranges of the command name and its arguments in `bytes`.
+    pub(crate) argument_ranges: &'a [Range<usize>],
+}
+
+impl<'a> RespRequest<'a> {
+    pub(crate) fn argument(&self, index: usize) -> &'a [u8] {
+        self.argument_ranges
+            .get(index)
+            .and_then(|argument| self.bytes.get(argument.clone()))
+            .unwrap_or_default()
+    }
+
+    /// Returns the specification if the command is known and has a valid number of arguments.
+    pub(crate) fn valid_spec(&self) -> Option<&'static CommandSpec> {
+        self.spec.filter(|spec| spec.accepts(self.argument_ranges.len()))
+    }
+
+    pub(crate) fn arguments(&self) -> impl Iterator<Item = Bytes> {
+        self.argument_ranges.iter().skip(1).map(|argument| self.bytes.slice(argument.clone()))
+    }
+
+    pub(crate) fn call(&self) -> Option<CommandCall> {
+        Some(CommandCall { spec: self.valid_spec()?, arguments: self.arguments().collect() })
+    }
+
+    /// Returns the error for an unknown command or a wrong number of arguments.
+    pub(crate) fn validation_error(&self) -> CommandError {
+        if let Some(spec) = self.spec {
+            return CommandError::arity(spec.name);
+        }
+        let mut preview = String::new();
+        for argument in (1..self.argument_ranges.len()).map(|index| self.argument(index)) {
+            let Some(remaining @ 1..) = 128_usize.checked_sub(preview.len()) else { break };
+            preview +=
+                &format!("'{}' ", display_bytes(argument.get(..remaining).unwrap_or(argument)));
+        }
+        format!(
+            "ERR unknown command '{}', with args beginning with: {preview}",
+            display_bytes(self.argument(0))
+        )
+        .into()
+    }
+}
+
+/// The commands queued between `MULTI` and `EXEC`.
+pub(crate) struct TransactionQueue {
+    pub(crate) calls: Vec<CommandCall>,
+    pub(crate) reservation: Reservation,
+    /// Whether a command was rejected, in which case `EXEC` runs none of them.
+    pub(crate) is_aborted: bool,
+}
+
+/// The keys passed to `WATCH`, each with its revision at that time.
+pub(crate) struct WatchedKeys {
+    pub(crate) keys: Vec<(Key, Option<Revision>)>,
+    /// Whether a `WATCH` failed. The client may already have sent its transaction, which must not
+    /// run without the check.
+    pub(crate) has_failed: bool,
+    pub(crate) reservation: Reservation,
+}
+
+/// The subscriptions of a connection. This value is dropped when the last subscription ends, so it
+/// is never empty between commands.
+pub(crate) struct Subscriptions {
+    /// The caller that subscribed. The connection is closed if its permissions are revoked or
+    /// expire.
+    pub(crate) caller: Arc<Caller>,
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) topics: HashMap<(SubscriptionKind, Bytes), Arc<Subscription>>,
+    /// The number of topics that are shard channels.
+    pub(crate) shard_channels: usize,
+}
+
+pub(crate) struct RespConnection<'a> {
+    pub(crate) node: &'a Arc<RespNode>,
+    pub(crate) metrics: &'a CommandMetrics,
+    pub(crate) socket: RespSocket,
+    pub(crate) client: Arc<ClientSettings>,
+    pub(crate) callers: CallerCache,
+    pub(crate) queue: Option<Box<TransactionQueue>>,
+    pub(crate) watched: Option<Box<WatchedKeys>>,
+    pub(crate) subscriptions: Option<Box<Subscriptions>>,
+    pub(crate) monitor: Option<Box<MonitorReceiver>>,
+    /// The time since which the connection has been waiting for the rest of a partially received
+    /// command.
+    pub(crate) incomplete_since: Option<Instant>,
+    /// Whether the connection closes once its replies are sent.
+    pub(crate) is_closing: bool,
+}
+
+impl RespConnection<'_> {
+    /// Returns the caller, provided that the connection's token is still valid.
+    pub(crate) fn caller(&mut self) -> Result<Arc<Caller>, CommandError> {
+        Ok(Arc::clone(self.callers.caller(&self.node.service, self.client.token.as_deref())?))
+    }
+
+    /// Returns whether the connection has presented a token or does not need one. The token may
+    /// have become invalid since then.
+    pub(crate) fn has_token(&self) -> bool {
+        self.client.token.is_some() || !self.node.service.token_cache().has_root()
+    }
+
+    /// Stores the client's current settings in the node's client list, which `CLIENT LIST` reads.
+    pub(crate) fn register(&self) {
+        self.node.clients.lock().insert(self.client.id, Arc::clone(&self.client));
+    }
+
+    /// Counts, logs and sends the reply to a command.
+    pub(crate) async fn send_result(
+        &mut self,
+        request: &RespRequest<'_>,
+        result: CommandResult,
+    ) -> io::Result<()> {
+        let reply = result.unwrap_or_else(CommandError::into_reply);
+        let error = if let Reply::Error(text) = &reply {
+            text.split(|byte| *byte == b' ').next()
+        } else {
+            None
+        };
+        self.metrics.count(request.table_index, error.is_some(), 1);
+        if error.is_some() {
+            self.node.stats.errors.fetch_add(1, Ordering::Relaxed);
+        }
+        let values = match (request.spec.map(|spec| spec.name), &reply) {
+            (Some("get"), Reply::Bulk(_) | Reply::Null) => std::slice::from_ref(&reply),
+            (Some("mget"), Reply::Array(values)) => values,
+            _ => &[],
+        };
+        let misses = values.iter().filter(|value| matches!(value, Reply::Null)).count();
+        self.node.stats.count_lookups(values.len(), misses);
+        self.log(request, error);
+        let should_send = self.client.reply_mode == ReplyMode::On
+            || Arc::make_mut(&mut self.client).should_send_reply();
+        if should_send { self.socket.send(reply, self.client.version).await } else { Ok(()) }
+    }
+
+    /// Counts and logs a series of commands with the same name whose replies are already in the
+    /// socket's buffer.
+    pub(crate) fn record_replies(&self, requests: &[RespRequest<'_>]) {
+        requests
+            .first()
+            .into_iter()
+            .for_each(|first| self.metrics.count(first.table_index, false, requests.len()));
+        if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
+            requests.iter().for_each(|request| self.log(request, None));
+        }
+    }
+
+    /// Writes to the request log. The log includes a command's first key, but never a value or a
+    /// password.
+    fn log(&self, request: &RespRequest<'_>, error: Option<&[u8]>) {
+        tracing::debug!(
+            target: "requests",
+            peer = self.client.peer.map(tracing::field::display),
+            token = Some(&*self.client.user).filter(|user| !user.is_empty()),
+            command = request.spec.map_or("unknown", |spec| spec.name),
+            key = request.call().filter(|call| call.spec.kind != CommandKind::Script).and_then(|call| Some(tracing::field::debug(display_bytes(call.spec.key_names(&call.arguments).next()?).into_owned()))),
+            error = error.map(|code| tracing::field::debug(display_bytes(code))),
+            "answered"
+        );
+    }
+
+    pub(crate) fn unsubscribe_all(&mut self) {
+        for (topic, name) in self
+            .subscriptions
+            .take()
+            .into_iter()
+            .flat_map(|subscriptions| subscriptions.topics.into_keys())
+        {
+            self.node.channels.unsubscribe(topic, &name, self.client.id);
+        }
+    }
+}
+
+impl Drop for RespConnection<'_> {
+    fn drop(&mut self) {
+        self.unsubscribe_all();
+        self.node.clients.lock().remove(&self.client.id);
+    }
+}

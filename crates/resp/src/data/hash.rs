@@ -1,0 +1,225 @@
+//! A parsed hash. A hash is stored as a JSON object whose values are strings. A value of another
+//! JSON type, written through the HTTP API, is returned as its JSON text and keeps its type until
+//! it is overwritten.
+
+use std::{borrow::Cow, fmt};
+
+use bytes::Bytes;
+use indexmap::IndexMap;
+use kvstore_service::TransactionValue;
+use kvstore_types::{MediaType, escape};
+use serde::{
+    Deserializer,
+    de::{self, MapAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+use crate::{
+    error::{CommandError, WRONG_TYPE},
+    protocol::numbers::json_number,
+};
+
+type FieldMap = IndexMap<Bytes, Bytes, foldhash::fast::RandomState>;
+
+/// The memory that the index needs for one field.
+const FIELD_BYTES: usize = 96;
+/// The parser reserves more memory each time it has read this many fields.
+const RESERVE_EVERY_FIELDS: usize = 1_024;
+
+pub(crate) fn is_json(content: &TransactionValue) -> bool {
+    content.media_type.as_ref().is_some_and(MediaType::is_json)
+}
+
+pub(crate) fn is_hash(content: &TransactionValue) -> bool {
+    is_json(content) && content.bytes.trim_ascii_start().starts_with(b"{")
+}
+
+#[derive(Default)]
+pub(crate) struct RedisHash {
+    /// Maps field names to JSON-encoded values. Most of them are slices of the stored document. A
+    /// deleted field keeps its position with an empty value, because removing it would shift all
+    /// later fields.
+    fields: FieldMap,
+    deleted: usize,
+    /// The total size of the names and values that were set since the hash was parsed.
+    added_bytes: usize,
+    pub(crate) is_changed: bool,
+}
+
+impl RedisHash {
+    /// Parses a stored value. `reserve` is called with the memory that the hash needs so far.
+    pub(crate) fn parse(
+        content: &TransactionValue,
+        reserve: &mut dyn FnMut(usize) -> Result<(), CommandError>,
+    ) -> Result<Self, CommandError> {
+        let json = is_hash(content)
+            .then(|| std::str::from_utf8(&content.bytes).ok())
+            .flatten()
+            .ok_or(WRONG_TYPE)?;
+        let mut error = WRONG_TYPE;
+        let parser = HashParser { document: &content.bytes, reserve, error: &mut error };
+        let fields =
+            serde_json::Deserializer::from_str(json).deserialize_map(parser).map_err(|_| error)?;
+        Ok(Self { fields, ..Self::default() })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.fields.len() - self.deleted
+    }
+
+    /// Returns the memory that the hash needs in addition to the stored document.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.fields.len() * FIELD_BYTES + self.added_bytes
+    }
+
+    pub(crate) fn get(&self, field: &[u8]) -> Option<HashElement<'_>> {
+        self.json(field).map(HashElement::Value)
+    }
+
+    /// Returns the names and values in insertion order.
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = [HashElement<'_>; 2]> {
+        self.fields
+            .iter()
+            .filter(|(_, json)| !json.is_empty())
+            .map(|(name, json)| [HashElement::Name(name), HashElement::Value(json)])
+    }
+
+    /// Returns whether a paged hash would show the same JSON values. That requires strings that
+    /// survive the conversion to bytes and back.
+    pub(crate) fn has_only_strings(&self) -> bool {
+        let survives = |text: &str| escape::to_text(&escape::to_bytes(text)) == text;
+        self.fields.iter().filter(|(_, json)| !json.is_empty()).all(|(name, json)| {
+            unquote(json).is_some_and(|text| survives(&text))
+                && survives(&String::from_utf8_lossy(name))
+        })
+    }
+
+    /// Sets a field and returns whether it is new.
+    pub(crate) fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.set_json(field, serde_json::to_string(&escape::to_text(value)).unwrap_or_default())
+    }
+
+    /// Stores the result of an increment. A JSON number stays a number.
+    pub(crate) fn set_number(&mut self, field: &[u8], number: &str) {
+        match self.json(field).and_then(|json| json.first()) {
+            None | Some(b'"') => self.set(field, number.as_bytes()),
+            _ => self.set_json(field, json_number(number)),
+        };
+    }
+
+    /// Removes a field and returns whether it existed.
+    pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
+        let existed = self
+            .fields
+            .get_mut(escape::to_text(field).as_bytes())
+            .is_some_and(|json| !std::mem::take(json).is_empty());
+        self.deleted += usize::from(existed);
+        self.is_changed |= existed;
+        existed
+    }
+
+    pub(crate) fn to_json(&self) -> Bytes {
+        let mut json = Vec::with_capacity(
+            self.fields.iter().map(|(name, value)| name.len() + value.len() + 4).sum::<usize>() + 1,
+        );
+        for (name, value) in self.fields.iter().filter(|(_, value)| !value.is_empty()) {
+            json.push(if json.is_empty() { b'{' } else { b',' });
+            // Writing a string to memory cannot fail.
+            let _ = serde_json::to_writer(&mut json, &String::from_utf8_lossy(name));
+            json.push(b':');
+            json.extend_from_slice(value);
+        }
+        json.push(b'}');
+        json.into()
+    }
+
+    fn json(&self, field: &[u8]) -> Option<&Bytes> {
+        self.fields.get(escape::to_text(field).as_bytes()).filter(|json| !json.is_empty())
+    }
+
+    fn set_json(&mut self, field: &[u8], json: String) -> bool {
+        let name = Bytes::from(escape::to_text(field).into_owned());
+        // A field that was deleted and is set again moves to the end, as in Redis.
+        if self.fields.get(&name).is_some_and(Bytes::is_empty) {
+            self.fields.shift_remove(&name);
+            self.deleted -= 1;
+        }
+        self.is_changed = true;
+        self.added_bytes += name.len() + json.len();
+        self.fields.insert(name, json.into()).is_none()
+    }
+}
+
+/// The name or the value of a field, in its stored form.
+#[derive(Clone, Copy)]
+pub(crate) enum HashElement<'a> {
+    Name(&'a Bytes),
+    Value(&'a Bytes),
+}
+
+impl<'a> HashElement<'a> {
+    /// Returns the bytes that a client sees. They are borrowed unless they contain escapes.
+    pub(crate) fn bytes(self) -> Cow<'a, [u8]> {
+        let text = match self {
+            Self::Name(name) => String::from_utf8_lossy(name),
+            Self::Value(json) => match unquote(json) {
+                Some(text) => text,
+                None => return Cow::Borrowed(json),
+            },
+        };
+        match text {
+            Cow::Borrowed(text) if !escape::has_escapes(text) => Cow::Borrowed(text.as_bytes()),
+            text => Cow::Owned(escape::to_bytes(&text)),
+        }
+    }
+
+    /// Returns the buffer that [`Self::bytes`] borrows from.
+    pub(crate) const fn buffer(self) -> &'a Bytes {
+        let (Self::Name(buffer) | Self::Value(buffer)) = self;
+        buffer
+    }
+}
+
+/// Returns the contents of a JSON string, or `None` for any other JSON value.
+fn unquote(json: &[u8]) -> Option<Cow<'_, str>> {
+    let [b'"', inner @ .., b'"'] = json else { return None };
+    if inner.contains(&b'\\') {
+        serde_json::from_slice(json).ok().map(Cow::Owned)
+    } else {
+        std::str::from_utf8(inner).ok().map(Cow::Borrowed)
+    }
+}
+
+struct HashParser<'a> {
+    document: &'a Bytes,
+    reserve: &'a mut dyn FnMut(usize) -> Result<(), CommandError>,
+    error: &'a mut CommandError,
+}
+
+impl<'de> Visitor<'de> for HashParser<'_> {
+    type Value = FieldMap;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a JSON object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut fields = FieldMap::default();
+        while let Some((name, value)) = map.next_entry::<&RawValue, &RawValue>()? {
+            let name = match unquote(name.get().as_bytes())
+                .ok_or_else(|| de::Error::custom("invalid field name"))?
+            {
+                Cow::Borrowed(name) => self.document.slice_ref(name.as_bytes()),
+                Cow::Owned(name) => name.into(),
+            };
+            fields.insert(name, self.document.slice_ref(value.get().as_bytes()));
+            if fields.len().is_multiple_of(RESERVE_EVERY_FIELDS)
+                && let Err(error) = (self.reserve)(fields.len() * FIELD_BYTES)
+            {
+                *self.error = error;
+                return Err(de::Error::custom("not enough memory for more fields"));
+            }
+        }
+        Ok(fields)
+    }
+}

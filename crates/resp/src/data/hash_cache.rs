@@ -1,0 +1,241 @@
+//! Caches the hashes that the commands of a transaction or pipeline have parsed. Without this
+//! cache, N commands on one hash would parse and serialize it N times.
+//!
+//! The `TransactionView` is always up to date on whether a hash exists and when it expires, but the
+//! value in the view may be older than the cached one. The caller must write the changes back to
+//! the view before any other command uses the value and before the commit.
+//!
+//! A small hash is stored as one JSON object. If it is large when it is written back (see
+//! `is_large`), it is converted to a *paged* hash, whose fields are spread over several entries.
+
+use foldhash::HashMap;
+use kvstore_service::{
+    Budget, Collection, Permission, RejectionReason, Reservation, TransactionValue,
+    TransactionView, ViewError,
+};
+use kvstore_types::{
+    CollectionKind, Key, MediaType, Projection, limits::HASH_CONVERTED_FIELDS_MAX,
+};
+
+use crate::{data::hash::RedisHash, error::CommandError, limits::DEFERRED_FIELDS_MAX};
+
+/// Smaller hashes are parsed and written by each command, which is cheaper than caching them.
+const CACHED_BYTES_MIN: usize = 512;
+
+#[derive(Default)]
+pub(crate) struct HashCache(HashMap<Key, OpenHash>);
+
+/// A hash that was taken out of the cache for one command.
+#[derive(Default)]
+pub(crate) struct OpenHash {
+    pub(crate) hash: RedisHash,
+    /// The length of the value in the view.
+    pub(crate) stored_bytes: usize,
+    /// An upper bound on the number of bytes that the unwritten changes add to `stored_bytes`.
+    growth_bytes: usize,
+    reservation: Option<Reservation>,
+}
+
+impl HashCache {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Takes a hash out of the cache, or parses it. A missing key is an empty hash. The caller must
+    /// pass the result to [`Self::put_back`].
+    pub(crate) fn open(
+        &mut self,
+        view: &mut TransactionView,
+        budget: &Budget,
+        key: &Key,
+    ) -> Result<OpenHash, CommandError> {
+        let content = view.get(key, Projection::Full)?;
+        match (content, self.0.remove(key)) {
+            (None, _) => Ok(OpenHash::default()),
+            (Some(_), Some(cached)) => Ok(cached),
+            (Some(content), None) => match OpenHash::parse(&content, budget) {
+                Err(error) if error.is_retryable() && !self.is_empty() => {
+                    self.evict_all(view)?;
+                    OpenHash::parse(&content, budget)
+                }
+                parsed => parsed,
+            },
+        }
+    }
+
+    pub(crate) fn put_back(&mut self, key: Key, open: OpenHash) {
+        if open.stored_bytes >= CACHED_BYTES_MIN {
+            self.0.insert(key, open);
+        }
+    }
+
+    /// Runs a command that can add up to `growth_bytes` to the stored value. The command must not
+    /// fail after it has changed the hash.
+    pub(crate) fn update<T>(
+        &mut self,
+        (view, budget): (&mut TransactionView, &Budget),
+        key: Key,
+        (growth_bytes, value_bytes_max): (usize, usize),
+        command: impl FnOnce(&mut RedisHash) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        let mut open = self.open(view, budget, &key)?;
+        // Convert a growing hash to a paged hash early. Otherwise a long pipeline could add more
+        // fields than one transaction can convert.
+        let is_conversion_due = open.hash.len() >= DEFERRED_FIELDS_MAX
+            && is_large(view, open.stored_bytes + open.hash.memory_bytes())
+            && !is_large(view, open.stored_bytes);
+        let can_defer_write = open.stored_bytes >= CACHED_BYTES_MIN
+            && !is_conversion_due
+            && open.stored_bytes + open.growth_bytes + growth_bytes <= value_bytes_max
+            && reserve(&mut open.reservation, budget, open.hash.memory_bytes() + growth_bytes)
+                .is_ok();
+        if can_defer_write {
+            open.growth_bytes += growth_bytes;
+            let result = command(&mut open.hash);
+            let is_deleted = open.hash.is_changed && open.hash.len() == 0;
+            let written = if is_deleted { open.write(view, &key) } else { Ok(()) };
+            self.put_back(key, open);
+            return written.and(result);
+        }
+        // The view may reject the new value, and the changed hash is then dropped from the cache.
+        // Write the changes of earlier commands first, so that they are not lost with it.
+        if let Err(error) = open.write(view, &key) {
+            self.put_back(key, open);
+            return Err(error);
+        }
+        let result = command(&mut open.hash)?;
+        open.write(view, &key).map(|()| result)
+    }
+
+    /// Writes all changes to the view.
+    pub(crate) fn write_all(&mut self, view: &mut TransactionView) -> Result<(), CommandError> {
+        self.0.iter_mut().try_for_each(|(key, open)| open.write_if_present(view, key))
+    }
+
+    /// Writes the changes of one hash to the view and forgets the hash.
+    pub(crate) fn evict(
+        &mut self,
+        view: &mut TransactionView,
+        key: &Key,
+    ) -> Result<(), CommandError> {
+        self.0.get_mut(key).map_or(Ok(()), |open| open.write_if_present(view, key))?;
+        self.0.remove(key);
+        Ok(())
+    }
+
+    pub(crate) fn evict_all(&mut self, view: &mut TransactionView) -> Result<(), CommandError> {
+        self.write_all(view).map(|()| self.discard())
+    }
+
+    /// Forgets all hashes, including their unwritten changes.
+    pub(crate) fn discard(&mut self) {
+        self.0.clear();
+    }
+}
+
+impl OpenHash {
+    fn parse(content: &TransactionValue, budget: &Budget) -> Result<Self, CommandError> {
+        let (mut reservation, stored_bytes) = (None, content.bytes.len());
+        let hash =
+            RedisHash::parse(content, &mut |bytes| reserve(&mut reservation, budget, bytes))?;
+        if stored_bytes >= CACHED_BYTES_MIN {
+            reserve(&mut reservation, budget, hash.memory_bytes())?;
+        }
+        Ok(Self { hash, stored_bytes, growth_bytes: 0, reservation })
+    }
+
+    /// Writes the changes only if the key still exists, because setting a TTL in the past deletes
+    /// the key without notifying the cache.
+    fn write_if_present(
+        &mut self,
+        view: &mut TransactionView,
+        key: &Key,
+    ) -> Result<(), CommandError> {
+        if self.hash.is_changed && view.contains(key, Permission::Write)? {
+            self.write(view, key)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Writes the changes to the view. If no fields remain, deletes the key.
+    fn write(&mut self, view: &mut TransactionView, key: &Key) -> Result<(), CommandError> {
+        if !self.hash.is_changed {
+            return Ok(());
+        }
+        self.stored_bytes = if self.hash.len() == 0 {
+            view.delete(key).map(|()| 0)?
+        } else {
+            let (bytes, ttl) = (self.hash.to_json(), view.ttl_before_write(key)?.flatten());
+            let length = bytes.len();
+            if is_large(view, length) && self.write_paged(view, key, |_, _| Ok(()))?.is_some() {
+                0
+            } else {
+                let media_type = Some(MediaType::json());
+                view.put(key, TransactionValue { bytes, media_type, ttl }).map(|()| length)?
+            }
+        };
+        (self.hash.is_changed, self.growth_bytes) = (false, 0);
+        Ok(())
+    }
+
+    /// Stores the hash as a paged hash, after applying `edit`. Returns `None` and changes nothing
+    /// if it must stay a JSON object.
+    pub(crate) fn write_paged<T>(
+        &self,
+        view: &mut TransactionView,
+        key: &Key,
+        edit: impl FnOnce(&mut Collection, &mut TransactionView) -> Result<T, CommandError>,
+    ) -> Result<Option<T>, CommandError> {
+        // If one command has made the hash this long, the limit on arguments bounds it.
+        let is_too_long =
+            is_large(view, self.stored_bytes) && self.hash.len() > HASH_CONVERTED_FIELDS_MAX;
+        if is_too_long
+            || !view.can_afford(self.hash.len(), self.stored_bytes)
+            || !view.supports_collections()
+            || !self.hash.has_only_strings()
+        {
+            return Ok(None);
+        }
+        let ttl = view.ttl_before_write(key)?.flatten();
+        let result = view.atomically(|view| {
+            let mut paged = Collection::empty(key.clone(), CollectionKind::Hash, ttl);
+            for [field, value] in self.hash.pairs() {
+                paged.append_field(view, &field.bytes(), &value.bytes())?;
+            }
+            let result = edit(&mut paged, view)?;
+            Ok(paged.save(view).map(|()| Some(result))?)
+        });
+        match result {
+            // The JSON object may still fit into the transaction.
+            Err(CommandError::Rejected(error)) if needs_too_much(&error) => Ok(None),
+            result => result,
+        }
+    }
+}
+
+const fn needs_too_much(error: &ViewError) -> bool {
+    match error {
+        ViewError::Service(error) => error.is_too_large_to_read(),
+        error => matches!(error, ViewError::TooManyKeys | ViewError::TooManyBytes(_)),
+    }
+}
+
+/// Returns whether a hash of this size should be paged.
+pub(crate) const fn is_large(view: &TransactionView, bytes: usize) -> bool {
+    let limit = view.collections().hash_document_bytes_max;
+    limit > 0 && bytes > limit
+}
+
+/// Reserves memory for a hash. The reservation is capped at a third of the budget even if the hash
+/// needs more, so that any stored hash can be used on an idle server.
+fn reserve(
+    reservation: &mut Option<Reservation>,
+    budget: &Budget,
+    bytes: usize,
+) -> Result<(), CommandError> {
+    let is_reserved = reservation
+        .get_or_insert_with(|| budget.empty_reservation())
+        .resize((bytes as u64).min(budget.limit() / 3));
+    if is_reserved { Ok(()) } else { Err(RejectionReason::MemoryFull.into()) }
+}

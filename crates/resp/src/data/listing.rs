@@ -1,0 +1,136 @@
+//! Generates the range queries that page through a database's keys. The queries stay within the
+//! requested prefix and the caller's permitted prefixes. When they reach the keys of another
+//! database, they skip all of them with a single seek. The caller executes the queries.
+
+use kvstore_service::{Caller, Permission};
+use kvstore_types::{Key, KeyRange, Projection, RangeQuery, escape, limits::KEY_CHARS_MAX};
+
+use crate::{data::databases::DatabaseNumber, error::CommandError};
+
+pub(crate) struct KeyListing {
+    /// `None` lists the keys of all databases.
+    database: Option<DatabaseNumber>,
+    /// The remaining prefixes in reverse order. They do not overlap.
+    prefixes: Vec<String>,
+    /// The last key that was examined.
+    after: Option<Key>,
+    /// Whether to include a key such as `db1:`, whose name in its database would be empty.
+    includes_bare_prefix: bool,
+}
+
+impl KeyListing {
+    /// Lists the keys whose names start with `name_prefix` and for which the caller has
+    /// `permission`.
+    pub(crate) fn new(
+        caller: &Caller,
+        permission: Permission,
+        database: DatabaseNumber,
+        name_prefix: &str,
+        after: Option<Key>,
+    ) -> Result<Self, CommandError> {
+        Self::with_prefix(
+            caller,
+            permission,
+            Some(database),
+            &[database.prefix(), &escape::to_text(name_prefix.as_bytes())].concat(),
+            after,
+        )
+    }
+
+    /// Lists the keys that a flush of `database` deletes.
+    pub(crate) fn for_flush(
+        caller: &Caller,
+        database: DatabaseNumber,
+    ) -> Result<Self, CommandError> {
+        let listing = Self::new(caller, Permission::Write, database, "", None)?;
+        Ok(Self { includes_bare_prefix: true, ..listing })
+    }
+
+    /// Lists all keys that the caller may read.
+    pub(crate) fn all_databases(caller: &Caller) -> Result<Self, CommandError> {
+        Self::with_prefix(caller, Permission::Read, None, "", None)
+    }
+
+    fn with_prefix(
+        caller: &Caller,
+        permission: Permission,
+        database: Option<DatabaseNumber>,
+        wanted: &str,
+        after: Option<Key>,
+    ) -> Result<Self, CommandError> {
+        let intersect = |granted: &str| match granted {
+            _ if wanted.starts_with(granted) => Some(wanted.to_owned()),
+            _ => granted.starts_with(wanted).then(|| granted.to_owned()),
+        };
+        let mut prefixes: Vec<String> =
+            caller.prefixes(permission)?.into_iter().filter_map(intersect).collect();
+        // Drop prefixes that belong to another database. They contain no visible keys, and skipping
+        // that database would move the cursor out of their range.
+        prefixes.retain(|prefix| {
+            database.is_none_or(|database| DatabaseNumber::containing(prefix) == database)
+        });
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
+        prefixes.retain(|prefix| {
+            after.as_ref().is_none_or(|after| {
+                after.as_str().starts_with(prefix) || after.as_str() < prefix.as_str()
+            })
+        });
+        prefixes.reverse();
+        Ok(Self { database, prefixes, after, includes_bare_prefix: false })
+    }
+
+    /// Returns the query for the next page, or `None` at the end.
+    pub(crate) fn query(&self, limit: usize, projection: Projection) -> Option<RangeQuery> {
+        let range = KeyRange::prefix(self.prefixes.last()?);
+        Some(RangeQuery {
+            after: self.after.clone().filter(|after| range.contains(after)),
+            limit,
+            projection,
+            ..RangeQuery::of(range)
+        })
+    }
+
+    /// Returns whether a key from a page belongs to the listed database.
+    pub(crate) fn includes(&self, key: &Key) -> bool {
+        self.database.is_none_or(|database| {
+            DatabaseNumber::containing(key.as_str()) == database
+                && (self.includes_bare_prefix || key.as_str() != database.prefix())
+        })
+    }
+
+    /// Advances past a page. `next` is the last key that the page examined, or `None` at the end of
+    /// its range.
+    pub(crate) fn advance(&mut self, next: Option<Key>) -> Result<(), CommandError> {
+        let Some(next) = next else {
+            self.after = self.prefixes.pop().and_then(|prefix| last_key_with_prefix(&prefix));
+            return Ok(());
+        };
+        let owner = DatabaseNumber::containing(next.as_str());
+        let is_foreign = self.database.is_some_and(|database| database != owner);
+        let after =
+            is_foreign.then(|| last_key_with_prefix(owner.prefix())).flatten().unwrap_or(next);
+        let is_in_range =
+            self.prefixes.last().is_some_and(|prefix| after.as_str().starts_with(prefix));
+        if !is_in_range || self.after.as_ref().is_some_and(|previous| after <= *previous) {
+            return Err(CommandError::Limit(
+                "the listing made no progress and was stopped; please report this bug",
+            ));
+        }
+        self.after = Some(after);
+        Ok(())
+    }
+
+    /// Returns the key after which a later listing resumes, or `None` at the end.
+    pub(crate) fn into_cursor(self) -> Option<Key> {
+        self.after.filter(|_| !self.prefixes.is_empty())
+    }
+}
+
+/// Returns the greatest possible key that starts with `prefix`.
+fn last_key_with_prefix(prefix: &str) -> Option<Key> {
+    Key::new(
+        &prefix.chars().chain(std::iter::repeat(char::MAX)).take(KEY_CHARS_MAX).collect::<String>(),
+    )
+    .ok()
+}

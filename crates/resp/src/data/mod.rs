@@ -1,0 +1,7 @@
+//! Maps Redis databases, names, patterns and hashes to stored entries.
+
+pub(crate) mod databases;
+pub(crate) mod glob;
+pub(crate) mod hash;
+pub(crate) mod hash_cache;
+pub(crate) mod listing;

@@ -1,0 +1,5 @@
+//! The interface between the execution of a group and the handlers of its commands.
+
+pub(crate) mod command;
+pub(crate) mod deadline;
+pub(crate) mod memory_meter;

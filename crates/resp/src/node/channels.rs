@@ -1,0 +1,398 @@
+//! The subscribers of one node, and the task that delivers messages to them. That task watches the
+//! change feed, so a message reaches the subscribers of all nodes in the same order.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use kvstore_service::{Budget, Caller, Channel, Reservation, ServiceError, Session, Watcher};
+use kvstore_types::{Entry, escape};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+
+use crate::{
+    data::glob::Glob,
+    error::CommandError,
+    handler::deadline::Deadline,
+    node::mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, MessageRoute, PubSubMessage},
+};
+
+/// The maximum time that one read of the change feed waits for changes. When a connection needs the
+/// delivery task to catch up, the task cancels that read and starts again from the cursor that the
+/// previous read returned. A short timeout keeps that cursor recent, so little of the log is read
+/// twice.
+const WATCH_TIMEOUT: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long a message waits for memory before the slowest subscriber is disconnected.
+const MEMORY_WAIT: Duration = Duration::from_secs(2);
+/// If matching all patterns against a channel name may take more steps than this, the matching runs
+/// without the registry lock and outside the async workers.
+const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
+
+pub(crate) fn parse_channel(name: &[u8]) -> Result<Channel, CommandError> {
+    let channel = (name.len() <= Channel::NAME_CHARS_MAX * 4)
+        .then(|| Channel::new(&escape::to_text(name)))
+        .flatten();
+    channel.ok_or_else(|| {
+        format!("ERR channel name must not exceed {} characters", Channel::NAME_CHARS_MAX).into()
+    })
+}
+
+/// The kind of a subscription.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum SubscriptionKind {
+    Channel,
+    /// A channel of `SSUBSCRIBE`. There are no shards, so it receives the same messages as the
+    /// channel of `SUBSCRIBE` that has the same name.
+    ShardChannel,
+    Pattern,
+}
+
+impl SubscriptionKind {
+    /// Returns the kind of subscription that a command starts or ends.
+    pub(crate) fn of_command(name: &str) -> Self {
+        match name {
+            "ssubscribe" | "sunsubscribe" => Self::ShardChannel,
+            "psubscribe" | "punsubscribe" => Self::Pattern,
+            _ => Self::Channel,
+        }
+    }
+}
+
+/// One connection's subscription to one channel or pattern.
+pub(crate) struct Subscription {
+    id: u64,
+    mailbox: Arc<Mailbox>,
+    caller: Arc<Caller>,
+    route: MessageRoute,
+    /// Tracks the unfinished transactions that have counted this subscription as a receiver. Once
+    /// the tracker is closed, `PUBLISH` no longer counts the subscription.
+    pub(crate) publishers: TaskTracker,
+    is_cancelled: AtomicBool,
+}
+
+/// The subscriptions that a transaction has counted as receivers, keyed by subscription ID. None of
+/// them can end until the transaction drops this value.
+#[derive(Default)]
+pub(crate) struct CountedReceivers(HashMap<u64, TaskTrackerToken>);
+
+/// Keeps the delivery task running for a connection that is about to subscribe.
+pub(crate) struct PendingSubscriber {
+    /// The messages up to this log record were published before the connection asked to subscribe.
+    pub(crate) record: u64,
+    _token: TaskTrackerToken,
+}
+
+/// The subscribers of a node.
+pub(crate) struct Channels {
+    registry: Mutex<SubscriptionRegistry>,
+    budget: Budget,
+    last_id: AtomicU64,
+    /// The number of the last log record whose messages have been put in the mailboxes. Connections
+    /// wait for `delivered` to reach a record number, and `awaited` is the highest of those
+    /// numbers. While no delivery task is running, `delivered` is `u64::MAX`, so that no connection
+    /// waits.
+    delivered: watch::Sender<u64>,
+    awaited: watch::Sender<u64>,
+}
+
+/// Subscriptions, keyed by channel or pattern and then by connection ID.
+type Subscribers = HashMap<Bytes, HashMap<u64, Arc<Subscription>>>;
+
+#[derive(Default)]
+struct SubscriptionRegistry {
+    channels: Subscribers,
+    shard_channels: Subscribers,
+    patterns: Subscribers,
+    pending: TaskTracker,
+    is_delivering: bool,
+}
+
+impl SubscriptionRegistry {
+    const fn subscribers_mut(&mut self, kind: SubscriptionKind) -> &mut Subscribers {
+        match kind {
+            SubscriptionKind::Channel => &mut self.channels,
+            SubscriptionKind::ShardChannel => &mut self.shard_channels,
+            SubscriptionKind::Pattern => &mut self.patterns,
+        }
+    }
+
+    fn all(&self) -> impl Iterator<Item = (&u64, &Arc<Subscription>)> {
+        [&self.channels, &self.shard_channels, &self.patterns]
+            .into_iter()
+            .flat_map(HashMap::values)
+            .flatten()
+    }
+}
+
+impl Channels {
+    pub(crate) fn new(budget: Budget) -> Self {
+        let [delivered, awaited] = [u64::MAX, 0].map(watch::Sender::new);
+        Self { registry: Mutex::default(), budget, last_id: AtomicU64::new(0), delivered, awaited }
+    }
+
+    /// Starts the delivery task unless it is running. Returns `None` if the store has no change
+    /// feed, in which case subscribers receive no messages.
+    pub(crate) async fn start_delivery(
+        self: &Arc<Self>,
+        session: &Session<'_>,
+    ) -> Result<Option<PendingSubscriber>, ServiceError> {
+        if !session.has_change_feed() {
+            return Ok(None);
+        }
+        let watcher = session.watch_messages().await?;
+        let record = watcher.cursor().feed.record;
+        let mut registry = self.registry.lock();
+        if !registry.is_delivering {
+            registry.is_delivering = true;
+            // Record numbers start again if the change feed has been reset.
+            self.awaited.send_replace(0);
+            self.delivered.send_replace(record);
+            tokio::spawn(Arc::clone(self).run_delivery(watcher));
+        }
+        Ok(Some(PendingSubscriber { record, _token: registry.pending.token() }))
+    }
+
+    /// Adds a subscription, so that every message delivered from now on reaches the mailbox. To
+    /// exclude older messages, first wait until the pending subscriber's record is delivered.
+    pub(crate) fn subscribe(
+        &self,
+        (pending, caller): (Option<&PendingSubscriber>, &Arc<Caller>),
+        (kind, name): (SubscriptionKind, Bytes),
+        (connection, mailbox): (u64, &Arc<Mailbox>),
+    ) -> Arc<Subscription> {
+        let mut registry = self.registry.lock();
+        if pending.is_some() && !registry.is_delivering {
+            // The delivery task failed while the connection was waiting.
+            mailbox.fail();
+        }
+        let subscription = Subscription {
+            id: self.last_id.fetch_add(1, Ordering::Relaxed),
+            mailbox: Arc::clone(mailbox),
+            caller: Arc::clone(caller),
+            route: match kind {
+                SubscriptionKind::Channel => MessageRoute::Channel,
+                SubscriptionKind::ShardChannel => MessageRoute::ShardChannel,
+                SubscriptionKind::Pattern => MessageRoute::Pattern(name.clone()),
+            },
+            publishers: TaskTracker::new(),
+            is_cancelled: AtomicBool::new(false),
+        };
+        Arc::clone(
+            registry
+                .subscribers_mut(kind)
+                .entry(name)
+                .or_default()
+                .entry(connection)
+                .or_insert_with(|| Arc::new(subscription)),
+        )
+    }
+
+    /// Removes a subscription. After this call, it adds no more messages to its mailbox.
+    pub(crate) fn unsubscribe(&self, kind: SubscriptionKind, name: &Bytes, connection: u64) {
+        let mut registry = self.registry.lock();
+        let subscribers = registry.subscribers_mut(kind);
+        let Some(by_connection) = subscribers.get_mut(name) else { return };
+        if let Some(subscription) = by_connection.remove(&connection) {
+            subscription.is_cancelled.store(true, Ordering::Relaxed);
+        }
+        if by_connection.is_empty() {
+            subscribers.remove(name);
+        }
+    }
+
+    pub(crate) fn names(&self, kind: SubscriptionKind) -> Vec<Bytes> {
+        self.registry.lock().subscribers_mut(kind).keys().cloned().collect()
+    }
+
+    pub(crate) fn name_count(&self, kind: SubscriptionKind) -> usize {
+        self.registry.lock().subscribers_mut(kind).len()
+    }
+
+    pub(crate) fn subscribers(&self, kind: SubscriptionKind, channel: &Bytes) -> usize {
+        self.registry.lock().subscribers_mut(kind).get(channel).map_or(0, HashMap::len)
+    }
+
+    pub(crate) fn subscriber_ids(&self) -> HashSet<u64> {
+        self.registry.lock().all().map(|(id, _)| *id).collect()
+    }
+
+    /// Counts the subscriptions that will receive a message if its transaction commits.
+    pub(crate) fn count_receivers(
+        &self,
+        name: &[u8],
+        channel: &Channel,
+        counted: &mut CountedReceivers,
+        deadline: &Deadline,
+    ) -> Result<usize, CommandError> {
+        let will_receive = |subscription: &Arc<Subscription>| {
+            // Acquire the tracker token before checking whether the tracker is closed. Then either
+            // an unsubscribing connection waits for this token, or this check sees that the
+            // connection is unsubscribing.
+            let token = subscription.publishers.token();
+            let is_open = !subscription.publishers.is_closed();
+            if is_open {
+                counted.0.insert(subscription.id, token);
+            }
+            is_open
+        };
+        Ok(self.receivers(name, channel, Some(deadline))?.into_iter().filter(will_receive).count())
+    }
+
+    /// Waits until the messages up to a log record are in their mailboxes.
+    pub(crate) async fn wait_until_delivered(&self, record: u64) {
+        self.awaited
+            .send_if_modified(|awaited| std::mem::replace(awaited, record.max(*awaited)) < record);
+        let _ = self.delivered.subscribe().wait_for(|delivered| *delivered >= record).await;
+    }
+
+    fn receivers(
+        &self,
+        name: &[u8],
+        channel: &Channel,
+        deadline: Option<&Deadline>,
+    ) -> Result<Vec<Arc<Subscription>>, CommandError> {
+        let mut registry = self.registry.lock();
+        let patterns =
+            if registry.patterns.keys().map(Bytes::len).sum::<usize>().saturating_mul(name.len())
+                <= INLINE_MATCH_STEPS_MAX
+            {
+                matching_patterns(registry.patterns.keys(), name, deadline)?
+            } else {
+                let all: Vec<Bytes> = registry.patterns.keys().cloned().collect();
+                MutexGuard::unlocked(&mut registry, || {
+                    tokio::task::block_in_place(|| matching_patterns(all.iter(), name, deadline))
+                })?
+            };
+        let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
+        let by_name = [registry.channels.get(name), registry.shard_channels.get(name)];
+        let all = by_name.into_iter().flatten().chain(by_pattern).flat_map(HashMap::values);
+        Ok(all
+            .filter(|subscription| subscription.caller.may_read(channel.permission_key()))
+            .cloned()
+            .collect())
+    }
+
+    /// Delivers messages until no subscribers remain or the change feed fails with a non-retryable
+    /// error, for example because the node was removed from its cluster. After such an error, the
+    /// remaining subscribers are disconnected.
+    async fn run_delivery(self: Arc<Self>, mut watcher: Watcher) {
+        let mut awaited = self.awaited.subscribe();
+        for round in 1.. {
+            let record = watcher.cursor().feed.record;
+            self.delivered.send_replace(record);
+            // A long-polling read only reports its progress when it finds a message, so use a
+            // non-blocking read if a connection is waiting for progress.
+            let page = if *awaited.borrow_and_update() > record {
+                watcher.next(Duration::ZERO).await
+            } else {
+                tokio::select! {
+                    biased;
+                    page = watcher.next(WATCH_TIMEOUT) => page,
+                    _ = awaited.changed() => continue,
+                }
+            };
+            let can_continue = match page {
+                Ok(Some(page)) => {
+                    for (channel, entry) in Channel::messages(&page.events) {
+                        self.deliver(&channel, entry, round).await;
+                    }
+                    // Let the connections send these messages before the next delivery round checks
+                    // their mailbox size limits.
+                    tokio::task::yield_now().await;
+                    true
+                }
+                Err(error) if error.is_retryable() => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    true
+                }
+                Ok(None) | Err(_) => false,
+            };
+            let mut registry = self.registry.lock();
+            if !can_continue || (registry.all().next().is_none() && registry.pending.is_empty()) {
+                registry.all().for_each(|(_, subscription)| subscription.mailbox.fail());
+                registry.is_delivering = false;
+                self.delivered.send_replace(u64::MAX);
+                return;
+            }
+        }
+    }
+
+    async fn deliver(&self, channel: &Channel, entry: &Entry, round: u64) {
+        let (name, payload) = (
+            Bytes::from(escape::to_bytes(channel.name())),
+            entry.value.as_deref().unwrap_or_default(),
+        );
+        let receivers = self.receivers(&name, channel, None).unwrap_or_default();
+        if receivers.is_empty() {
+            return;
+        }
+        let Some(reservation) =
+            self.reserve(name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES).await
+        else {
+            return receivers.iter().for_each(|subscription| subscription.mailbox.fail());
+        };
+        // The payload is copied, because otherwise an unread message would keep its whole page of
+        // changes in memory.
+        let message = Arc::new(PubSubMessage {
+            channel: name,
+            payload: Bytes::copy_from_slice(payload),
+            reservation,
+        });
+        for subscription in receivers {
+            subscription.mailbox.put(
+                (subscription.route.clone(), Arc::clone(&message)),
+                round,
+                &subscription.is_cancelled,
+            );
+        }
+        tokio::task::consume_budget().await;
+    }
+
+    /// Reserves memory for a message. If no memory becomes available in time, disconnects the
+    /// subscribers with the longest queues.
+    async fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        let started = Instant::now();
+        loop {
+            if let Some(reservation) = self.budget.reserve(bytes as u64) {
+                return Some(reservation);
+            }
+            if started.elapsed() < MEMORY_WAIT {
+                tokio::time::sleep(RETRY_DELAY).await;
+            } else {
+                let registry = self.registry.lock();
+                let longest = registry
+                    .all()
+                    .map(|(_, subscription)| &subscription.mailbox)
+                    .max_by_key(|mailbox| mailbox.bytes());
+                longest.filter(|mailbox| mailbox.bytes() > 0)?.fail();
+            }
+        }
+    }
+}
+
+/// Returns the patterns that match a channel name. This can only fail if there is a deadline.
+fn matching_patterns<'a>(
+    patterns: impl Iterator<Item = &'a Bytes>,
+    name: &[u8],
+    deadline: Option<&Deadline>,
+) -> Result<Vec<Bytes>, CommandError> {
+    let mut found = Vec::new();
+    for pattern in patterns {
+        let glob = Glob::new(pattern)?;
+        if deadline.map_or_else(
+            || Ok(glob.matches(name)),
+            |deadline| glob.matches_with_deadline(name, deadline),
+        )? {
+            found.push(pattern.clone());
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,84 @@
+//! The per-connection settings that commands can change. This module does no I/O.
+
+use std::{net::SocketAddr, time::Instant};
+
+use kvstore_types::Consistency;
+
+use crate::{data::databases::DatabaseNumber, protocol::reply::RespVersion};
+
+/// A connection's settings. They are copied on write, because `CLIENT LIST` shares them and a
+/// transaction may be retried.
+#[derive(Debug, Clone)]
+pub(crate) struct ClientSettings {
+    pub(crate) id: u64,
+    pub(crate) peer: Option<SocketAddr>,
+    pub(crate) connected_at: Instant,
+    pub(crate) database: DatabaseNumber,
+    pub(crate) version: RespVersion,
+    pub(crate) consistency: Consistency,
+    pub(crate) reply_mode: ReplyMode,
+    /// Set by `CLIENT NO-EVICT`. The connection is not evicted while it is idle.
+    pub(crate) no_evict: bool,
+    /// The password from the last successful `AUTH`. `user` is the name of that token.
+    pub(crate) token: Option<Box<[u8]>>,
+    pub(crate) user: Box<str>,
+    pub(crate) name: Box<str>,
+    pub(crate) library: Box<str>,
+    pub(crate) library_version: Box<str>,
+}
+
+/// The mode set by `CLIENT REPLY`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplyMode {
+    On,
+    Off,
+    /// The number of replies that remain to be skipped.
+    Skip(u8),
+}
+
+impl ClientSettings {
+    pub(crate) fn new(id: u64, peer: Option<SocketAddr>, connected_at: Instant) -> Self {
+        Self {
+            id,
+            peer,
+            connected_at,
+            database: DatabaseNumber::default(),
+            version: RespVersion::default(),
+            consistency: Consistency::default(),
+            reply_mode: ReplyMode::On,
+            no_evict: false,
+            token: None,
+            user: Box::default(),
+            name: Box::default(),
+            library: Box::default(),
+            library_version: Box::default(),
+        }
+    }
+
+    /// Returns whether the next reply should be sent. In `Skip` mode, this also decrements the
+    /// number of replies to skip.
+    pub(crate) const fn should_send_reply(&mut self) -> bool {
+        match self.reply_mode {
+            ReplyMode::On => return true,
+            ReplyMode::Off => {}
+            ReplyMode::Skip(0 | 1) => self.reply_mode = ReplyMode::On,
+            ReplyMode::Skip(remaining) => self.reply_mode = ReplyMode::Skip(remaining - 1),
+        }
+        false
+    }
+
+    /// Returns this connection's line in the output of `CLIENT LIST`.
+    pub(crate) fn info_line(&self) -> String {
+        let Self { id, name, library, library_version, .. } = self;
+        format!(
+            "id={id} addr={} name={name} age={} flags={} db={} user={} resp={} lib-name={library} \
+             lib-ver={library_version}\n",
+            self.peer.map(|peer| peer.to_string()).unwrap_or_default(),
+            self.connected_at.elapsed().as_secs(),
+            if self.consistency == Consistency::Stale { "r" } else { "N" },
+            self.database.number(),
+            if matches!(&*self.user, "" | "-") { "default" } else { &self.user },
+            self.version as u8,
+        )
+    }
+}

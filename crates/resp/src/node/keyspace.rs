@@ -1,0 +1,156 @@
+//! Estimated key counts for `INFO` and `INFO ALL`. The store does not maintain a count, and
+//! clients send `INFO` whenever they connect, so the keys are counted in the background and the
+//! result is cached. The more keys there are, the longer the result is cached.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kvstore_service::{Caller, Permission, ResourceDemand, Service};
+use kvstore_types::{Consistency, Projection, limits::PAGE_ENTRIES_MAX};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::{
+    data::{databases::DatabaseNumber, listing::KeyListing},
+    error::CommandError,
+    limits::{DATABASES, LISTING_TIME_MAX},
+    node::lru_cache::LruCache,
+};
+
+/// The maximum number of cached estimates. Callers with different prefixes see different counts, so
+/// each set of prefixes has its own estimate.
+const ESTIMATES_MAX: usize = 64;
+/// If there are fewer keys than this, they are recounted for each `INFO`.
+const ALWAYS_RECOUNT_BELOW: usize = 2_000;
+/// How long `INFO` waits for a count that is expected to be fast.
+const WAIT_MAX: Duration = Duration::from_millis(250);
+/// A large count is cached for this many times its duration, so that the average cost of polling
+/// does not grow with the data.
+const REUSE_FACTOR: u32 = 1_000;
+/// The limit on that time for each key, because a stall can make even a small count slow.
+const REUSE_PER_KEY_MAX: Duration = Duration::from_millis(1);
+/// This factor always applies, which limits the load to 5% of one thread.
+const REUSE_FACTOR_MIN: u32 = 20;
+
+/// The number of keys in one database.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct KeyCount {
+    pub(crate) keys: usize,
+    pub(crate) expiring: usize,
+}
+
+pub(crate) type DatabaseKeyCounts = [KeyCount; DATABASES as usize];
+
+#[derive(Default)]
+struct KeyCountEstimate {
+    /// Until the first count is complete, this contains the partial result.
+    counts: DatabaseKeyCounts,
+    is_counting: bool,
+    /// The time at which the next count is due, or `None` until the first count is complete.
+    next_count: Option<Instant>,
+    is_slow: bool,
+}
+
+pub(crate) struct Keyspace(Mutex<LruCache<Vec<String>, watch::Sender<KeyCountEstimate>>>);
+
+impl Default for Keyspace {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(ESTIMATES_MAX, usize::MAX)))
+    }
+}
+
+impl Keyspace {
+    /// Returns the latest counts of the keys that the caller may read.
+    pub(crate) fn counts(&self, caller: &Caller) -> DatabaseKeyCounts {
+        self.estimate(caller).map(|estimate| estimate.borrow().counts).unwrap_or_default()
+    }
+
+    /// Starts a new count if one is due, and waits briefly for it unless it is known to be slow.
+    pub(crate) async fn refresh(&self, service: &Service, caller: &Arc<Caller>) {
+        let Some(estimate) = self.estimate(caller) else { return };
+        let is_due = estimate.send_if_modified(|estimate| {
+            let is_due =
+                !estimate.is_counting && estimate.next_count.is_none_or(|at| Instant::now() >= at);
+            estimate.is_counting |= is_due;
+            is_due
+        });
+        if is_due {
+            tokio::spawn(recount(service.clone(), Arc::clone(caller), estimate.clone()));
+        }
+        let mut changes = estimate.subscribe();
+        let _ = tokio::time::timeout(
+            WAIT_MAX,
+            changes.wait_for(|estimate| !estimate.is_counting || estimate.is_slow),
+        )
+        .await;
+    }
+
+    fn estimate(&self, caller: &Caller) -> Option<watch::Sender<KeyCountEstimate>> {
+        let prefixes: Vec<String> =
+            caller.prefixes(Permission::Read).ok()?.into_iter().map(Into::into).collect();
+        let mut estimates = self.0.lock();
+        Some(estimates.get(&prefixes).unwrap_or_else(|| {
+            let estimate = watch::Sender::default();
+            estimates.insert(prefixes, estimate.clone(), 0);
+            estimate
+        }))
+    }
+}
+
+async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<KeyCountEstimate>) {
+    let started = Instant::now();
+    let counts = count(&service, &caller, &estimate, started).await;
+    let duration = started.elapsed();
+    estimate.send_modify(|estimate| {
+        // `INFO` must work while the store is failing, so an error keeps the previous counts.
+        estimate.counts = counts.unwrap_or(estimate.counts);
+        estimate.is_slow = duration > WAIT_MAX;
+        let keys: usize = estimate.counts.iter().map(|count| count.keys).sum();
+        let is_cheap = !estimate.is_slow && keys < ALWAYS_RECOUNT_BELOW;
+        let reuse = (duration * REUSE_FACTOR)
+            .min(REUSE_PER_KEY_MAX * keys.try_into().unwrap_or(u32::MAX))
+            .max(duration * REUSE_FACTOR_MIN);
+        estimate.next_count = Some(Instant::now() + if is_cheap { Duration::ZERO } else { reuse });
+        estimate.is_counting = false;
+    });
+}
+
+/// Counts the keys of all databases in one pass. If that takes too long, the result is a lower
+/// bound.
+async fn count(
+    service: &Service,
+    caller: &Caller,
+    estimate: &watch::Sender<KeyCountEstimate>,
+    started: Instant,
+) -> Result<DatabaseKeyCounts, CommandError> {
+    // The count is not a command, so it does not count against the token's rate limit.
+    let (session, _) = service.enter_group(caller, 0, ResourceDemand::Control)?;
+    let (mut listing, mut counts) =
+        (KeyListing::all_databases(caller)?, DatabaseKeyCounts::default());
+    while let Some(query) = listing
+        .query(PAGE_ENTRIES_MAX, Projection::Header)
+        .filter(|_| started.elapsed() < LISTING_TIME_MAX)
+    {
+        let page = session.read_range(&query, Consistency::Stale).await?.page;
+        for entry in &page.entries {
+            let database = DatabaseNumber::containing(entry.key.as_str());
+            if let Some(count) = counts
+                .get_mut(usize::from(database.number()))
+                .filter(|_| entry.key.as_str() != database.prefix())
+            {
+                count.keys += 1;
+                count.expiring += usize::from(entry.header.expires_at.is_some());
+            }
+        }
+        listing.advance(page.next)?;
+        estimate.send_modify(|estimate| {
+            estimate.is_slow |= started.elapsed() > WAIT_MAX;
+            if estimate.next_count.is_none() {
+                estimate.counts = counts;
+            }
+        });
+    }
+    Ok(counts)
+}

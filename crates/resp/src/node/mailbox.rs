@@ -1,0 +1,132 @@
+//! The queue of messages waiting to be sent to one connection, and the limits at which a slow
+//! subscriber is disconnected.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use kvstore_service::{Budget, Reservation};
+use kvstore_types::keep_alive;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::{
+    handler::memory_meter::MemoryMeter, limits::MAILBOX_BYTES_MAX, protocol::reply::Reply,
+};
+
+/// The memory that a message uses in addition to its channel name and payload.
+pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 160;
+/// The memory charged for one queue entry. It is twice the entry's size, because the queue doubles
+/// when it grows.
+const ENTRY_BYTES: usize = 2 * size_of::<MailboxEntry>();
+
+/// A message, shared by all of its receivers.
+pub(crate) struct PubSubMessage {
+    pub(crate) channel: Bytes,
+    pub(crate) payload: Bytes,
+    pub(crate) reservation: Reservation,
+}
+
+/// A message with the subscription that it matched.
+type MailboxEntry = (MessageRoute, Arc<PubSubMessage>);
+
+/// The subscription through which a message arrives, which determines the type of its reply.
+#[derive(Clone)]
+pub(crate) enum MessageRoute {
+    Channel,
+    ShardChannel,
+    Pattern(Bytes),
+}
+
+/// Indicates that a subscriber has missed a message. The subscriber is disconnected so that it
+/// notices the loss.
+pub(crate) struct MissedMessage;
+
+pub(crate) struct Mailbox {
+    queue: Mutex<MessageQueue>,
+    budget: Budget,
+    pub(crate) wakeup: Notify,
+}
+
+#[derive(Default)]
+struct MessageQueue {
+    entries: VecDeque<MailboxEntry>,
+    meter: MemoryMeter,
+    bytes: u64,
+    /// The size of the messages that have arrived since the connection last dequeued one.
+    stalled_bytes: u64,
+    /// The delivery round of the newest message.
+    round: u64,
+    has_missed_message: bool,
+}
+
+impl Mailbox {
+    pub(crate) fn new(budget: Budget) -> Self {
+        Self { queue: Mutex::default(), budget, wakeup: Notify::new() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.queue.lock().entries.len()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.queue.lock().bytes
+    }
+
+    pub(crate) fn take(&self) -> Result<Option<Reply>, MissedMessage> {
+        let mut queue = self.queue.lock();
+        let Some((route, message)) = queue.entries.pop_front() else {
+            return if queue.has_missed_message { Err(MissedMessage) } else { Ok(None) };
+        };
+        (queue.bytes, queue.stalled_bytes) = (queue.bytes - message.reservation.bytes(), 0);
+        if queue.entries.is_empty() {
+            queue.entries.shrink_to(16);
+        }
+        let entries_bytes = queue.entries.len() * ENTRY_BYTES;
+        queue.meter.release_to(entries_bytes);
+        let (kind, pattern) = match route {
+            MessageRoute::Channel => (Reply::bulk("message"), None),
+            MessageRoute::ShardChannel => (Reply::bulk("smessage"), None),
+            MessageRoute::Pattern(pattern) => (Reply::bulk("pmessage"), Some(pattern)),
+        };
+        // The payload keeps the message's reservation until it is sent.
+        let parts = pattern
+            .into_iter()
+            .chain([message.channel.clone(), keep_alive(message.payload.clone(), message)]);
+        Ok(Some(Reply::Push([kind].into_iter().chain(parts.map(Reply::Bulk)).collect())))
+    }
+
+    /// Adds a message, unless `is_cancelled` is set. The flag is read under the queue's lock, so no
+    /// message can arrive after the connection has set the flag and emptied the queue.
+    ///
+    /// The connection cannot run while the messages of one delivery round are being added, so the
+    /// limits are only checked at the start of a round.
+    pub(crate) fn put(&self, entry: MailboxEntry, round: u64, is_cancelled: &AtomicBool) {
+        let mut queue = self.queue.lock();
+        if queue.has_missed_message || is_cancelled.load(Ordering::Relaxed) {
+            return;
+        }
+        let limit = MAILBOX_BYTES_MAX.min(self.budget.limit() / 2);
+        let is_slow = std::mem::replace(&mut queue.round, round) != round
+            && (queue.bytes >= limit || queue.stalled_bytes >= limit / 2);
+        if is_slow || queue.meter.add(&self.budget, ENTRY_BYTES).is_err() {
+            drop(queue);
+            return self.fail();
+        }
+        queue.bytes += entry.1.reservation.bytes();
+        queue.stalled_bytes += entry.1.reservation.bytes();
+        queue.entries.push_back(entry);
+        self.wakeup.notify_one();
+    }
+
+    /// Drops all messages and makes the connection close.
+    pub(crate) fn fail(&self) {
+        *self.queue.lock() = MessageQueue { has_missed_message: true, ..MessageQueue::default() };
+        self.wakeup.notify_one();
+    }
+}

@@ -1,0 +1,11 @@
+//! The state that the connections of a node share.
+
+pub(crate) mod channels;
+pub(crate) mod client;
+pub(crate) mod keyspace;
+pub(crate) mod lru_cache;
+pub(crate) mod mailbox;
+pub(crate) mod monitors;
+pub(crate) mod scan_cursors;
+pub(crate) mod state;
+pub(crate) mod wait_queues;

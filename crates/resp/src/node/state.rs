@@ -1,0 +1,117 @@
+//! The state shared by all connections of a listener.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU8, AtomicU64, Ordering},
+    },
+    time::Instant,
+};
+
+use bytes::Bytes;
+use kvstore_service::{Budget, Service, TransactionManager};
+use parking_lot::Mutex;
+
+use crate::{
+    limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
+    node::{
+        channels::Channels, client::ClientSettings, keyspace::Keyspace, lru_cache::LruCache,
+        monitors::Monitors, scan_cursors::ScanCursors, wait_queues::WaitQueues,
+    },
+};
+
+/// The settings that only concern the Redis protocol.
+#[derive(Debug, Clone, Copy)]
+pub struct RespSettings {
+    /// Whether to reject the commands that would flush database 0.
+    pub protects_db0: bool,
+}
+
+/// A compiled script.
+#[derive(Debug, Clone)]
+pub(crate) struct CompiledScript {
+    /// The source code, which a follower sends to a leader that does not know the script.
+    pub(crate) source: Bytes,
+    /// Whether the source mentions `PUBLISH`, which counts the subscribers of the node that runs
+    /// it.
+    pub(crate) may_publish: bool,
+    /// Whether the source mentions `SCAN`, whose cursors are only valid on one node.
+    pub(crate) may_scan: bool,
+    pub(crate) bytecode: Bytes,
+    /// Whether the script's shebang line has the `no-writes` flag.
+    pub(crate) is_read_only: bool,
+    /// How many more runs go directly to a blocking thread, because a recent run could not finish
+    /// on an async worker.
+    pub(crate) runs_on_thread: Arc<AtomicU8>,
+}
+
+/// The counters reported by `INFO stats`. They count from the node's startup.
+#[derive(Default)]
+pub(crate) struct InfoStats {
+    /// The total number of accepted connections, which is also the ID of the newest connection.
+    pub(crate) connections: AtomicU64,
+    pub(crate) rejected_connections: AtomicU64,
+    pub(crate) commands: AtomicU64,
+    pub(crate) errors: AtomicU64,
+    /// The keys that `GET` and `MGET` have found and not found, outside transactions.
+    pub(crate) hits: AtomicU64,
+    pub(crate) misses: AtomicU64,
+}
+
+impl InfoStats {
+    pub(crate) fn count_lookups(&self, lookups: usize, misses: usize) {
+        for (counter, count) in [(&self.hits, lookups - misses), (&self.misses, misses)] {
+            if count > 0 {
+                counter.fetch_add(count as u64, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
+pub(crate) struct RespNode {
+    pub(crate) service: Service,
+    pub(crate) settings: RespSettings,
+    pub(crate) transactions: TransactionManager,
+    pub(crate) channels: Arc<Channels>,
+    pub(crate) monitors: Monitors,
+    /// A separate budget for input from unauthenticated clients, so that they cannot use up the
+    /// memory of authenticated clients.
+    pub(crate) anonymous_budget: Budget,
+    /// The part of the memory budget for replies and parsed hashes. The rest stays available for
+    /// writes even if clients do not read their replies.
+    pub(crate) reply_budget: Budget,
+    pub(crate) stats: InfoStats,
+    pub(crate) keyspace: Keyspace,
+    pub(crate) port: u16,
+    pub(crate) started_at: Instant,
+    /// The settings of each connection, keyed by connection ID.
+    pub(crate) clients: Mutex<BTreeMap<u64, Arc<ClientSettings>>>,
+    pub(crate) cursors: Mutex<ScanCursors>,
+    pub(crate) waiters: Arc<WaitQueues>,
+    /// Compiled scripts, keyed by the SHA-1 digest of their source.
+    pub(crate) scripts: Mutex<LruCache<String, CompiledScript>>,
+}
+
+impl RespNode {
+    pub(crate) fn new(service: Service, settings: RespSettings, port: u16) -> Self {
+        let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
+        Self {
+            transactions: TransactionManager::new(service.clone()),
+            channels: Arc::new(Channels::new(reply_budget.clone())),
+            monitors: Monitors::default(),
+            reply_budget,
+            stats: InfoStats::default(),
+            keyspace: Keyspace::default(),
+            anonymous_budget: Budget::new(service.budget().limit() / 8),
+            service,
+            settings,
+            port,
+            started_at: Instant::now(),
+            clients: Mutex::default(),
+            cursors: Mutex::default(),
+            waiters: Arc::default(),
+            scripts: Mutex::new(LruCache::new(SCRIPTS_MAX, SCRIPTS_BYTES_MAX)),
+        }
+    }
+}
