@@ -11,7 +11,7 @@ use kvstore_embedded::{
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, ForwardTopic,
     ForwardedRequest, MembershipChange, RejectionReason, ReservedRead, Store, StoreCapabilities,
-    StoreError, StoreStatus,
+    StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -278,6 +278,10 @@ impl<E: Replica> Store for ClusterStore<E> {
     ) -> Result<ReservedRead<Page>, StoreError> {
         let now = self.prepare_read(consistency).await?;
         self.member.reads.read_range(scan, now).await
+    }
+
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        self.member.reads.snapshot(self.prepare_read(Consistency::Stale).await?).await
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {

@@ -103,6 +103,13 @@ pub type EngineStats = Vec<(&'static str, f64)>;
 /// A callback that reports whether this node is responsible for archiving.
 pub type ArchiveRoleFn = Box<dyn Fn() -> ArchiveRole + Send + Sync>;
 
+/// One state of an engine. Its methods block, and fail like those of [`Engine`].
+pub trait EngineSnapshot: Send + Sync {
+    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError>;
+
+    fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError>;
+}
+
 /// An engine that satisfies clauses E1 to E3 of the [`contract`](kvstore_storage::contract).
 /// Combined with a committer, it satisfies all other clauses too.
 pub trait Engine: Send + Sync + 'static {
@@ -227,6 +234,11 @@ pub trait Engine: Send + Sync + 'static {
         now: Timestamp,
         tier: ReadTier,
     ) -> Result<ReservedRead<Page>, EngineError>;
+
+    /// Takes a snapshot, if the engine supports it. Expiry is evaluated as in `get_many`.
+    fn snapshot(&self, _now: Timestamp) -> Result<Option<Arc<dyn EngineSnapshot>>, EngineError> {
+        Ok(None)
+    }
 
     /// Returns the position after the last applied group.
     fn position(&self) -> Position;

@@ -10,8 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use async_trait::async_trait;
 use kvstore_storage::{
     Checkpoint, CompactionReporter, EngineError, NO_CHANGE_FEED, ReservedRead, StoreError,
+    StoreSnapshot,
 };
 use kvstore_types::{
     Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp,
@@ -20,7 +22,7 @@ use kvstore_types::{
 
 use crate::{
     checkpoint,
-    engine::{Engine, PrefetchedHeaders, ReadTier},
+    engine::{Engine, EngineSnapshot, PrefetchedHeaders, ReadTier},
     limits::{
         CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_READ_ENTRIES_MAX, LOOKUP_KEYS_MAX,
         READ_THREADS, SCAN_THREADS,
@@ -34,7 +36,7 @@ pub struct EngineReader<E: Engine> {
     engine: Arc<E>,
     /// Single-key reads and scans use separate pools, because each scan holds more memory.
     reads: ReaderThreads,
-    scans: ReaderThreads,
+    scans: Arc<ReaderThreads>,
     /// The pool for watchers that have fallen behind.
     changes: ReaderThreads,
     /// The pool for reading the access document, which holds the API tokens. If that read had to
@@ -49,7 +51,7 @@ impl<E: Engine> EngineReader<E> {
     pub fn start(engine: Arc<E>) -> std::io::Result<Self> {
         let (reads, scans) = (
             ReaderThreads::start("reader", READ_THREADS)?,
-            ReaderThreads::start("scanner", SCAN_THREADS)?,
+            Arc::new(ReaderThreads::start("scanner", SCAN_THREADS)?),
         );
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
         let tokens = ReaderThreads::start("tokens", 1)?;
@@ -221,6 +223,16 @@ impl<E: Engine> EngineReader<E> {
         }
     }
 
+    pub async fn snapshot(
+        &self,
+        now: Timestamp,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        let threads = Arc::clone(&self.scans);
+        let snapshot =
+            self.read_from_disk(&threads, |_| 0, move |engine| engine.snapshot(now)).await?;
+        Ok(snapshot.map(|snapshot| Arc::new(SnapshotReader { snapshot, threads }) as _))
+    }
+
     pub async fn compact(&self, reporter: CompactionReporter) {
         let engine = Arc::clone(&self.engine);
         // A panic drops the reporter, which reports an interruption.
@@ -289,6 +301,27 @@ impl<E: Engine> EngineReader<E> {
             .await
             .map_err(|error| StoreError::Read(error.to_string()))??;
         Ok(start.elapsed())
+    }
+}
+
+struct SnapshotReader {
+    snapshot: Arc<dyn EngineSnapshot>,
+    threads: Arc<ReaderThreads>,
+}
+
+#[async_trait]
+impl StoreSnapshot for SnapshotReader {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        let (snapshot, keys) = (Arc::clone(&self.snapshot), keys.to_vec());
+        self.threads.run(reserved_bytes, move || snapshot.get_many(&keys)).await
+    }
+
+    async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {
+        let (snapshot, scan) = (Arc::clone(&self.snapshot), scan.clone());
+        self.threads.run(reserved_bytes, move || snapshot.read_range(&scan)).await
     }
 }
 

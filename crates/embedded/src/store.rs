@@ -6,7 +6,8 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, NO_CHANGE_FEED,
-    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreStatus,
+    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreSnapshot,
+    StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -82,6 +83,10 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         _: Consistency,
     ) -> Result<ReservedRead<Page>, StoreError> {
         self.reads.read_range(scan, self.writer.time.now()).await
+    }
+
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        self.reads.snapshot(self.writer.time.now()).await
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {

@@ -111,6 +111,10 @@
 //!   duration. If the deadline is later than the timestamp of the write, the entry expires exactly
 //!   at the deadline. Otherwise, it expires one microsecond after the write.
 //!
+//! **Snapshots**
+//! - C35. If a store provides a snapshot, all reads of it see the same writes. Those include every
+//!   write that an earlier read on the same node has seen. A snapshot does not delay writes.
+//!
 //! **Engines**
 //! - E1. `apply` applies the batches of a commit group in order, as one atomic write. A read error
 //!   fails one batch, and a write error fails all of them.

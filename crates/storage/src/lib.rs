@@ -23,6 +23,7 @@ mod position;
 mod private_dir;
 mod rejection;
 mod response_memory;
+mod snapshot;
 mod store;
 mod store_state;
 
@@ -55,6 +56,7 @@ pub use rejection::{Rejection, RejectionClass, RejectionReason};
 pub use response_memory::{
     ResponseReservation, ValueReservation, reserve_for_entry, reserve_for_patch,
 };
+pub use snapshot::StoreSnapshot;
 pub use store::{
     CacheStatus, NO_CHANGE_FEED, PART_PREFIX, Store, StoreCapabilities, StoreStatus, ValueVisitor,
 };

@@ -88,7 +88,7 @@ reasons! {
     /// A read waited 30 seconds for the disk.
     ///
     /// Check the disk with `iostat -x` and `dmesg`.
-    ReadTimeout         "read_timeout"         Unavailable "a disk read timed out"
+    ReadTimeout         "read_timeout"         Unavailable "reading the data took too long"
     /// Writes arrive faster than they can be committed.
     ///
     /// Reduce write concurrency or use batches.

@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 
 use crate::{
     ArchiveSource, ClusterStatus, CompactionReporter, ForwardTopic, ForwardedRequest,
-    MembershipChange, StoreState, backup::checkpoint::Checkpoint, budget::ReservedRead,
-    error::StoreError,
+    MembershipChange, StoreSnapshot, StoreState, backup::checkpoint::Checkpoint,
+    budget::ReservedRead, error::StoreError,
 };
 
 /// The error for change feed requests to a store that keeps no log.
@@ -88,6 +88,12 @@ pub trait Store: Send + Sync + 'static {
         scan: &RangeQuery,
         consistency: Consistency,
     ) -> Result<ReservedRead<Page>, StoreError>;
+
+    /// Takes a snapshot that is at least as recent as every read that has finished on this node.
+    /// Returns `None` if the store cannot provide one.
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        Ok(None)
+    }
 
     /// Applies a batch and returns once its outcome is durable. Dropping the future withdraws the
     /// batch if it is still queued, but does not cancel a commit that has started.

@@ -15,6 +15,7 @@ pub(crate) mod read_only;
 mod read_view;
 mod recover;
 mod replica;
+mod snapshot;
 mod startup;
 #[cfg(test)]
 mod tests;
@@ -60,8 +61,8 @@ use crate::{
         usage::used_bytes_at,
     },
     engine::{
-        ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier,
-        ReclaimCounts, WriteAvailability, WriteProposal,
+        ArchiveRoleFn, DiskUsage, Engine, EngineSnapshot, EngineStats, ExpiredEntry,
+        PrefetchedHeaders, ReadTier, ReclaimCounts, WriteAvailability, WriteProposal,
     },
     log::{
         CommitLog,
@@ -304,7 +305,11 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         keys: &[Key],
         now: Timestamp,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        self.database.load().get_many(keys, now, &self.context.config.budget)
+        self.database.load().view(now, ReadTier::Disk, &self.context.config.budget)?.get_many(keys)
+    }
+
+    fn snapshot(&self, now: Timestamp) -> Result<Option<Arc<dyn EngineSnapshot>>, EngineError> {
+        snapshot::owned(self.database.load_full(), now, &self.context.config.budget).map(Some)
     }
 
     fn get_many_from_memory(
@@ -322,7 +327,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         now: Timestamp,
         tier: ReadTier,
     ) -> Result<ReservedRead<Page>, EngineError> {
-        self.database.load().read_range(scan, now, tier, &self.context.config.budget)
+        self.database.load().view(now, tier, &self.context.config.budget)?.read_range(scan)
     }
 
     fn change_feed(&self) -> Option<Arc<ChangeFeed>> {

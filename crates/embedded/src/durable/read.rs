@@ -1,4 +1,4 @@
-//! The read path of a database: single keys, multiple keys, pages, and the headers that are
+//! The reads that go through the entry cache: single keys, multiple keys, and the headers that are
 //! prefetched for a write batch.
 
 use bytes::Bytes;
@@ -7,28 +7,21 @@ use kvstore_storage::{
     Budget, EngineError, ReservedRead, ResponseReservation, ValueReservation, reserve_for_patch,
 };
 use kvstore_types::{
-    Entry, Header, Item, Key, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch,
+    Entry, Header, Item, Key, Projection, Timestamp, Value, WriteBatch,
     limits::INLINE_VALUE_BYTES_MAX,
 };
 
 use super::{
-    database::{DatabaseGeneration, decode_tip},
+    database::DatabaseGeneration,
     read_view::{ReadView, decode_live_record, decode_record, entry, for_each_record},
 };
 use crate::{
     engine::{PrefetchedHeaders, ReadTier},
-    storage_engine::{
-        ReadMode, StorageEngine, Table,
-        layout::{EntryRecord, POSITION_KEY},
-    },
-    write_back::{
-        entry_cache::{CachedEntry, EntryCacheLookup, FillTicket},
-        overlay,
-        write_set::DirtyKeyOverlay,
-    },
+    storage_engine::{ReadMode, StorageEngine, Table, layout::EntryRecord},
+    write_back::entry_cache::{CachedEntry, EntryCacheLookup, FillTicket},
 };
 
-fn read_mode(tier: ReadTier) -> ReadMode {
+pub(super) fn read_mode(tier: ReadTier) -> ReadMode {
     if tier == ReadTier::Disk { ReadMode::Cached } else { ReadMode::MemoryOnly }
 }
 
@@ -263,60 +256,6 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Ok(PrefetchedHeaders { generation: self.generation, as_of, headers, values })
     }
 
-    /// Returns a consistent view of all applied writes: a storage snapshot, the changes that have
-    /// not been written back yet, and the time at which to evaluate expiry. That time is never
-    /// earlier than the last write, because the write may depend on an entry having expired.
-    fn view(
-        &self,
-        now: Timestamp,
-        tier: ReadTier,
-    ) -> Result<(ReadView<'_, T>, DirtyKeyOverlay, Timestamp), EngineError> {
-        let (snapshot, dirty) = self.snapshot(tier)?;
-        let view = ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) };
-        if !dirty.is_empty() {
-            return Ok((view, dirty, now.max(self.position().stamp)));
-        }
-        let tip = decode_tip(
-            self.storage
-                .get(Table::Meta, POSITION_KEY, Some(&view.snapshot), view.mode)?
-                .as_deref(),
-        )?;
-        Ok((view, dirty, now.max(tip.position.stamp)))
-    }
-
-    pub(super) fn get_many(
-        &self,
-        keys: &[Key],
-        now: Timestamp,
-        budget: &Budget,
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let (view, dirty, now) = self.view(now, ReadTier::Disk)?;
-        let mut reservation = ResponseReservation::new(budget);
-        let clean: Vec<&Key> = keys.iter().filter(|key| !dirty.contains_key(*key)).collect();
-        let mut stored = Vec::with_capacity(clean.len());
-        for_each_record(view.storage, &clean, Some(&view.snapshot), view.mode, |key, record| {
-            stored.push(match record.filter(|record| record.header.is_live(now)) {
-                Some(record) => {
-                    reservation.reserve(key, record.header.value_len)?;
-                    Some(entry(key, &record, Some(view.value(key, &record)?)))
-                }
-                None => None,
-            });
-            Ok(())
-        })?;
-        let (mut entries, mut stored) = (Vec::with_capacity(keys.len()), stored.into_iter());
-        for key in keys {
-            let Some(dirty_entry) = dirty.get(key) else {
-                entries.extend(stored.next());
-                continue;
-            };
-            let found = overlay::live_entry(key, dirty_entry, Projection::Full, now);
-            found.iter().try_for_each(|entry| reservation.reserve(key, entry.header.value_len))?;
-            entries.push(found);
-        }
-        Ok(reservation.attach(entries))
-    }
-
     /// Reads the keys one by one, which is consistent as long as no write starts concurrently.
     /// Returns `WouldBlock` if one does or if a value is large, so that the caller falls back to
     /// `get_many`.
@@ -345,20 +284,5 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             Ok(reservation.attach(entries))
         };
         self.cache.between_writes(read).unwrap_or(Err(EngineError::WouldBlock))
-    }
-
-    pub(super) fn read_range(
-        &self,
-        scan: &RangeQuery,
-        now: Timestamp,
-        tier: ReadTier,
-        budget: &Budget,
-    ) -> Result<ReservedRead<Page>, EngineError> {
-        let applied = self.position().revision;
-        let (view, dirty, now) = self.view(now, tier)?;
-        let mut page = view.page(scan, now, budget)?;
-        page.value.applied = applied;
-        overlay::merge_into_page(&mut page.value, &dirty, scan, now);
-        Ok(page)
     }
 }

@@ -65,7 +65,7 @@ impl ScanRange {
 /// missing key.
 pub trait StorageEngine: Sized + Send + Sync + 'static {
     /// A consistent point-in-time view of all tables.
-    type Snapshot<'a>;
+    type Snapshot<'a>: Send + Sync;
     /// A stored value, which may borrow from the engine's cache.
     type Value<'a>: Deref<Target = [u8]>;
 

@@ -121,7 +121,7 @@ pub(super) async fn with_response_timeout<T>(
     timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), query).await
 }
 
-type SqlParameters<'a> = [&'a (dyn ToSql + Sync)];
+pub(super) type SqlParameters<'a> = [&'a (dyn ToSql + Sync)];
 
 fn typed<'a>(
     parameters: &SqlParameters<'a>,

@@ -20,14 +20,15 @@ use kvstore_types::{
 use tokio_postgres::Row;
 
 use super::{
-    connection::with_response_timeout,
+    connection::{SqlParameters, with_response_timeout},
     distribute::by_shard,
     error::QueryError,
     limits::{CONFIRMATIONS_MAX, DATABASE_ATTEMPTS_MAX, DATABASE_LOCK_MS_MAX},
-    pool::{retried, roll_back},
+    pool::{PooledConnection, retried, roll_back},
     pooling::TransactionKind,
     rows::{self, AFTER_HEADER, StoredRow, bigint},
     shared::PostgresState,
+    statements::{SqlQuery, Statements},
     visibility::{RowVisibility, visibility_of},
 };
 
@@ -123,11 +124,13 @@ impl PostgresState {
     pub(super) async fn read_many(
         &self,
         keys: &[Key],
+        mut snapshot: Option<&mut PooledConnection>,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let names: Vec<_> = keys.iter().map(Key::as_str).collect();
         let (mut small, mut reserved) = (bigint(INLINE_VALUE_BYTES_MAX as u64), None);
         for _ in 0..DATABASE_ATTEMPTS_MAX {
-            let rows = retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &small]))?;
+            let rows =
+                self.query_in(&mut snapshot, |all| &all.read_small, &[&names, &small]).await?;
             let (mut found, just_expired) = self.classify_rows(rows)?;
             drop(reserved.take());
             let mut reservation = ResponseReservation::new(&self.budget);
@@ -138,7 +141,7 @@ impl PostgresState {
                     .map_err(EngineError::from)?;
             }
             if self.confirm_expired(&just_expired).await?.is_none()
-                && self.read_large(&mut found).await?
+                && self.read_large(&mut found, &mut snapshot).await?
             {
                 return Ok(
                     reservation.attach(keys.iter().map(|key| found.get(key).cloned()).collect())
@@ -149,16 +152,36 @@ impl PostgresState {
         Err(RejectionReason::Contention.into())
     }
 
+    /// Runs a query in a snapshot's transaction, or on any connection if there is no snapshot.
+    async fn query_in(
+        &self,
+        snapshot: &mut Option<&mut PooledConnection>,
+        statement: fn(&Statements) -> &SqlQuery,
+        parameters: &SqlParameters<'_>,
+    ) -> Result<Vec<Row>, StoreError> {
+        let Some(pooled) = snapshot else {
+            return retried!(self, pooled => pooled.query(statement(&pooled.statements), parameters));
+        };
+        let result =
+            with_response_timeout(pooled.query(statement(&pooled.statements), parameters)).await;
+        pooled.check_result(result).map_err(QueryError::into_store_error)
+    }
+
     /// Reads the values that are still missing. Returns `false` if an entry has changed since its
     /// header was read.
-    async fn read_large(&self, found: &mut HashMap<Key, Entry>) -> Result<bool, StoreError> {
+    async fn read_large(
+        &self,
+        found: &mut HashMap<Key, Entry>,
+        snapshot: &mut Option<&mut PooledConnection>,
+    ) -> Result<bool, StoreError> {
         let missing = || found.values().filter(|entry| entry.value.is_none());
         let names: Vec<_> = missing().map(|entry| entry.key.as_str().to_owned()).collect();
         let revisions: Vec<_> = missing().map(|entry| bigint(entry.header.revision.0)).collect();
         if names.is_empty() {
             return Ok(true);
         }
-        let rows = retried!(self, pooled => pooled.query(&pooled.statements.page_values_at, &[&names, &revisions]))?;
+        let rows =
+            self.query_in(snapshot, |all| &all.page_values_at, &[&names, &revisions]).await?;
         for row in &rows {
             if let Some(entry) = found.get_mut(&rows::key(row)?) {
                 rows::add_value(entry, row)?;

@@ -26,9 +26,10 @@ use super::{
 pub(super) async fn read(
     shared: &Arc<PostgresState>,
     key: &Key,
+    projection: Projection,
 ) -> Result<Option<Entry>, StoreError> {
     let (reply, result) = oneshot::channel();
-    if shared.reads.add(ReadWaiter { key: key.clone(), reply })? {
+    if shared.reads.add(ReadWaiter { key: key.clone(), projection, reply })? {
         tokio::spawn(run(ReadTaskGuard { shared: Arc::clone(shared), is_finished: false }));
     }
     let task_exited =
@@ -40,6 +41,10 @@ pub(super) async fn read(
         RejectionReason::DatabaseUnavailable.caused_by("the database did not respond in time")
     })?;
     match result.map_err(task_exited)?? {
+        BatchedRead::Read(entry) if projection == Projection::Header => Ok(entry),
+        BatchedRead::ReadIndividually { .. } if projection == Projection::Header => {
+            shared.read(key, projection).await
+        }
         BatchedRead::Read(entry) => {
             Ok(entry.map(|entry| reserve_for_entry(&shared.budget, entry)).transpose()?)
         }
@@ -81,8 +86,7 @@ async fn run(mut guard: ReadTaskGuard) {
 
 impl PostgresState {
     async fn read_group(&self, group: Vec<ReadWaiter>) {
-        let names: Vec<_> = group.iter().map(|waiter| waiter.key.as_str()).collect();
-        match self.query_group(&names).await {
+        match self.query_group(&group).await {
             Ok(results) => {
                 for (waiter, result) in group.into_iter().zip(results) {
                     // The caller may have stopped waiting.
@@ -99,21 +103,32 @@ impl PostgresState {
 
     async fn query_group(
         &self,
-        names: &[&str],
+        group: &[ReadWaiter],
     ) -> Result<Vec<Result<BatchedRead, StoreError>>, StoreError> {
-        let max = bigint(DATABASE_SMALL_VALUE_BYTES);
+        let names: Vec<_> = group.iter().map(|waiter| waiter.key.as_str()).collect();
+        let needs_values = group.iter().any(|waiter| waiter.projection == Projection::Full);
+        let max = if needs_values { bigint(DATABASE_SMALL_VALUE_BYTES) } else { -1 };
         let rows =
             retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &max]))?;
         let mut found = foldhash::HashMap::default();
         for row in &rows {
             found.insert(rows::column::<&str>(row, 0)?, row);
         }
-        let result_for = |name: &&str| {
-            let Some(row) = found.get(name) else { return Ok(BatchedRead::Read(None)) };
+        let result_for = |ReadWaiter { key, projection, .. }: &ReadWaiter| {
+            let Some(row) = found.get(key.as_str()) else { return Ok(BatchedRead::Read(None)) };
             let stored = rows::stored(row)?;
             match visibility_of(&stored, self.time.at(rows::column(row, AFTER_HEADER)?)) {
                 RowVisibility::Missing => Ok(BatchedRead::Read(None)),
-                RowVisibility::Live if stored.header.value_len <= DATABASE_SMALL_VALUE_BYTES => {
+                RowVisibility::Live
+                    if *projection == Projection::Header
+                        && !rows::needs_value(row, &stored.header)? =>
+                {
+                    Ok(BatchedRead::Read(Some(rows::entry(row, key.clone(), stored.header, None)?)))
+                }
+                RowVisibility::Live
+                    if *projection == Projection::Full
+                        && stored.header.value_len <= DATABASE_SMALL_VALUE_BYTES =>
+                {
                     let value = rows::value(row, AFTER_HEADER + 1, &stored.header)?;
                     Ok(BatchedRead::Read(Some(rows::entry(
                         row,
@@ -127,6 +142,6 @@ impl PostgresState {
                 }
             }
         };
-        Ok(names.iter().map(result_for).collect())
+        Ok(group.iter().map(result_for).collect())
     }
 }

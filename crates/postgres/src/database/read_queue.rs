@@ -2,7 +2,7 @@
 //! This module contains no SQL.
 
 use kvstore_storage::{RejectionReason, StoreError, limits::READ_QUEUE_MAX};
-use kvstore_types::{Entry, Key};
+use kvstore_types::{Entry, Key, Projection};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -19,6 +19,7 @@ pub(super) enum BatchedRead {
 
 pub(super) struct ReadWaiter {
     pub(super) key: Key,
+    pub(super) projection: Projection,
     pub(super) reply: oneshot::Sender<Result<BatchedRead, StoreError>>,
 }
 

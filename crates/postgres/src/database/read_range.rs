@@ -8,9 +8,7 @@
 //! sharded.
 
 use std::{
-    borrow::Cow,
     collections::HashMap,
-    sync::LazyLock,
     time::{Duration, Instant},
 };
 
@@ -20,7 +18,7 @@ use kvstore_storage::{
 };
 use kvstore_types::{
     Entry, Key, KeyFilter, Page, Projection, RangeQuery, Revision,
-    limits::{KEY_CHARS_MAX, PAGE_ENTRIES_MAX},
+    limits::{INLINE_VALUE_BYTES_MAX, PAGE_ENTRIES_MAX},
 };
 use tokio_postgres::Row;
 
@@ -32,6 +30,7 @@ use super::{
     pooling::TransactionKind,
     read::JustExpired,
     rows::{self, AFTER_HEADER},
+    scan_bounds::ScanBounds,
     shared::PostgresState,
     time::{ClockReading, PostgresStoreClock},
     visibility::{RowVisibility, visibility_of},
@@ -42,9 +41,6 @@ const ROWS_GROWTH: usize = 16;
 /// The time limit cannot end a scan before it has examined this many rows. The first queries of a
 /// page can be tiny, so a slow database would otherwise need thousands of pages for one search.
 const ROWS_BEFORE_TIME_LIMIT: usize = 1_000;
-
-/// A string that is greater than every key.
-static AFTER_ALL_KEYS: LazyLock<String> = LazyLock::new(|| "\u{10ffff}".repeat(KEY_CHARS_MAX + 1));
 
 impl PostgresState {
     pub(super) async fn read_range(
@@ -64,6 +60,29 @@ impl PostgresState {
             }
         }
         Err(RejectionReason::Contention.into())
+    }
+
+    /// Reads a page in a snapshot's transaction, without its large values.
+    pub(super) async fn read_range_in(
+        &self,
+        pooled: &mut PooledConnection,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, QueryError> {
+        let (mut builder, bounds) = (PageBuilder::new(scan, &self.budget), ScanBounds::new(scan));
+        let (requested, values) =
+            (builder.limit + 1, InlineValues::UpTo(INLINE_VALUE_BYTES_MAX as u64));
+        let result =
+            with_response_timeout(query_rows(pooled, &bounds, scan.reverse, requested, values))
+                .await;
+        let rows = pooled.check_result(result)?;
+        let is_end = rows.len() < requested;
+        if builder.add(rows, &self.time)? != NeedsMoreRows::No && !is_end {
+            builder.next = builder.last.clone();
+        }
+        match self.confirm_expired(&builder.just_expired).await? {
+            None => Ok(builder.into_page(Revision(0))),
+            Some(_) => Err(StoreError::from(RejectionReason::Contention).into()),
+        }
     }
 
     /// Makes one attempt to read a page. If a recently expired key turns out to have changed, the
@@ -212,48 +231,6 @@ async fn query_rows(
             &[&&*bounds.from, &&*bounds.below, &rows::bigint(limit as u64), &value_max],
         )
         .await
-}
-
-/// The inclusive lower bound and exclusive upper bound of a scan. They are strings and not bytes,
-/// because the database only accepts valid text.
-struct ScanBounds<'a> {
-    from: Cow<'a, str>,
-    below: Cow<'a, str>,
-}
-
-/// Returns the smallest string that is greater than `key`. U+0001 is the smallest character that
-/// the database can store.
-fn successor(key: &Key) -> String {
-    // Use `as_str`, because `Display` escapes some characters.
-    format!("{}\u{1}", key.as_str())
-}
-
-impl<'a> ScanBounds<'a> {
-    fn new(scan: &'a RangeQuery) -> Self {
-        let below = [scan.range.end().map(successor), scan.range.text_after_prefix()]
-            .into_iter()
-            .flatten()
-            .min();
-        let mut bounds = Self {
-            from: scan.range.lower_text().into(),
-            below: below.map_or(Cow::Borrowed(AFTER_ALL_KEYS.as_str()), Cow::Owned),
-        };
-        bounds.advance_past(scan.after.as_ref(), scan.reverse);
-        bounds
-    }
-
-    /// Narrows the bounds to the keys after `key` in the scan direction, if a key is given.
-    fn advance_past(&mut self, key: Option<&Key>, reverse: bool) {
-        match key {
-            Some(key) if reverse && key.as_str() < &*self.below => {
-                self.below = key.as_str().to_owned().into()
-            }
-            Some(key) if !reverse && key.as_str() >= &*self.from => {
-                self.from = successor(key).into()
-            }
-            _ => {}
-        }
-    }
 }
 
 #[derive(PartialEq, Eq)]

@@ -12,13 +12,15 @@ use async_trait::async_trait;
 use deadpool::managed::PoolError;
 use kvstore_storage::{
     BackingStore, CacheWriteGuard, Checkpoint, Fence, FenceOperation, NodeId, OpenError,
-    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreState, StoreStatus,
+    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState,
+    StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
     RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use super::{
     availability::NO_STANDBY,
@@ -32,6 +34,7 @@ use super::{
     read_batches,
     read_queue::ReadQueue,
     shared::PostgresState,
+    snapshot::PostgresSnapshot,
     statistics::StatisticsSampler,
     sweep::Sweeper,
     time::{PostgresStoreClock, TimeSource},
@@ -49,6 +52,8 @@ pub(crate) struct PostgresStore {
     shared: Arc<PostgresState>,
     queue: WriteQueue,
     feed: ChangeFeed,
+    /// Snapshots may hold half of the connections.
+    snapshots: Arc<Semaphore>,
     maintenance: Vec<BackgroundTask>,
 }
 
@@ -131,7 +136,8 @@ impl PostgresStore {
                 ),
             ]
         });
-        Ok(Arc::new(Self { shared, queue, feed, maintenance }))
+        let snapshots = Arc::new(Semaphore::new((shared.pool.capacity() / 2).max(1)));
+        Ok(Arc::new(Self { shared, queue, feed, snapshots, maintenance }))
     }
 
     async fn restore_in_task(
@@ -257,10 +263,7 @@ impl Store for PostgresStore {
         projection: Projection,
         _: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
-        match projection {
-            Projection::Full => read_batches::read(&self.shared, key).await,
-            Projection::Header => self.shared.read(key, projection).await,
-        }
+        read_batches::read(&self.shared, key, projection).await
     }
 
     async fn read_many(
@@ -268,7 +271,7 @@ impl Store for PostgresStore {
         keys: &[Key],
         _: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.shared.read_many(keys).await
+        self.shared.read_many(keys, None).await
     }
 
     async fn read_range(
@@ -277,6 +280,10 @@ impl Store for PostgresStore {
         _: Consistency,
     ) -> Result<ReservedRead<Page>, StoreError> {
         self.shared.read_range(scan).await
+    }
+
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        PostgresSnapshot::begin(&self.shared, &self.snapshots).await
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {

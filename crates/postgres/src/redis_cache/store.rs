@@ -9,10 +9,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_storage::{
     BackingStore, Budget, CacheStatus, CacheWriteGuard, Checkpoint, OpenError, ReservedRead, Store,
-    StoreCapabilities, StoreError, StoreStatus, reserve_for_entry,
+    StoreCapabilities, StoreError, StoreSnapshot, StoreStatus, reserve_for_entry,
 };
 use kvstore_types::{
-    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
+    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Mutation, Outcome, Page, Projection,
     RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 use tokio::task::AbortHandle;
@@ -242,8 +242,15 @@ impl Store for CachedStore {
         self.backing_store().read_range(scan, consistency).await
     }
 
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        self.backing_store().snapshot().await
+    }
+
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        let protection = self.protect_write(batch.items().iter().map(|item| &item.key)).await?;
+        // The keys that a transaction has only read stay in the cache.
+        let changed = batch.items().iter().filter(|item| item.mutation != Mutation::Check);
+        let keys: Vec<&Key> = changed.map(|item| &item.key).collect();
+        let protection = self.protect_write(keys.into_iter()).await?;
         self.backing_store().write_guarded(batch, protection).await
     }
 

@@ -1,0 +1,127 @@
+//! Reads from a consistent view of all applied writes.
+
+use std::sync::Arc;
+
+use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
+use kvstore_types::{Entry, Key, Page, Projection, RangeQuery, Revision, Timestamp};
+
+use super::{
+    database::{DatabaseGeneration, decode_tip},
+    read::read_mode,
+    read_view::{ReadView, entry, for_each_record},
+};
+use crate::{
+    engine::{EngineSnapshot, ReadTier},
+    storage_engine::{StorageEngine, Table, layout::POSITION_KEY},
+    write_back::{overlay, write_set::DirtyKeyOverlay},
+};
+
+/// A storage snapshot with the changes that have not been written back yet.
+pub(super) struct AppliedView<'a, T: StorageEngine> {
+    view: ReadView<'a, T>,
+    dirty: DirtyKeyOverlay,
+    /// The time at which to evaluate expiry. It is never earlier than the last write, because the
+    /// write may depend on an entry having expired.
+    now: Timestamp,
+    applied: Revision,
+    budget: &'a Budget,
+}
+
+/// Takes a snapshot that keeps its database open.
+pub(super) fn owned<T: StorageEngine>(
+    database: Arc<DatabaseGeneration<T>>,
+    now: Timestamp,
+    budget: &Budget,
+) -> Result<Arc<dyn EngineSnapshot>, EngineError> {
+    let owner = Box::new((database, budget.clone()));
+    Ok(Arc::new(OwnedSnapshot::try_new(owner, |owner| owner.view(now))?))
+}
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    pub(super) fn view<'a>(
+        &'a self,
+        now: Timestamp,
+        tier: ReadTier,
+        budget: &'a Budget,
+    ) -> Result<AppliedView<'a, T>, EngineError> {
+        let applied = self.position().revision;
+        let (snapshot, dirty) = self.snapshot(tier)?;
+        let view = ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) };
+        let position = if dirty.is_empty() {
+            let tip =
+                self.storage.get(Table::Meta, POSITION_KEY, Some(&view.snapshot), view.mode)?;
+            decode_tip(tip.as_deref())?.position
+        } else {
+            self.position()
+        };
+        Ok(AppliedView { view, dirty, now: now.max(position.stamp), applied, budget })
+    }
+}
+
+impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
+    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let &Self { ref view, ref dirty, now, budget, .. } = self;
+        let mut reservation = ResponseReservation::new(budget);
+        let clean: Vec<&Key> = keys.iter().filter(|key| !dirty.contains_key(*key)).collect();
+        let mut stored = Vec::with_capacity(clean.len());
+        for_each_record(view.storage, &clean, Some(&view.snapshot), view.mode, |key, record| {
+            stored.push(match record.filter(|record| record.header.is_live(now)) {
+                Some(record) => {
+                    reservation.reserve(key, record.header.value_len)?;
+                    Some(entry(key, &record, Some(view.value(key, &record)?)))
+                }
+                None => None,
+            });
+            Ok(())
+        })?;
+        let (mut entries, mut stored) = (Vec::with_capacity(keys.len()), stored.into_iter());
+        for key in keys {
+            let Some(dirty_entry) = dirty.get(key) else {
+                entries.extend(stored.next());
+                continue;
+            };
+            let found = overlay::live_entry(key, dirty_entry, Projection::Full, now);
+            found.iter().try_for_each(|entry| reservation.reserve(key, entry.header.value_len))?;
+            entries.push(found);
+        }
+        Ok(reservation.attach(entries))
+    }
+
+    fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
+        let mut page = self.view.page(scan, self.now, self.budget)?;
+        page.value.applied = self.applied;
+        overlay::merge_into_page(&mut page.value, &self.dirty, scan, self.now);
+        Ok(page)
+    }
+}
+
+type BorrowedSnapshot<'a> = Box<dyn EngineSnapshot + 'a>;
+
+/// Hides the type of the storage engine, because `self_cell` does not support type parameters.
+trait SnapshotOwner: Send + Sync {
+    fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError>;
+}
+
+impl<T: StorageEngine> SnapshotOwner for (Arc<DatabaseGeneration<T>>, Budget) {
+    fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError> {
+        Ok(Box::new(self.0.view(now, ReadTier::Disk, &self.1)?))
+    }
+}
+
+self_cell::self_cell!(
+    struct OwnedSnapshot {
+        owner: Box<dyn SnapshotOwner>,
+        #[covariant]
+        dependent: BorrowedSnapshot,
+    }
+);
+
+impl EngineSnapshot for OwnedSnapshot {
+    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        self.borrow_dependent().get_many(keys)
+    }
+
+    fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
+        self.borrow_dependent().read_range(scan)
+    }
+}

@@ -1,0 +1,80 @@
+//! Implements `StoreSnapshot` as a `REPEATABLE READ` transaction.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use kvstore_storage::{RejectionReason, ReservedRead, StoreError, StoreSnapshot};
+use kvstore_types::{Entry, Key, Page, RangeQuery};
+use tokio::{
+    runtime::Handle,
+    sync::{Mutex, OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+
+use super::{
+    connection::with_response_timeout,
+    error::QueryError,
+    limits::DATABASE_POOL_WAIT_MS_MAX,
+    pool::{PooledConnection, roll_back},
+    pooling::TransactionKind,
+    shared::PostgresState,
+};
+
+pub(super) struct PostgresSnapshot {
+    shared: Arc<PostgresState>,
+    /// The connection is only taken out on drop.
+    connection: Mutex<Option<PooledConnection>>,
+    runtime: Handle,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl PostgresSnapshot {
+    /// Returns `None` for a sharded table, whose shards have no common snapshot.
+    pub(super) async fn begin(
+        shared: &Arc<PostgresState>,
+        permits: &Arc<Semaphore>,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        if shared.pool.is_distributed() {
+            return Ok(None);
+        }
+        let wait = Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX);
+        let Ok(Ok(permit)) = timeout(wait, Arc::clone(permits).acquire_owned()).await else {
+            return Err(RejectionReason::ReadQueueFull.into());
+        };
+        let mut pooled = shared.pool.get().await?;
+        pooled.mark_in_transaction();
+        let result =
+            with_response_timeout(pooled.begin_transaction(TransactionKind::Snapshot)).await;
+        pooled.check_result(result).map_err(QueryError::into_store_error)?;
+        Ok(Some(Arc::new(Self {
+            shared: Arc::clone(shared),
+            connection: Mutex::new(Some(pooled)),
+            runtime: Handle::current(),
+            _permit: permit,
+        })))
+    }
+}
+
+#[async_trait]
+impl StoreSnapshot for PostgresSnapshot {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.shared.read_many(keys, self.connection.lock().await.as_mut()).await
+    }
+
+    async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {
+        let mut connection = self.connection.lock().await;
+        let pooled = connection.as_mut().ok_or(RejectionReason::DatabaseUnavailable)?;
+        self.shared.read_range_in(pooled, scan).await.map_err(QueryError::into_store_error)
+    }
+}
+
+impl Drop for PostgresSnapshot {
+    fn drop(&mut self) {
+        if let Some(pooled) = self.connection.get_mut().take() {
+            self.runtime.spawn(roll_back(pooled));
+        }
+    }
+}

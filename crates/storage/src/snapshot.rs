@@ -1,0 +1,18 @@
+//! Defines `StoreSnapshot`, for reads whose keys are not known in advance.
+
+use async_trait::async_trait;
+use kvstore_types::{Entry, Key, Page, RangeQuery};
+
+use crate::{budget::ReservedRead, error::StoreError};
+
+/// One state of a store, which later writes do not change (C35). It can hold a database
+/// connection, so it must not be kept while waiting for a client.
+#[async_trait]
+pub trait StoreSnapshot: Send + Sync {
+    /// Returns the entries in the order of `keys`.
+    async fn read_many(&self, keys: &[Key])
+    -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError>;
+
+    /// Reads one page of a range. Values above 4 KiB may be omitted.
+    async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError>;
+}
