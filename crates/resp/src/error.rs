@@ -43,6 +43,8 @@ pub(crate) enum CommandError {
     Rejected(Box<ViewError>),
     /// The error that the leader reported for a forwarded transaction.
     Remote(Box<RemoteError>),
+    /// A forwarded transaction must run on the node of its client. No client sees this error.
+    NeedsOrigin,
 }
 
 /// An error message from the leader. Each flag holds the result that the `CommandError` method of
@@ -73,6 +75,7 @@ impl CommandError {
             Self::Text(text) => return text.into_owned(),
             Self::Limit(text) => return format!("ERR {text}"),
             Self::Remote(error) => return error.text,
+            Self::NeedsOrigin => return "ERR the command cannot run on another node".into(),
             Self::Rejected(error) => *error,
         };
         match error {
@@ -105,7 +108,7 @@ impl CommandError {
                 matches!(&**error, ViewError::Service(error) if error.is_retryable())
             }
             Self::Remote(error) => error.is_retryable,
-            Self::Text(_) | Self::Limit(_) => false,
+            Self::Text(_) | Self::Limit(_) | Self::NeedsOrigin => false,
         }
     }
 
@@ -116,7 +119,7 @@ impl CommandError {
                 matches!(&**error, ViewError::Service(error) if error.is_outcome_unknown())
             }
             Self::Remote(error) => error.text.starts_with("UNKNOWN "),
-            Self::Text(_) | Self::Limit(_) => false,
+            Self::Text(_) | Self::Limit(_) | Self::NeedsOrigin => false,
         }
     }
 
@@ -128,7 +131,13 @@ impl CommandError {
         }
         let Self::Rejected(error) = self else { return matches!(self, Self::Limit(_)) };
         match &**error {
-            ViewError::Service(error @ ServiceError::Rejected(_)) => error.may_succeed_in_parts(),
+            ViewError::Service(error @ ServiceError::Rejected(_)) => {
+                error.may_succeed_in_parts()
+                    || matches!(
+                        error.reason(),
+                        Some(RejectionReason::DatabaseReadOnly | RejectionReason::DataDamaged)
+                    ) && !error.is_outcome_unknown()
+            }
             _ => true,
         }
     }

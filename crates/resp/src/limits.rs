@@ -37,6 +37,12 @@ pub(crate) const SEND_TIMEOUT_WITHOUT_MEMORY: Duration = Duration::from_secs(1);
 /// How long a listing continues after its client has stopped sending. The client may have only
 /// half-closed the connection.
 pub(crate) const DISCONNECT_GRACE: Duration = Duration::from_secs(2);
+/// How often a slow command, such as a listing, checks whether its client is still connected.
+pub(crate) const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of consecutive commands whose members are looked up in a remote store at once.
+pub(crate) const PREFETCHED_COMMANDS_MAX: usize = 256;
+/// How long reads of paged collections run on an async worker before they are validated.
+pub(crate) const INLINE_SLICE_TIME: Duration = Duration::from_micros(200);
 /// How long the reads of a pipeline may occupy a thread before they yield it to other clients.
 pub(crate) const READ_SLICE_TIME: Duration = Duration::from_millis(50);
 
@@ -67,6 +73,8 @@ pub(crate) const CONNECTION_CURSORS_MAX: usize = 16;
 pub(crate) const SPARE_CURSORS_MAX: usize = 4_096;
 /// The maximum total size of the key names that `KEYS` returns.
 pub(crate) const KEYS_BYTES_MAX: usize = 16 << 20;
+/// A pattern longer than this can take a long time to match against a large hash.
+pub(crate) const SHORT_PATTERN_BYTES_MAX: usize = 64;
 /// The maximum size of a pattern or a client name.
 pub(crate) const PATTERN_BYTES_MAX: usize = 1 << 10;
 

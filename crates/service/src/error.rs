@@ -90,7 +90,8 @@ impl ServiceError {
     }
 
     /// Returns the reason code if the request was rejected.
-    pub(crate) const fn reason(&self) -> Option<RejectionReason> {
+    #[must_use]
+    pub const fn reason(&self) -> Option<RejectionReason> {
         if let Self::Rejected(rejection) = self { Some(rejection.0.reason) } else { None }
     }
 

@@ -57,8 +57,8 @@ pub use caller_cache::CallerCache;
 pub use changes::{ChangesPage, ChangesQuery, Watcher};
 pub use collections::{
     AppendElements, AppendOutcome, Collection, CollectionSettings, Element, ElementsOutcome,
-    ElementsPage, MemberFilter, format_double, format_stream_id, parse_score, parse_stream_id,
-    score_key,
+    ElementsPage, MemberFilter, MemberUse, format_double, format_stream_id, parse_score,
+    parse_stream_id, score_key,
 };
 pub use delete_range::DeletedRange;
 pub use delete_value::{DeleteOutcome, DeleteValue};

@@ -83,12 +83,14 @@ pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
 pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
 /// A transaction starts to read local parts in batches after this many reads from the disk.
 pub(crate) const SLOW_READS_BEFORE_PREFETCH: u32 = 16;
-/// The maximum number of parts that a read gets from one snapshot after repeated conflicts.
-pub(crate) const SNAPSHOT_PARTS_MAX: usize = 10_000;
+/// A short read is attempted this many times before it takes a snapshot, which costs much more.
+pub(crate) const INLINE_READ_ATTEMPTS_MAX: usize = 3;
+/// The number of members that are looked up in a remote store at once.
+pub(crate) const PREFETCHED_MEMBERS_MAX: usize = 256;
 /// Parts that exceed this size are neither read ahead nor cached.
 pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
 /// The size of a transaction's cache of the parts that it has read.
-pub(crate) const PART_CACHE_BYTES_MAX: usize = 2 << 20;
+pub(crate) const PART_CACHE_BYTES_MAX: usize = 4 << 20;
 /// A page of elements ends once its JSON has this size.
 pub(crate) const ELEMENTS_PAGE_BYTES_MAX: usize = 1 << 20;
 /// The number of members that a page of a scan has at most, unless many of them share a score.
@@ -99,6 +101,8 @@ pub(crate) const SCAN_TIED_MEMBERS_MAX: usize = 50_000;
 pub(crate) const SCAN_BYTES_MAX: u64 = 4 << 20;
 /// Looking up one member in the index costs about as much as reading this many in order.
 pub(crate) const MEMBERS_PER_LOOKUP: u64 = 16;
+/// The same number for a store in which each lookup is a round trip.
+pub(crate) const MEMBERS_PER_REMOTE_LOOKUP: u64 = 1_000;
 /// A trim of more elements than this copies the remaining ones to a new tree, if they are fewer.
 pub(crate) const TRIMMED_IN_PLACE_MAX: u64 = 20_000;
 /// The maximum total size of the elements that a trim copies.

@@ -23,7 +23,11 @@ pub(crate) fn serve(
         .clone()
         .map(|config| ListenerTls { config, handshake_timeout: http.header_timeout });
     let options = ListenerOptions { connections: http.connections.clone(), drain: http.drain, tls };
-    let settings = RespSettings { protects_db0: settings.redis_protect_db0 };
+    let settings = RespSettings {
+        protects_db0: settings.redis_protect_db0,
+        #[cfg(feature = "mutants")]
+        reads_before_sync: settings.mutant.as_deref() == Some("read-before-sync"),
+    };
     let serving = listener.map(|listener| {
         kvstore_resp::serve(listener, service.clone(), settings, options, stop.clone())
     });

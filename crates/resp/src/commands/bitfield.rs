@@ -8,7 +8,10 @@ use super::values::read_string;
 use crate::{
     data::hash::is_json,
     error::{CommandError, SYNTAX},
-    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    handler::{
+        arguments::{keyword, parse_integer, split},
+        command::{CommandContext, CommandResult},
+    },
     limits::{BIT_OFFSET_MAX, INLINE_PADDING_BYTES_MAX},
     protocol::{numbers::integer, reply::Reply},
 };

@@ -4,17 +4,36 @@ use bytes::Bytes;
 use kvstore_service::{AuthenticationFailure, Permission};
 use kvstore_types::Consistency;
 
-use super::{info::REDIS_VERSION, subcommands::other_subcommand};
+use super::info::REDIS_VERSION;
 use crate::{
     data::databases::DatabaseNumber,
     error::{CommandError, SYNTAX, display_bytes},
-    handler::command::{CommandContext, CommandResult, keyword, split},
+    handler::{
+        arguments::{keyword, split},
+        command::{CommandContext, CommandResult},
+        subcommands::Subcommands,
+    },
     limits::PATTERN_BYTES_MAX,
     node::client::{ClientSettings, ReplyMode},
     protocol::{
         numbers::integer,
         reply::{Reply, RespVersion},
     },
+};
+
+pub(super) const CLIENT: Subcommands = Subcommands {
+    command: "client",
+    arities: &[
+        ("id", 2),
+        ("info", 2),
+        ("list", -2),
+        ("getname", 2),
+        ("setname", 3),
+        ("setinfo", 4),
+        ("reply", 3),
+        ("no-evict", 3),
+        ("no-touch", 3),
+    ],
 };
 
 const WRONG_PASSWORD: CommandError =
@@ -189,7 +208,7 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("no-evict", [mode]) => client.no_evict = parse_on_off(mode)?,
         // Keys are never evicted, so there is no access time to update.
         ("no-touch", [mode]) => drop(parse_on_off(mode)?),
-        _ => return other_subcommand("client", subcommand, arguments.len()),
+        _ => return CLIENT.other(subcommand, arguments.len()),
     }
     Ok(Reply::OK)
 }

@@ -3,14 +3,18 @@
 use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, format_double};
+use kvstore_service::{Collection, Element, MemberUse, format_double};
 use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
 
 use super::scan::{ScanOptions, parse_cursor};
 use crate::{
     error::{CommandError, SYNTAX},
-    handler::command::{CommandContext, CommandResult, parse_integer},
-    limits::{SCAN_ELEMENTS_MIN, SEND_BYTES},
+    handler::{
+        arguments::parse_integer,
+        command::{CommandContext, CommandResult},
+        properties::BlockingWait,
+    },
+    limits::{SCAN_ELEMENTS_MIN, SEND_BYTES, SHORT_PATTERN_BYTES_MAX},
     protocol::{numbers::integer, reply::Reply},
 };
 
@@ -54,7 +58,9 @@ pub(super) fn remove_members(
     let (name, members) = arguments.split_first().ok_or(SYNTAX)?;
     update(context, name, kind, |context, collection| {
         let mut removed = 0_u64;
-        for member in members {
+        for (index, member) in members.iter().enumerate() {
+            collection
+                .prefetch(context.view, (members, index), |member| (member, MemberUse::Edit))?;
             context.check_deadline()?;
             removed += u64::from(collection.remove_member(context.view, member)?);
         }
@@ -158,7 +164,7 @@ pub(super) fn parse_signed(argument: &[u8]) -> Result<i64, CommandError> {
 }
 
 /// Parses a timeout in seconds. Returns `None` for 0, which means no timeout.
-pub(crate) fn parse_timeout(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
+pub(super) fn parse_timeout(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
     let seconds = kvstore_service::parse_score(argument)
         .ok_or(CommandError::text("ERR timeout is not a float or out of range"))?;
     timeout_from_millis((seconds * 1_000.0).ceil() as i64)
@@ -173,6 +179,33 @@ pub(super) fn timeout_from_millis(millis: i64) -> Result<Option<Duration>, Comma
         1..=MILLIS_MAX => Ok(Some(Duration::from_millis(millis.unsigned_abs()))),
         _ => Err(CommandError::text("ERR timeout is out of range")),
     }
+}
+
+pub(super) fn wait(kind: CollectionKind, timeout: Option<&Bytes>) -> Option<BlockingWait> {
+    Some((kind, parse_timeout(timeout?).ok()?))
+}
+
+/// Each byte of a scan's pattern can be compared with each byte of the value.
+pub(super) fn scan_steps(arguments: &[Bytes]) -> usize {
+    arguments.iter().map(Bytes::len).sum()
+}
+
+pub(super) fn has_long_pattern(arguments: &[Bytes]) -> bool {
+    arguments.iter().skip(2).any(|pattern| pattern.len() > SHORT_PATTERN_BYTES_MAX)
+}
+
+/// Returns an array with the reply of `read` for each member.
+pub(super) fn read_members(
+    context: &mut CommandContext<'_>,
+    collection: &Collection,
+    (members, usage): (&[Bytes], MemberUse),
+    read: impl Fn(&mut CommandContext<'_>, &Collection, &[u8]) -> CommandResult,
+) -> CommandResult {
+    let replies = members.iter().enumerate().map(|(index, member)| {
+        collection.prefetch(context.view, (members, index), |member| (member, usage))?;
+        read(context, collection, member)
+    });
+    replies.collect::<Result<_, _>>().map(Reply::Array)
 }
 
 /// Implements `SSCAN`, `ZSCAN`, and `HSCAN` for a paged hash.

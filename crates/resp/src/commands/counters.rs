@@ -3,33 +3,30 @@
 
 use bytes::Bytes;
 use kvstore_service::TransactionValue;
-use kvstore_types::{Key, MediaType};
+use kvstore_types::{Edit, Expiry, Key, MediaType};
 
 use super::values::read_string;
 use crate::{
     data::hash::is_json,
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW},
-    handler::command::{CommandContext, CommandResult, parse_integer, split},
+    handler::{
+        arguments::{parse_integer, split},
+        command::{CommandContext, CommandResult},
+    },
     protocol::{
         numbers::{Float, json_number},
         reply::Reply,
     },
 };
 
-/// Returns the amount that a command adds, or `None` if the command is not an integer increment.
-pub(crate) fn increment_of(
-    command: &str,
-    arguments: &[Bytes],
-) -> Option<Result<i64, CommandError>> {
-    Some(match (command, arguments) {
-        ("incr", _) => Ok(1),
-        ("decr", _) => Ok(-1),
-        ("incrby", [_, delta]) => parse_integer(delta),
-        ("decrby", [_, delta]) => parse_integer(delta).and_then(|delta| {
-            delta.checked_neg().ok_or(CommandError::text("ERR decrement would overflow"))
-        }),
-        _ => return None,
-    })
+/// Returns the amount that an integer increment adds. Without an argument, that is its sign.
+fn delta(sign: i64, arguments: &[Bytes]) -> Result<i64, CommandError> {
+    let amount = arguments.get(1).map_or(Ok(1), |amount| parse_integer(amount))?;
+    amount.checked_mul(sign).ok_or(CommandError::text("ERR decrement would overflow"))
+}
+
+pub(super) fn patch(sign: i64, arguments: &[Bytes]) -> Option<(Edit, Expiry)> {
+    Some((Edit::Increment(delta(sign, arguments).ok()?), Expiry::Keep))
 }
 
 fn counter(context: &mut CommandContext<'_>, key: &Key) -> Result<TransactionValue, CommandError> {
@@ -47,11 +44,11 @@ fn digits(content: &TransactionValue) -> &[u8] {
 
 pub(super) fn increment(
     context: &mut CommandContext<'_>,
-    command: &str,
+    sign: i64,
     arguments: &[Bytes],
 ) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    let delta = increment_of(command, arguments).ok_or_else(|| CommandError::arity(command))??;
+    let delta = delta(sign, arguments)?;
     let key = context.key(name)?;
     let current = counter(context, &key)?;
     let sum = parse_integer(digits(&current))?.checked_add(delta).ok_or(OVERFLOW)?;

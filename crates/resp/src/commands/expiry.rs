@@ -2,11 +2,14 @@
 //! `GETEX`.
 
 use bytes::Bytes;
-use kvstore_types::{Key, Projection, Timestamp, Ttl};
+use kvstore_types::{Edit, Expiry, Key, Projection, Timestamp, Ttl};
 
 use crate::{
     error::{CommandError, display_bytes},
-    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    handler::{
+        arguments::{keyword, parse_integer, split},
+        command::{CommandContext, CommandResult},
+    },
     protocol::reply::Reply,
 };
 
@@ -72,14 +75,14 @@ impl Expiration {
     }
 }
 
-/// Returns the TTL set by an `EXPIRE` or `PEXPIRE` without options. Returns `None` for any other
-/// command or if the time is not in the future.
-pub(crate) fn plain_ttl(command: &str, arguments: &[Bytes], now_ms: i64) -> Option<Ttl> {
-    match (command, arguments) {
-        ("expire", [_, time]) => Expiration::parse_positive(command, EX, time, now_ms).ok()?.ttl,
-        ("pexpire", [_, time]) => Expiration::parse_positive(command, PX, time, now_ms).ok()?.ttl,
-        _ => None,
-    }
+/// Returns the TTL for a time argument, unless it is invalid or not in the future.
+pub(super) fn future_ttl(unit: TimeUnit, time: &[u8], now_ms: i64) -> Option<Ttl> {
+    Expiration::parse_positive("", unit, time, now_ms).ok()?.ttl
+}
+
+pub(super) fn patch(unit: TimeUnit, arguments: &[Bytes], now_ms: i64) -> Option<(Edit, Expiry)> {
+    let [_, time] = arguments else { return None };
+    Some((Edit::Keep, Expiry::Set(Some(future_ttl(unit, time, now_ms)?))))
 }
 
 fn invalid_expire_time(command: &str) -> CommandError {

@@ -4,7 +4,7 @@
 use std::{borrow::Cow, ops::Range};
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Permission, TransactionView};
+use kvstore_service::{Collection, MemberUse, Permission, TransactionView};
 use kvstore_types::{CollectionKind, Key, Projection, limits::INLINE_VALUE_BYTES_MAX};
 
 use super::{collections, scan, strings::pairs};
@@ -14,7 +14,10 @@ use crate::{
         hash_cache::is_large,
     },
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW, SYNTAX},
-    handler::command::{CommandContext, CommandResult, parse_integer, split},
+    handler::{
+        arguments::{parse_integer, split},
+        command::{CommandContext, CommandResult},
+    },
     protocol::{
         numbers::{Float, integer},
         reply::Reply,
@@ -173,12 +176,22 @@ fn update(
     )
 }
 
-/// Returns the number of items for which `step` returns `true`.
-fn count_where<T>(
-    items: &[T],
-    mut step: impl FnMut(&T) -> Result<bool, CommandError>,
+/// Edits the field that each item starts with, and counts the edits that return `true`.
+fn count_where<const N: usize>(
+    hash: &mut HashEditor<'_>,
+    items: &[[Bytes; N]],
+    edit: impl Fn(&mut HashEditor<'_>, &[Bytes; N]) -> Result<bool, CommandError>,
 ) -> CommandResult {
-    items.iter().try_fold(0, |count, item| Ok(count + usize::from(step(item)?))).map(Reply::count)
+    let mut count = 0;
+    for (index, item) in items.iter().enumerate() {
+        if let HashEditor::Paged(hash, view) = hash {
+            hash.prefetch(view, (items, index), |item| {
+                (item.first().map_or(&[], |field| field), MemberUse::Edit)
+            })?;
+        }
+        count += usize::from(edit(hash, item)?);
+    }
+    Ok(Reply::count(count))
 }
 
 pub(super) fn hset(
@@ -188,8 +201,9 @@ pub(super) fn hset(
 ) -> CommandResult {
     let ([name], added) = split(arguments)?;
     let fields = pairs(command, added)?;
-    let set =
-        |hash: &mut HashEditor<'_>| count_where(fields, |[field, value]| hash.set(field, value));
+    let set = |hash: &mut HashEditor<'_>| {
+        count_where(hash, fields, |hash, [field, value]| hash.set(field, value))
+    };
     // A value that makes the hash large goes directly into a page, without being encoded as JSON.
     if is_large(context.view, added.iter().map(Bytes::len).max().unwrap_or(0)) {
         let key = context.key(name)?;
@@ -238,8 +252,7 @@ pub(super) fn hmget(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
                 .map(Reply::Array)
         },
         |context, hash| {
-            let values = fields.iter().map(|field| paged_value(context, hash, field));
-            values.collect::<Result<_, _>>().map(Reply::Array)
+            collections::read_members(context, hash, (fields, MemberUse::Read), paged_value)
         },
     )
 }
@@ -276,7 +289,9 @@ pub(super) fn hvals(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 
 pub(super) fn hdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], fields) = split(arguments)?;
-    update(context, name, &[], |hash| count_where(fields, |field| hash.remove(field)))
+    update(context, name, &[], |hash| {
+        count_where(hash, fields.as_chunks().0, |hash, [field]| hash.remove(field))
+    })
 }
 
 pub(super) fn hexists(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

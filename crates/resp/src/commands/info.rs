@@ -6,14 +6,20 @@ use bytes::Bytes;
 use kvstore_service::Collection;
 use kvstore_types::{CollectionKind, Projection};
 
-use super::{scan, subcommands::other_subcommand};
+use super::scan;
 use crate::{
     data::databases::DatabaseNumber,
     error::{CommandError, SYNTAX},
-    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    handler::{
+        arguments::{keyword, parse_integer, split},
+        command::{CommandContext, CommandResult},
+        subcommands::Subcommands,
+    },
     node::{channels::SubscriptionKind, keyspace::KeyCount},
     protocol::reply::Reply,
 };
+
+pub(super) const MEMORY: Subcommands = Subcommands { command: "memory", arities: &[("usage", -3)] };
 
 /// The Redis version reported to clients. Frameworks reject a server that reports an older version,
 /// and a newer version would make them send commands that this server does not support.
@@ -145,7 +151,7 @@ fn resident_bytes() -> [u64; 2] {
 pub(super) fn memory(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let ("usage", [name, options @ ..]) = (&*keyword(subcommand), arguments) else {
-        return other_subcommand("memory", subcommand, arguments.len());
+        return MEMORY.other(subcommand, arguments.len());
     };
     options.chunks(2).try_for_each(|option| -> Result<(), CommandError> {
         let ([option, samples], _) = split(option)?;

@@ -8,7 +8,10 @@ use super::values::type_name;
 use crate::{
     data::databases::DatabaseNumber,
     error::{CommandError, NO_KEY, SYNTAX},
-    handler::command::{CommandContext, CommandResult, keyword, split},
+    handler::{
+        arguments::{keyword, split},
+        command::{CommandContext, CommandResult},
+    },
     protocol::reply::Reply,
 };
 

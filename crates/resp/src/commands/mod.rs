@@ -1,5 +1,6 @@
 //! The command table. Each row has a command's name, arity, kind and key positions, the data it
-//! must read for each key, and its handler.
+//! must read for each key, its flags, its handler and its options. `handler/properties.rs` defines
+//! the columns.
 
 mod bitfield;
 mod client;
@@ -19,218 +20,262 @@ mod sorted_ranges;
 mod sorted_sets;
 pub(crate) mod streams;
 mod strings;
-pub(crate) mod subcommands;
 mod values;
 
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use kvstore_service::ReadRequirement;
+use kvstore_service::{MemberUse, ReadRequirement};
 use kvstore_types::CollectionKind::{List, Set, SortedSet, Stream};
 
-pub(crate) use self::{
-    collections::parse_timeout, counters::increment_of, expiry::plain_ttl, info::KeyCounts,
-    scan::flushed_databases, strings::plain_puts, subcommands::check_subcommand,
-};
 use self::{
     lists::ListEnd::{Left, Right},
     sorted_ranges::RangeBy,
 };
 use crate::{
     error::CommandError,
-    handler::command::{
-        CommandContext, CommandKind, CommandResult, CommandSpec, CommandTable, KeyPositions,
+    handler::{
+        command::{CommandContext, CommandResult, CommandSpec, CommandTable},
+        properties::{
+            CommandFlag, CommandKind, CommandOptions, ConnectionAction as Action, KeyPositions,
+        },
     },
+    node::channels::SubscriptionKind::{Channel, Pattern, ShardChannel},
     protocol::reply::Reply,
 };
+
+pub(crate) use self::{info::KeyCounts, scan::flushed_databases};
 
 pub(crate) static COMMAND_TABLE: LazyLock<CommandTable> =
     LazyLock::new(|| CommandTable::new(SPECS));
 
 macro_rules! commands {
-    ($($name:literal $arity:literal $kind:ident $keys:ident $need:ident $handler:expr;)*) => {
-        &[$(CommandSpec { name: $name, arity: $arity, kind: CommandKind::$kind, keys: KeyPositions::$keys, read_requirement: ReadRequirement::$need, handler: $handler },)*]
+    ($(
+        $name:literal $arity:literal $kind:ident $keys:ident $need:ident [$($flag:ident)*]
+        $handler:expr $(, $option:ident: $value:expr)*;
+    )*) => {
+        &[$(CommandSpec {
+            name: $name,
+            arity: $arity,
+            kind: CommandKind::$kind,
+            keys: KeyPositions::$keys,
+            read_requirement: ReadRequirement::$need,
+            flags: 0 $(| 1 << CommandFlag::$flag as u32)*,
+            handler: $handler,
+            options: CommandOptions { $($option: Some($value),)* ..CommandOptions::NONE },
+        },)*]
     };
 }
 
 /// `GET` and `SET` must come first, because `CommandTable::find` hard-codes their indexes.
 const SPECS: &[CommandSpec] = commands! {
-    "get"           2 Get      First    Value   strings::get;
-    "set"          -3 Write    First    Value   strings::set;
-    "setex"         4 Write    First    Nothing strings::setex;
-    "psetex"        4 Write    First    Nothing strings::psetex;
-    "setnx"         3 Write    First    Header  strings::setnx;
-    "getset"        3 Write    First    Value   strings::getset;
-    "getdel"        2 Write    First    Value   strings::getdel;
-    "getex"        -2 Write    First    Value   strings::getex;
-    "mget"         -2 Read     All      Value   strings::mget;
-    "mset"         -3 Write    Pairs    Nothing strings::mset;
-    "msetnx"       -3 Write    Pairs    Header  strings::msetnx;
-    "append"        3 Write    First    Value   strings::append;
-    "strlen"        2 Read     First    Value   strings::strlen;
-    "getrange"      4 Read     First    Value   strings::getrange;
-    "substr"        4 Read     First    Value   strings::getrange;
-    "setrange"      4 Write    First    Value   strings::setrange;
-    "incr"          2 Write    First    Value   |context, arguments| counters::increment(context, "incr", arguments);
-    "decr"          2 Write    First    Value   |context, arguments| counters::increment(context, "decr", arguments);
-    "incrby"        3 Write    First    Value   |context, arguments| counters::increment(context, "incrby", arguments);
-    "decrby"        3 Write    First    Value   |context, arguments| counters::increment(context, "decrby", arguments);
-    "incrbyfloat"   3 Write    First    Value   counters::incrbyfloat;
-    "bitfield"     -2 Write    First    Value   bitfield::bitfield;
-    "bitfield_ro"  -2 Read     First    Value   bitfield::bitfield_ro;
+    "get"           2 Get      First    Value   [Opaque Lookup] strings::get;
+    "set"          -3 Write    First    Value   [] strings::set,
+        needs: strings::set_needs, puts: strings::set_puts;
+    "setex"         4 Write    First    Nothing [] strings::setex,
+        puts: |arguments, now, put| strings::expiring_put(expiry::EX, arguments, now, put);
+    "psetex"        4 Write    First    Nothing [] strings::psetex,
+        puts: |arguments, now, put| strings::expiring_put(expiry::PX, arguments, now, put);
+    "setnx"         3 Write    First    Header  [] strings::setnx;
+    "getset"        3 Write    First    Value   [] strings::getset;
+    "getdel"        2 Write    First    Value   [] strings::getdel;
+    "getex"        -2 Write    First    Value   [] strings::getex;
+    "mget"         -2 Read     All      Value   [Opaque Lookup] strings::mget;
+    "mset"         -3 Write    Pairs    Nothing [] strings::mset, puts: strings::mset_puts;
+    "msetnx"       -3 Write    Pairs    Header  [] strings::msetnx;
+    "append"        3 Write    First    Value   [] strings::append;
+    "strlen"        2 Read     First    Value   [Opaque] strings::strlen;
+    "getrange"      4 Read     First    Value   [Opaque] strings::getrange;
+    "substr"        4 Read     First    Value   [Opaque] strings::getrange;
+    "setrange"      4 Write    First    Value   [] strings::setrange, steps: strings::setrange_steps;
+    "incr"          2 Write    First    Value   [] |context, arguments| counters::increment(context, 1, arguments),
+        patch: |arguments, _| counters::patch(1, arguments);
+    "decr"          2 Write    First    Value   [] |context, arguments| counters::increment(context, -1, arguments),
+        patch: |arguments, _| counters::patch(-1, arguments);
+    "incrby"        3 Write    First    Value   [] |context, arguments| counters::increment(context, 1, arguments),
+        patch: |arguments, _| counters::patch(1, arguments);
+    "decrby"        3 Write    First    Value   [] |context, arguments| counters::increment(context, -1, arguments),
+        patch: |arguments, _| counters::patch(-1, arguments);
+    "incrbyfloat"   3 Write    First    Value   [] counters::incrbyfloat;
+    "bitfield"     -2 Write    First    Value   [] bitfield::bitfield;
+    "bitfield_ro"  -2 Read     First    Value   [] bitfield::bitfield_ro;
 
-    "del"          -2 Write    All      Header  keys::del;
-    "unlink"       -2 Write    All      Header  keys::del;
-    "exists"       -2 Read     All      Header  keys::exists;
-    "touch"        -2 Read     All      Header  keys::exists;
-    "type"          2 Read     First    Value   keys::type_of;
-    "rename"        3 Write    FirstTwo Value   keys::rename;
-    "renamenx"      3 Write    FirstTwo Value   keys::renamenx;
-    "copy"         -3 CrossDb  FirstTwo Header  keys::copy;
-    "move"          3 CrossDb  First    Value   keys::move_key;
-    "randomkey"     1 Listing  None     Nothing scan::randomkey;
-    "keys"          2 Listing  None     Nothing scan::keys;
-    "scan"         -2 Listing  None     Nothing scan::scan;
-    "dbsize"        1 Listing  None     Nothing scan::dbsize;
-    "flushdb"      -1 Flush    None     Nothing |context, arguments| scan::flush(context, "flushdb", arguments);
-    "flushall"     -1 Flush    None     Nothing |context, arguments| scan::flush(context, "flushall", arguments);
+    "del"          -2 Write    All      Header  [Deletes] keys::del;
+    "unlink"       -2 Write    All      Header  [Deletes] keys::del;
+    "exists"       -2 Read     All      Header  [IgnoresValue] keys::exists;
+    "touch"        -2 Read     All      Header  [IgnoresValue] keys::exists;
+    "type"          2 Read     First    Value   [IgnoresValue Opaque] keys::type_of;
+    "rename"        3 Write    FirstTwo Value   [] keys::rename;
+    "renamenx"      3 Write    FirstTwo Value   [] keys::renamenx;
+    "copy"         -3 CrossDb  FirstTwo Header  [] keys::copy;
+    "move"          3 CrossDb  First    Value   [] keys::move_key;
+    "randomkey"     1 Listing  None     Nothing [] scan::randomkey;
+    "keys"          2 Listing  None     Nothing [] scan::keys;
+    "scan"         -2 Listing  None     Nothing [NodeLocal] scan::scan;
+    "dbsize"        1 Listing  None     Nothing [] scan::dbsize;
+    "flushdb"      -1 Flush    None     Nothing [NodeLocal] |context, arguments| scan::flush(context, false, arguments);
+    "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal] |context, arguments| scan::flush(context, true, arguments);
 
-    "expire"       -3 Write    First    Value   |context, arguments| expiry::expire(context, "expire", expiry::EX, arguments);
-    "pexpire"      -3 Write    First    Value   |context, arguments| expiry::expire(context, "pexpire", expiry::PX, arguments);
-    "expireat"     -3 Write    First    Value   |context, arguments| expiry::expire(context, "expireat", expiry::EXAT, arguments);
-    "pexpireat"    -3 Write    First    Value   |context, arguments| expiry::expire(context, "pexpireat", expiry::PXAT, arguments);
-    "ttl"           2 Read     First    Header  |context, arguments| expiry::ttl(context, expiry::EX, arguments);
-    "pttl"          2 Read     First    Header  |context, arguments| expiry::ttl(context, expiry::PX, arguments);
-    "expiretime"    2 Read     First    Header  |context, arguments| expiry::ttl(context, expiry::EXAT, arguments);
-    "pexpiretime"   2 Read     First    Header  |context, arguments| expiry::ttl(context, expiry::PXAT, arguments);
-    "persist"       2 Write    First    Value   expiry::persist;
+    "expire"       -3 Write    First    Value   [IgnoresValue] |context, arguments| expiry::expire(context, "expire", expiry::EX, arguments),
+        patch: |arguments, now| expiry::patch(expiry::EX, arguments, now);
+    "pexpire"      -3 Write    First    Value   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpire", expiry::PX, arguments),
+        patch: |arguments, now| expiry::patch(expiry::PX, arguments, now);
+    "expireat"     -3 Write    First    Value   [IgnoresValue] |context, arguments| expiry::expire(context, "expireat", expiry::EXAT, arguments);
+    "pexpireat"    -3 Write    First    Value   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpireat", expiry::PXAT, arguments);
+    "ttl"           2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::EX, arguments);
+    "pttl"          2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::PX, arguments);
+    "expiretime"    2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::EXAT, arguments);
+    "pexpiretime"   2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::PXAT, arguments);
+    "persist"       2 Write    First    Value   [IgnoresValue] expiry::persist;
 
-    "hset"         -4 Write    First    Value   |context, arguments| hashes::hset(context, "hset", arguments);
-    "hmset"        -4 Write    First    Value   |context, arguments| hashes::hset(context, "hmset", arguments).map(|_| Reply::OK);
-    "hsetnx"        4 Write    First    Value   hashes::hsetnx;
-    "hget"          3 Read     First    Value   hashes::hget;
-    "hmget"        -3 Read     First    Value   hashes::hmget;
-    "hgetall"       2 Read     First    Value   hashes::hgetall;
-    "hdel"         -3 Write    First    Value   hashes::hdel;
-    "hexists"       3 Read     First    Value   hashes::hexists;
-    "hlen"          2 Read     First    Value   hashes::hlen;
-    "hkeys"         2 Read     First    Value   hashes::hkeys;
-    "hvals"         2 Read     First    Value   hashes::hvals;
-    "hstrlen"       3 Read     First    Value   hashes::hstrlen;
-    "hincrby"       4 Write    First    Value   hashes::hincrby;
-    "hincrbyfloat"  4 Write    First    Value   hashes::hincrbyfloat;
-    "hscan"        -3 Read     First    Value   hashes::hscan;
+    "hset"         -4 Write    First    Value   [Hash] |context, arguments| hashes::hset(context, "hset", arguments),
+        member: (1, MemberUse::Edit);
+    "hmset"        -4 Write    First    Value   [Hash] |context, arguments| hashes::hset(context, "hmset", arguments).map(|_| Reply::OK),
+        member: (1, MemberUse::Edit);
+    "hsetnx"        4 Write    First    Value   [Hash] hashes::hsetnx, member: (1, MemberUse::Edit);
+    "hget"          3 Read     First    Value   [Hash] hashes::hget, member: (1, MemberUse::Read);
+    "hmget"        -3 Read     First    Value   [Hash] hashes::hmget;
+    "hgetall"       2 Read     First    Value   [Hash] hashes::hgetall;
+    "hdel"         -3 Write    First    Value   [Hash] hashes::hdel, member: (1, MemberUse::Edit);
+    "hexists"       3 Read     First    Value   [Hash] hashes::hexists, member: (1, MemberUse::Lookup);
+    "hlen"          2 Read     First    Value   [Hash] hashes::hlen;
+    "hkeys"         2 Read     First    Value   [Hash] hashes::hkeys;
+    "hvals"         2 Read     First    Value   [Hash] hashes::hvals;
+    "hstrlen"       3 Read     First    Value   [Hash] hashes::hstrlen;
+    "hincrby"       4 Write    First    Value   [Hash] hashes::hincrby, member: (1, MemberUse::Edit);
+    "hincrbyfloat"  4 Write    First    Value   [Hash] hashes::hincrbyfloat, member: (1, MemberUse::Edit);
+    "hscan"        -3 Read     First    Value   [Hash] hashes::hscan,
+        steps: collections::scan_steps, is_slow: collections::has_long_pattern;
 
-    "lpush"            -3 Write    First        Value |context, arguments| lists::push(context, Left, false, arguments);
-    "rpush"            -3 Write    First        Value |context, arguments| lists::push(context, Right, false, arguments);
-    "lpushx"           -3 Write    First        Value |context, arguments| lists::push(context, Left, true, arguments);
-    "rpushx"           -3 Write    First        Value |context, arguments| lists::push(context, Right, true, arguments);
-    "lpop"             -2 Write    First        Value |context, arguments| lists::pop(context, Left, arguments);
-    "rpop"             -2 Write    First        Value |context, arguments| lists::pop(context, Right, arguments);
-    "llen"              2 Read     First        Value |context, arguments| collections::length(context, List, arguments);
-    "lindex"            3 Read     First        Value lists::lindex;
-    "lrange"            4 Read     First        Value lists::lrange;
-    "lpos"             -3 Read     First        Value lists::lpos;
-    "lset"              4 Write    First        Value lists::lset;
-    "linsert"           5 Write    First        Value lists::linsert;
-    "lrem"              4 Write    First        Value lists::lrem;
-    "ltrim"             4 Write    First        Value lists::ltrim;
-    "lmove"             5 Write    FirstTwo     Value lists::lmove;
-    "rpoplpush"         3 Write    FirstTwo     Value lists::rpoplpush;
-    "lmpop"            -4 Write    CountedFirst Value |context, arguments| lists::multi_pop(context, false, arguments);
-    "blpop"            -3 Blocking AllButLast   Value |context, arguments| lists::blocking_pop(context, Left, arguments);
-    "brpop"            -3 Blocking AllButLast   Value |context, arguments| lists::blocking_pop(context, Right, arguments);
-    "blmove"            6 Blocking FirstTwo     Value lists::lmove;
-    "brpoplpush"        4 Blocking FirstTwo     Value lists::rpoplpush;
-    "blmpop"           -5 Blocking Counted      Value |context, arguments| lists::multi_pop(context, true, arguments);
+    "lpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Left, false, arguments);
+    "rpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Right, false, arguments);
+    "lpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Left, true, arguments);
+    "rpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Right, true, arguments);
+    "lpop"             -2 Write    First        Value [] |context, arguments| lists::pop(context, Left, arguments);
+    "rpop"             -2 Write    First        Value [] |context, arguments| lists::pop(context, Right, arguments);
+    "llen"              2 Read     First        Value [] |context, arguments| collections::length(context, List, arguments);
+    "lindex"            3 Read     First        Value [] lists::lindex;
+    "lrange"            4 Read     First        Value [] lists::lrange;
+    "lpos"             -3 Read     First        Value [] lists::lpos;
+    "lset"              4 Write    First        Value [] lists::lset;
+    "linsert"           5 Write    First        Value [] lists::linsert;
+    "lrem"              4 Write    First        Value [] lists::lrem;
+    "ltrim"             4 Write    First        Value [RemovesRange] lists::ltrim;
+    "lmove"             5 Write    FirstTwo     Value [] lists::lmove;
+    "rpoplpush"         3 Write    FirstTwo     Value [] lists::rpoplpush;
+    "lmpop"            -4 Write    CountedFirst Value [] |context, arguments| lists::multi_pop(context, false, arguments);
+    "blpop"            -3 Blocking AllButLast   Value [] |context, arguments| lists::blocking_pop(context, Left, arguments),
+        waits: |arguments| collections::wait(List, arguments.last());
+    "brpop"            -3 Blocking AllButLast   Value [] |context, arguments| lists::blocking_pop(context, Right, arguments),
+        waits: |arguments| collections::wait(List, arguments.last());
+    "blmove"            6 Blocking FirstTwo     Value [] lists::lmove,
+        waits: |arguments| collections::wait(List, arguments.last());
+    "brpoplpush"        4 Blocking FirstTwo     Value [] lists::rpoplpush,
+        waits: |arguments| collections::wait(List, arguments.last());
+    "blmpop"           -5 Blocking Counted      Value [] |context, arguments| lists::multi_pop(context, true, arguments),
+        waits: |arguments| collections::wait(List, arguments.first());
 
-    "sadd"             -3 Write    First        Value sets::sadd;
-    "srem"             -3 Write    First        Value |context, arguments| collections::remove_members(context, Set, arguments);
-    "scard"             2 Read     First        Value |context, arguments| collections::length(context, Set, arguments);
-    "sismember"         3 Read     First        Value sets::sismember;
-    "smismember"       -3 Read     First        Value sets::smismember;
-    "spop"             -2 Write    First        Value sets::spop;
-    "srandmember"      -2 Read     First        Value sets::srandmember;
-    "smove"             4 Write    FirstTwo     Value sets::smove;
-    "sunion"           -2 Read     All          Value sets::sunion;
-    "sinter"           -2 Read     All          Value sets::sinter;
-    "sdiff"            -2 Read     All          Value sets::sdiff;
-    "smembers"          2 Read     First        Value sets::sunion;
-    "sscan"            -3 Read     First        Value |context, arguments| collections::scan(context, Set, arguments);
+    "sadd"             -3 Write    First        Value [] sets::sadd, member: (1, MemberUse::Lookup);
+    "srem"             -3 Write    First        Value [] |context, arguments| collections::remove_members(context, Set, arguments),
+        member: (1, MemberUse::Edit);
+    "scard"             2 Read     First        Value [] |context, arguments| collections::length(context, Set, arguments);
+    "sismember"         3 Read     First        Value [] sets::sismember, member: (1, MemberUse::Lookup);
+    "smismember"       -3 Read     First        Value [] sets::smismember;
+    "spop"             -2 Write    First        Value [] sets::spop;
+    "srandmember"      -2 Read     First        Value [] sets::srandmember, steps: sets::srandmember_steps;
+    "smove"             4 Write    FirstTwo     Value [] sets::smove;
+    "sunion"           -2 Read     All          Value [] sets::sunion;
+    "sinter"           -2 Read     All          Value [] sets::sinter;
+    "sdiff"            -2 Read     All          Value [] sets::sdiff;
+    "smembers"          2 Read     First        Value [] sets::sunion;
+    "sscan"            -3 Read     First        Value [] |context, arguments| collections::scan(context, Set, arguments),
+        steps: collections::scan_steps, is_slow: collections::has_long_pattern;
 
-    "zadd"             -4 Write    First        Value |context, arguments| sorted_sets::zadd(context, false, arguments);
-    "zincrby"           4 Write    First        Value |context, arguments| sorted_sets::zadd(context, true, arguments);
-    "zrem"             -3 Write    First        Value |context, arguments| collections::remove_members(context, SortedSet, arguments);
-    "zcard"             2 Read     First        Value |context, arguments| collections::length(context, SortedSet, arguments);
-    "zscore"            3 Read     First        Value sorted_sets::zscore;
-    "zmscore"          -3 Read     First        Value sorted_sets::zmscore;
-    "zrank"            -3 Read     First        Value |context, arguments| sorted_sets::zrank(context, false, arguments);
-    "zrevrank"         -3 Read     First        Value |context, arguments| sorted_sets::zrank(context, true, arguments);
-    "zscan"            -3 Read     First        Value |context, arguments| collections::scan(context, SortedSet, arguments);
-    "zpopmin"          -2 Write    First        Value |context, arguments| sorted_sets::zpop(context, false, arguments);
-    "zpopmax"          -2 Write    First        Value |context, arguments| sorted_sets::zpop(context, true, arguments);
-    "bzpopmin"         -3 Blocking AllButLast   Value |context, arguments| sorted_sets::bzpop(context, false, arguments);
-    "bzpopmax"         -3 Blocking AllButLast   Value |context, arguments| sorted_sets::bzpop(context, true, arguments);
-    "zcount"            4 Read     First        Value |context, arguments| sorted_ranges::zcount(context, RangeBy::Score, arguments);
-    "zlexcount"         4 Read     First        Value |context, arguments| sorted_ranges::zcount(context, RangeBy::Member, arguments);
-    "zrange"           -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, None, arguments);
-    "zrevrange"        -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Rank, true)), arguments);
-    "zrangebyscore"    -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Score, false)), arguments);
-    "zrevrangebyscore" -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Score, true)), arguments);
-    "zrangebylex"      -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, false)), arguments);
-    "zrevrangebylex"   -4 Read     First        Value |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, true)), arguments);
-    "zremrangebyrank"   4 Write    First        Value |context, arguments| sorted_ranges::zremrange(context, RangeBy::Rank, arguments);
-    "zremrangebyscore"  4 Write    First        Value |context, arguments| sorted_ranges::zremrange(context, RangeBy::Score, arguments);
-    "zremrangebylex"    4 Write    First        Value |context, arguments| sorted_ranges::zremrange(context, RangeBy::Member, arguments);
+    "zadd"             -4 Write    First        Value [] |context, arguments| sorted_sets::zadd(context, false, arguments),
+        member: (2, MemberUse::Edit);
+    "zincrby"           4 Write    First        Value [] |context, arguments| sorted_sets::zadd(context, true, arguments),
+        member: (2, MemberUse::Edit);
+    "zrem"             -3 Write    First        Value [] |context, arguments| collections::remove_members(context, SortedSet, arguments),
+        member: (1, MemberUse::Edit);
+    "zcard"             2 Read     First        Value [] |context, arguments| collections::length(context, SortedSet, arguments);
+    "zscore"            3 Read     First        Value [] sorted_sets::zscore, member: (1, MemberUse::Lookup);
+    "zmscore"          -3 Read     First        Value [] sorted_sets::zmscore;
+    "zrank"            -3 Read     First        Value [] |context, arguments| sorted_sets::zrank(context, false, arguments),
+        member: (1, MemberUse::Edit);
+    "zrevrank"         -3 Read     First        Value [] |context, arguments| sorted_sets::zrank(context, true, arguments),
+        member: (1, MemberUse::Edit);
+    "zscan"            -3 Read     First        Value [] |context, arguments| collections::scan(context, SortedSet, arguments),
+        steps: collections::scan_steps, is_slow: collections::has_long_pattern;
+    "zpopmin"          -2 Write    First        Value [] |context, arguments| sorted_sets::zpop(context, false, arguments);
+    "zpopmax"          -2 Write    First        Value [] |context, arguments| sorted_sets::zpop(context, true, arguments);
+    "bzpopmin"         -3 Blocking AllButLast   Value [] |context, arguments| sorted_sets::bzpop(context, false, arguments),
+        waits: |arguments| collections::wait(SortedSet, arguments.last());
+    "bzpopmax"         -3 Blocking AllButLast   Value [] |context, arguments| sorted_sets::bzpop(context, true, arguments),
+        waits: |arguments| collections::wait(SortedSet, arguments.last());
+    "zcount"            4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Score, arguments);
+    "zlexcount"         4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Member, arguments);
+    "zrange"           -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, None, arguments);
+    "zrevrange"        -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Rank, true)), arguments);
+    "zrangebyscore"    -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Score, false)), arguments);
+    "zrevrangebyscore" -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Score, true)), arguments);
+    "zrangebylex"      -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, false)), arguments);
+    "zrevrangebylex"   -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, true)), arguments);
+    "zremrangebyrank"   4 Write    First        Value [RemovesRange] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Rank, arguments);
+    "zremrangebyscore"  4 Write    First        Value [RemovesRange] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Score, arguments);
+    "zremrangebylex"    4 Write    First        Value [RemovesRange] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Member, arguments);
 
-    "xadd"             -5 Write    First        Value streams::xadd;
-    "xtrim"            -4 Write    First        Value streams::xtrim;
-    "xsetid"           -3 Write    First        Value streams::xsetid;
-    "xdel"             -3 Write    First        Value streams::xdel;
-    "xlen"              2 Read     First        Value |context, arguments| collections::length(context, Stream, arguments);
-    "xrange"           -4 Read     First        Value |context, arguments| streams::xrange(context, false, arguments);
-    "xrevrange"        -4 Read     First        Value |context, arguments| streams::xrange(context, true, arguments);
-    "xread"            -4 Blocking Streams      Value streams::xread;
+    "xadd"             -5 Write    First        Value [] streams::xadd;
+    "xtrim"            -4 Write    First        Value [RemovesRange] streams::xtrim;
+    "xsetid"           -3 Write    First        Value [] streams::xsetid;
+    "xdel"             -3 Write    First        Value [] streams::xdel;
+    "xlen"              2 Read     First        Value [] |context, arguments| collections::length(context, Stream, arguments);
+    "xrange"           -4 Read     First        Value [] |context, arguments| streams::xrange(context, false, arguments);
+    "xrevrange"        -4 Read     First        Value [] |context, arguments| streams::xrange(context, true, arguments);
+    "xread"            -4 Blocking Streams      Value [] streams::xread,
+        waits: |arguments| Some((Stream, streams::StreamRead::parse(arguments).ok()?.block?));
 
-    "multi"         1 Mode     None     Nothing not_in_transaction;
-    "exec"          1 Mode     None     Nothing not_in_transaction;
-    "discard"       1 Mode     None     Nothing not_in_transaction;
-    "watch"        -2 Mode     All      Header  not_in_transaction;
-    "unwatch"       1 Session  None     Nothing |_, _| Ok(Reply::OK);
+    "multi"         1 Mode     None     Nothing [Unmetered] not_in_transaction, action: Action::Multi;
+    "exec"          1 Mode     None     Nothing [] not_in_transaction, action: Action::Exec;
+    "discard"       1 Mode     None     Nothing [Unmetered] not_in_transaction, action: Action::Discard;
+    "watch"        -2 Mode     All      Header  [] not_in_transaction, action: Action::Watch;
+    "unwatch"       1 Session  None     Nothing [] |_, _| Ok(Reply::OK), action: Action::Unwatch;
 
-    "eval"         -3 Script   Counted  Value   scripts::eval;
-    "evalsha"      -3 Script   Counted  Value   scripts::evalsha;
-    "eval_ro"      -3 Script   Counted  Value   scripts::eval_ro;
-    "evalsha_ro"   -3 Script   Counted  Value   scripts::evalsha_ro;
-    "script"       -2 Script   None     Nothing scripts::script;
+    "eval"         -3 Script   Counted  Value   [] scripts::eval;
+    "evalsha"      -3 Script   Counted  Value   [] scripts::evalsha, with_source: "eval";
+    "eval_ro"      -3 Script   Counted  Value   [] scripts::eval_ro;
+    "evalsha_ro"   -3 Script   Counted  Value   [] scripts::evalsha_ro, with_source: "eval_ro";
+    "script"       -2 Script   None     Nothing [NodeLocal] scripts::script, subcommands: &scripts::SCRIPT;
 
-    "subscribe"    -2 Mode     None     Nothing not_in_transaction;
-    "unsubscribe"  -1 Mode     None     Nothing not_in_transaction;
-    "psubscribe"   -2 Mode     None     Nothing not_in_transaction;
-    "punsubscribe" -1 Mode     None     Nothing not_in_transaction;
-    "ssubscribe"   -2 Mode     None     Nothing not_in_transaction;
-    "sunsubscribe" -1 Mode     None     Nothing not_in_transaction;
-    "publish"       3 Write    None     Nothing publish::publish;
-    "spublish"      3 Write    None     Nothing publish::publish;
-    "pubsub"       -2 Plain    None     Nothing publish::pubsub;
+    "subscribe"    -2 Mode     None     Nothing [] not_in_transaction, action: Action::Subscribe(Channel);
+    "unsubscribe"  -1 Mode     None     Nothing [] not_in_transaction, action: Action::Unsubscribe(Channel);
+    "psubscribe"   -2 Mode     None     Nothing [] not_in_transaction, action: Action::Subscribe(Pattern);
+    "punsubscribe" -1 Mode     None     Nothing [] not_in_transaction, action: Action::Unsubscribe(Pattern);
+    "ssubscribe"   -2 Mode     None     Nothing [] not_in_transaction, action: Action::Subscribe(ShardChannel);
+    "sunsubscribe" -1 Mode     None     Nothing [] not_in_transaction,
+        action: Action::Unsubscribe(ShardChannel);
+    "publish"       3 Write    None     Nothing [Publishes] publish::publish;
+    "spublish"      3 Write    None     Nothing [Publishes] publish::publish;
+    "pubsub"       -2 Plain    None     Nothing [NodeLocal] publish::pubsub,
+        subcommands: &publish::PUBSUB, is_slow: publish::lists_channels;
 
-    "hello"        -1 Session  None     Nothing client::hello;
-    "auth"         -2 Session  None     Nothing client::auth;
-    "select"        2 Plain    None     Nothing client::select;
-    "client"       -2 Session  None     Nothing client::client;
-    "readonly"      1 Session  None     Nothing client::readonly;
-    "readwrite"     1 Session  None     Nothing client::readwrite;
-    "quit"         -1 Mode     None     Nothing not_in_transaction;
-    "reset"         1 Mode     None     Nothing not_in_transaction;
-    "ping"         -1 Plain    None     Nothing server::ping;
-    "echo"          2 Plain    None     Nothing server::echo;
-    "time"          1 Plain    None     Nothing server::time;
-    "info"         -1 Listing  None     Nothing info::info;
-    "monitor"       1 Mode     None     Nothing not_in_transaction;
-    "memory"       -2 Read     Second   Header  info::memory;
-    "command"      -1 Plain    None     Nothing server::command;
-    "config"       -2 Session  None     Nothing server::config;
-    "cluster"      -2 Session  None     Nothing |_, _| Err(CommandError::text("ERR This instance has cluster support disabled"));
+    "hello"        -1 Session  None     Nothing [NoAuth Secret Handshake] client::hello;
+    "auth"         -2 Session  None     Nothing [NoAuth Secret] client::auth;
+    "select"        2 Plain    None     Nothing [Selects Unmetered] client::select;
+    "client"       -2 Session  None     Nothing [] client::client, subcommands: &client::CLIENT;
+    "readonly"      1 Session  None     Nothing [] client::readonly;
+    "readwrite"     1 Session  None     Nothing [] client::readwrite;
+    "quit"         -1 Mode     None     Nothing [NoAuth] not_in_transaction, action: Action::Quit;
+    "reset"         1 Mode     None     Nothing [NoAuth] not_in_transaction, action: Action::Reset;
+    "ping"         -1 Plain    None     Nothing [] server::ping, action: Action::Ping;
+    "echo"          2 Plain    None     Nothing [] server::echo;
+    "time"          1 Plain    None     Nothing [] server::time;
+    "info"         -1 Listing  None     Nothing [NodeLocal Status] info::info,
+        is_slow: |arguments| KeyCounts::from_arguments(arguments) == KeyCounts::Exact;
+    "monitor"       1 Mode     None     Nothing [] not_in_transaction, action: Action::Monitor;
+    "memory"       -2 Read     Second   Header  [] info::memory, subcommands: &info::MEMORY;
+    "command"      -1 Plain    None     Nothing [NodeLocal] server::command, subcommands: &server::COMMAND;
+    "config"       -2 Session  None     Nothing [] server::config, subcommands: &server::CONFIG;
+    "cluster"      -2 Session  None     Nothing [] |_, _| Err(CommandError::text("ERR This instance has cluster support disabled"));
 };
 
 fn not_in_transaction(_: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {

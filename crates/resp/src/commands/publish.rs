@@ -2,12 +2,26 @@
 
 use bytes::Bytes;
 
-use super::subcommands::other_subcommand;
 use crate::{
     data::glob::Glob,
-    handler::command::{CommandContext, CommandResult, keyword, split},
+    handler::{
+        arguments::{keyword, split},
+        command::{CommandContext, CommandResult},
+        subcommands::Subcommands,
+    },
     node::channels::{SubscriptionKind, parse_channel},
     protocol::reply::Reply,
+};
+
+pub(super) const PUBSUB: Subcommands = Subcommands {
+    command: "pubsub",
+    arities: &[
+        ("channels", -2),
+        ("numsub", -2),
+        ("numpat", 2),
+        ("shardchannels", -2),
+        ("shardnumsub", -2),
+    ],
 };
 
 pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -23,6 +37,10 @@ pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
         &mut context.state.counted,
         context.deadline,
     )?))
+}
+
+pub(super) fn lists_channels(arguments: &[Bytes]) -> bool {
+    arguments.first().is_some_and(|name| keyword(name).ends_with("channels"))
 }
 
 pub(super) fn pubsub(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -57,6 +75,6 @@ pub(super) fn pubsub(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             )
         }
         ("numpat", []) => Reply::count(channels.name_count(SubscriptionKind::Pattern)),
-        _ => return other_subcommand("pubsub", subcommand, arguments.len()),
+        _ => return PUBSUB.other(subcommand, arguments.len()),
     })
 }

@@ -10,7 +10,10 @@ use super::values::type_name;
 use crate::{
     data::{databases::DatabaseNumber, glob::Glob, listing::KeyListing},
     error::{CommandError, SYNTAX},
-    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    handler::{
+        arguments::{keyword, parse_integer, split},
+        command::{CommandContext, CommandResult},
+    },
     limits::{KEYS_BYTES_MAX, SCAN_KEYS_MIN, SCAN_PAGES_MAX},
     node::{keyspace::KeyCount, state::RespSettings},
     protocol::reply::Reply,
@@ -196,7 +199,7 @@ pub(super) fn randomkey(context: &mut CommandContext<'_>, _: &[Bytes]) -> Comman
 
 /// Returns the databases that `FLUSHDB` or `FLUSHALL` empties. Fails if one of them is protected.
 pub(crate) fn flushed_databases(
-    command: &str,
+    is_all: bool,
     arguments: &[Bytes],
     selected: DatabaseNumber,
     settings: RespSettings,
@@ -206,21 +209,19 @@ pub(crate) fn flushed_databases(
     {
         return Err(SYNTAX);
     }
-    if settings.protects_db0 && (command == "flushall" || selected.number() == 0) {
+    if settings.protects_db0 && (is_all || selected.number() == 0) {
         return Err(DB0_PROTECTED);
     }
-    Ok(DatabaseNumber::all()
-        .filter(|database| command == "flushall" || *database == selected)
-        .collect())
+    Ok(DatabaseNumber::all().filter(|database| is_all || *database == selected).collect())
 }
 
 pub(super) fn flush(
     context: &mut CommandContext<'_>,
-    command: &str,
+    is_all: bool,
     arguments: &[Bytes],
 ) -> CommandResult {
     let (selected, settings) = (context.client.database, context.node.settings);
-    for database in flushed_databases(command, arguments, selected, settings)? {
+    for database in flushed_databases(is_all, arguments, selected, settings)? {
         let mut listing = KeyListing::for_flush(context.view.caller(), database)?;
         let mut keys = Vec::new();
         while collect_page(context, &mut listing, &mut keys)? {

@@ -5,15 +5,22 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use kvstore_service::Permission;
 
-use super::subcommands::other_subcommand;
 use crate::{
     error::CommandError,
-    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    handler::{
+        arguments::{keyword, parse_integer, split},
+        command::{CommandContext, CommandResult},
+        subcommands::Subcommands,
+    },
     limits::SCRIPT_RUNS_ON_THREAD,
-    lua::{self, ScriptAccess},
+    lua,
+    lua::ScriptAccess,
     node::state::CompiledScript,
     protocol::reply::Reply,
 };
+
+pub(super) const SCRIPT: Subcommands =
+    Subcommands { command: "script", arities: &[("load", 3), ("exists", -3), ("flush", -2)] };
 
 /// Rejects a token that cannot access any keys, so that it cannot occupy the script threads.
 fn check_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
@@ -91,7 +98,9 @@ fn run(
         context.view.require_thread()?;
     }
     let invocation = lua::ScriptInvocation { sha: &sha, bytecode: &script.bytecode, keys, values };
+    context.state.uses_node = false;
     let result = lua::run(context, &invocation, access);
+    script.uses_node.store(context.state.uses_node, Relaxed);
     if !is_on_thread && result.as_ref().is_err_and(|error| !matches!(error, CommandError::Text(_)))
     {
         runs_on_thread.store(SCRIPT_RUNS_ON_THREAD, Relaxed);
@@ -138,6 +147,6 @@ pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             Ok(Reply::OK)
         }
         ("flush", _) => Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
-        _ => other_subcommand("script", subcommand, arguments.len()),
+        _ => SCRIPT.other(subcommand, arguments.len()),
     }
 }

@@ -2,15 +2,24 @@
 
 use bytes::Bytes;
 
-use super::subcommands::other_subcommand;
 use crate::{
     data::glob::Glob,
     error::{CommandError, SYNTAX},
-    handler::command::{
-        CommandContext, CommandKind, CommandResult, CommandSpec, KeyPositions, keyword, split,
+    handler::{
+        arguments::{keyword, split},
+        command::{CommandContext, CommandResult, CommandSpec},
+        properties::{CommandFlag, CommandKind, KeyPositions},
+        subcommands::Subcommands,
     },
     limits::DATABASES,
     protocol::reply::Reply,
+};
+
+pub(super) const CONFIG: Subcommands = Subcommands { command: "config", arities: &[("get", -3)] };
+
+pub(super) const COMMAND: Subcommands = Subcommands {
+    command: "command",
+    arities: &[("count", 2), ("info", -2), ("list", -2), ("getkeys", -3)],
 };
 
 pub(super) fn ping(_: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -38,7 +47,7 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("get", [_, ..]) => {
             patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect::<Vec<_>>()
         }
-        _ => return other_subcommand("config", subcommand, patterns.len()),
+        _ => return CONFIG.other(subcommand, patterns.len()),
     };
     let patterns =
         patterns.iter().map(|pattern| Glob::new(pattern)).collect::<Result<Vec<_>, _>>()?;
@@ -112,7 +121,7 @@ pub(super) fn command(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
                 spec => Reply::Array(spec.key_names(rest).cloned().map(Reply::Bulk).collect()),
             }
         }
-        _ => return other_subcommand("command", subcommand, arguments.len()),
+        _ => return COMMAND.other(subcommand, arguments.len()),
     })
 }
 
@@ -120,13 +129,8 @@ pub(super) fn command(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 /// subcommands are empty.
 fn command_info(spec: &CommandSpec) -> Reply {
     let flags = [
-        ("write", spec.writes() && !spec.name.ends_with("publish")),
-        (
-            "readonly",
-            matches!(spec.kind, CommandKind::Get | CommandKind::Read | CommandKind::Listing)
-                && spec.name != "info"
-                || spec.name == "xread",
-        ),
+        ("write", spec.writes() && !spec.has(CommandFlag::Publishes)),
+        ("readonly", spec.uses_store() && !spec.may_write() && spec.kind != CommandKind::Mode),
         (
             "noscript",
             matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode),

@@ -3,17 +3,20 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use kvstore_service::Collection;
+use kvstore_service::{Collection, MemberUse};
 use kvstore_types::CollectionKind::Set;
 
 use super::collections::{
-    detached, open, parse_count, parse_signed, payloads, replies_while, update,
+    detached, open, parse_count, parse_signed, payloads, read_members, replies_while, update,
 };
 use crate::{
     error::{CommandError, REPLY_TOO_LARGE, SYNTAX},
-    handler::command::{CommandContext, CommandResult, split},
+    handler::{
+        arguments::split,
+        command::{CommandContext, CommandResult},
+    },
     limits::REPLIES_BYTES_MAX,
-    protocol::reply::Reply,
+    protocol::{numbers::integer, reply::Reply},
 };
 
 fn contains(
@@ -44,7 +47,8 @@ pub(super) fn sadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let ([name], members) = split(arguments)?;
     update(context, name, Set, |context, set| {
         let mut added = 0_u64;
-        for member in members {
+        for (index, member) in members.iter().enumerate() {
+            set.prefetch(context.view, (members, index), |member| (member, MemberUse::Lookup))?;
             context.check_deadline()?;
             added += u64::from(set.add_member(context.view, member.clone())?);
         }
@@ -62,8 +66,9 @@ pub(super) fn smismember(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
     let ([name], members) = split(arguments)?;
     let set = open(context, name, Set)?;
     context.charge(members.len() * size_of::<Reply>())?;
-    let replies = members.iter().map(|member| contains(context, &set, member).map(Reply::from));
-    replies.collect::<Result<_, _>>().map(Reply::Array)
+    read_members(context, &set, (members, MemberUse::Lookup), |context, set, member| {
+        contains(context, set, member).map(Reply::from)
+    })
 }
 
 pub(super) fn smove(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -105,6 +110,11 @@ pub(super) fn spop(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         Ok(popped)
     })?;
     Ok(if count.is_some() { Reply::Set(popped) } else { popped.pop().unwrap_or(Reply::Null) })
+}
+
+pub(super) fn srandmember_steps(arguments: &[Bytes]) -> usize {
+    let count = arguments.get(1).and_then(|count| integer(count)).unwrap_or(0);
+    count.unsigned_abs().min(u32::MAX.into()) as usize
 }
 
 pub(super) fn srandmember(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

@@ -12,7 +12,10 @@ use super::{
 };
 use crate::{
     error::{CommandError, SYNTAX},
-    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    handler::{
+        arguments::{keyword, parse_integer, split},
+        command::{CommandContext, CommandResult},
+    },
     protocol::reply::Reply,
 };
 

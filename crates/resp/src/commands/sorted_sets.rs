@@ -3,13 +3,18 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, parse_score, score_key};
+use kvstore_service::{Collection, Element, MemberUse, parse_score, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
-use super::collections::{open, parse_count, parse_timeout, replies_while, take, update};
+use super::collections::{
+    open, parse_count, parse_timeout, read_members, replies_while, take, update,
+};
 use crate::{
     error::{CommandError, NOT_FLOAT, SYNTAX},
-    handler::command::{CommandContext, CommandResult, keyword, split},
+    handler::{
+        arguments::{keyword, split},
+        command::{CommandContext, CommandResult},
+    },
     protocol::reply::Reply,
 };
 
@@ -89,11 +94,15 @@ pub(super) fn zadd(
 ) -> CommandResult {
     let ([name], arguments) = split(arguments)?;
     let (options, pairs) = AddOptions { incr, ..AddOptions::default() }.parse(arguments)?;
-    let scores: Option<Vec<f64>> = pairs.iter().map(|[score, _]| parse_score(score)).collect();
+    let scores: Option<Vec<_>> =
+        pairs.iter().map(|[score, member]| Some((parse_score(score)?, member))).collect();
     let scores = scores.ok_or(NOT_FLOAT)?;
     update(context, name, SortedSet, |context, set| {
         let (mut counted, mut result) = (0_u64, None);
-        for (score, [_, member]) in scores.into_iter().zip(pairs) {
+        for (index, &(score, member)) in scores.iter().enumerate() {
+            set.prefetch(context.view, (&scores, index), |(score, member)| {
+                (member, MemberUse::MoveTo(score_key(*score)))
+            })?;
             context.check_deadline()?;
             let previous = set.sort_key_of(context.view, member)?;
             result = options.new_score(previous.map(score_of), score)?;
@@ -122,8 +131,7 @@ pub(super) fn zmscore(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
     let ([name], members) = split(arguments)?;
     let set = open(context, name, SortedSet)?;
     context.charge(members.len() * size_of::<Reply>())?;
-    let scores = members.iter().map(|member| score_reply(context, &set, member));
-    scores.collect::<Result<_, _>>().map(Reply::Array)
+    read_members(context, &set, (members, MemberUse::Lookup), score_reply)
 }
 
 /// Implements `ZRANK` and `ZREVRANK`.

@@ -9,7 +9,10 @@ use kvstore_types::CollectionKind::Stream;
 use super::collections::{open, remove_range, replies_while, take, timeout_from_millis, update};
 use crate::{
     error::{CommandError, SYNTAX},
-    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    handler::{
+        arguments::{keyword, parse_integer, split},
+        command::{CommandContext, CommandResult},
+    },
     limits::APPROXIMATE_TRIM_LIMIT,
     protocol::{numbers::integer, reply::Reply},
 };

@@ -2,18 +2,22 @@
 //! hash as a string is rejected.
 
 use bytes::Bytes;
-use kvstore_service::{Permission, TransactionValue};
-use kvstore_types::{Item, Key, Mutation};
+use kvstore_service::{Permission, ReadRequirement, TransactionValue};
+use kvstore_types::Key;
 
 use super::{
-    expiry::{EX, EXAT, Expiration, PX, PXAT, TimeUnit},
+    expiry::{EX, EXAT, Expiration, PX, PXAT, TimeUnit, future_ttl},
     values::{read_string, read_text},
 };
 use crate::{
-    data::{databases::DatabaseNumber, hash::is_json},
+    data::hash::is_json,
     error::{CommandError, SYNTAX},
-    handler::command::{CommandContext, CommandResult, keyword, parse_integer, split},
-    protocol::reply::Reply,
+    handler::{
+        arguments::{keyword, parse_integer, split},
+        command::{CommandContext, CommandResult, STEP_BYTES},
+        properties::PutSink,
+    },
+    protocol::{numbers::integer, reply::Reply},
 };
 
 /// The expiration option of `SET` or `GETEX`.
@@ -75,41 +79,50 @@ impl<'a> SetOptions<'a> {
     }
 }
 
-/// If the command is an unconditional write, appends its puts to `puts`. Such a command is valid,
-/// does not depend on stored data and always replies `OK`. Returns `None` for any other command.
-pub(crate) fn plain_puts(
-    command: &str,
-    arguments: &[Bytes],
-    database: DatabaseNumber,
-    now_ms: i64,
-    puts: &mut Vec<Item>,
-) -> Option<()> {
-    let ttl = |unit, time: &[u8]| {
-        Expiration::parse_positive(command, unit, time, now_ms).ok()?.ttl.map(Some)
-    };
-    let mut put = |name: &Bytes, value: &Bytes, ttl| {
-        let mutation = Mutation::Put { value: value.clone().into(), ttl };
-        puts.push(Item { key: database.key(name).ok()?, mutation, condition: None });
-        Some(())
-    };
-    match (command, arguments) {
-        ("set", [name, value]) => put(name, value, None),
-        ("set", [name, value, options @ ..]) => match SetOptions::parse(command, options).ok()? {
-            SetOptions {
-                must_exist: None,
-                returns_previous: false,
-                expiry: ExpiryOption::At(unit, time),
-            } => put(name, value, ttl(unit, time)?),
-            _ => None,
-        },
-        ("setex", [name, time, value]) => put(name, value, ttl(EX, time)?),
-        ("psetex", [name, time, value]) => put(name, value, ttl(PX, time)?),
-        ("mset", _) => pairs(command, arguments)
-            .ok()?
-            .iter()
-            .try_for_each(|[name, value]| put(name, value, None)),
+pub(super) fn set_needs(arguments: &[Bytes]) -> ReadRequirement {
+    let has =
+        |name: &[u8]| arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(name));
+    if has(b"get") {
+        ReadRequirement::Value
+    } else if has(b"nx") || has(b"xx") || has(b"keepttl") {
+        ReadRequirement::Header
+    } else {
+        ReadRequirement::Nothing
+    }
+}
+
+pub(super) fn set_puts(arguments: &[Bytes], now_ms: i64, put: &mut PutSink<'_>) -> Option<()> {
+    let [name, value, options @ ..] = arguments else { return None };
+    if options.is_empty() {
+        return put(name, value, None);
+    }
+    match SetOptions::parse("set", options).ok()? {
+        SetOptions {
+            must_exist: None,
+            returns_previous: false,
+            expiry: ExpiryOption::At(unit, time),
+        } => put(name, value, Some(future_ttl(unit, time, now_ms)?)),
         _ => None,
     }
+}
+
+pub(super) fn expiring_put(
+    unit: TimeUnit,
+    arguments: &[Bytes],
+    now_ms: i64,
+    put: &mut PutSink<'_>,
+) -> Option<()> {
+    let [name, time, value] = arguments else { return None };
+    put(name, value, Some(future_ttl(unit, time, now_ms)?))
+}
+
+pub(super) fn mset_puts(arguments: &[Bytes], _: i64, put: &mut PutSink<'_>) -> Option<()> {
+    pairs("mset", arguments).ok()?.iter().try_for_each(|[name, value]| put(name, value, None))
+}
+
+pub(super) fn setrange_steps(arguments: &[Bytes]) -> usize {
+    let offset = arguments.get(1).and_then(|offset| u32::try_from(integer(offset)?).ok());
+    offset.unwrap_or(0) as usize / STEP_BYTES
 }
 
 pub(super) fn pairs<'a>(

@@ -15,11 +15,14 @@ use tokio::{
 };
 
 use crate::{
-    commands::{parse_timeout, streams::StreamRead},
+    commands::streams::StreamRead,
     connection::state::{RespConnection, RespRequest},
     error::{CommandError, NO_AUTH},
-    execution::transaction::{CommandResults, TransactionMode},
-    handler::command::{CommandCall, KeyPositions},
+    execution::{
+        executor::Executor,
+        operation::{CommandResults, Operation, Operations},
+    },
+    handler::{command::CommandCall, properties::KeyPositions},
     limits::BLOCKED_RETRY_INTERVAL,
     node::wait_queues::{QueuedClient, WakeTurn},
     protocol::reply::Reply,
@@ -46,16 +49,8 @@ enum WaitEnd<'a> {
 impl BlockingCall {
     /// Returns `None` if the command does not block, or has an error that its handler will report.
     pub(crate) fn parse(request: &RespRequest<'_>) -> Option<Self> {
-        let call = request.call()?;
-        let (kind, timeout) = match call.spec.name {
-            "xread" => (CollectionKind::Stream, StreamRead::parse(&call.arguments).ok()?.block?),
-            "blmpop" => (CollectionKind::List, parse_timeout(call.arguments.first()?).ok()?),
-            name => {
-                let is_sorted = name.starts_with("bz");
-                let kind = if is_sorted { CollectionKind::SortedSet } else { CollectionKind::List };
-                (kind, parse_timeout(call.arguments.last()?).ok()?)
-            }
-        };
+        let (waits, call) = (request.spec?.options.waits?, request.call()?);
+        let (kind, timeout) = waits(&call.arguments)?;
         Some(Self { call, kind, timeout })
     }
 }
@@ -103,7 +98,7 @@ impl RespConnection<'_> {
             queued.block(&node.service, found_nothing);
             match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
                 WaitEnd::TryAgain(next, granted) => (turn, permit) = (next, granted),
-                WaitEnd::TimedOut => break Ok(CommandResults::new(vec![Ok(Reply::NullArray)])),
+                WaitEnd::TimedOut => break Ok(CommandResults::one(Ok(Reply::NullArray))),
                 WaitEnd::Revoked => {
                     self.is_closing = true;
                     break Err(NO_AUTH);
@@ -112,7 +107,7 @@ impl RespConnection<'_> {
         };
         drop(queued);
         let CommandResults { mut results, meter: _meter } =
-            result.unwrap_or_else(|error| CommandResults::new(vec![Err(error)]));
+            result.unwrap_or_else(|error| CommandResults::one(Err(error)));
         self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
     }
 
@@ -130,7 +125,14 @@ impl RespConnection<'_> {
         if call.spec.keys == KeyPositions::Streams {
             self.resolve_last_ids(&session, caller, call).await?;
         }
-        self.transact_one(&session, caller, (call, TransactionMode::Pipeline)).await
+        let operations = Operations::new([Operation::Command(call.clone())]);
+        let mut executor =
+            Executor::new(self.node, (&session, caller), Arc::clone(&self.client), operations);
+        let results = executor.next(&|| false).await.unwrap_or_default();
+        match results.results.first() {
+            Some(Err(error)) => Err(error.clone()),
+            _ => Ok(results),
+        }
     }
 
     /// Replaces each `$` of an `XREAD` with its stream's last ID, which must not move while the

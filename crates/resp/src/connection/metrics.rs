@@ -31,8 +31,8 @@ impl CommandMetrics {
             "kvstore_redis_run_duration_seconds",
             Unit::Seconds,
             "Time to execute one Redis protocol command or one group (run) of commands. The \
-             server groups consecutive reads or consecutive writes in a pipeline and records one \
-             sample per group. The `command` label is the name of the group's first command. \
+             server groups the commands that arrive together and records one sample per group. \
+             The `command` label is the name of the group's first command that uses data. \
              Blocking commands are not recorded."
         );
         Self(

@@ -1,7 +1,10 @@
 //! Everything that needs a client's socket: receiving commands, dividing them into groups, and
 //! sending replies and messages.
 
+pub(crate) mod actions;
 pub(crate) mod blocking;
+pub(crate) mod fast_paths;
+pub(crate) mod grouping;
 pub(crate) mod metrics;
 pub(crate) mod monitor_lines;
 pub(crate) mod multi;

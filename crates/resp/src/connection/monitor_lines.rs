@@ -8,9 +8,15 @@ use bytes::Bytes;
 use crate::{
     connection::state::{RespConnection, RespRequest},
     data::databases::DatabaseNumber,
-    handler::command::{CommandCall, CommandKind},
+    handler::{
+        command::CommandCall,
+        properties::{CommandFlag, CommandKind, ConnectionAction},
+    },
     limits::{ITERATION_COMMANDS_MAX, MONITOR_ARGUMENT_BYTES_MAX, MONITOR_LINE_BYTES_MAX},
-    node::{channels::parse_channel, monitors::MonitorSender},
+    node::{
+        channels::{SubscriptionKind, parse_channel},
+        monitors::MonitorSender,
+    },
     protocol::reply::Reply,
 };
 
@@ -21,9 +27,9 @@ const TOO_SLOW: &str = "ERR commands arrived faster than this monitor read them,
 impl RespConnection<'_> {
     /// Shows commands that are about to run to the node's monitors.
     #[inline]
-    pub(crate) fn show_to_monitors(&self, requests: &[RespRequest<'_>]) {
+    pub(crate) fn show_to_monitors(&self, requests: &[RespRequest<'_>], database: DatabaseNumber) {
         if self.node.monitors.is_active() {
-            self.queue_monitor_lines(requests);
+            self.queue_monitor_lines(requests, database);
         }
     }
 
@@ -47,16 +53,13 @@ impl RespConnection<'_> {
     }
 
     #[cold]
-    fn queue_monitor_lines(&self, requests: &[RespRequest<'_>]) {
+    fn queue_monitor_lines(&self, requests: &[RespRequest<'_>], mut database: DatabaseNumber) {
         let (monitors, micros) =
             (self.node.monitors.open(), self.node.service.store_clock().as_micros());
         let time = format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
         let peer = self.client.peer.map_or("?:0".into(), |peer| peer.to_string());
-        let mut database = self.client.database;
         let mut show = |name: &[u8], call: &CommandCall| {
-            if let ("select", [number]) = (call.spec.name, &*call.arguments) {
-                database = DatabaseNumber::parse(number).unwrap_or(database);
-            }
+            database = call.database_after(database);
             let mut line = None;
             for monitor in monitors.iter().filter(|monitor| may_see(monitor, call, database)) {
                 monitor.send(line.get_or_insert_with(|| {
@@ -67,9 +70,9 @@ impl RespConnection<'_> {
         for request in requests {
             let Some(call) = request.call() else { continue };
             // As in Redis, the commands of a transaction appear when it runs.
-            if let Some(queue) =
-                self.queue.as_ref().filter(|queue| call.spec.name == "exec" && !queue.is_aborted)
-            {
+            if let Some(queue) = self.queue.as_ref().filter(|queue| {
+                request.action() == Some(ConnectionAction::Exec) && !queue.is_aborted
+            }) {
                 for queued in &queue.calls {
                     show(queued.spec.name.to_ascii_uppercase().as_bytes(), queued);
                 }
@@ -86,10 +89,12 @@ fn may_see(monitor: &MonitorSender, call: &CommandCall, database: DatabaseNumber
     let may_read_channel = |name: &Bytes| {
         parse_channel(name).is_ok_and(|channel| monitor.caller.may_read(channel.permission_key()))
     };
-    match (spec.kind, spec.name) {
+    match (spec.kind, spec.options.action) {
         _ if monitor.reads_all_keys => !monitor.caller.is_revoked(),
-        (_, "publish" | "spublish") => arguments.first().is_some_and(may_read_channel),
-        (_, "subscribe" | "ssubscribe") => arguments.iter().all(may_read_channel),
+        _ if spec.has(CommandFlag::Publishes) => arguments.first().is_some_and(may_read_channel),
+        (_, Some(ConnectionAction::Subscribe(kind))) if kind != SubscriptionKind::Pattern => {
+            arguments.iter().all(may_read_channel)
+        }
         // These commands can use keys that they do not declare, or keys of another database.
         (CommandKind::Script | CommandKind::CrossDb, _) => false,
         _ => {
@@ -112,10 +117,9 @@ fn format_line(start: String, name: &[u8], call: &CommandCall) -> Bytes {
             break;
         }
         // A client that gets the syntax wrong can put its password in any position.
-        let is_secret = match (call.spec.name, index, &**argument) {
-            ("hello", 0, b"2" | b"3") => false,
-            (name, ..) => matches!(name, "auth" | "hello"),
-        };
+        let is_version = call.spec.has(CommandFlag::Handshake)
+            && matches!((index, &**argument), (0, b"2" | b"3"));
+        let is_secret = call.spec.has(CommandFlag::Secret) && !is_version;
         push_quoted(&mut line, if is_secret { b"(redacted)" } else { argument });
     }
     line.into_boxed_slice().into()

@@ -1,21 +1,20 @@
-//! `MULTI`, `EXEC`, `DISCARD` and `WATCH`. `EXEC` runs as a single transaction, which is atomic
-//! both for readers and across a crash.
-
-use std::sync::Arc;
+//! The connection's side of `MULTI`, `EXEC`, `DISCARD` and `WATCH`.
 
 use bytes::Bytes;
-use kvstore_service::{Caller, RejectionReason, Session};
+use kvstore_service::{RejectionReason, Reservation, Session};
 use kvstore_types::{
-    Consistency, Projection,
+    Key,
     limits::{BATCH_ITEMS_MAX, ITEM_OVERHEAD_BYTES},
 };
 
 use crate::{
-    connection::state::{RespConnection, TransactionQueue, WatchedKeys},
+    connection::state::{GroupNeeds, RespConnection, RespRequest, TransactionQueue, WatchedKeys},
     error::CommandError,
-    execution::transaction::{CommandResults, TransactionMode, TransactionPlan},
-    handler::command::{CommandCall, CommandKind, CommandResult},
-    limits::RETRIES_MAX,
+    execution::operation::Operation,
+    handler::{
+        command::{CommandCall, CommandResult},
+        properties::{CommandKind, ConnectionAction},
+    },
     protocol::reply::Reply,
 };
 
@@ -28,6 +27,7 @@ impl RespConnection<'_> {
             calls: Vec::new(),
             reservation: self.node.service.budget().empty_reservation(),
             is_aborted: false,
+            needs: GroupNeeds::default(),
         }));
         Ok(Reply::OK)
     }
@@ -41,7 +41,8 @@ impl RespConnection<'_> {
     /// Queues a command for `EXEC`.
     pub(crate) fn enqueue(
         &mut self,
-        CommandCall { spec, arguments }: CommandCall,
+        CommandCall { spec, mut arguments }: CommandCall,
+        outlives_group: bool,
     ) -> CommandResult {
         if spec.kind == CommandKind::Mode {
             return Err(CommandError::text("ERR Command not allowed inside a transaction"));
@@ -60,14 +61,14 @@ impl RespConnection<'_> {
             if !queue.reservation.grow(bytes as u64) {
                 return Err(RejectionReason::MemoryFull.into());
             }
-            // Copy the arguments, because a slice would keep its whole receive buffer alive.
-            queue.calls.push(CommandCall {
-                spec,
-                arguments: arguments
-                    .iter()
-                    .map(|argument| Bytes::copy_from_slice(argument))
-                    .collect(),
-            });
+            if outlives_group {
+                // Copy the arguments, because a slice would keep its whole receive buffer alive.
+                arguments
+                    .iter_mut()
+                    .for_each(|argument| *argument = Bytes::copy_from_slice(argument));
+            }
+            queue.needs.add_queued(spec, arguments.len() + 1);
+            queue.calls.push(CommandCall { spec, arguments });
         }
         Ok(Reply::status("QUEUED"))
     }
@@ -101,28 +102,21 @@ impl RespConnection<'_> {
         if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
             return Err(format!("ERR a connection can watch at most {BATCH_ITEMS_MAX} keys").into());
         }
-        for name in names {
-            let key = database.key(name)?;
-            let entry = session
-                .read_value(&key, Projection::Header, Consistency::Linearizable)
-                .await?
-                .entry;
-            if !watched.reservation.grow((key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64) {
-                return Err(RejectionReason::MemoryFull.into());
-            }
-            watched.keys.push((key, entry.map(|entry| entry.header.revision)));
+        let keys: Vec<Key> =
+            names.iter().map(|name| database.key(name)).collect::<Result<_, _>>()?;
+        let bytes: usize = keys.iter().map(|key| key.as_bytes().len() + ITEM_OVERHEAD_BYTES).sum();
+        let revisions = session.revisions(&keys).await?;
+        if !watched.reservation.grow(bytes as u64) {
+            return Err(RejectionReason::MemoryFull.into());
         }
+        watched.keys.extend(revisions);
         watched.has_failed = had_failed;
         Ok(Reply::OK)
     }
 
-    /// Runs the queued commands and returns the single reply of `EXEC`.
-    pub(crate) async fn exec(
-        &mut self,
-        session: &Session<'_>,
-        caller: &Arc<Caller>,
-    ) -> Result<CommandResults, CommandError> {
-        let TransactionQueue { calls, reservation: _reservation, is_aborted } =
+    /// Ends the block for `EXEC`. Returns `None` if it must not run because a `WATCH` has failed.
+    pub(crate) fn take_block(&mut self) -> Result<Option<(Operation, Reservation)>, CommandError> {
+        let TransactionQueue { calls, reservation, is_aborted, .. } =
             *self.queue.take().ok_or(CommandError::text("ERR EXEC without MULTI"))?;
         let (watched, watch_failed) = self
             .watched
@@ -134,19 +128,28 @@ impl RespConnection<'_> {
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         }
-        if watch_failed {
-            return Ok(CommandResults::new(vec![Ok(Reply::NullArray)]));
+        Ok((!watch_failed).then_some((Operation::Exec(calls, watched), reservation)))
+    }
+
+    /// Returns the error for a rejected command. This aborts an open transaction, and a rejected
+    /// `EXEC` also discards it.
+    pub(crate) fn reject(
+        &mut self,
+        request: &RespRequest<'_>,
+        error: CommandError,
+    ) -> CommandError {
+        self.abort();
+        let text = if let CommandError::Text(text) = &error { Some(text) } else { None };
+        match request.action() {
+            Some(ConnectionAction::Watch) if text.is_none() => self.watched().has_failed = true,
+            Some(ConnectionAction::Exec) => {
+                let _ = self.discard();
+                if let Some(cause) = text.map(|text| text.trim_start_matches("ERR ")) {
+                    return format!("EXECABORT Transaction discarded because of: {cause}").into();
+                }
+            }
+            _ => {}
         }
-        let changes_client = calls
-            .iter()
-            .any(|call| matches!(call.spec.kind, CommandKind::Session | CommandKind::Plain));
-        let mode = TransactionMode::Exec(watched);
-        let plan = TransactionPlan { calls: calls.into(), mode, retries: RETRIES_MAX };
-        let results =
-            self.transact(session, caller, plan).await?.ok_or(RejectionReason::Contention)?;
-        if changes_client {
-            self.register();
-        }
-        Ok(results)
+        error
     }
 }

@@ -8,7 +8,6 @@ use std::{
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
 use bytes::{Buf, BytesMut};
@@ -21,7 +20,7 @@ use tokio::{
 
 use crate::{
     limits::{
-        DISCONNECT_GRACE, ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT,
+        DISCONNECT_CHECK_INTERVAL, ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT,
         SEND_TIMEOUT_WITHOUT_MEMORY,
     },
     protocol::reply::{Reply, ReplyBody, RespVersion},
@@ -30,8 +29,6 @@ use crate::{
 /// The factor by which the memory for received bytes may exceed their size. The buffer doubles as
 /// it grows, and a value is copied once on its way to the disk.
 const MEMORY_FACTOR: u64 = 2;
-/// How often a slow command, such as a listing, checks whether its client is still connected.
-const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct RespSocket {
     pub(crate) stream: ClientStream,
@@ -92,21 +89,6 @@ impl RespSocket {
             (self.reservation, self.read_ahead_bytes) =
                 (budget.empty_reservation(), read_ahead_bytes);
             (self.backlog_budget, self.reply_budget) = (Some(budget.clone()), reply_budget.clone());
-        }
-    }
-
-    /// Runs a potentially slow command. Returns `None` if the client disconnects first.
-    pub(crate) async fn while_connected<T>(&self, command: impl Future<Output = T>) -> Option<T> {
-        let disconnected = async {
-            while !self.stream.is_closed_by_peer() {
-                tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
-            }
-            tokio::time::sleep(DISCONNECT_GRACE).await;
-        };
-        tokio::select! {
-            biased;
-            result = command => Some(result),
-            () = disconnected => None,
         }
     }
 

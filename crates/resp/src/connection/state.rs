@@ -11,12 +11,15 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_service::{Caller, CallerCache, Reservation};
-use kvstore_types::{Key, Revision};
 
 use crate::{
     connection::{metrics::CommandMetrics, socket::RespSocket},
     error::{CommandError, display_bytes},
-    handler::command::{CommandCall, CommandKind, CommandResult, CommandSpec},
+    execution::operation::KeyRevisions,
+    handler::{
+        command::{CommandCall, CommandResult, CommandSpec},
+        properties::{CommandFlag, CommandKind, ConnectionAction},
+    },
     node::{
         channels::{Subscription, SubscriptionKind},
         client::{ClientSettings, ReplyMode},
@@ -24,7 +27,7 @@ use crate::{
         monitors::MonitorReceiver,
         state::RespNode,
     },
-    protocol::reply::Reply,
+    protocol::reply::{Reply, RespVersion},
 };
 
 /// A command as it was received.
@@ -52,6 +55,20 @@ impl<'a> RespRequest<'a> {
         self.spec.filter(|spec| spec.accepts(self.argument_ranges.len()))
     }
 
+    /// Like [`Self::valid_spec`], but also checks the subcommand.
+    #[inline]
+    pub(crate) fn checked_spec(&self) -> Result<&'static CommandSpec, CommandError> {
+        let spec = self.valid_spec().ok_or_else(|| self.validation_error())?;
+        if let Some(subcommands) = spec.options.subcommands {
+            subcommands.check(self.argument(1), self.argument_ranges.len())?;
+        }
+        Ok(spec)
+    }
+
+    pub(crate) fn action(&self) -> Option<ConnectionAction> {
+        self.spec?.options.action
+    }
+
     pub(crate) fn arguments(&self) -> impl Iterator<Item = Bytes> {
         self.argument_ranges.iter().skip(1).map(|argument| self.bytes.slice(argument.clone()))
     }
@@ -61,7 +78,8 @@ impl<'a> RespRequest<'a> {
     }
 
     /// Returns the error for an unknown command or a wrong number of arguments.
-    pub(crate) fn validation_error(&self) -> CommandError {
+    #[cold]
+    fn validation_error(&self) -> CommandError {
         if let Some(spec) = self.spec {
             return CommandError::arity(spec.name);
         }
@@ -79,9 +97,27 @@ impl<'a> RespRequest<'a> {
     }
 }
 
+/// What a command or a `MULTI` block needs from its group.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct GroupNeeds {
+    /// An upper bound on the number of keys.
+    pub(crate) keys: usize,
+    pub(crate) own_group: bool,
+}
+
+impl GroupNeeds {
+    /// Adds a command to a block. After a block with `SELECT`, the keys of later commands would
+    /// depend on whether it succeeds.
+    pub(crate) fn add_queued(&mut self, spec: &CommandSpec, arguments: usize) {
+        self.keys += spec.keys_max(arguments);
+        self.own_group |= !spec.is_groupable() || spec.has(CommandFlag::Selects);
+    }
+}
+
 /// The commands queued between `MULTI` and `EXEC`.
 pub(crate) struct TransactionQueue {
     pub(crate) calls: Vec<CommandCall>,
+    pub(crate) needs: GroupNeeds,
     pub(crate) reservation: Reservation,
     /// Whether a command was rejected, in which case `EXEC` runs none of them.
     pub(crate) is_aborted: bool,
@@ -89,7 +125,7 @@ pub(crate) struct TransactionQueue {
 
 /// The keys passed to `WATCH`, each with its revision at that time.
 pub(crate) struct WatchedKeys {
-    pub(crate) keys: Vec<(Key, Option<Revision>)>,
+    pub(crate) keys: KeyRevisions,
     /// Whether a `WATCH` failed. The client may already have sent its transaction, which must not
     /// run without the check.
     pub(crate) has_failed: bool,
@@ -137,6 +173,10 @@ impl RespConnection<'_> {
         self.client.token.is_some() || !self.node.service.token_cache().has_root()
     }
 
+    pub(crate) fn is_resp2_subscriber(&self) -> bool {
+        self.subscriptions.is_some() && self.client.version == RespVersion::Resp2
+    }
+
     /// Stores the client's current settings in the node's client list, which `CLIENT LIST` reads.
     pub(crate) fn register(&self) {
         self.node.clients.lock().insert(self.client.id, Arc::clone(&self.client));
@@ -158,9 +198,10 @@ impl RespConnection<'_> {
         if error.is_some() {
             self.node.stats.errors.fetch_add(1, Ordering::Relaxed);
         }
-        let values = match (request.spec.map(|spec| spec.name), &reply) {
-            (Some("get"), Reply::Bulk(_) | Reply::Null) => std::slice::from_ref(&reply),
-            (Some("mget"), Reply::Array(values)) => values,
+        let values = match (request.spec.is_some_and(|spec| spec.has(CommandFlag::Lookup)), &reply)
+        {
+            (true, Reply::Bulk(_) | Reply::Null) => std::slice::from_ref(&reply),
+            (true, Reply::Array(values)) => values,
             _ => &[],
         };
         let misses = values.iter().filter(|value| matches!(value, Reply::Null)).count();

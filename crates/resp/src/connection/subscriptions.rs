@@ -44,10 +44,9 @@ impl RespConnection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        command: &'static str,
+        (command, subscription_kind): (&'static str, SubscriptionKind),
         names: &[Bytes],
     ) -> Result<Vec<CommandResult>, CommandError> {
-        let subscription_kind = SubscriptionKind::of_command(command);
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
             return Err(format!(
                 "ERR a connection cannot have more than {SUBSCRIPTIONS_MAX} subscriptions"
@@ -118,10 +117,9 @@ impl RespConnection<'_> {
     /// subscriptions of this kind.
     pub(crate) async fn unsubscribe(
         &mut self,
-        command: &'static str,
+        (command, subscription_kind): (&'static str, SubscriptionKind),
         mut names: Vec<Bytes>,
     ) -> io::Result<Vec<CommandResult>> {
-        let subscription_kind = SubscriptionKind::of_command(command);
         if names.is_empty() {
             let topics =
                 self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());

@@ -11,7 +11,10 @@ use crate::{
     commands::flushed_databases,
     data::{databases::DatabaseNumber, listing::KeyListing},
     error::CommandError,
-    handler::command::{CommandCall, CommandResult},
+    handler::{
+        command::{CommandCall, CommandResult},
+        properties::CommandFlag,
+    },
     node::state::RespSettings,
     protocol::reply::Reply,
 };
@@ -25,7 +28,12 @@ pub(crate) async fn flush(
     call: &CommandCall,
 ) -> CommandResult {
     let mut deleted = 0;
-    for database in flushed_databases(call.spec.name, &call.arguments, selected, settings)? {
+    for database in flushed_databases(
+        call.spec.has(CommandFlag::AllDatabases),
+        &call.arguments,
+        selected,
+        settings,
+    )? {
         let mut listing = KeyListing::for_flush(caller, database)?;
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
             let page = session.read_range(&query, Consistency::Linearizable).await?;

@@ -4,24 +4,29 @@
 //! the leader's own clients and share their commits. A transaction that ran on the follower would
 //! nearly always conflict if other nodes write its keys frequently.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
 
 use bytes::Bytes;
-use kvstore_service::{
-    Caller, ForwardTopic, ForwardedRequest, RejectionReason, ResourceDemand, Session,
-};
+use kvstore_service::{ForwardTopic, ForwardedRequest, RejectionReason, ResourceDemand};
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::COMMAND_TABLE,
-    connection::state::RespConnection,
     error::CommandError,
     execution::{
+        executor::Executor,
         forwarding_codec::{ForwardedPlan, LeaderResponse, encode_plan},
-        transaction::{CommandResults, TransactionPlan},
+        operation::{Operation, Operations},
+        transaction::{TransactionPlan, TransactionResult},
     },
-    handler::command::{CommandCall, CommandKind},
+    handler::{
+        command::{CommandCall, CommandOrigin},
+        properties::{CommandFlag, CommandKind},
+    },
     limits::{RETRIES_BEFORE_FALLBACK, SCRIPT_BYTES_MAX},
     lua::sha1_hex,
     node::{
@@ -29,8 +34,6 @@ use crate::{
         state::{CompiledScript, RespNode},
     },
 };
-
-type TransactionResult = Result<Option<CommandResults>, CommandError>;
 
 /// The node on which a follower runs a transaction. If its commands have different placements, the
 /// variant that is declared last takes precedence.
@@ -43,66 +46,68 @@ enum Placement {
     Local,
 }
 
-impl RespConnection<'_> {
-    /// Runs a transaction on the appropriate node. Returns `None` if every attempt conflicts.
-    pub(crate) async fn transact(
-        &mut self,
-        session: &Session<'_>,
-        caller: &Arc<Caller>,
-        plan: TransactionPlan,
-    ) -> TransactionResult {
-        if session.is_follower()
-            && let Some(result) = Box::pin(self.transact_as_follower(session, caller, &plan)).await
+impl Executor<'_> {
+    /// Runs a transaction on the appropriate node.
+    pub(super) async fn transact(&mut self, plan: TransactionPlan) -> TransactionResult {
+        if self.session.is_follower()
+            && let Some(result) = Box::pin(self.transact_as_follower(&plan)).await
         {
             return result;
         }
-        self.node.transact(session, (caller, &mut self.client), plan).await
+        self.node.transact(self.session, (self.caller, &mut self.client), plan).await
     }
 
     /// Returns `None` if nothing was applied and the transaction must run on this node.
-    async fn transact_as_follower(
-        &mut self,
-        session: &Session<'_>,
-        caller: &Arc<Caller>,
-        plan: &TransactionPlan,
-    ) -> Option<TransactionResult> {
-        let may_write = plan
-            .calls
-            .iter()
-            .any(|call| call.spec.writes() || call.spec.kind == CommandKind::Script);
-        let least = if may_write { Placement::Leader } else { Placement::LocalFirst };
-        match plan.calls.iter().map(|call| self.node.placement(call)).fold(least, Placement::max) {
+    async fn transact_as_follower(&mut self, plan: &TransactionPlan) -> Option<TransactionResult> {
+        match self.node.placement(&plan.operations) {
             Placement::Local => return None,
-            Placement::LocalFirst => {
-                let plan = TransactionPlan { retries: RETRIES_BEFORE_FALLBACK, ..plan.clone() };
-                match self.node.transact(session, (caller, &mut self.client), plan).await {
-                    Ok(None) => {}
-                    result => return Some(result),
+            Placement::LocalFirst => {}
+            Placement::Leader => {
+                if let Some(result) = self.forward(plan, CommandOrigin::Follower).await {
+                    return Some(result);
                 }
             }
-            Placement::Leader => {}
         }
-        let mut response = self.ask_leader(session, caller, plan).await;
+        let local = TransactionPlan { retries: RETRIES_BEFORE_FALLBACK, ..plan.clone() };
+        match self.node.transact(self.session, (self.caller, &mut self.client), local).await {
+            Ok(None) => self.forward(plan, CommandOrigin::FollowerAfterConflict).await,
+            result => Some(result),
+        }
+    }
+
+    /// Returns `None` if the leader has not applied anything.
+    async fn forward(
+        &mut self,
+        plan: &TransactionPlan,
+        origin: CommandOrigin,
+    ) -> Option<TransactionResult> {
+        let mut plan = TransactionPlan { origin, ..plan.clone() };
+        let mut response = self.ask_leader(&plan).await;
         if matches!(response, Ok(Some(LeaderResponse::ScriptMissing))) {
-            let calls = plan.calls.iter().map(|call| self.node.with_source(call));
-            let plan = TransactionPlan { calls: calls.collect::<Option<_>>()?, ..plan.clone() };
-            response = self.ask_leader(session, caller, &plan).await;
+            plan.operations = self.node.with_sources(&plan.operations)?;
+            response = self.ask_leader(&plan).await;
         }
-        match response {
-            Ok(Some(LeaderResponse::Finished(result))) => Some(result),
-            Err(error) if may_write => Some(Err(error)),
-            _ => None,
+        let result = match response {
+            Ok(Some(LeaderResponse::Finished(result))) => result,
+            Err(error) if plan.operations.iter().any(Operation::may_write) => Err(error),
+            _ => return None,
+        };
+        let database = plan
+            .operations
+            .calls()
+            .fold(self.client.database, |database, call| call.database_after(database));
+        if database != self.client.database && matches!(result, Ok(Some(_))) {
+            Arc::make_mut(&mut self.client).database = database;
         }
+        Some(result)
     }
 
     async fn ask_leader(
         &self,
-        session: &Session<'_>,
-        caller: &Caller,
         plan: &TransactionPlan,
     ) -> Result<Option<LeaderResponse>, CommandError> {
-        let request = encode_plan(caller, self.client.database, plan);
-        let Some(body) = session.forward(ForwardTopic::RedisCommands, request).await? else {
+        let request = encode_plan(self.caller, self.client.database, plan);
+        let Some(body) = self.session.forward(ForwardTopic::RedisCommands, request).await? else {
             return Ok(None);
         };
         let mut response = LeaderResponse::decode(&body).map_err(|error| {
@@ -136,15 +141,16 @@ impl RespNode {
         }
     }
 
-    /// Returns `None` for a request that this version does not understand.
+    /// Returns `None` for a request that this version does not understand, or that needs the
+    /// node of its client.
     async fn respond(self: &Arc<Self>, body: &Bytes) -> Option<LeaderResponse> {
         let ForwardedPlan { caller, database, plan } = ForwardedPlan::decode(body).ok()?;
-        let needs_script = |call: &&CommandCall| call.spec.name.starts_with("evalsha");
-        if plan.calls.iter().filter(needs_script).any(|call| self.script_of(call).is_none()) {
+        let needs_script = |call: &&CommandCall| call.spec.options.with_source.is_some();
+        if plan.operations.calls().filter(needs_script).any(|call| self.script_of(call).is_none()) {
             return Some(LeaderResponse::ScriptMissing);
         }
         let keys: usize =
-            plan.calls.iter().map(|call| call.spec.keys_max(call.arguments.len())).sum();
+            plan.operations.calls().map(|call| call.spec.keys_max(call.arguments.len())).sum();
         let demand = ResourceDemand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 };
         let (caller, client) = (Arc::new(caller), ClientSettings::new(0, None, Instant::now()));
         let mut client = Arc::new(ClientSettings { database, ..client });
@@ -152,37 +158,40 @@ impl RespNode {
             Ok(session) => self.transact(&session, (&caller, &mut client), plan).await,
             Err(error) => Err(error.into()),
         };
-        Some(LeaderResponse::Finished(result))
+        (!matches!(result, Err(CommandError::NeedsOrigin)))
+            .then_some(LeaderResponse::Finished(result))
     }
 
-    fn placement(&self, call: &CommandCall) -> Placement {
-        match (call.spec.kind, call.spec.name) {
-            // `PUBLISH` counts the subscribers of the node that runs it.
-            (_, "publish" | "spublish") => Placement::LocalFirst,
-            (_, "script") => Placement::Local,
-            (CommandKind::Script, name) => match self.script_of(call) {
-                Some(script) if script.may_scan => Placement::Local,
-                Some(script) if !script.may_publish => Placement::Leader,
-                None if name.starts_with("evalsha") => Placement::Local,
+    fn placement(&self, operations: &[Operation]) -> Placement {
+        let of_call = |operation: &Operation, call: &CommandCall| match call.spec.kind {
+            _ if call.spec.has(CommandFlag::Publishes) => Placement::LocalFirst,
+            _ if call.spec.has(CommandFlag::NodeLocal) => Placement::Local,
+            // Its effect depends on whether the `EXEC` succeeds.
+            _ if call.spec.has(CommandFlag::Selects) && operation.is_exec() => Placement::Local,
+            CommandKind::Session | CommandKind::Listing => Placement::Local,
+            CommandKind::Script => match self.script_of(call) {
+                Some(script) if !script.uses_node.load(Ordering::Relaxed) => Placement::Leader,
+                None if call.spec.options.with_source.is_some() => Placement::Local,
                 // `EVAL` must also add the script to this node's cache.
                 _ => Placement::LocalFirst,
             },
-            (CommandKind::Plain, "ping" | "echo" | "time") => Placement::Leader,
-            (
-                CommandKind::Plain
-                | CommandKind::Session
-                | CommandKind::Listing
-                | CommandKind::Flush,
-                _,
-            ) => Placement::Local,
             _ => Placement::Leader,
-        }
+        };
+        let least = if operations.iter().any(Operation::may_write) {
+            Placement::Leader
+        } else {
+            Placement::LocalFirst
+        };
+        let placements = operations
+            .iter()
+            .flat_map(|operation| operation.calls().iter().map(|call| of_call(operation, call)));
+        placements.fold(least, Placement::max)
     }
 
     /// Returns the cached script of an `EVAL` or `EVALSHA`.
     fn script_of(&self, call: &CommandCall) -> Option<CompiledScript> {
         let script = call.arguments.first()?;
-        let sha = match call.spec.name.starts_with("evalsha") {
+        let sha = match call.spec.options.with_source.is_some() {
             true => {
                 std::str::from_utf8(script.get(..41).unwrap_or(script)).ok()?.to_ascii_lowercase()
             }
@@ -191,13 +200,19 @@ impl RespNode {
         self.scripts.lock().get(&sha)
     }
 
-    /// Turns an `EVALSHA` into an `EVAL`, and returns any other call unchanged.
-    fn with_source(&self, call: &CommandCall) -> Option<CommandCall> {
-        let mut call = call.clone();
-        if call.spec.name.starts_with("evalsha") {
-            *call.arguments.first_mut()? = self.script_of(&call)?.source;
-            (_, call.spec) = COMMAND_TABLE.find(call.spec.name.replace("sha", "").as_bytes())?;
+    /// Turns each `EVALSHA` into an `EVAL`.
+    fn with_sources(&self, operations: &[Operation]) -> Option<Operations> {
+        let mut operations = operations.to_vec();
+        let calls = operations.iter_mut().flat_map(|operation| match operation {
+            Operation::Command(call) => std::slice::from_mut(call),
+            Operation::Exec(calls, _) => calls,
+        });
+        for call in calls {
+            if let Some(name) = call.spec.options.with_source {
+                *call.arguments.first_mut()? = self.script_of(call)?.source;
+                (_, call.spec) = COMMAND_TABLE.find(name.as_bytes())?;
+            }
         }
-        Some(call)
+        Some(Operations::new(operations))
     }
 }

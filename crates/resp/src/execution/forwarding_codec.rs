@@ -12,13 +12,25 @@ use crate::{
     commands::COMMAND_TABLE,
     data::databases::DatabaseNumber,
     error::{CommandError, RemoteError},
-    execution::transaction::{CommandResults, TransactionMode, TransactionPlan},
-    handler::command::CommandCall,
+    execution::{
+        operation::{CommandResults, Operation, Operations},
+        transaction::TransactionPlan,
+    },
+    handler::{
+        command::{CommandCall, CommandOrigin},
+        memory_meter::MemoryMeter,
+    },
     limits::TABLE_DEPTH_MAX,
     protocol::reply::Reply,
 };
 
 const FORMAT: u8 = 1;
+/// The layouts of a request. Earlier versions know only the first three.
+const COMMANDS: u8 = 0;
+const EXEC: u8 = 1;
+const REMOVAL_BATCH: u8 = 2;
+/// A list of operations, each of which is `COMMANDS` or `EXEC` followed by that layout.
+const MIXED: u8 = 3;
 const INVALID: DecodeError = DecodeError::OutOfRange;
 
 pub(crate) struct ForwardedPlan {
@@ -39,50 +51,56 @@ pub(crate) fn encode_plan(
     database: DatabaseNumber,
     plan: &TransactionPlan,
 ) -> Bytes {
-    let arguments = plan.calls.iter().flat_map(|call| &call.arguments);
+    let arguments = plan.operations.calls().flat_map(|call| &call.arguments);
     let mut out = Vec::with_capacity(256 + arguments.map(|bytes| bytes.len() + 4).sum::<usize>());
-    let mode = match plan.mode {
-        TransactionMode::Pipeline => 0,
-        TransactionMode::Exec(_) => 1,
-        TransactionMode::RemovalBatch => 2,
+    let layout = match &*plan.operations {
+        _ if plan.is_removal_batch => REMOVAL_BATCH,
+        [Operation::Exec(..)] => EXEC,
+        all if all.iter().any(Operation::is_exec) => MIXED,
+        _ => COMMANDS,
     };
-    out.extend([FORMAT, mode, database.number()]);
+    out.extend([FORMAT, layout, database.number()]);
     out.put_bytes(&caller.encode());
     out.put_varint(plan.retries.into());
-    put_list(&mut out, plan.mode.watched(), |out, (key, revision)| {
-        out.put_bytes(key.as_bytes());
-        out.put_varint(revision.map_or(0, |revision| revision.0 + 1));
-    });
-    put_list(&mut out, &*plan.calls, |out, call| {
-        out.put_bytes(call.spec.name.as_bytes());
-        put_list(out, &call.arguments, |out, argument| out.put_bytes(argument));
-    });
+    if layout == MIXED {
+        put_list(&mut out, &*plan.operations, |out, operation| {
+            out.push(if operation.is_exec() { EXEC } else { COMMANDS });
+            put_operations(out, std::slice::from_ref(operation));
+        });
+    } else {
+        put_operations(&mut out, &plan.operations);
+    }
+    // Earlier versions neither send nor read this byte.
+    out.push((plan.origin == CommandOrigin::Follower).into());
     out.into()
 }
 
 impl ForwardedPlan {
     pub(crate) fn decode(body: &Bytes) -> Result<Self, DecodeError> {
         let rest = &mut &body[..];
-        let [FORMAT, mode, database] = rest.take_array()? else { return Err(INVALID) };
+        let [FORMAT, layout, database] = rest.take_array()? else { return Err(INVALID) };
         let database = DatabaseNumber::all().nth(database.into()).ok_or(INVALID)?;
         let caller = Caller::decode(rest.take_bytes()?).ok_or(INVALID)?;
         let retries = rest.take_varint()?.try_into().map_err(|_| INVALID)?;
-        let watched = take_list(rest, |rest| {
-            let key = Key::from_bytes(rest.take_bytes()?).map_err(|_| INVALID)?;
-            Ok((key, rest.take_varint()?.checked_sub(1).map(Revision)))
-        })?;
-        let calls = take_list(rest, |rest| {
-            let (_, spec) = COMMAND_TABLE.find(rest.take_bytes()?).ok_or(INVALID)?;
-            let arguments = take_list(rest, |rest| Ok(body.slice_ref(rest.take_bytes()?)))?;
-            Ok(CommandCall { spec, arguments })
-        })?;
-        let mode = match mode {
-            0 => TransactionMode::Pipeline,
-            1 => TransactionMode::Exec(watched),
-            2 => TransactionMode::RemovalBatch,
-            _ => return Err(INVALID),
+        let operations = match layout {
+            MIXED => take_list(rest, |rest| take_operations(body, rest.take_u8()?, rest))?
+                .into_iter()
+                .flatten()
+                .collect(),
+            _ => take_operations(body, layout, rest)?,
         };
-        Ok(Self { caller, database, plan: TransactionPlan { calls: calls.into(), mode, retries } })
+        let origin = if rest.starts_with(&[1]) {
+            CommandOrigin::Follower
+        } else {
+            CommandOrigin::FollowerAfterConflict
+        };
+        let plan = TransactionPlan {
+            operations: Operations::new(operations),
+            is_removal_batch: layout == REMOVAL_BATCH,
+            origin,
+            retries,
+        };
+        Ok(Self { caller, database, plan })
     }
 }
 
@@ -121,9 +139,49 @@ impl LeaderResponse {
             0 => Self::ScriptMissing,
             1 => Self::Finished(Ok(None)),
             2 => Self::Finished(Err(take_error(rest)?)),
-            3 => Self::Finished(Ok(Some(CommandResults::new(take_list(rest, take_result)?)))),
+            3 => Self::Finished(Ok(Some(CommandResults {
+                results: take_list(rest, take_result)?,
+                meter: MemoryMeter::default(),
+            }))),
             _ => return Err(INVALID),
         })
+    }
+}
+
+/// Appends some commands or one `EXEC`.
+fn put_operations(out: &mut Vec<u8>, operations: &[Operation]) {
+    put_list(
+        out,
+        operations.first().map(Operation::watched).unwrap_or_default(),
+        |out, (key, revision)| {
+            out.put_bytes(key.as_bytes());
+            out.put_varint(revision.map_or(0, |revision| revision.0 + 1));
+        },
+    );
+    put_list(out, Vec::from_iter(operations.iter().flat_map(Operation::calls)), |out, call| {
+        out.put_bytes(call.spec.name.as_bytes());
+        put_list(out, &call.arguments, |out, argument| out.put_bytes(argument));
+    });
+}
+
+fn take_operations(
+    body: &Bytes,
+    layout: u8,
+    rest: &mut &[u8],
+) -> Result<Vec<Operation>, DecodeError> {
+    let watched = take_list(rest, |rest| {
+        let key = Key::from_bytes(rest.take_bytes()?).map_err(|_| INVALID)?;
+        Ok((key, rest.take_varint()?.checked_sub(1).map(Revision)))
+    })?;
+    let calls = take_list(rest, |rest| {
+        let (_, spec) = COMMAND_TABLE.find(rest.take_bytes()?).ok_or(INVALID)?;
+        let arguments = take_list(rest, |rest| Ok(body.slice_ref(rest.take_bytes()?)))?;
+        Ok(CommandCall { spec, arguments })
+    })?;
+    match layout {
+        COMMANDS | REMOVAL_BATCH => Ok(calls.into_iter().map(Operation::Command).collect()),
+        EXEC => Ok(vec![Operation::Exec(calls, watched)]),
+        _ => Err(INVALID),
     }
 }
 

@@ -1,8 +1,11 @@
-//! Runs a group of commands against the service, on this node or on the leader.
+//! Runs a group of commands against the service, on this node or on the leader. Nothing here
+//! needs a socket. The entry point is `executor.rs`.
 
 pub(crate) mod bulk_delete;
+pub(crate) mod executor;
 pub(crate) mod forwarding;
 pub(crate) mod forwarding_codec;
+pub(crate) mod operation;
 pub(crate) mod reads;
 pub(crate) mod transaction;
 pub(crate) mod writes;

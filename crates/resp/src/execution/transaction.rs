@@ -1,171 +1,135 @@
-//! Runs commands as one transaction on this node.
+//! Runs operations as one transaction on this node, for a client or for a follower.
 
 use std::{sync::Arc, time::Instant};
 
-use kvstore_service::{Caller, ReadRequirement, Session, TransactionSpec, TransactionView};
-use kvstore_types::{Key, Revision};
+use kvstore_service::{Caller, Session, TransactionSpec, TransactionView};
 
 use crate::{
     commands::COMMAND_TABLE,
-    data::databases::DatabaseNumber,
-    error::{CommandError, REPLY_TOO_LARGE},
+    error::CommandError,
+    execution::operation::{CommandResults, Operation, Operations, prefetch_members},
     handler::{
-        command::{CommandCall, CommandContext, CommandResult, GroupState, RemovalBatch},
+        command::{CommandCall, CommandContext, CommandOrigin, GroupState, RemovalBatch},
         deadline::Deadline,
-        memory_meter::MemoryMeter,
+        properties::CommandKind,
     },
-    limits::{REMOVAL_BATCH_ELEMENTS, REPLIES_BYTES_MAX, TRANSACTION_TIME_MAX},
+    limits::{PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS, TRANSACTION_TIME_MAX},
     node::{client::ClientSettings, state::RespNode},
     protocol::reply::Reply,
 };
 
-/// The results of several commands, together with their memory reservation.
-pub(crate) struct CommandResults {
-    pub(crate) results: Vec<CommandResult>,
-    pub(crate) meter: MemoryMeter,
-}
-
-impl CommandResults {
-    pub(crate) fn new(results: Vec<CommandResult>) -> Self {
-        Self { results, meter: MemoryMeter::default() }
-    }
-
-    /// Runs commands in order. A failed command does not affect the others, unless `aborts_all`
-    /// returns `true` for its error.
-    fn execute(
-        context: &mut CommandContext<'_>,
-        calls: &[CommandCall],
-        aborts_all: fn(&CommandError) -> bool,
-    ) -> Result<Self, CommandError> {
-        let (mut results, mut wire_bytes) = (Vec::with_capacity(calls.len()), 0);
-        for call in calls {
-            context.check_deadline()?;
-            let before = context.state.meter.bytes();
-            let result = match context.call(call.spec, &call.arguments) {
-                Err(error) if aborts_all(&error) => return Err(error),
-                result => result,
-            };
-            let reply_bytes =
-                result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
-            wire_bytes += result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
-            if wire_bytes > REPLIES_BYTES_MAX {
-                return Err(REPLY_TOO_LARGE);
-            }
-            context.state.meter.release_to(before + reply_bytes);
-            context.charge(before + reply_bytes - context.state.meter.bytes())?;
-            results.push(result);
-        }
-        context.state.hashes.evict_all(context.view)?;
-        Ok(Self { results, meter: std::mem::take(&mut context.state.meter) })
-    }
-}
+/// The results of a transaction, or `None` if every attempt conflicted.
+pub(crate) type TransactionResult = Result<Option<CommandResults>, CommandError>;
 
 /// Everything that a node needs to run a transaction for a client.
 #[derive(Clone)]
 pub(crate) struct TransactionPlan {
-    pub(crate) calls: Arc<[CommandCall]>,
-    pub(crate) mode: TransactionMode,
+    pub(crate) operations: Operations,
+    /// Whether the only command removes part of a range. If it must be repeated, its reply is
+    /// followed by a second result. That result is an array with the indexes for the next batch, if
+    /// the command takes indexes.
+    pub(crate) is_removal_batch: bool,
+    pub(crate) origin: CommandOrigin,
     pub(crate) retries: u32,
 }
 
-#[derive(Clone)]
-pub(crate) enum TransactionMode {
-    /// The commands are independent, and each gets its own result.
-    Pipeline,
-    /// The commands of an `EXEC`, with the watched keys and their revisions. There is one result.
-    Exec(Vec<(Key, Option<Revision>)>),
-    /// One command that removes part of a range. If the command must be repeated, its reply is
-    /// followed by a second result. That result is an array with the indexes for the next batch, if
-    /// the command takes indexes.
-    RemovalBatch,
-}
-
-impl TransactionMode {
-    pub(crate) fn watched(&self) -> &[(Key, Option<Revision>)] {
-        if let Self::Exec(watched) = self { watched } else { &[] }
+impl TransactionPlan {
+    pub(super) const fn new(operations: Operations, retries: u32) -> Self {
+        Self { operations, is_removal_batch: false, origin: CommandOrigin::Client, retries }
     }
 
-    fn run(
-        &self,
-        context: &mut CommandContext<'_>,
-        calls: &[CommandCall],
-    ) -> Result<CommandResults, CommandError> {
-        let Self::Exec(watched) = self else {
-            context.state.removal = matches!(self, Self::RemovalBatch).then_some(RemovalBatch {
-                elements_left: REMOVAL_BATCH_ELEMENTS,
-                is_incomplete: false,
-                indexes: None,
-            });
-            let mut results =
-                CommandResults::execute(context, calls, CommandError::is_resource_exhaustion)?;
-            if let Some(batch) = context.state.removal.take().filter(|batch| batch.is_incomplete) {
-                let indexes = batch.indexes.into_iter().flatten().map(Reply::Integer);
-                results.results.push(Ok(Reply::Array(indexes.collect())));
-            }
-            return Ok(results);
-        };
-        for (key, revision) in watched {
-            if !context.view.is_unchanged(key, *revision)? {
-                return Ok(CommandResults::new(vec![Ok(Reply::NullArray)]));
+    /// Runs the operations in order. A failed one does not affect the others, unless it has run out
+    /// of a resource that they share.
+    fn run(&self, context: &mut CommandContext<'_>) -> Result<CommandResults, CommandError> {
+        context.state.origin = self.origin;
+        context.state.removal = self.is_removal_batch.then_some(RemovalBatch {
+            elements_left: REMOVAL_BATCH_ELEMENTS,
+            is_incomplete: false,
+            indexes: None,
+        });
+        let (mut results, mut wire_bytes) = (Vec::with_capacity(self.operations.len()), 0);
+        for operations in self.operations.chunks(PREFETCHED_COMMANDS_MAX) {
+            prefetch_members(context, operations.iter().flat_map(Operation::calls));
+            for operation in operations {
+                match operation.run(context, &mut wire_bytes) {
+                    Err(error @ CommandError::NeedsOrigin) => return Err(error),
+                    Err(error) if error.is_resource_exhaustion() || context.view.has_failed() => {
+                        return Err(error);
+                    }
+                    result => results.push(result),
+                }
             }
         }
-        let aborts_all = |error: &CommandError| !matches!(error, CommandError::Text(_));
-        let CommandResults { results, meter } =
-            CommandResults::execute(context, calls, aborts_all)?;
-        let replies =
-            results.into_iter().map(|result| result.unwrap_or_else(CommandError::into_reply));
-        Ok(CommandResults { results: vec![Ok(Reply::Array(replies.collect()))], meter })
+        context.state.hashes.evict_all(context.view)?;
+        if let Some(batch) = context.state.removal.take().filter(|batch| batch.is_incomplete) {
+            let indexes = batch.indexes.into_iter().flatten().map(Reply::Integer);
+            results.push(Ok(Reply::Array(indexes.collect())));
+        }
+        Ok(CommandResults { results, meter: std::mem::take(&mut context.state.meter) })
+    }
+
+    /// Returns whether a full disk could accept some of the writes and reject others. A series of
+    /// the same command is judged as a whole, so that pops still share their commits.
+    fn is_divisible(&self) -> bool {
+        let mut writes = self.operations.iter().filter(|operation| operation.may_write());
+        let first = writes.next();
+        writes.any(|other| match (first, other) {
+            (Some(Operation::Command(first)), Operation::Command(other)) => {
+                !std::ptr::eq(first.spec, other.spec) || first.spec.kind == CommandKind::Script
+            }
+            _ => true,
+        })
     }
 }
 
 impl RespNode {
-    /// Runs a transaction and applies its changes to the client's settings. Returns `None` if every
-    /// attempt conflicts.
-    pub(crate) async fn transact(
+    /// Runs a transaction and applies its changes to the client's settings.
+    pub(super) async fn transact(
         self: &Arc<Self>,
         session: &Session<'_>,
         (caller, client): (&Arc<Caller>, &mut Arc<ClientSettings>),
-        TransactionPlan { calls, mode, retries }: TransactionPlan,
-    ) -> Result<Option<CommandResults>, CommandError> {
-        let mut database = client.database;
-        let watched = mode.watched().iter();
-        let mut keys: Vec<_> =
-            watched.map(|(key, _)| (key.clone(), ReadRequirement::Header)).collect();
-        for call in &*calls {
-            if let ("select", [number]) = (call.spec.name, &*call.arguments) {
-                database = DatabaseNumber::parse(number).unwrap_or(database);
-            }
-            keys.extend(call.keys(database));
-        }
-        let may_block = calls.iter().any(|call| call.spec.may_block());
+        plan: TransactionPlan,
+    ) -> TransactionResult {
         let transaction = TransactionSpec {
             caller: Arc::clone(caller),
-            keys,
-            steps: calls.iter().map(CommandCall::steps).sum(),
-            may_block,
-            retries,
+            keys: plan.operations.keys(client.database, |_| true),
+            steps: plan.operations.calls().map(CommandCall::steps).sum(),
+            may_block: plan.operations.calls().any(|call| call.spec.may_block()),
+            retries: plan.retries,
+            is_divisible: plan.is_divisible(),
         };
+        #[cfg(feature = "mutants")]
+        let replies_early =
+            self.settings.reads_before_sync && !plan.operations.iter().all(Operation::may_write);
         let (node, original_client) = (Arc::clone(self), Arc::clone(client));
         let closure = move |view: &mut TransactionView| {
-            let (mut client, mut state, at) = (
-                Arc::clone(&original_client),
-                GroupState::default(),
-                Instant::now() + TRANSACTION_TIME_MAX,
-            );
+            let (mut client, mut state) = (Arc::clone(&original_client), GroupState::default());
+            let at = Instant::now() + TRANSACTION_TIME_MAX;
             let deadline = &Deadline::at(view.time_limit().map_or(at, |limit| limit.min(at)));
-            let result = mode.run(
-                &mut CommandContext {
-                    node: &node,
-                    table: &COMMAND_TABLE,
-                    client: &mut client,
-                    view,
-                    state: &mut state,
-                    deadline,
-                },
-                &calls,
-            );
+            let result = plan.run(&mut CommandContext {
+                node: &node,
+                table: &COMMAND_TABLE,
+                client: &mut client,
+                view,
+                state: &mut state,
+                deadline,
+            });
             result.map(|result| (result, client, state.counted))
         };
+        #[cfg(feature = "mutants")]
+        if replies_early {
+            let (sender, mut early) = tokio::sync::mpsc::unbounded_channel();
+            let closure = move |view: &mut TransactionView| {
+                closure(view).map(|done| drop(sender.send(done.0)))
+            };
+            return tokio::select! {
+                biased;
+                Some(results) = early.recv() => Ok(Some(results)),
+                done = session.transact(&self.transactions, transaction, closure) => {
+                    done?.transpose().map(|_| early.try_recv().ok())
+                }
+            };
+        }
         // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers cannot
         // finish unsubscribing. It can be dropped once the transaction has ended, because the
         // transaction's messages are in the log by then.

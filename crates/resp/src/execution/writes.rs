@@ -1,145 +1,131 @@
-//! Executes groups of pipelined writes. A group of unconditional puts is written as one batch, and
-//! any other group as one transaction, so each group needs only one sync.
+//! Runs operations as one transaction, and chooses the fallback if it conflicts or fails.
 
-use std::{io, sync::Arc};
-
-use kvstore_service::{BatchItemOutcome, BatchOutcome, Caller, RejectionReason, Session};
-use kvstore_types::{Edit, Expiry, Patch, PatchError};
+use kvstore_service::{BatchItemOutcome, BatchOutcome, RejectionReason};
+use kvstore_types::{Edit, Patch, PatchError};
 
 use crate::{
-    commands::{increment_of, plain_puts, plain_ttl},
-    connection::state::{RespConnection, RespRequest},
     error::{CommandError, NOT_INTEGER, OVERFLOW},
-    execution::transaction::{CommandResults, TransactionMode, TransactionPlan},
-    handler::command::{CommandCall, CommandResult, parse_integer},
-    limits::{RETRIES_BEFORE_FALLBACK, RETRIES_MAX},
+    execution::{
+        bulk_delete::{delete_all, flush},
+        executor::{DisconnectCheck, ExecutionMode, Executor, KnownFailures},
+        operation::{CommandResults, Operation, Operations},
+        transaction::TransactionPlan,
+    },
+    handler::{
+        arguments::parse_integer,
+        command::{CommandCall, CommandResult},
+        properties::{CommandFlag, CommandKind},
+    },
+    limits::{GROUP_KEYS_MAX, RETRIES_BEFORE_FALLBACK, RETRIES_MAX},
     protocol::reply::Reply,
 };
 
-impl RespConnection<'_> {
-    /// Sends each result as the reply to the corresponding command in `group`. If there are fewer
-    /// results than commands, the remaining commands get no reply from this call.
-    pub(crate) async fn send_results(
+impl Executor<'_> {
+    /// Returns `None` if the operations have been scheduled again in another way.
+    pub(super) async fn write(
         &mut self,
-        session: &Session<'_>,
-        group: &[RespRequest<'_>],
-        answers: CommandResults,
-    ) -> io::Result<()> {
-        let CommandResults { results, meter: _meter } = answers;
-        let _paused = session.pause();
-        for (request, result) in group.iter().zip(results) {
-            self.send_result(request, result).await?;
+        operations: Operations,
+        is_disconnected: DisconnectCheck<'_>,
+    ) -> Option<CommandResults> {
+        let (count, single) = match &*operations {
+            [Operation::Command(call)] => (1, Some(call)),
+            all => (all.len(), None),
+        };
+        if let Some(call) = single
+            && (call.spec.kind == CommandKind::Flush
+                || call.spec.has(CommandFlag::Deletes) && call.arguments.len() > GROUP_KEYS_MAX)
+        {
+            return Some(CommandResults::one(
+                Box::pin(self.delete_in_batches(call, is_disconnected)).await,
+            ));
         }
-        Ok(())
+        let patch = single.and_then(|call| self.equivalent_patch(call));
+        let retries =
+            if patch.is_some() || count > 1 { RETRIES_BEFORE_FALLBACK } else { RETRIES_MAX };
+        let result = match (
+            self.transact(TransactionPlan::new(operations.clone(), retries)).await,
+            single,
+            patch,
+        ) {
+            (Ok(Some(results)), ..) => return Some(results),
+            (failed, ..) if count > 1 => {
+                self.schedule_parts(operations, failed.err());
+                return None;
+            }
+            (Ok(None), _, Some((name, patch))) => Box::pin(self.apply_patch(name, patch)).await,
+            (Ok(None), ..) => Err(RejectionReason::Contention.into()),
+            (Err(error), Some(call), _)
+                if error.may_succeed_individually() && call.spec.has(CommandFlag::RemovesRange) =>
+            {
+                Box::pin(self.remove_in_batches(call.clone())).await
+            }
+            (Err(error), ..) => Err(error),
+        };
+        Some(CommandResults::one(result))
     }
 
-    /// Writes a group of unconditional puts as one batch, without reading first. Returns `None` and
-    /// writes nothing if the commands need a transaction.
-    pub(crate) async fn put_all(
-        &self,
-        session: &Session<'_>,
-        requests: &[RespRequest<'_>],
-    ) -> Option<CommandResult> {
-        let (mut puts, mut arguments, now_ms) = (
-            Vec::with_capacity(requests.len()),
-            Vec::new(),
-            session.store_clock().as_micros() / 1_000,
-        );
-        for request in requests {
-            arguments.clear();
-            arguments.extend(request.arguments());
-            plain_puts(request.spec?.name, &arguments, self.client.database, now_ms, &mut puts)?;
+    /// Continues after a transaction of several operations has failed with an error, or without
+    /// one because of conflicts.
+    fn schedule_parts(&mut self, operations: Operations, error: Option<CommandError>) {
+        let mut end = operations.len();
+        let lengths = match error {
+            // Halving isolates the contended operations with far fewer syncs than running each of
+            // them separately.
+            None => vec![end / 2, end.div_ceil(2)],
+            Some(error) if error.may_succeed_individually() => {
+                let are_reads =
+                    |a: &_, b: &_| !self.needs_transaction(a) && !self.needs_transaction(b);
+                operations.chunk_by(are_reads).map(<[_]>::len).collect()
+            }
+            of_writes => {
+                let failures = KnownFailures { of_writes, of_reads: None };
+                return self.pending.push((operations, ExecutionMode::Read(failures, None)));
+            }
+        };
+        for length in lengths.into_iter().rev() {
+            self.schedule(operations.slice(end - length..end));
+            end -= length;
         }
-        session
-            .put_all(&self.node.transactions, puts)
-            .await
-            .map(|is_done| is_done.then_some(Reply::OK))
-            .map_err(CommandError::from)
-            .transpose()
     }
 
-    /// Runs writes or a script as one transaction. The commands of a pipeline are independent, so a
-    /// group that fails as a whole is split and retried.
-    pub(crate) async fn transact_all(
+    async fn delete_in_batches(
         &mut self,
-        session: &Session<'_>,
-        caller: &Arc<Caller>,
-        requests: &[RespRequest<'_>],
-    ) -> io::Result<()> {
-        let mut groups = vec![requests];
-        while let Some(group) = groups.pop() {
-            let calls: Arc<[CommandCall]> = group.iter().filter_map(RespRequest::call).collect();
-            let patch = if let [call] = &*calls { equivalent_patch(session, call) } else { None };
-            let retries = if patch.is_some() || group.len() > 1 {
-                RETRIES_BEFORE_FALLBACK
-            } else {
-                RETRIES_MAX
-            };
-            let plan = TransactionPlan { calls, mode: TransactionMode::Pipeline, retries };
-            let results = match (self.transact(session, caller, plan).await, group, patch) {
-                (Ok(Some(results)), ..) => results,
-                (Ok(None), [request], Some(patch)) => CommandResults::new(vec![
-                    self.apply_patch(session, request.argument(1), patch).await,
-                ]),
-                (Ok(None), [_], None) => {
-                    CommandResults::new(vec![Err(RejectionReason::Contention.into())])
-                }
-                // Halving isolates the contended commands with far fewer syncs than running each
-                // command separately.
-                (Ok(None), ..) => {
-                    groups.extend(group.chunks(group.len().div_ceil(2)).rev());
-                    continue;
-                }
-                (Err(error), [_, _, ..], _) if error.may_succeed_individually() => {
-                    groups.extend(group.chunks(1).rev());
-                    continue;
-                }
-                (Err(error), [request], _)
-                    if error.may_succeed_individually()
-                        && let Some(call) =
-                            request.call().filter(|call| call.spec.removes_range()) =>
-                {
-                    CommandResults::new(vec![
-                        Box::pin(self.remove_in_batches(session, caller, call)).await,
-                    ])
-                }
-                (Err(error), ..) => CommandResults::new(vec![Err(error); group.len()]),
-            };
-            self.send_results(session, group, results).await?;
+        call: &CommandCall,
+        is_disconnected: DisconnectCheck<'_>,
+    ) -> CommandResult {
+        let (session, caller, database) = (self.session, self.caller, self.client.database);
+        if call.spec.has(CommandFlag::Deletes) {
+            return delete_all(session, caller, database, call).await;
         }
-        Ok(())
+        self.while_connected(
+            is_disconnected,
+            flush(session, caller, database, self.node.settings, call),
+        )
+        .await
     }
 
-    /// Runs one command as a transaction. The first result is the command's reply, and a removal
-    /// batch may add a second result.
-    pub(crate) async fn transact_one(
-        &mut self,
-        session: &Session<'_>,
-        caller: &Arc<Caller>,
-        (call, mode): (&CommandCall, TransactionMode),
-    ) -> Result<CommandResults, CommandError> {
-        let plan = TransactionPlan { calls: Arc::new([call.clone()]), mode, retries: RETRIES_MAX };
-        let results =
-            self.transact(session, caller, plan).await?.ok_or(RejectionReason::Contention)?;
-        match results.results.first() {
-            Some(Err(error)) => Err(error.clone()),
-            _ => Ok(results),
-        }
+    fn equivalent_patch<'c>(&self, call: &'c CommandCall) -> Option<(&'c [u8], Patch)> {
+        let (edit, expiry) = call.spec.options.patch?(
+            &call.arguments,
+            self.session.store_clock().as_micros() / 1_000,
+        )?;
+        let value_bytes_max = self.session.limits().value_bytes_max;
+        Some((call.arguments.first()?, Patch { edit, expiry, value_bytes_max }))
+    }
+
+    async fn remove_batch(&mut self, call: CommandCall) -> Result<Vec<Reply>, CommandError> {
+        let plan = TransactionPlan::new(Operations::new([Operation::Command(call)]), RETRIES_MAX);
+        let results = self.transact(TransactionPlan { is_removal_batch: true, ..plan }).await?;
+        results.ok_or(RejectionReason::Contention)?.results.into_iter().collect()
     }
 
     /// Removes a range of elements that is too large for one transaction. Like a large `DEL`, this
     /// is not atomic.
-    async fn remove_in_batches(
-        &mut self,
-        session: &Session<'_>,
-        caller: &Arc<Caller>,
-        mut call: CommandCall,
-    ) -> CommandResult {
+    async fn remove_in_batches(&mut self, mut call: CommandCall) -> CommandResult {
         let (mut removed, mut has_begun) = (0, false);
         loop {
-            let batch = self.transact_one(session, caller, (&call, TransactionMode::RemovalBatch));
-            let mut results = match batch.await {
-                Ok(results) => results.results.into_iter().flatten(),
+            let mut results = match self.remove_batch(call.clone()).await {
+                Ok(results) => results.into_iter(),
                 Err(error) if has_begun => {
                     let cause = error.into_text();
                     return Err(
@@ -165,9 +151,9 @@ impl RespConnection<'_> {
         }
     }
 
-    async fn apply_patch(&self, session: &Session<'_>, name: &[u8], patch: Patch) -> CommandResult {
+    async fn apply_patch(&self, name: &[u8], patch: Patch) -> CommandResult {
         let is_increment = patch.edit != Edit::Keep;
-        match session.patch_key(self.client.database.key(name)?, patch).await? {
+        match self.session.patch_key(self.client.database.key(name)?, patch).await? {
             result if !is_increment => Ok(matches!(result, BatchOutcome::Committed { .. }).into()),
             BatchOutcome::Committed { items, .. } => match items.first() {
                 Some(BatchItemOutcome::Stored(entry)) => {
@@ -183,24 +169,4 @@ impl RespConnection<'_> {
             BatchOutcome::PatchConflict(_) | BatchOutcome::ConditionFailed(_) => Err(NOT_INTEGER),
         }
     }
-}
-
-/// Returns the patch that has the same effect as a command, if there is one. A patch cannot
-/// conflict, even on a key that several nodes write.
-fn equivalent_patch(
-    session: &Session<'_>,
-    CommandCall { spec, arguments }: &CommandCall,
-) -> Option<Patch> {
-    let (edit, expiry) = match increment_of(spec.name, arguments) {
-        Some(delta) => (Edit::Increment(delta.ok()?), Expiry::Keep),
-        None => (
-            Edit::Keep,
-            Expiry::Set(Some(plain_ttl(
-                spec.name,
-                arguments,
-                session.store_clock().as_micros() / 1_000,
-            )?)),
-        ),
-    };
-    Some(Patch { edit, expiry, value_bytes_max: session.limits().value_bytes_max })
 }

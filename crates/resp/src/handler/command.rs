@@ -10,70 +10,26 @@ use kvstore_types::Key;
 
 use crate::{
     data::{databases::DatabaseNumber, hash_cache::HashCache},
-    error::{CommandError, NOT_INTEGER},
-    handler::{deadline::Deadline, memory_meter::MemoryMeter},
+    error::CommandError,
+    handler::{
+        arguments::arity_allows,
+        deadline::Deadline,
+        memory_meter::MemoryMeter,
+        properties::{CommandFlag, CommandKind, CommandOptions, ConnectionAction, KeyPositions},
+    },
     node::{channels::CountedReceivers, client::ClientSettings, state::RespNode},
     protocol::{numbers::integer, reply::Reply},
 };
 
 /// Copying this many bytes counts as one step, the unit in which [`CommandCall::steps`] estimates
 /// the cost of a command.
-const STEP_BYTES: usize = 256;
+pub(crate) const STEP_BYTES: usize = 256;
 
 pub(crate) type CommandResult = Result<Reply, CommandError>;
 
 /// Runs a command with its arguments, which exclude the command name. A handler may be retried, so
 /// it must not modify anything but its context.
 pub(crate) type CommandHandler = fn(&mut CommandContext<'_>, &[Bytes]) -> CommandResult;
-
-/// Determines how a command is executed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CommandKind {
-    /// Accesses no keys and may be called from a script.
-    Plain,
-    /// Concerns the connection or the server.
-    Session,
-    /// `GET`, which has a dedicated fast path.
-    Get,
-    /// Reads its keys.
-    Read,
-    /// Writes its keys.
-    Write,
-    /// Writes its keys, possibly in another database.
-    CrossDb,
-    /// Waits for elements, unless it is part of a transaction. The handler makes one attempt.
-    Blocking,
-    /// May list keys.
-    Listing,
-    /// `FLUSHDB` and `FLUSHALL`.
-    Flush,
-    /// Compiles or runs a script.
-    Script,
-    /// Changes how the connection processes commands. The connection handles it instead of a
-    /// handler.
-    Mode,
-}
-
-/// Specifies which arguments of a command are keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum KeyPositions {
-    None,
-    First,
-    /// The argument after a subcommand.
-    Second,
-    FirstTwo,
-    All,
-    /// Alternating keys and values.
-    Pairs,
-    /// The second argument is the number of keys that follow it.
-    Counted,
-    /// The first argument is the number of keys that follow it.
-    CountedFirst,
-    /// All arguments except the timeout at the end.
-    AllButLast,
-    /// The first half of the arguments after `STREAMS`.
-    Streams,
-}
 
 /// An entry in the command table.
 #[derive(Debug)]
@@ -85,7 +41,10 @@ pub(crate) struct CommandSpec {
     pub(crate) kind: CommandKind,
     pub(crate) keys: KeyPositions,
     pub(crate) read_requirement: ReadRequirement,
+    /// One bit for each [`CommandFlag`].
+    pub(crate) flags: u32,
     pub(crate) handler: CommandHandler,
+    pub(crate) options: CommandOptions,
 }
 
 impl CommandSpec {
@@ -99,42 +58,46 @@ impl CommandSpec {
             || (self.kind == CommandKind::Blocking && self.keys != KeyPositions::Streams)
     }
 
-    /// Returns whether the transaction may need a blocking thread. That is the case if this
-    /// command, or a later one in the same transaction, may use keys that are not known in advance.
-    pub(crate) fn may_block(&self) -> bool {
+    pub(crate) const fn has(&self, flag: CommandFlag) -> bool {
+        self.flags & (1 << flag as u32) != 0
+    }
+
+    pub(crate) fn may_write(&self) -> bool {
+        self.writes() || self.kind == CommandKind::Script
+    }
+
+    /// Returns whether the command may be slow or use keys that are not known in advance.
+    pub(crate) const fn may_block(&self) -> bool {
         matches!(
             self.kind,
             CommandKind::CrossDb | CommandKind::Listing | CommandKind::Flush | CommandKind::Script
-        ) || self.name == "select"
+        )
     }
 
-    /// Returns whether this is a hash command. Hash commands operate on the hash cache.
-    pub(crate) fn is_hash_command(&self) -> bool {
-        self.keys == KeyPositions::First && self.name.starts_with('h')
+    /// Returns whether the command can share a transaction with unrelated commands, which may be
+    /// repeated or run on the leader.
+    pub(crate) const fn is_groupable(&self) -> bool {
+        use CommandKind::{CrossDb, Get, Plain, Read, Script, Write};
+        matches!(self.kind, Plain | Get | Read | Write | CrossDb | Script)
+            && !self.has(CommandFlag::NodeLocal)
     }
 
-    /// Returns whether the command only depends on the existence, type or TTL of its keys.
-    fn ignores_value(&self) -> bool {
-        matches!(self.name, "exists" | "touch" | "type" | "ttl" | "pttl" | "persist")
-            || self.name.contains("expire")
+    /// Returns whether the command is subject to load shedding.
+    pub(crate) const fn uses_store(&self) -> bool {
+        match self.kind {
+            CommandKind::Plain | CommandKind::Session => false,
+            CommandKind::Mode => matches!(
+                self.options.action,
+                Some(ConnectionAction::Exec | ConnectionAction::Watch)
+            ),
+            _ => !self.has(CommandFlag::Status),
+        }
     }
 
-    /// Returns whether the command may need more than the head of a paged collection.
-    pub(crate) fn reads_elements(&self) -> bool {
-        !self.ignores_value()
-            && !matches!(self.name, "llen" | "scard" | "zcard" | "xlen" | "hlen" | "memory")
-    }
-
-    /// Returns whether the command parses its values, which takes time if they are large.
-    pub(crate) fn parses_values(&self) -> bool {
-        self.kind != CommandKind::Get
-            && self.read_requirement == ReadRequirement::Value
-            && !matches!(self.name, "mget" | "strlen" | "getrange" | "substr" | "type")
-    }
-
-    /// Returns whether the command removes a range of elements, which it can do in batches.
-    pub(crate) fn removes_range(&self) -> bool {
-        matches!(self.name, "ltrim" | "xtrim") || self.name.starts_with("zremrange")
+    /// Returns whether the command is queued after `MULTI`, instead of running at once.
+    pub(crate) const fn is_queued(&self) -> bool {
+        use ConnectionAction::{Discard, Exec, Multi, Quit, Reset, Watch};
+        !matches!(self.options.action, Some(Multi | Exec | Discard | Watch | Quit | Reset))
     }
 
     /// Returns the maximum number of keys in a call with this number of arguments, including the
@@ -188,19 +151,18 @@ impl CommandCall {
     /// Estimates the cost of the call in steps of work.
     pub(crate) fn steps(&self) -> usize {
         let bytes: usize = self.arguments.iter().map(Bytes::len).sum();
-        let extra = match (self.spec.name, &*self.arguments) {
-            // Each byte of the pattern can be compared with each byte of the value.
-            ("hscan" | "sscan" | "zscan", _) => bytes,
-            ("srandmember", [_, count]) => {
-                integer(count).map_or(0, |count| count.unsigned_abs().min(u32::MAX.into()) as usize)
-            }
-            ("setrange", [_, offset, _]) => {
-                integer(offset).and_then(|offset| u32::try_from(offset).ok()).unwrap_or(0) as usize
-                    / STEP_BYTES
-            }
-            _ => 0,
-        };
+        let extra = self.spec.options.steps.map_or(0, |steps| steps(&self.arguments));
         1 + self.arguments.len() / 4 + bytes / STEP_BYTES + extra
+    }
+
+    /// Returns the database that is selected after the call.
+    pub(crate) fn database_after(&self, database: DatabaseNumber) -> DatabaseNumber {
+        match &*self.arguments {
+            [number] if self.spec.has(CommandFlag::Selects) => {
+                DatabaseNumber::parse(number).unwrap_or(database)
+            }
+            _ => database,
+        }
     }
 
     /// Returns the keys of the call. Invalid keys are skipped here and rejected by the handler.
@@ -208,13 +170,11 @@ impl CommandCall {
         &self,
         database: DatabaseNumber,
     ) -> impl Iterator<Item = (Key, ReadRequirement)> {
-        let returns_value =
-            || self.arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"get"));
-        let need = if self.spec.name == "set" && !returns_value() {
-            ReadRequirement::Header
-        } else {
-            self.spec.read_requirement
-        };
+        let need = self
+            .spec
+            .options
+            .needs
+            .map_or(self.spec.read_requirement, |needs| needs(&self.arguments));
         self.spec
             .key_names(&self.arguments)
             .filter_map(move |name| Some((database.key(name).ok()?, need)))
@@ -266,6 +226,19 @@ pub(crate) struct GroupState {
     pub(crate) counted: CountedReceivers,
     /// Set if the command removes a range that is too large for one transaction.
     pub(crate) removal: Option<RemovalBatch>,
+    pub(crate) origin: CommandOrigin,
+    /// Whether a command has used the state of this node.
+    pub(crate) uses_node: bool,
+}
+
+/// Where a transaction comes from. The leader declines a forwarded one that needs the client's node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum CommandOrigin {
+    #[default]
+    Client,
+    Follower,
+    /// It has conflicted on the follower, so `PUBLISH` may count the leader's subscribers.
+    FollowerAfterConflict,
 }
 
 /// One of the transactions that together remove a large range of elements.
@@ -330,7 +303,14 @@ impl CommandContext<'_> {
 
     /// Runs a command atomically.
     pub(crate) fn call(&mut self, spec: &CommandSpec, arguments: &[Bytes]) -> CommandResult {
-        if spec.is_hash_command() {
+        if spec.has(CommandFlag::NodeLocal) || spec.has(CommandFlag::Publishes) {
+            match self.state.origin {
+                CommandOrigin::Client => self.state.uses_node = true,
+                CommandOrigin::FollowerAfterConflict if spec.has(CommandFlag::Publishes) => {}
+                _ => return Err(CommandError::NeedsOrigin),
+            }
+        }
+        if spec.has(CommandFlag::Hash) {
             return (spec.handler)(self, arguments);
         }
         // Write back the cached hashes before `atomically` takes its savepoint. Otherwise a failure
@@ -347,7 +327,7 @@ impl CommandContext<'_> {
     ) -> Result<(), CommandError> {
         let (hashes, database) = (&mut self.state.hashes, self.client.database);
         match spec.kind {
-            _ if hashes.is_empty() || spec.ignores_value() => Ok(()),
+            _ if hashes.is_empty() || spec.has(CommandFlag::IgnoresValue) => Ok(()),
             CommandKind::Script => hashes.write_all(self.view),
             CommandKind::CrossDb | CommandKind::Flush => hashes.evict_all(self.view),
             _ => spec
@@ -356,27 +336,4 @@ impl CommandContext<'_> {
                 .try_for_each(|key| hashes.evict(self.view, &key)),
         }
     }
-}
-
-/// Returns whether `arity` allows this number of arguments, including the command name.
-pub(crate) const fn arity_allows(arity: i8, argument_count: usize) -> bool {
-    let minimum = arity.unsigned_abs() as usize;
-    argument_count == minimum || (arity < 0 && argument_count > minimum)
-}
-
-/// Returns an option or subcommand name in lowercase. The result is truncated to a length that no
-/// valid name reaches.
-pub(crate) fn keyword(argument: &[u8]) -> String {
-    argument.iter().take(32).map(|byte| char::from(byte.to_ascii_lowercase())).collect()
-}
-
-pub(crate) fn parse_integer(argument: &[u8]) -> Result<i64, CommandError> {
-    integer(argument).ok_or(NOT_INTEGER)
-}
-
-/// Splits off the first `N` arguments, whose presence the arity guarantees.
-pub(crate) fn split<const N: usize>(
-    arguments: &[Bytes],
-) -> Result<(&[Bytes; N], &[Bytes]), CommandError> {
-    arguments.split_first_chunk().ok_or(crate::error::SYNTAX)
 }

@@ -16,18 +16,21 @@ use std::{cell::RefCell, sync::Arc};
 use bytes::Bytes;
 use mlua::chunk::Compiler;
 
-pub(crate) use self::interpreter::{ScriptInvocation, sha1_hex};
 use self::{
     interpreter::{Interpreter, ScriptHost, ScriptInterruption},
     quota::ScriptQuota,
 };
 use crate::{
-    commands::{streams::StreamRead, subcommands::has_wrong_arity},
     error::{CommandError, display_bytes},
-    handler::command::{CommandContext, CommandKind, CommandResult},
+    handler::{
+        command::{CommandContext, CommandResult},
+        properties::CommandKind,
+    },
     limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
     node::state::CompiledScript,
 };
+
+pub(crate) use self::interpreter::{ScriptInvocation, sha1_hex};
 
 /// The stack size for Luau's compiler, which recurses once per nesting level of the source, up to
 /// its own limit.
@@ -63,10 +66,7 @@ pub(crate) fn compile(source: &[u8]) -> Result<CompiledScript, CommandError> {
     match compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))? {
         Ok(bytecode) => Ok(CompiledScript {
             source: Bytes::copy_from_slice(source),
-            may_publish: source.windows(7).any(|word| word.eq_ignore_ascii_case(b"publish")),
-            may_scan: source.windows(5).any(|word| {
-                matches!(word, [before, rest @ ..] if rest.eq_ignore_ascii_case(b"scan") && !b"hszHSZ".contains(before))
-            }),
+            uses_node: Arc::default(),
             bytecode: bytecode.into(),
             is_read_only,
             runs_on_thread: Arc::default(),
@@ -198,9 +198,11 @@ fn call_command(
         .find(name)
         .ok_or(CommandError::text("ERR Unknown Redis command called from script"))?;
     if !spec.accepts(arguments.len())
-        || rest
-            .first()
-            .is_some_and(|subcommand| has_wrong_arity(spec.name, subcommand, arguments.len()))
+        || spec
+            .options
+            .subcommands
+            .zip(rest.first())
+            .is_some_and(|(known, name)| known.has_wrong_arity(name, arguments.len()))
     {
         return Err(CommandError::text(
             "ERR Wrong number of args calling Redis command from script",
@@ -214,7 +216,7 @@ fn call_command(
             "ERR Write commands are not allowed from read-only scripts.",
         ));
     }
-    if spec.name == "xread" && StreamRead::parse(rest).is_ok_and(|read| read.block.is_some()) {
+    if !spec.writes() && spec.options.waits.is_some_and(|waits| waits(rest).is_some()) {
         let name = display_bytes(name);
         return Err(
             format!("ERR {name} command is not allowed with BLOCK option from scripts").into()

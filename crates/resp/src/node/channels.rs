@@ -55,17 +55,6 @@ pub(crate) enum SubscriptionKind {
     Pattern,
 }
 
-impl SubscriptionKind {
-    /// Returns the kind of subscription that a command starts or ends.
-    pub(crate) fn of_command(name: &str) -> Self {
-        match name {
-            "ssubscribe" | "sunsubscribe" => Self::ShardChannel,
-            "psubscribe" | "punsubscribe" => Self::Pattern,
-            _ => Self::Channel,
-        }
-    }
-}
-
 /// One connection's subscription to one channel or pattern.
 pub(crate) struct Subscription {
     id: u64,

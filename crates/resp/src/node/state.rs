@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU8, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -26,6 +26,9 @@ use crate::{
 pub struct RespSettings {
     /// Whether to reject the commands that would flush database 0.
     pub protects_db0: bool,
+    /// A deliberate bug that the fault tests must catch.
+    #[cfg(feature = "mutants")]
+    pub reads_before_sync: bool,
 }
 
 /// A compiled script.
@@ -33,11 +36,9 @@ pub struct RespSettings {
 pub(crate) struct CompiledScript {
     /// The source code, which a follower sends to a leader that does not know the script.
     pub(crate) source: Bytes,
-    /// Whether the source mentions `PUBLISH`, which counts the subscribers of the node that runs
-    /// it.
-    pub(crate) may_publish: bool,
-    /// Whether the source mentions `SCAN`, whose cursors are only valid on one node.
-    pub(crate) may_scan: bool,
+    /// Whether its last run on this node called a command that depends on the node. A follower
+    /// then runs it without asking the leader first.
+    pub(crate) uses_node: Arc<AtomicBool>,
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.
     pub(crate) is_read_only: bool,

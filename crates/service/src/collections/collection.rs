@@ -10,7 +10,7 @@ use kvstore_types::{CollectionKind, Key, Projection, Ttl, limits::TRANSACTION_IT
 use super::{
     element::{Element, has_members},
     head::{CollectionHead, HeadBody, PagedHead, is_paged_head},
-    paged::{LeafCell, PagedElements},
+    paged::{LeafCell, PagedElements, RecentPages},
     part_keys::{TreeId, hash},
 };
 use crate::{
@@ -33,6 +33,7 @@ pub struct Collection {
     pub(super) ttl: Option<Ttl>,
     exists: bool,
     pub(super) is_changed: bool,
+    pages: RecentPages,
 }
 
 impl Collection {
@@ -54,7 +55,15 @@ impl Collection {
         let head = CollectionHead::decode(kind, &value.bytes).map_err(|problem| {
             ServiceError::from(StoreError::Corrupt(format!("the head of {key:?}: {problem}")))
         })?;
-        Ok(Self { key, kind, head, ttl: value.ttl, exists: true, is_changed: false })
+        Ok(Self {
+            key,
+            kind,
+            head,
+            ttl: value.ttl,
+            exists: true,
+            is_changed: false,
+            pages: RecentPages::new(Vec::new()),
+        })
     }
 
     /// Opens a collection for a command that needs the write permission even if it changes nothing.
@@ -73,7 +82,15 @@ impl Collection {
     /// Starts a collection that replaces the key's value when it is saved.
     #[must_use]
     pub const fn empty(key: Key, kind: CollectionKind, ttl: Option<Ttl>) -> Self {
-        Self { key, kind, head: CollectionHead::EMPTY, ttl, exists: false, is_changed: false }
+        Self {
+            key,
+            kind,
+            head: CollectionHead::EMPTY,
+            ttl,
+            exists: false,
+            is_changed: false,
+            pages: RecentPages::new(Vec::new()),
+        }
     }
 
     /// Returns the kind of a paged collection if `value` is its head.
@@ -137,9 +154,10 @@ impl Collection {
         match &self.head.body {
             HeadBody::Inline(elements) => {
                 while let Some(rank) = if reverse { range.next_back() } else { range.next() } {
-                    match elements.get(rank as usize) {
-                        Some(element) if visit(view, element.clone())? => {}
-                        _ => break,
+                    let element =
+                        elements.get(self.kind, rank as usize).ok_or_else(|| self.corruption())?;
+                    if !visit(view, element)? {
+                        break;
                     }
                 }
             }
@@ -220,7 +238,7 @@ impl Collection {
     pub fn rank_of(&self, view: &mut TransactionView, sort_key: u128) -> Result<u64, ViewError> {
         match &self.head.body {
             HeadBody::Inline(elements) => {
-                Ok(elements.partition_point(|element| element.sort_key < sort_key) as u64)
+                Ok(elements.rank_of(self.kind, sort_key).ok_or_else(|| self.corruption())? as u64)
             }
             HeadBody::Paged(head) => self.paged(view, *head).rank_of(sort_key),
         }
@@ -266,10 +284,14 @@ impl Collection {
         if self.kind != CollectionKind::SortedSet {
             self.head.last_key = self.head.last_key.max(element.sort_key);
         }
+        let inline_bytes = match &self.head.body {
+            HeadBody::Inline(elements) if range.is_empty() => elements.text().len(),
+            _ => 0,
+        };
         // Other collections that outgrow their head become paged when they are saved.
         if self.kind == CollectionKind::Hash
             || self.len() >= INLINE_ELEMENTS_MAX as u64
-            || element.payload.len() > INLINE_HEAD_BYTES_MAX
+            || inline_bytes + element.payload.len() > INLINE_HEAD_BYTES_MAX
         {
             self.make_paged(view)?;
         }
@@ -301,7 +323,7 @@ impl Collection {
             self.edit(view, range, None)?;
             view.write_part(&tree.owner_key(), None, None)?;
         }
-        (self.head.body, self.is_changed) = (HeadBody::Inline(Vec::new()), true);
+        (self.head.body, self.is_changed) = (CollectionHead::EMPTY.body, true);
         Ok(())
     }
 
@@ -330,6 +352,7 @@ impl Collection {
             }
         }
         (self.head, self.is_changed) = (self.copy(view, self.key.clone(), kept)?.head, true);
+        self.pages.take();
         Ok(true)
     }
 
@@ -404,7 +427,7 @@ impl Collection {
         view: &'a mut TransactionView,
         head: PagedHead,
     ) -> PagedElements<'a> {
-        PagedElements { view, key: &self.key, kind: self.kind, head, steps: 0 }
+        PagedElements { view, key: &self.key, kind: self.kind, head, steps: 0, pages: &self.pages }
     }
 
     fn edit(
@@ -419,11 +442,21 @@ impl Collection {
         self.is_changed = true;
         match &mut self.head.body {
             HeadBody::Inline(elements) => {
-                elements.splice(range.start as usize..range.end as usize, element);
+                elements.splice(
+                    self.kind,
+                    range.start as usize..range.end as usize,
+                    element.as_ref(),
+                );
             }
             HeadBody::Paged(head) => {
-                let mut paged =
-                    PagedElements { view, key: &self.key, kind: self.kind, head: *head, steps: 0 };
+                let mut paged = PagedElements {
+                    view,
+                    key: &self.key,
+                    kind: self.kind,
+                    head: *head,
+                    steps: 0,
+                    pages: &self.pages,
+                };
                 paged.splice(range, element)?;
                 *head = paged.head;
             }
@@ -439,9 +472,17 @@ impl Collection {
             .map_err(|error| ServiceError::from(RejectionReason::StoreFailed.caused_by(error)))?;
         set_owner(view, tree, &self.key)?;
         self.head.body = HeadBody::Paged(PagedHead { tree, length: 0, bytes: 0, last_part: 0 });
-        elements
-            .into_iter()
-            .try_for_each(|element| self.edit(view, self.len()..self.len(), Some(element)))
+        view.new_trees.insert(tree.0);
+        self.pages.take();
+        (0..elements.len()).try_for_each(|index| {
+            let element = elements.get(self.kind, index).ok_or_else(|| self.corruption())?;
+            self.edit(view, self.len()..self.len(), Some(element))
+        })
+    }
+
+    fn corruption(&self) -> ViewError {
+        let problem = format!("the head of {:?} has an invalid element", self.key);
+        ServiceError::from(StoreError::Corrupt(problem)).into()
     }
 }
 

@@ -132,7 +132,7 @@ impl Service {
         // head is still missing, the transaction marks the tree as dead by storing an empty owner
         // record, and the next round deletes the tree.
         let caller = Arc::clone(Caller::unrestricted());
-        self.transact_on_key((caller, key.clone()), (1, false, u32::MAX), move |view| {
+        self.transact_on_key((caller, key.clone()), 1, move |view| {
             let head = view.get(&key, Projection::Full)?;
             if !head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes))
                 && view.read_validated_part(&tree.owner_key())?.as_ref() == Some(&name)
@@ -193,9 +193,11 @@ impl Service {
 /// Returns whether a value is a head that names `tree`. Also returns `true` for a corrupt head,
 /// because that head might refer to the tree.
 fn may_name(tree: TreeId, media_type: Option<&MediaType>, bytes: &[u8]) -> bool {
-    CollectionKind::of(media_type).is_some_and(|kind| match CollectionHead::decode(kind, bytes) {
-        Ok(head) => head.paged().is_some_and(|paged| paged.tree == tree),
-        Err(_) => true,
+    CollectionKind::of(media_type).is_some_and(|kind| {
+        match CollectionHead::decode(kind, &bytes.to_vec().into()) {
+            Ok(head) => head.paged().is_some_and(|paged| paged.tree == tree),
+            Err(_) => true,
+        }
     })
 }
 

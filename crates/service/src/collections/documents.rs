@@ -2,7 +2,10 @@
 //! already read and patch hashes over HTTP. If the object would exceed `max_value_bytes`, a read
 //! returns the hash's head instead.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use kvstore_storage::RejectionReason;
@@ -10,13 +13,9 @@ use kvstore_types::{
     CollectionKind, Consistency, Entry, Header, Key, MediaType, Projection, limits::PAGE_BYTES_MAX,
 };
 
-use super::{
-    collection::Collection,
-    head::CollectionHead,
-    requests::{CollectionRequest, decode_document},
-};
+use super::{collection::Collection, head::CollectionHead};
 use crate::{
-    Service, ServiceError,
+    Caller, Service, ServiceError, TransactionView, ViewError,
     limits::{DOCUMENT_ATTEMPTS_MAX, DOCUMENT_PAGE_MS_MAX},
 };
 
@@ -54,8 +53,8 @@ impl Service {
         let Some(size) = self.document_size(&current) else { return Ok(Some(head)) };
         if projection == Projection::Full {
             let key = head.key.clone();
-            let document = self.read_unlocked(current, move |view| {
-                Collection::open(view, key, CollectionKind::Hash)?.document(view)
+            let document = self.read_parts_of(current, move |view| {
+                Collection::open(view, key.clone(), CollectionKind::Hash)?.document(view)
             });
             let Some(document) = document.await? else { return Ok(None) };
             head.value = document;
@@ -74,39 +73,35 @@ impl Service {
         if let Some(entry) = self.document_at(head, projection, consistency).await? {
             return Ok(Some(entry));
         }
-        self.locked_document(&key, projection, consistency, u32::MAX).await
+        self.current_document(&key, projection, consistency, u32::MAX).await
     }
 
-    /// Returns the current entry of a hash that keeps changing. It gives up after a few conflicts
-    /// with other nodes, so that it cannot delay a watcher's other changes for long.
+    /// Returns the current entry of a hash that keeps changing. Without snapshots, it gives up
+    /// after a few conflicts, so that it cannot delay a watcher's other changes for long.
     pub(crate) async fn latest_document(&self, key: &Key, projection: Projection) -> Option<Entry> {
         let retries = DOCUMENT_ATTEMPTS_MAX as u32;
-        self.locked_document(key, projection, Consistency::Linearizable, retries).await.ok()?
+        self.current_document(key, projection, Consistency::Linearizable, retries).await.ok()?
     }
 
-    async fn locked_document(
+    async fn current_document(
         &self,
         key: &Key,
         projection: Projection,
         consistency: Consistency,
         retries: u32,
     ) -> Result<Option<Entry>, ServiceError> {
-        if projection == Projection::Full {
-            let response = self.run_request(key, CollectionRequest::Document, retries).await?;
-            if let Some(entry) = decode_document(key, &response) {
-                let size = entry.value.as_ref().map_or(0, Bytes::len) as u64;
-                return Ok(Some(as_document(entry, size)));
-            }
+        if projection == Projection::Header {
+            let entry = self.store.read(key, Projection::Full, consistency).await?;
+            return Ok(entry.map(|entry| match self.document_size(&entry) {
+                Some(size) => as_document(Entry { value: None, ..entry }, size),
+                None => Entry { value: None, ..entry },
+            }));
         }
-        let Some(entry) = self.store.read(key, Projection::Full, consistency).await? else {
-            return Ok(None);
-        };
-        let value = entry.value.clone().filter(|_| projection == Projection::Full);
-        match self.document_size(&entry) {
-            None => Ok(Some(Entry { value, ..entry })),
-            Some(size) if value.is_none() => Ok(Some(as_document(Entry { value, ..entry }, size))),
-            Some(_) => Err(RejectionReason::Contention.into()),
-        }
+        let (caller, keys, key) =
+            (Arc::clone(Caller::unrestricted()), vec![key.clone()], key.clone());
+        Ok(self
+            .read_snapshot(caller, keys, retries, move |view| read_document(view, &key))
+            .await??)
     }
 
     /// Replaces the heads of paged hashes in a listing. If that makes the page too large or too
@@ -150,6 +145,20 @@ impl Service {
         let size = CollectionHead::decode(CollectionKind::Hash, bytes).ok()?.paged()?.bytes + 1;
         (size <= self.limits().value_bytes_max as u64).then_some(size)
     }
+}
+
+/// Reads a key, and assembles its value if it is a paged hash that is small enough.
+fn read_document(view: &mut TransactionView, key: &Key) -> Result<Option<Entry>, ViewError> {
+    view.get(key, Projection::Full)?;
+    let Some(entry) = view.stored_entry(key).cloned() else { return Ok(None) };
+    if is_hash_head(&entry)
+        && let Some(document) =
+            Collection::open(view, key.clone(), CollectionKind::Hash)?.document(view)?
+    {
+        let size = document.len() as u64;
+        return Ok(Some(as_document(Entry { value: Some(document), ..entry }, size)));
+    }
+    Ok(Some(entry))
 }
 
 fn as_document(entry: Entry, value_len: u64) -> Entry {

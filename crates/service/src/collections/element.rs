@@ -17,7 +17,6 @@ use kvstore_types::{
     escape,
 };
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
 const SIGN_BIT: u64 = 1 << 63;
 
@@ -83,14 +82,14 @@ impl Element {
 
     /// Parses the JSON form. The sort key is left at 0 if it is assigned later, which is the case
     /// for sets, hashes and the stream ID `*`.
-    pub(super) fn from_json(kind: CollectionKind, json: &RawValue) -> Result<Self, &'static str> {
+    pub(super) fn from_json(kind: CollectionKind, json: &str) -> Result<Self, &'static str> {
         let bytes = |text: &JsonText<'_>| escape::to_bytes(&text.0);
         if matches!(kind, CollectionKind::List | CollectionKind::Set) {
-            let text = serde_json::from_str(json.get()).map_err(|_| "must be a string")?;
+            let text = serde_json::from_str(json).map_err(|_| "must be a string")?;
             return Ok(Self::new(0, bytes(&text).into()));
         }
         let texts: Vec<JsonText<'_>> =
-            serde_json::from_str(json.get()).map_err(|_| "must be an array of strings")?;
+            serde_json::from_str(json).map_err(|_| "must be an array of strings")?;
         match (kind, &*texts) {
             (CollectionKind::SortedSet, [member, score]) => {
                 let score = parse_score(score.0.as_bytes()).ok_or("has an invalid score")?;

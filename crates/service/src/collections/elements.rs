@@ -12,13 +12,14 @@ use serde_json::value::RawValue;
 
 use super::{
     collection::Collection,
-    element::{Element, format_stream_id, parse_stream_id},
+    element::{Element, format_stream_id, has_members, parse_stream_id},
     part_keys::{hash, idempotency_record_key},
+    prefetch::MemberUse,
 };
 use crate::{ServiceError, TransactionView, ViewError, limits::ELEMENTS_PAGE_BYTES_MAX};
 
 /// The result of reading elements.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub enum ElementsOutcome {
     Page(ElementsPage),
     NotFound,
@@ -28,7 +29,7 @@ pub enum ElementsOutcome {
 }
 
 /// Consecutive elements from one state of a collection.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct ElementsPage {
     pub kind: CollectionKind,
@@ -42,7 +43,6 @@ pub struct ElementsPage {
     /// The cursor for the next page, if there are more elements.
     pub next: Option<String>,
     /// The memory for the large elements.
-    #[serde(skip)]
     _reservations: Vec<Reservation>,
 }
 
@@ -168,7 +168,7 @@ pub(super) fn read_page(
     let elements = String::from_utf8(json).ok().and_then(|json| RawValue::from_string(json).ok());
     Ok(ElementsOutcome::Page(ElementsPage {
         kind,
-        revision: view.stored_header(key).map_or(0, |header| header.revision.0),
+        revision: view.stored_entry(key).map_or(0, |entry| entry.header.revision.0),
         length,
         last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
         elements: elements.ok_or_else(|| view.inconsistent_parts(key))?,
@@ -228,11 +228,25 @@ impl AppendStep {
             view.delete(key)?;
         }
         let mut collection = Collection::open(view, key.clone(), self.kind)?;
-        for (index, json) in elements.into_iter().enumerate() {
-            let _reservation = view.reserve(json.get().len() * 2)?;
-            let element = Element::from_json(self.kind, json)
-                .map_err(|problem| invalid(format!("element {index} {problem}")))?;
-            self.add(view, &mut collection, element)?;
+        let _reservation = view.reserve(self.elements.get().len())?;
+        let decode = |(index, json): (usize, &RawValue)| {
+            Element::from_json(self.kind, json.get())
+                .map_err(|problem| invalid(format!("element {index} {problem}")))
+        };
+        let elements: Vec<_> =
+            elements.into_iter().enumerate().map(decode).collect::<Result<_, _>>()?;
+        for (index, element) in elements.iter().enumerate() {
+            if has_members(self.kind) {
+                collection.prefetch(view, (&elements, index), |element| {
+                    let usage = match self.kind {
+                        CollectionKind::Set => MemberUse::Lookup,
+                        CollectionKind::SortedSet => MemberUse::MoveTo(element.sort_key),
+                        _ => MemberUse::Edit,
+                    };
+                    (element.member(self.kind), usage)
+                })?;
+            }
+            self.add(view, &mut collection, element.clone())?;
         }
         if let Some(last_id) = &self.last_id {
             let id = parse_stream_id(last_id.as_bytes(), 0)

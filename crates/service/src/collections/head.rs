@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 
 use super::{
     element::{Element, format_stream_id, parse_stream_id},
+    inline::InlineElements,
     part_keys::TreeId,
 };
 use crate::limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX};
@@ -28,7 +29,7 @@ pub(super) struct CollectionHead {
 
 #[derive(Debug, Clone)]
 pub(super) enum HeadBody {
-    Inline(Vec<Element>),
+    Inline(InlineElements),
     Paged(PagedHead),
 }
 
@@ -71,9 +72,11 @@ pub(crate) struct CollectionSize {
 
 impl CollectionSize {
     pub(crate) fn of_head(kind: CollectionKind, head: &[u8]) -> Option<Self> {
-        let head = CollectionHead::decode(kind, head).ok()?;
+        let head = CollectionHead::decode(kind, &Bytes::copy_from_slice(head)).ok()?;
         let bytes = match &head.body {
-            HeadBody::Inline(elements) => elements.iter().map(|element| element.size(kind)).sum(),
+            HeadBody::Inline(elements) => (0..elements.len())
+                .map(|index| Some(elements.get(kind, index)?.size(kind)))
+                .sum::<Option<_>>()?,
             HeadBody::Paged(paged) => paged.bytes,
         };
         Some(Self { length: head.len(), bytes, is_paged: head.paged().is_some() })
@@ -90,11 +93,10 @@ pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<()
     if bytes.len() > INLINE_HEAD_BYTES_MAX {
         return Err(format!("it is larger than {INLINE_HEAD_BYTES_MAX} bytes"));
     }
-    let CollectionHead { body: HeadBody::Inline(elements), last_key } =
-        CollectionHead::decode(kind, bytes)?
-    else {
+    if bytes.starts_with(PAGED_START.as_bytes()) {
         return Err("it refers to stored elements instead of containing them".into());
-    };
+    }
+    let (elements, last_key) = parse_inline(kind, bytes)?;
     let are_distinct = || {
         let mut members = HashSet::new();
         elements.iter().all(|element| members.insert(&element.payload))
@@ -122,42 +124,43 @@ pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<()
 }
 
 impl CollectionHead {
-    pub(super) const EMPTY: Self = Self { body: HeadBody::Inline(Vec::new()), last_key: 0 };
+    pub(super) const EMPTY: Self =
+        Self { body: HeadBody::Inline(InlineElements::EMPTY), last_key: 0 };
 
-    pub(super) fn decode(kind: CollectionKind, bytes: &[u8]) -> Result<Self, String> {
-        let last_id = |text: Option<&str>| match (kind, text) {
-            (CollectionKind::Stream, text) => text
-                .and_then(|text| parse_stream_id(text.as_bytes(), 0))
-                .ok_or("a stream needs a valid last_id"),
-            (_, Some(_)) => Err("only a stream has a last_id"),
-            (_, None) => Ok(0),
-        };
-        let json = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8")?;
-        if json.starts_with(PAGED_START) {
+    pub(super) fn decode(kind: CollectionKind, bytes: &Bytes) -> Result<Self, String> {
+        if bytes.starts_with(PAGED_START.as_bytes()) {
+            let json = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8")?;
             let head: PagedJson<'_> = serde_json::from_str(json).map_err(|e| e.to_string())?;
             let PagedJson { length, bytes, last_part, .. } = head;
             let tree = TreeId::parse(head.tree).ok_or("its tree ID is invalid")?;
             return Ok(Self {
                 body: HeadBody::Paged(PagedHead { tree, length, bytes, last_part }),
-                last_key: last_id(head.last_id)?.max(head.last_member.into()),
+                last_key: last_id(kind, head.last_id)?.max(head.last_member.into()),
             });
         }
-        let head: InlineJson<'_> = serde_json::from_str(json).map_err(|e| e.to_string())?;
-        if head.length != head.elements.len() || !json.trim_start().starts_with('{') {
-            return Err("it must be an object whose length is the number of its elements".into());
+        if let Some(head) = Self::split(kind, bytes) {
+            return Ok(head);
         }
-        let (mut elements, mut last_key) =
-            (Vec::with_capacity(head.length + 1), last_id(head.last_id)?);
-        for (index, json) in head.elements.into_iter().enumerate() {
-            let mut element = Element::from_json(kind, json)
-                .map_err(|problem| format!("element {index} {problem}"))?;
-            if kind == CollectionKind::Set {
-                last_key += 1;
-                element.sort_key = last_key;
+        let (elements, last_key) = parse_inline(kind, bytes)?;
+        Ok(Self { body: HeadBody::Inline(InlineElements::new(kind, &elements)), last_key })
+    }
+
+    /// Opens an inline head without decoding its elements, if it has the layout of [`Self::encode`].
+    fn split(kind: CollectionKind, bytes: &Bytes) -> Option<Self> {
+        let rest = bytes.strip_prefix(b"{\"length\":")?;
+        let (digits, rest) = rest.split_at(rest.iter().position(|byte| *byte == b',')?);
+        let length = usize::from(std::str::from_utf8(digits).ok()?.parse::<u8>().ok()?);
+        let array = bytes.slice_ref(rest.strip_prefix(b",\"elements\":[")?);
+        let (elements, rest) = InlineElements::split(&array, length)?;
+        let last_key = match (kind, rest) {
+            (CollectionKind::Stream, _) => {
+                parse_stream_id(rest.strip_prefix(b",\"last_id\":\"")?.strip_suffix(b"\"}")?, 0)?
             }
-            elements.push(element);
-        }
-        Ok(Self { body: HeadBody::Inline(elements), last_key })
+            (CollectionKind::Set, b"}") => length as u128,
+            (_, b"}") => 0,
+            _ => return None,
+        };
+        (elements.len() == length).then_some(Self { body: HeadBody::Inline(elements), last_key })
     }
 
     pub(super) fn encode(&self, kind: CollectionKind) -> Bytes {
@@ -166,10 +169,8 @@ impl CollectionHead {
         match &self.body {
             HeadBody::Inline(elements) => {
                 let _ = write!(out, "{{\"length\":{},\"elements\":[", elements.len());
-                for (index, element) in elements.iter().enumerate() {
-                    out.extend((index > 0).then_some(b','));
-                    element.write_json(kind, &mut out);
-                }
+                out.reserve(elements.text().len() + 64);
+                out.extend_from_slice(elements.text());
                 out.push(b']');
             }
             HeadBody::Paged(PagedHead { tree, length, bytes, last_part }) => {
@@ -199,5 +200,36 @@ impl CollectionHead {
 
     pub(super) const fn paged(&self) -> Option<&PagedHead> {
         if let HeadBody::Paged(paged) = &self.body { Some(paged) } else { None }
+    }
+}
+
+/// Decodes an inline head in any layout. Returns its elements and its last key.
+fn parse_inline(kind: CollectionKind, bytes: &[u8]) -> Result<(Vec<Element>, u128), String> {
+    let json = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8")?;
+    let head: InlineJson<'_> = serde_json::from_str(json).map_err(|e| e.to_string())?;
+    if head.length != head.elements.len() || !json.trim_start().starts_with('{') {
+        return Err("it must be an object whose length is the number of its elements".into());
+    }
+    let (mut elements, mut last_key) =
+        (Vec::with_capacity(head.length + 1), last_id(kind, head.last_id)?);
+    for (index, json) in head.elements.into_iter().enumerate() {
+        let mut element = Element::from_json(kind, json.get())
+            .map_err(|problem| format!("element {index} {problem}"))?;
+        if kind == CollectionKind::Set {
+            last_key += 1;
+            element.sort_key = last_key;
+        }
+        elements.push(element);
+    }
+    Ok((elements, last_key))
+}
+
+fn last_id(kind: CollectionKind, text: Option<&str>) -> Result<u128, &'static str> {
+    match (kind, text) {
+        (CollectionKind::Stream, text) => text
+            .and_then(|text| parse_stream_id(text.as_bytes(), 0))
+            .ok_or("a stream needs a valid last_id"),
+        (_, Some(_)) => Err("only a stream has a last_id"),
+        (_, None) => Ok(0),
     }
 }

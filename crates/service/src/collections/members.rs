@@ -14,9 +14,13 @@ use super::{
     collection::Collection,
     element::{Element, write_json_string},
     head::HeadBody,
+    paged::LeafCell,
     part_keys::hash,
 };
-use crate::{TransactionView, ViewError, limits::MEMBERS_PER_LOOKUP};
+use crate::{
+    TransactionView, ViewError,
+    limits::{MEMBERS_PER_LOOKUP, MEMBERS_PER_REMOTE_LOOKUP},
+};
 
 /// Tests many members for membership in one collection.
 pub struct MemberFilter<'a> {
@@ -49,8 +53,10 @@ impl Collection {
         tests: u64,
     ) -> Result<MemberFilter<'_>, ViewError> {
         let mut filter = MemberFilter { collection: self, hashes: None };
+        let lookup_cost =
+            if view.reads_locally() { MEMBERS_PER_LOOKUP } else { MEMBERS_PER_REMOTE_LOOKUP };
         if let Some(head) = self.head.paged()
-            && head.length / MEMBERS_PER_LOOKUP < tests
+            && head.length / lookup_cost < tests
             && let Ok(reservation) = view.reserve(head.length as usize * size_of::<u128>())
         {
             let (mut paged, mut range) = (self.paged(view, *head), 0..head.length);
@@ -75,10 +81,10 @@ impl Collection {
         member: &[u8],
     ) -> Result<Option<u128>, ViewError> {
         match &self.head.body {
-            HeadBody::Inline(elements) => Ok(elements
-                .iter()
-                .find(|element| element.member(self.kind) == member)
-                .map(|element| element.sort_key)),
+            HeadBody::Inline(elements) => elements
+                .position(self.kind, member)
+                .map(|rank| Ok(self.get(view, rank as u64)?.sort_key))
+                .transpose(),
             HeadBody::Paged(head) => self.paged(view, *head).sort_key_of(member),
         }
     }
@@ -95,6 +101,19 @@ impl Collection {
     ) -> Result<u64, ViewError> {
         let start = self.rank_of(view, sort_key)?;
         if self.kind != CollectionKind::SortedSet || start == self.len() {
+            return Ok(start);
+        }
+        // Most scores are unique, so the first candidate usually decides.
+        let first = match self.head.paged() {
+            Some(head) => self.paged(view, *head).next_cells(&mut (start..start + 1), false)?.pop(),
+            None => Some(LeafCell::InPage(self.get(view, start)?)),
+        };
+        let is_at_first = |cell: LeafCell| match cell {
+            _ if cell.sort_key() != sort_key => true,
+            LeafCell::InPage(element) => *element.payload >= *member,
+            LeafCell::Overflow { member_hash, .. } => member_hash == hash(member),
+        };
+        if first.is_some_and(is_at_first) {
             return Ok(start);
         }
         let end = self.rank_after(view, sort_key)?;

@@ -22,11 +22,13 @@ mod documents;
 mod element;
 mod elements;
 mod head;
+mod inline;
 mod members;
 mod page;
 mod paged;
 mod part_keys;
 mod patches;
+mod prefetch;
 mod requests;
 mod scan;
 mod settings;
@@ -40,6 +42,7 @@ pub use self::{
     element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
     elements::{AppendElements, AppendOutcome, ElementsOutcome, ElementsPage},
     members::MemberFilter,
+    prefetch::MemberUse,
     settings::CollectionSettings,
 };
 pub(crate) use self::{

@@ -17,7 +17,7 @@ const NUMBER_BYTES: usize = 6;
 pub(super) struct TreePage(Bytes);
 
 /// The reference to a page in its parent.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChildRef {
     pub(super) page: u64,
     pub(super) count: u64,

@@ -4,7 +4,7 @@
 //! followed by the hash of the member, the number of the overflow value that holds the payload, and
 //! the element's size. An element can therefore be found and removed without reading its payload.
 
-use std::ops::Range;
+use std::{cell::RefCell, ops::Range};
 
 use bytes::Bytes;
 use kvstore_types::{
@@ -15,6 +15,7 @@ use kvstore_types::{
 use super::{
     element::{Element, has_members, sort_key_bytes},
     head::PagedHead,
+    page::{ChildRef, TreePage},
     part_keys::hash,
     tree::{CountedTree, PageStore},
 };
@@ -30,6 +31,12 @@ const IN_OVERFLOW: u8 = 1;
 /// one by half.
 const READ_AHEAD_INTERVAL: u64 = PREFETCHED_PARTS_MAX as u64 / 2;
 
+/// The number of recent pages, which is enough for two paths from the root.
+const RECENT_PAGES_MAX: usize = 8;
+
+/// The pages that a command has validated. It usually descends to the same leaf several times.
+pub(super) type RecentPages = RefCell<Vec<(ChildRef, TreePage)>>;
+
 /// A paged collection within a transaction.
 pub(super) struct PagedElements<'a> {
     pub(super) view: &'a mut TransactionView,
@@ -39,6 +46,7 @@ pub(super) struct PagedElements<'a> {
     /// The number of calls of `next_cells`. Each reads more leaves than the last, so a long scan
     /// rarely descends from the root, and a scan that stops early reads little.
     pub(super) steps: usize,
+    pub(super) pages: &'a RecentPages,
 }
 
 /// An element as its leaf stores it.
@@ -69,7 +77,7 @@ impl LeafCell {
     }
 
     /// Returns the number of the overflow value, if there is one that is small enough to prefetch.
-    const fn prefetchable_part(&self) -> Option<u64> {
+    pub(super) const fn prefetchable_part(&self) -> Option<u64> {
         match self {
             Self::Overflow { part, size: ..=PREFETCHED_PART_BYTES_MAX, .. } => Some(*part),
             _ => None,
@@ -117,7 +125,13 @@ impl PagedElements<'_> {
 
     /// Looks up a member in the index.
     pub(super) fn sort_key_of(&mut self, member: &[u8]) -> Result<Option<u128>, ViewError> {
-        match self.view.read_part(&self.head.tree.index_key(hash(member)))? {
+        let key = self.head.tree.index_key(hash(member));
+        let stored = if self.view.new_trees.contains(&self.head.tree.0) {
+            self.view.written_part(&key).flatten()
+        } else {
+            self.view.read_part(&key)?
+        };
+        match stored {
             Some(bytes) if bytes.len() != sort_key_bytes(self.kind) => Err(self.inconsistency()),
             bytes => Ok(bytes.as_deref().map(decode_sort_key)),
         }
@@ -248,7 +262,28 @@ impl PageStore for PagedElements<'_> {
         self.view.read_part(&self.head.tree.part_key(page))
     }
 
+    fn load_page(
+        &mut self,
+        child: ChildRef,
+        key_bytes: usize,
+    ) -> Result<Option<TreePage>, ViewError> {
+        if let Some((_, page)) = self.pages.borrow().iter().find(|(recent, _)| *recent == child) {
+            self.view.check_time()?;
+            return Ok(Some(page.clone()));
+        }
+        let page = self
+            .read(child.page)?
+            .and_then(|bytes| TreePage::decode(bytes, key_bytes, child.count));
+        let mut pages = self.pages.borrow_mut();
+        if pages.len() == RECENT_PAGES_MAX {
+            pages.clear();
+        }
+        pages.extend(page.clone().map(|page| (child, page)));
+        Ok(page)
+    }
+
     fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), ViewError> {
+        self.pages.borrow_mut().retain(|(recent, _)| recent.page != page);
         self.view.write_part(&self.head.tree.part_key(page), bytes, None)
     }
 

@@ -27,7 +27,7 @@ pub(crate) fn is_part(key: &str) -> bool {
 
 /// The random ID of a tree. It is never reused, even if a key gets a new collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TreeId([u8; 32]);
+pub(super) struct TreeId(pub(super) [u8; 32]);
 
 impl TreeId {
     pub(super) fn random() -> Result<Self, getrandom::Error> {

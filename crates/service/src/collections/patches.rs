@@ -18,7 +18,7 @@ use kvstore_types::{
     limits::BATCH_ITEMS_MAX,
 };
 
-use super::{collection::Collection, documents::is_hash_head};
+use super::{collection::Collection, documents::is_hash_head, prefetch::MemberUse};
 use crate::{
     Service, ServiceError, TransactionView, ViewError, limits::TRANSACTION_WAIT_MS_MAX,
     service::BatchWriteOutcome,
@@ -93,7 +93,8 @@ impl Service {
                 return Ok(None);
             };
             let (key, revision, expiry) = (item.key.clone(), head.header.revision, patch.expiry);
-            let result = self.read_unlocked(head, move |view| patch_hash(view, key, &patch));
+            let result =
+                self.read_parts_of(head, move |view| patch_hash(view, key.clone(), &patch));
             let PatchedHash { document, paged } = match result.await? {
                 None => return Ok(None),
                 Some(Ok(result)) => result,
@@ -169,14 +170,15 @@ fn patch_hash(
     let Some(fields) = string_fields(patch) else {
         return Ok(Ok(PatchedHash { document, paged: None }));
     };
-    for (field, value) in fields {
+    for (index, (field, value)) in fields.iter().enumerate() {
+        hash.prefetch(view, (&fields, index), |(field, _)| (field, MemberUse::Edit))?;
         match value {
-            Some(value) => hash.set_field(view, &field, &value)?,
-            None => hash.remove_member(view, &field)?,
+            Some(value) => hash.set_field(view, field, value)?,
+            None => hash.remove_member(view, field)?,
         };
     }
     let head = Value::new(hash.head.encode(hash.kind), Some(hash.kind.media_type()));
-    let paged = head.ok().filter(|_| !hash.is_empty()).map(|head| (head, view.take_part_writes()));
+    let paged = head.ok().filter(|_| !hash.is_empty()).map(|head| (head, view.part_writes()));
     Ok(Ok(PatchedHash { document, paged }))
 }
 

@@ -86,7 +86,7 @@ impl PagedElements<'_> {
             if cells.len() != entries.len() {
                 return Err(self.inconsistency());
             }
-            return self.load_page(&cells, next);
+            return self.load_elements(&cells, next);
         }
     }
 
@@ -145,7 +145,7 @@ impl PagedElements<'_> {
     }
 
     /// Loads as many of the cells as fit into a page.
-    fn load_page(
+    fn load_elements(
         &mut self,
         cells: &[(u64, LeafCell)],
         next: u64,

@@ -23,6 +23,14 @@ pub(super) trait PageStore {
     type Error;
 
     fn read(&mut self, page: u64) -> Result<Option<Bytes>, Self::Error>;
+    /// Reads and validates a page.
+    fn load_page(
+        &mut self,
+        child: ChildRef,
+        key_bytes: usize,
+    ) -> Result<Option<TreePage>, Self::Error> {
+        Ok(self.read(child.page)?.and_then(|bytes| TreePage::decode(bytes, key_bytes, child.count)))
+    }
     /// Stores a page, or deletes it if `bytes` is `None`.
     fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), Self::Error>;
     /// Returns a page number that has never been used.
@@ -335,10 +343,7 @@ impl CountedTree {
     }
 
     fn load<S: PageStore>(&self, store: &mut S, child: ChildRef) -> Result<TreePage, S::Error> {
-        let bytes = store.read(child.page)?;
-        bytes
-            .and_then(|bytes| TreePage::decode(bytes, self.key_bytes, child.count))
-            .ok_or_else(|| store.inconsistency())
+        store.load_page(child, self.key_bytes)?.ok_or_else(|| store.inconsistency())
     }
 }
 

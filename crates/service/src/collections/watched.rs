@@ -1,7 +1,7 @@
 //! Gives the changes of paged hashes their JSON objects, because the feed contains only heads.
 //!
 //! Only the current state of a hash can be read, so earlier changes are omitted. If a hash is so
-//! busy that even its last change in a page is outdated, its latest state is read under its lock
+//! busy that even its last change in a page is outdated, its latest state is read from a snapshot
 //! and the page is read again. That state is then delivered in the place of the change that wrote
 //! it, so changes stay in commit order.
 

@@ -4,15 +4,15 @@
 //! commits one batch. After a conflict, it repeats all of these steps. If the transactions are only
 //! in one group because they arrived together, a conflict or an error splits the group instead.
 
-use std::{sync::Arc, task::Poll, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use foldhash::{HashSet, HashSetExt};
-use futures_util::{FutureExt, future::join_all, poll};
-use kvstore_storage::{RejectionReason, ReservedRead, Store, StoreError};
+use kvstore_storage::RejectionReason;
 use kvstore_types::{Consistency, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{
+    concurrent_reads::read_concurrently,
     job::{GroupAttempt, ReadRequirement, TransactionJob},
     key_locks::LockRequest,
     state::TransactionState,
@@ -20,9 +20,7 @@ use super::{
     view::{TransactionView, ViewResources},
 };
 use crate::{
-    Caller, Service, ServiceError,
-    limits::{RETRY_DELAY_MS_MAX, SNAPSHOT_PARTS_MAX, TRANSACTION_READS_MAX},
-    service::BatchWriteOutcome,
+    Caller, Service, ServiceError, limits::RETRY_DELAY_MS_MAX, service::BatchWriteOutcome,
 };
 
 /// The service, key locks and thread pools that all groups on a node share.
@@ -116,7 +114,7 @@ impl TransactionGroup {
     /// Runs the jobs and commits them, retrying until there is no conflict. Jobs that fail or
     /// return to the queue are removed from `jobs`.
     async fn commit(&mut self, jobs: &mut Vec<TransactionJob>) -> Result<(), ServiceError> {
-        let (mut conflicts, mut snapshot, mut parts) = (0, None, HashSet::new());
+        let (mut conflicts, mut snapshot) = (0, None);
         while let Some(caller) = jobs.first().map(|job| Arc::clone(&job.transaction.caller)) {
             let view = match snapshot.take() {
                 Some(view) => view,
@@ -131,7 +129,7 @@ impl TransactionGroup {
                 postponed,
                 batch,
                 torn,
-                remote_parts,
+                has_read_parts,
                 has_reached_limit: is_full,
             } = match self.pool_for(&view, jobs) {
                 None => GroupAttempt::run(view, std::mem::take(jobs)),
@@ -145,11 +143,6 @@ impl TransactionGroup {
                 Some(pool) => attempt_on_thread(pool, view, jobs).await?,
             };
             *jobs = ran;
-            // Another node can change a collection faster than this node reads its parts one by
-            // one. After a conflict, the next snapshot therefore includes them.
-            if conflicts > 0 && parts.len() + remote_parts.len() <= SNAPSHOT_PARTS_MAX {
-                parts.extend(remote_parts);
-            }
             self.requeue(postponed);
             if jobs.is_empty() {
                 break;
@@ -172,11 +165,14 @@ impl TransactionGroup {
                 Some(batch)
                     if is_read_only
                         && let Some(view) =
-                            self.snapshot(jobs, (&batch, &parts), caller).await? =>
+                            self.snapshot(jobs, &batch, Arc::clone(&caller)).await? =>
                 {
                     snapshot.insert(view).failed_conditions(&batch).collect()
                 }
-                Some(batch) => self.write(batch, has_multiple_jobs).await?,
+                Some(batch) => {
+                    let is_divisible = jobs.iter().any(|job| job.transaction.is_divisible);
+                    self.write(batch, has_multiple_jobs || is_divisible).await?
+                }
             };
             if changed.is_empty() {
                 break;
@@ -193,11 +189,13 @@ impl TransactionGroup {
                 self.split(std::mem::take(jobs));
             }
             conflicts += 1;
-            if conflicts > 2 {
-                // Back off with jitter, because nodes that retry in lockstep would conflict again.
-                let delay_ms =
-                    getrandom::u32().unwrap_or_default() % conflicts.min(RETRY_DELAY_MS_MAX);
-                tokio::time::sleep(Duration::from_millis(delay_ms.into())).await;
+            back_off(conflicts).await;
+            // Another node can change a collection faster than this node reads its parts.
+            if is_read_only && has_read_parts && !jobs.is_empty() {
+                drop(snapshot.take());
+                let keys: Vec<Key> =
+                    declared_reads(jobs).into_iter().map(|(key, _)| key.clone()).collect();
+                snapshot = self.resources.service.snapshot_view(caller, &keys).await?;
             }
         }
         Ok(())
@@ -213,7 +211,10 @@ impl TransactionGroup {
         let service = &self.resources.service;
         let keys = declared_reads(jobs);
         let mut view = service.view(caller, keys.len());
-        let Err(error) = read_into(&mut view, &*service.store, &keys).await else {
+        let insert = |key: &Key, entry| view.insert(key, entry);
+        let Err(error) =
+            read_concurrently(&*service.store, &keys, Consistency::Linearizable, insert).await
+        else {
             view.allow_undeclared_reads(!keys.is_empty());
             return Ok(view);
         };
@@ -228,12 +229,12 @@ impl TransactionGroup {
 
     /// Reads the keys of a read-only batch from one snapshot, which validates the batch without a
     /// write. If the validation fails, the jobs run again on this snapshot and cannot conflict a
-    /// second time, unless they need other parts. Returns `None` if the store cannot provide such a
+    /// second time, unless they read parts. Returns `None` if the store cannot provide such a
     /// snapshot.
     async fn snapshot(
         &self,
         jobs: &mut [TransactionJob],
-        (batch, parts): (&WriteBatch, &HashSet<Key>),
+        batch: &WriteBatch,
         caller: Arc<Caller>,
     ) -> Result<Option<TransactionView>, ServiceError> {
         let service = &self.resources.service;
@@ -245,7 +246,7 @@ impl TransactionGroup {
         if keys.len() > READ_KEYS_MAX || !service.store.capabilities().common_snapshot {
             return Ok(None);
         }
-        let keys = Vec::from_iter(keys.union(parts).cloned());
+        let keys = Vec::from_iter(keys);
         // On a cluster node, the attempt that is being validated has already waited for a read
         // barrier, so the node's local data is recent enough for this read.
         let is_local = service.store.capabilities().store_wide_order;
@@ -255,10 +256,9 @@ impl TransactionGroup {
             .await
             .map_err(ServiceError::from)
         {
-            Ok(ReservedRead { value: entries, reservation }) => {
+            Ok(read) => {
                 let mut view = service.view(caller, keys.len());
-                keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
-                view.reservations.push(reservation);
+                view.insert_all(&keys, read);
                 view.snapshot_slot_count = keys.len();
                 view.allow_undeclared_reads(true);
                 Ok(Some(view))
@@ -272,7 +272,9 @@ impl TransactionGroup {
     fn pool_for(&self, view: &TransactionView, jobs: &[TransactionJob]) -> Option<&ThreadPool> {
         let threads = &self.resources.state.threads;
         let is_heavy = view.is_heavy(jobs.iter().map(|job| job.transaction.steps).sum());
-        if jobs.iter().any(|job| job.needs_thread || (is_heavy && job.transaction.may_block)) {
+        if view.snapshot.is_some()
+            || jobs.iter().any(|job| job.needs_thread || (is_heavy && job.transaction.may_block))
+        {
             Some(&threads.blocking)
         } else {
             is_heavy.then_some(&threads.heavy_writes)
@@ -283,11 +285,11 @@ impl TransactionGroup {
     async fn write(
         &self,
         batch: WriteBatch,
-        has_multiple_jobs: bool,
+        is_divisible: bool,
     ) -> Result<HashSet<Key>, ServiceError> {
         let (service, batch) = (&self.resources.service, Arc::new(batch));
         // On a full disk, the error splits the group, so that a push is not accepted along with a pop.
-        let outcome = if has_multiple_jobs {
+        let outcome = if is_divisible {
             service.write_once(&batch).await?
         } else {
             service.write(&batch).await?
@@ -347,6 +349,14 @@ impl TransactionGroup {
     }
 }
 
+/// Waits for a random time, because nodes that retry in lockstep would conflict again.
+async fn back_off(conflicts: u32) {
+    if conflicts > 2 {
+        let delay_ms = getrandom::u32().unwrap_or_default() % conflicts.min(RETRY_DELAY_MS_MAX);
+        tokio::time::sleep(Duration::from_millis(delay_ms.into())).await;
+    }
+}
+
 async fn attempt_on_thread(
     pool: &ThreadPool,
     mut view: TransactionView,
@@ -376,34 +386,6 @@ fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)> {
         }
     }
     reads
-}
-
-/// Reads keys concurrently. Most reads finish when they are first polled, so only the others pay
-/// for being joined.
-async fn read_into(
-    view: &mut TransactionView,
-    store: &dyn Store,
-    keys: &[(&Key, Projection)],
-) -> Result<(), StoreError> {
-    for keys in keys.chunks(TRANSACTION_READS_MAX) {
-        let (mut pending, mut result) = (Vec::new(), Ok(()));
-        for (key, projection) in keys {
-            let mut read = store.read(key, *projection, Consistency::Linearizable);
-            match poll!(&mut read) {
-                Poll::Ready(entry) => {
-                    result = result.and(entry.map(|entry| view.insert(key, entry)))
-                }
-                Poll::Pending => pending.push(read.map(move |entry| (key, entry))),
-            }
-        }
-        // Wait for all reads even after an error. An abandoned read would still hold its memory
-        // when the jobs are retried separately.
-        for (key, entry) in join_all(pending).await {
-            result = result.and(entry.map(|entry| view.insert(key, entry)));
-        }
-        result?;
-    }
-    Ok(())
 }
 
 fn finish(jobs: Vec<TransactionJob>, result: &Result<(), ServiceError>) {

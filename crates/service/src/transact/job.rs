@@ -43,6 +43,9 @@ pub struct TransactionSpec {
     pub may_block: bool,
     /// The maximum number of retries after conflicts on keys that the transaction used.
     pub retries: u32,
+    /// Whether the transaction consists of unrelated writes. On a full disk it then fails as a
+    /// whole, so that the caller can submit them separately.
+    pub is_divisible: bool,
 }
 
 /// A transaction's closure and the channel for returning its result to the session.
@@ -126,8 +129,7 @@ pub(super) struct GroupAttempt {
     pub(super) batch: Option<WriteBatch>,
     /// Keys that changed while the jobs ran.
     pub(super) torn: Vec<Key>,
-    /// The parts of collections that were read from a remote store.
-    pub(super) remote_parts: Vec<Key>,
+    pub(super) has_read_parts: bool,
     /// Whether a job reached the limit on keys, bytes or memory.
     pub(super) has_reached_limit: bool,
 }
@@ -189,11 +191,12 @@ impl GroupAttempt {
                 None => jobs.push(job),
             }
         }
+        view.torn.extend(view.incomplete.take());
         Self {
             jobs,
             postponed,
             torn: std::mem::take(&mut view.torn),
-            remote_parts: std::mem::take(&mut view.remote_parts),
+            has_read_parts: view.has_read_parts,
             has_reached_limit: view.has_reached_limit,
             batch: view.into_batch(),
         }

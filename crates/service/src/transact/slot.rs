@@ -37,6 +37,7 @@ pub(super) enum ReadDependency {
 /// A pending write, which is the new value or `None` for a delete.
 pub(super) type BufferedWrite = Option<TransactionValue>;
 
+#[derive(Clone)]
 pub(super) struct KeySlot {
     pub(super) key: Key,
     /// The stored entry, once it has been read.

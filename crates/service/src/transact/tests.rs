@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt;
 use kvstore_storage::{Budget, Store, SystemClock};
-use kvstore_types::{Entry, KeyRange, RangeQuery, Revision};
+use kvstore_types::{Consistency, Entry, KeyRange, Projection, RangeQuery, Revision};
 
 use super::*;
 use crate::{ResourceDemand, Service, ServiceLimits};
@@ -55,8 +55,14 @@ impl TransactionFixture {
         let caller = Caller::unrestricted();
         let session = self.service.enter(caller, ResourceDemand::Control).unwrap();
         let keys = vec![(key(name), ReadRequirement::Value)];
-        let spec =
-            TransactionSpec { caller: Arc::clone(caller), keys, steps: 1, may_block, retries: 3 };
+        let spec = TransactionSpec {
+            caller: Arc::clone(caller),
+            keys,
+            steps: 1,
+            may_block,
+            retries: 3,
+            is_divisible: false,
+        };
         session.transact(&self.transactions, spec, body).await.unwrap()
     }
 

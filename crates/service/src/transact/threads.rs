@@ -22,6 +22,8 @@ pub enum ReadPool {
     Heavy,
     /// A read that can take a long time, for example because it lists keys.
     Listing,
+    /// A read that waits for the parts of collections.
+    Parts,
 }
 
 pub(super) struct ThreadPools {
@@ -31,6 +33,7 @@ pub(super) struct ThreadPools {
     pub(super) heavy_writes: ThreadPool,
     pub(super) heavy_reads: ThreadPool,
     pub(super) listings: ThreadPool,
+    pub(super) part_reads: ThreadPool,
 }
 
 impl Default for ThreadPools {
@@ -46,6 +49,7 @@ impl Default for ThreadPools {
             // These reads only use the CPU. More threads would not finish sooner, and each one
             // needs memory.
             heavy_reads: pool(cores.max(HEAVY_READ_THREADS_MIN), RejectionReason::ReadQueueFull),
+            part_reads: pool(TRANSACTION_THREADS, RejectionReason::ReadQueueFull),
             listings: pool(TRANSACTION_THREADS, RejectionReason::ReadQueueFull),
         }
     }

@@ -4,14 +4,20 @@
 
 mod parts;
 mod store_reads;
+mod validation;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
 
 use bytes::Bytes;
-use foldhash::{HashMap, HashMapExt};
-use kvstore_storage::{Budget, RejectionReason, Reservation, Store, StoreError};
+use foldhash::{HashMap, HashMapExt, HashSet};
+use kvstore_storage::{
+    Budget, RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreSnapshot,
+};
 use kvstore_types::{
-    Consistency, Entry, Item, Key, Mutation, Projection, Revision, Timestamp, Ttl, WriteBatch,
+    Consistency, Entry, Key, Projection, Revision, Timestamp, Ttl,
     limits::{
         BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX, ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX,
         TRANSACTION_KEYS_MAX,
@@ -66,7 +72,7 @@ pub struct TransactionView {
     consistency: Consistency,
     has_paged_heads: bool,
     /// Whether parts were read without a condition, so that their heads must be validated.
-    has_read_parts: bool,
+    pub(super) has_read_parts: bool,
     /// Whether a large element has been read since the last change to a paged collection.
     pub(crate) has_read_large_element: bool,
     /// The number of reads for which the running job had to wait.
@@ -74,11 +80,15 @@ pub struct TransactionView {
     /// Parts that were prefetched or read from a remote store, and their total size.
     part_cache: (HashMap<Key, Option<Bytes>>, usize),
     part_accesses: u32,
-    /// The parts that were read from a remote store outside a snapshot.
-    pub(super) remote_parts: Vec<Key>,
+    /// The trees that were created in this view, so the store has none of their parts.
+    pub(crate) new_trees: HashSet<[u8; 32]>,
+    /// The snapshot that serves all reads except listings of keys, if there is one.
+    pub(super) snapshot: Option<Arc<dyn StoreSnapshot>>,
+    /// A collection of which the view has seen an incomplete commit.
+    pub(super) incomplete: OnceLock<Key>,
     /// Whether an access was rejected because of the limit on keys, bytes or memory.
     pub(super) has_reached_limit: bool,
-    caller: Arc<Caller>,
+    pub(super) caller: Arc<Caller>,
     pub(super) now: Timestamp,
     /// Set if the view is on a blocking thread, in which case undeclared keys are read on first
     /// use.
@@ -123,7 +133,9 @@ impl TransactionView {
             has_read_large_element: false,
             part_cache: Default::default(),
             part_accesses: 0,
-            remote_parts: Vec::new(),
+            new_trees: HashSet::default(),
+            snapshot: None,
+            incomplete: OnceLock::new(),
             slow_reads: 0,
             started: None,
             has_reached_limit: false,
@@ -335,6 +347,11 @@ impl TransactionView {
         self.slots.push(KeySlot::new(key.clone(), Some(entry)));
     }
 
+    pub(super) fn insert_all(&mut self, keys: &[Key], read: ReservedRead<Vec<Option<Entry>>>) {
+        keys.iter().zip(read.value).for_each(|(key, entry)| self.insert(key, entry));
+        self.reservations.push(read.reservation);
+    }
+
     pub(super) fn begin_job(
         &mut self,
         caller: Arc<Caller>,
@@ -343,42 +360,6 @@ impl TransactionView {
     ) {
         (self.started, self.slow_reads) = (Some(now), 0);
         (self.job, self.caller, self.time_limit) = (self.job + 1, caller, time_limit);
-    }
-
-    /// If a job only read one stored entry, removes that read from the commit and returns `true`.
-    /// Such a read is already linearizable, so the job does not have to wait for its group.
-    pub(super) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
-        if let [key] = &*usage.keys
-            && !(usage.has_written || usage.may_see_others)
-            && self.torn.is_empty()
-            && let Some(slot) = self.slot_indexes.get(key).and_then(|at| self.slots.get_mut(*at))
-        {
-            (slot.dependency, slot.last_job) = (ReadDependency::Nothing, 0);
-            return true;
-        }
-        false
-    }
-
-    /// Returns the keys of a batch whose conditions fail for the entries in this view.
-    pub(super) fn failed_conditions(&self, batch: &WriteBatch) -> impl Iterator<Item = Key> {
-        let fails = |item: &&Item| {
-            let entry = self.find_slot(&item.key).and_then(KeySlot::entry);
-            item.condition
-                .is_some_and(|condition| !condition.holds(entry.map(|entry| &entry.header)))
-        };
-        batch.items().iter().filter(fails).map(|item| item.key.clone())
-    }
-
-    /// Returns the batch that commits the writes on the condition that all reads are still valid.
-    /// Returns `None` if there is nothing to commit or validate, because reads of a single key or
-    /// from a single snapshot are already linearizable. That is not true for a collection's parts.
-    pub(super) fn into_batch(self) -> Option<WriteBatch> {
-        let is_snapshot = self.slots.len() == self.snapshot_slot_count;
-        let items: Vec<Item> = self.slots.into_iter().filter_map(KeySlot::into_item).collect();
-        let needs_nothing = !self.has_read_parts
-            && (is_snapshot || items.len() == 1)
-            && items.iter().all(|item| item.mutation == Mutation::Check);
-        if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() }
     }
 
     /// Returns the total size of the values that were read.

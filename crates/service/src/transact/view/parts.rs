@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::{
-    Consistency, Header, Item, Key, Projection, Ttl,
+    Consistency, Entry, Item, Key, Projection, Ttl,
     limits::{ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX},
 };
 use tokio::runtime::Handle;
@@ -21,7 +21,7 @@ use crate::{
     collections::is_part,
     limits::{
         INLINE_TIME_MS_MAX, PART_CACHE_BYTES_MAX, PARTS_TIME_MS_MAX, PREFETCHED_PART_BYTES_MAX,
-        PREFETCHED_PARTS_MAX, SLOW_READS_BEFORE_PREFETCH, SNAPSHOT_PARTS_MAX,
+        PREFETCHED_PARTS_MAX, SLOW_READS_BEFORE_PREFETCH,
     },
     transact::slot::{KeySlot, ReadDependency},
 };
@@ -63,22 +63,17 @@ impl TransactionView {
         self.find_slot(key).and_then(KeySlot::entry).is_some_and(is_paged_entry)
     }
 
-    /// Returns the header that was read for a key.
-    pub(crate) fn stored_header(&self, key: &Key) -> Option<Header> {
-        Some(self.find_slot(key)?.entry()?.header)
+    /// Returns the entry that was read for a key.
+    pub(crate) fn stored_entry(&self, key: &Key) -> Option<&Entry> {
+        self.find_slot(key)?.entry()
     }
 
     pub(crate) fn read_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {
         self.check_time()?;
         // The job must wait for the validation of its group.
         self.usage.may_see_others = true;
-        if let Some(change) = self.find_slot(key).and_then(|slot| slot.change.as_ref()) {
-            return Ok(change.as_ref().map(|content| content.bytes.clone()));
-        }
-        if self.snapshot_slot_count > 0
-            && let Some(stored) = self.find_slot(key).and_then(|slot| slot.stored.as_ref())
-        {
-            return Ok(stored.as_ref().and_then(|entry| entry.value.clone()));
+        if let Some(written) = self.written_part(key) {
+            return Ok(written);
         }
         self.has_read_parts = true;
         if let Some(cached) = self.part_cache.0.get(key) {
@@ -95,6 +90,11 @@ impl TransactionView {
         let value = self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value);
         self.cache_part(key.clone(), value.clone());
         Ok(value)
+    }
+
+    /// Returns the pending write of a part, in which `None` is a delete.
+    pub(crate) fn written_part(&self, key: &Key) -> Option<Option<Bytes>> {
+        Some(self.find_slot(key)?.change.as_ref()?.as_ref().map(|content| content.bytes.clone()))
     }
 
     /// Reads a part that no head guards, and makes it a condition of the commit.
@@ -118,33 +118,55 @@ impl TransactionView {
         self.change(key, bytes.map(|bytes| TransactionValue { bytes, media_type: None, ttl }))
     }
 
-    /// Empties a view that will not commit, and returns its items for parts.
-    pub(crate) fn take_part_writes(&mut self) -> Vec<Item> {
-        self.slot_indexes.clear();
-        let is_written = |slot: &KeySlot| slot.change.is_some() && is_part(slot.key.as_str());
-        self.slots.drain(..).filter(is_written).filter_map(KeySlot::into_item).collect()
+    /// Returns the pending writes of parts, from a view that will not commit.
+    pub(crate) fn part_writes(&self) -> Vec<Item> {
+        let is_written = |slot: &&KeySlot| slot.change.is_some() && is_part(slot.key.as_str());
+        self.slots.iter().filter(is_written).cloned().filter_map(KeySlot::into_item).collect()
     }
 
     /// Reads several parts into the cache at once, unless they seem to be in local memory. It stops
     /// before the first part that the transaction has already cached or written.
     pub(crate) fn prefetch_parts(&mut self, keys: impl Iterator<Item = Key>) {
-        let store = &self.resources.store;
-        let is_in_memory = self.reads_locally && self.slow_reads < SLOW_READS_BEFORE_PREFETCH;
-        if is_in_memory || !store.capabilities().common_snapshot {
-            return;
+        if self.benefits_from_prefetch() {
+            let keys = keys.take(PREFETCHED_PARTS_MAX).take_while(|key| !self.has_part(key));
+            self.fetch_parts(keys.collect());
         }
-        let is_unknown =
-            |key: &Key| !self.part_cache.0.contains_key(key) && self.find_slot(key).is_none();
-        let keys: Vec<Key> = keys.take(PREFETCHED_PARTS_MAX).take_while(is_unknown).collect();
-        // An error can be ignored here. The parts are then read one at a time, and the read of the
-        // affected part reports the error.
-        if let ([_, _, ..], Some(runtime)) = (&*keys, &self.runtime)
-            && let Ok(read) = runtime.block_on(Arc::clone(store).read_many(&keys, self.consistency))
-        {
-            for (key, entry) in keys.into_iter().zip(read.value) {
+    }
+
+    /// Returns whether parts are on a disk or in a remote store, and the view can wait for them.
+    #[must_use]
+    pub const fn benefits_from_prefetch(&self) -> bool {
+        self.is_on_thread()
+            && (!self.reads_locally || self.slow_reads >= SLOW_READS_BEFORE_PREFETCH)
+    }
+
+    /// Makes sure that most of the cache is free, so that a series of fetches stays in it.
+    pub(crate) fn trim_part_cache(&mut self) {
+        if self.part_cache.1 > PART_CACHE_BYTES_MAX / 4 {
+            self.part_cache = Default::default();
+        }
+    }
+
+    /// Reads those of the parts that the view does not have yet. An error can be ignored here. The
+    /// parts are then read one at a time, and the read of the affected part reports the error.
+    pub(crate) fn fetch_parts(&mut self, mut keys: Vec<Key>) {
+        keys.retain(|key| !self.has_part(key));
+        let ([_, _, ..], Some(runtime)) = (&*keys, &self.runtime) else { return };
+        let read = runtime.block_on(match &self.snapshot {
+            Some(snapshot) => snapshot.read_many(&keys),
+            None => self.resources.store.read_many(&keys, self.consistency),
+        });
+        let Ok(read) = read else { return };
+        let needs_conditions = !self.resources.store.capabilities().common_snapshot;
+        for (key, entry) in keys.into_iter().zip(read.value) {
+            if !needs_conditions {
                 self.cache_part(key, entry.and_then(|entry| entry.value));
+            } else if !self.has_part(&key) {
+                self.insert(&key, entry);
             }
         }
+        self.has_read_parts = true;
+        self.reservations.extend(needs_conditions.then_some(read.reservation));
     }
 
     /// Reads parts in the background so that the store caches them. The values and any error are
@@ -168,7 +190,8 @@ impl TransactionView {
             StoreError::Corrupt(problem)
         } else {
             // This store has no common snapshot, so even the validation can see an incomplete
-            // commit. Report contention, because the data is not necessarily corrupt.
+            // commit. The attempt counts as a conflict, because the data need not be corrupt.
+            self.incomplete.get_or_init(|| head.clone());
             RejectionReason::Contention.caused_by(problem)
         };
         ServiceError::from(error).into()
@@ -190,10 +213,11 @@ impl TransactionView {
         if is_over { Err(ViewError::TimedOut) } else { Ok(()) }
     }
 
+    fn has_part(&self, key: &Key) -> bool {
+        self.part_cache.0.contains_key(key) || self.find_slot(key).is_some()
+    }
+
     fn cache_part(&mut self, key: Key, value: Option<Bytes>) {
-        if !self.reads_locally && self.remote_parts.len() <= SNAPSHOT_PARTS_MAX {
-            self.remote_parts.push(key.clone());
-        }
         let ((parts, total), bytes) = (&mut self.part_cache, value.as_ref().map_or(0, Bytes::len));
         if bytes as u64 <= PREFETCHED_PART_BYTES_MAX {
             if *total > PART_CACHE_BYTES_MAX {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use kvstore_storage::{ReservedRead, StoreError};
+use kvstore_storage::{ReservedRead, StoreError, reserve_for_entry};
 use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
 
 use super::TransactionView;
@@ -50,8 +50,11 @@ impl TransactionView {
     ) -> Result<Option<Key>, ViewError> {
         self.check_time()?;
         (self.usage.may_see_others, self.has_read_parts) = (true, true);
-        let store = Arc::clone(&self.resources.store);
-        let page = self.block_on_read(store.read_range(query, self.consistency))?;
+        let (store, snapshot) = (Arc::clone(&self.resources.store), self.snapshot.clone());
+        let page = self.block_on_read(match &snapshot {
+            Some(snapshot) => snapshot.read_range(query),
+            None => store.read_range(query, self.consistency),
+        })?;
         Ok(self.visit_page(query, page, is_part, visit))
     }
 
@@ -91,6 +94,17 @@ impl TransactionView {
         }
     }
 
+    /// Starts the time limit of a read that takes no locks.
+    pub(in crate::transact) const fn begin_read(&mut self) {
+        self.started = None;
+    }
+
+    /// Returns whether the current attempt will be discarded, so that further work is wasted.
+    #[must_use]
+    pub const fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
     pub(crate) const fn reads_locally(&self) -> bool {
         self.reads_locally
     }
@@ -102,6 +116,13 @@ impl TransactionView {
         key: &Key,
         projection: Projection,
     ) -> Result<Option<Entry>, ServiceError> {
+        if let Some(snapshot) = self.snapshot.clone() {
+            let read = self.block_on_read(snapshot.read_many(std::slice::from_ref(key)))?;
+            let entry = read.value.into_iter().flatten().next();
+            drop(read.reservation);
+            let reserved = entry.map(|entry| reserve_for_entry(&self.resources.budget, entry));
+            return Ok(reserved.transpose().map_err(StoreError::from)?);
+        }
         let store = Arc::clone(&self.resources.store);
         let mut read = store.read(key, projection, self.consistency);
         let is_small = |entry: &Option<Entry>| {

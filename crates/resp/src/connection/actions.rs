@@ -1,0 +1,86 @@
+//! The commands that change the state of a connection and form a group of their own.
+
+use std::{io, sync::Arc};
+
+use kvstore_service::{Caller, Session};
+
+use crate::{
+    connection::state::{RespConnection, RespRequest},
+    handler::{
+        command::{CommandCall, CommandResult},
+        properties::ConnectionAction,
+    },
+    node::client::ClientSettings,
+    protocol::reply::Reply,
+};
+
+impl RespConnection<'_> {
+    /// Executes a request and sends its replies. Returns `false` if it is not such a command.
+    pub(crate) async fn try_action(
+        &mut self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        request: &RespRequest<'_>,
+    ) -> io::Result<bool> {
+        use ConnectionAction::{
+            Discard, Exec, Monitor, Multi, Ping, Quit, Reset, Subscribe, Unsubscribe, Unwatch,
+            Watch,
+        };
+        let call = request.call().filter(|call| self.queue.is_none() || !call.spec.is_queued());
+        let Some((CommandCall { spec, arguments }, action)) = call.zip(request.action()) else {
+            return Ok(false);
+        };
+        if matches!(action, Ping | Reset | Quit) {
+            self.deliver_committed().await?;
+        }
+        if matches!(action, Multi | Exec | Discard | Unwatch)
+            || action == Ping && !(self.is_resp2_subscriber() && arguments.len() < 2)
+        {
+            return Ok(false);
+        }
+        self.show_to_monitors(std::slice::from_ref(request), self.client.database);
+        let results = match action {
+            Subscribe(kind) => self
+                .subscribe(session, caller, (spec.name, kind), &arguments)
+                .await
+                .unwrap_or_else(|error| vec![Err(error)]),
+            Unsubscribe(kind) => self.unsubscribe((spec.name, kind), arguments).await?,
+            Watch => vec![self.watch(session, &arguments).await],
+            Monitor => vec![self.start_monitoring(session, caller)],
+            Reset => vec![Ok(self.reset())],
+            Ping => {
+                let message = Reply::Bulk(arguments.first().cloned().unwrap_or_default());
+                vec![Ok(Reply::Array(vec![Reply::bulk("pong"), message]))]
+            }
+            _ => {
+                self.is_closing = true;
+                vec![Ok(Reply::OK)]
+            }
+        };
+        let (mut results, _paused) = (results.into_iter(), session.pause());
+        if let Some(result) = results.next() {
+            self.send_result(request, result).await?;
+        }
+        for confirmation in results.flatten() {
+            self.socket.send(confirmation, self.client.version).await?;
+        }
+        Ok(true)
+    }
+
+    fn start_monitoring(&mut self, session: &Session<'_>, caller: &Arc<Caller>) -> CommandResult {
+        if self.monitor.is_none() {
+            self.monitor =
+                Some(Box::new(self.node.monitors.add(session, caller, &self.node.reply_budget)?));
+        }
+        Ok(Reply::OK)
+    }
+
+    fn reset(&mut self) -> Reply {
+        self.unsubscribe_all();
+        (self.queue, self.watched, self.monitor) = (None, None, None);
+        let ClientSettings { id, peer, connected_at, .. } = *self.client;
+        self.client = Arc::new(ClientSettings::new(id, peer, connected_at));
+        self.register();
+        Reply::status("RESET")
+    }
+}

@@ -1,0 +1,146 @@
+//! Runs a client's operations in order, with as few commits as possible.
+//!
+//! If any operation may write, all of them run as one transaction. Their results become available
+//! only after its commit, so no reply reveals a write that is not durable. Otherwise they run as a
+//! read, which takes no locks.
+//!
+//! The operations are independent. If their transaction fails, it is therefore split, or its writes
+//! get the error and its reads run on committed data.
+
+use std::sync::Arc;
+
+use kvstore_service::{Caller, Session, TransactionView};
+
+use crate::{
+    error::{ABANDONED, CommandError},
+    execution::operation::{CommandResults, Operation, Operations},
+    handler::properties::CommandKind,
+    limits::{DISCONNECT_CHECK_INTERVAL, DISCONNECT_GRACE, GROUP_KEYS_MAX},
+    node::{client::ClientSettings, state::RespNode},
+};
+
+pub(crate) struct Executor<'a> {
+    pub(super) node: &'a Arc<RespNode>,
+    pub(super) session: &'a Session<'a>,
+    pub(super) caller: &'a Arc<Caller>,
+    /// The client's settings after the operations so far.
+    pub(crate) client: Arc<ClientSettings>,
+    /// Whether an operation was stopped because the client disconnected.
+    pub(crate) is_abandoned: bool,
+    /// The remaining work, which runs from the last element to the first.
+    pub(super) pending: Vec<(Operations, ExecutionMode)>,
+    /// Keeps the memory of the values in the last results reserved while they are sent.
+    pub(super) finished_view: Option<TransactionView>,
+}
+
+pub(super) enum ExecutionMode {
+    Transaction,
+    /// The view is that of the preceding reads, if it can still be used.
+    Read(KnownFailures, Option<Box<TransactionView>>),
+}
+
+/// The errors that operations get instead of running.
+#[derive(Clone, Default)]
+pub(super) struct KnownFailures {
+    pub(super) of_writes: Option<CommandError>,
+    pub(super) of_reads: Option<CommandError>,
+}
+
+/// Returns whether the client has stopped sending.
+pub(crate) type DisconnectCheck<'a> = &'a (dyn Fn() -> bool + Sync);
+
+impl<'a> Executor<'a> {
+    /// `operations` must be a single operation, or groupable ones with at most `GROUP_KEYS_MAX` keys.
+    pub(crate) fn new(
+        node: &'a Arc<RespNode>,
+        (session, caller): (&'a Session<'a>, &'a Arc<Caller>),
+        client: Arc<ClientSettings>,
+        operations: Operations,
+    ) -> Self {
+        let mut executor = Self {
+            node,
+            session,
+            caller,
+            client,
+            is_abandoned: false,
+            pending: Vec::with_capacity(1),
+            finished_view: None,
+        };
+        executor.schedule(operations);
+        executor
+    }
+
+    /// Returns the results of the next operations, or `None` at the end. Large replies are returned
+    /// a few at a time, so that the caller can send them before more are built.
+    pub(crate) async fn next(
+        &mut self,
+        is_disconnected: DisconnectCheck<'_>,
+    ) -> Option<CommandResults> {
+        self.finished_view = None;
+        loop {
+            let results = match self.pending.pop().filter(|_| !self.is_abandoned)? {
+                (operations, ExecutionMode::Transaction) => {
+                    Box::pin(self.write(operations, is_disconnected)).await
+                }
+                (operations, ExecutionMode::Read(failures, view)) => {
+                    Box::pin(self.read(operations, failures, view, is_disconnected)).await
+                }
+            };
+            if results.is_some() {
+                return results;
+            }
+        }
+    }
+
+    pub(crate) fn only_reads_remain(&self) -> bool {
+        self.pending.iter().all(|(_, mode)| matches!(mode, ExecutionMode::Read(..)))
+    }
+
+    /// Makes these operations the next ones to run.
+    pub(super) fn schedule(&mut self, operations: Operations) {
+        if operations.iter().any(|operation| self.needs_transaction(operation)) {
+            self.pending.push((operations, ExecutionMode::Transaction));
+        } else if !operations.is_empty() {
+            self.pending.push((operations, ExecutionMode::Read(KnownFailures::default(), None)));
+        }
+    }
+
+    pub(super) fn needs_transaction(&self, operation: &Operation) -> bool {
+        let Operation::Exec(calls, watched) = operation else { return operation.may_write() };
+        let keys =
+            || calls.iter().map(|call| call.spec.keys_max(call.arguments.len())).sum::<usize>();
+        calls.iter().any(|call| call.spec.may_write() || !call.spec.is_groupable())
+            || watched.len() + keys() > GROUP_KEYS_MAX
+            || !self.session.has_common_snapshot()
+    }
+
+    /// Runs potentially slow work, and stops it if the client disconnects.
+    pub(super) async fn while_connected<T, E: Into<CommandError>>(
+        &mut self,
+        is_disconnected: DisconnectCheck<'_>,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, CommandError> {
+        let disconnected = async {
+            while !is_disconnected() {
+                tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
+            }
+            tokio::time::sleep(DISCONNECT_GRACE).await;
+        };
+        tokio::select! {
+            biased;
+            result = work => return result.map_err(Into::into),
+            () = disconnected => self.is_abandoned = true,
+        }
+        Err(ABANDONED)
+    }
+}
+
+impl KnownFailures {
+    pub(super) fn of(&self, operation: &Operation) -> Option<&CommandError> {
+        match operation {
+            Operation::Command(call) if call.spec.kind == CommandKind::Plain => None,
+            _ if operation.may_write() => self.of_writes.as_ref(),
+            _ => self.of_reads.as_ref(),
+        }
+    }
+}

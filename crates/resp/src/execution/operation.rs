@@ -1,0 +1,203 @@
+//! Defines `Operation`, the unit that gets one reply and is atomic, and runs it on a view.
+
+use std::{
+    ops::{Deref, Range},
+    sync::Arc,
+};
+
+use foldhash::HashMap;
+use kvstore_service::{Collection, ReadRequirement};
+use kvstore_types::{Key, Projection, Revision};
+
+use crate::{
+    data::databases::DatabaseNumber,
+    error::{CommandError, REPLY_TOO_LARGE},
+    handler::{
+        command::{CommandCall, CommandContext, CommandResult},
+        memory_meter::MemoryMeter,
+    },
+    limits::{PREFETCHED_COMMANDS_MAX, REPLIES_BYTES_MAX},
+    protocol::reply::Reply,
+};
+
+pub(crate) type KeyRevisions = Vec<(Key, Option<Revision>)>;
+
+#[derive(Clone)]
+pub(crate) enum Operation {
+    Command(CommandCall),
+    /// The commands between `MULTI` and `EXEC`, with the watched keys.
+    Exec(Vec<CommandCall>, KeyRevisions),
+}
+
+/// Consecutive operations of one client. Cloning and splitting them is cheap.
+#[derive(Clone)]
+pub(crate) struct Operations {
+    all: Arc<[Operation]>,
+    range: Range<usize>,
+}
+
+/// The results of several operations, together with their memory reservation.
+#[derive(Default)]
+pub(crate) struct CommandResults {
+    pub(crate) results: Vec<CommandResult>,
+    pub(crate) meter: MemoryMeter,
+}
+
+impl CommandResults {
+    pub(crate) fn one(result: CommandResult) -> Self {
+        Self { results: vec![result], meter: MemoryMeter::default() }
+    }
+}
+
+impl Operation {
+    pub(crate) fn calls(&self) -> &[CommandCall] {
+        match self {
+            Self::Command(call) => std::slice::from_ref(call),
+            Self::Exec(calls, _) => calls,
+        }
+    }
+
+    pub(crate) fn watched(&self) -> &[(Key, Option<Revision>)] {
+        if let Self::Exec(_, watched) = self { watched } else { &[] }
+    }
+
+    pub(crate) const fn is_exec(&self) -> bool {
+        matches!(self, Self::Exec(..))
+    }
+
+    pub(crate) fn may_write(&self) -> bool {
+        self.calls().iter().any(|call| call.spec.may_write())
+    }
+
+    /// Runs the operation atomically, and adds the size of its reply to `wire_bytes`.
+    pub(super) fn run(
+        &self,
+        context: &mut CommandContext<'_>,
+        wire_bytes: &mut usize,
+    ) -> CommandResult {
+        let (calls, watched) = match self {
+            Self::Command(call) => return run_call(context, call, wire_bytes),
+            Self::Exec(calls, watched) => (calls, watched),
+        };
+        // Earlier changes to hashes must affect `WATCH`, and must survive a rollback.
+        context.state.hashes.write_all(context.view)?;
+        for (key, revision) in watched {
+            if !context.view.is_unchanged(key, *revision)? {
+                return Ok(Reply::NullArray);
+            }
+        }
+        let client = Arc::clone(context.client);
+        let result = context.atomically(|context| {
+            let mut replies = Vec::with_capacity(calls.len());
+            for calls in calls.chunks(PREFETCHED_COMMANDS_MAX) {
+                prefetch_members(context, calls.iter());
+                for call in calls {
+                    replies.push(match run_call(context, call, wire_bytes) {
+                        Err(error @ CommandError::Text(_)) => error.into_reply(),
+                        result => result?,
+                    });
+                }
+            }
+            Ok(Reply::Array(replies))
+        });
+        if result.is_err() {
+            context.state.hashes.discard();
+            *context.client = client;
+        }
+        result
+    }
+}
+
+impl Operations {
+    pub(crate) fn new(all: impl Into<Arc<[Operation]>>) -> Self {
+        let all = all.into();
+        Self { range: 0..all.len(), all }
+    }
+
+    pub(super) fn slice(&self, range: Range<usize>) -> Self {
+        Self {
+            all: Arc::clone(&self.all),
+            range: self.range.start + range.start..self.range.start + range.end,
+        }
+    }
+
+    pub(super) fn calls(&self) -> impl Iterator<Item = &CommandCall> {
+        self.iter().flat_map(Operation::calls)
+    }
+
+    /// Returns the keys of the operations for which `runs` returns `true`.
+    pub(super) fn keys(
+        &self,
+        mut database: DatabaseNumber,
+        runs: impl Fn(&Operation) -> bool,
+    ) -> Vec<(Key, ReadRequirement)> {
+        let mut keys = Vec::with_capacity(self.len());
+        for operation in self.iter().filter(|operation| runs(operation)) {
+            keys.extend(
+                operation.watched().iter().map(|(key, _)| (key.clone(), ReadRequirement::Header)),
+            );
+            for call in operation.calls() {
+                database = call.database_after(database);
+                keys.extend(call.keys(database));
+            }
+        }
+        keys
+    }
+}
+
+impl Deref for Operations {
+    type Target = [Operation];
+
+    fn deref(&self) -> &[Operation] {
+        self.all.get(self.range.clone()).unwrap_or_default()
+    }
+}
+
+/// Reads ahead for commands that each use a member of the same paged collection. Errors are left
+/// to those commands.
+pub(super) fn prefetch_members<'a>(
+    context: &mut CommandContext<'_>,
+    calls: impl Iterator<Item = &'a CommandCall>,
+) {
+    let view = &mut *context.view;
+    if !view.has_paged_heads() || !view.benefits_from_prefetch() {
+        return;
+    }
+    let mut members: HashMap<Key, Vec<_>> = HashMap::default();
+    for call in calls.take(PREFETCHED_COMMANDS_MAX) {
+        if let Some((index, usage)) = call.spec.options.member
+            && let Some(member) = call.arguments.get(index)
+            && let Some((key, _)) = call.keys(context.client.database).next()
+            && view.is_paged_head(&key)
+        {
+            members.entry(key).or_default().push((member, usage));
+        }
+    }
+    for (key, members) in members {
+        if let Ok(Some(head)) = view.get(&key, Projection::Full)
+            && let Some(kind) = Collection::paged_kind(&head)
+            && let Ok(collection) = Collection::open(view, key, kind)
+        {
+            let _ = collection.prefetch(view, (&members, 0), |(member, usage)| (member, *usage));
+        }
+    }
+}
+
+/// Runs a command and charges for its reply. If the reply is too large, the caller must roll back.
+fn run_call(
+    context: &mut CommandContext<'_>,
+    call: &CommandCall,
+    wire_bytes: &mut usize,
+) -> CommandResult {
+    context.check_deadline()?;
+    let before = context.state.meter.bytes();
+    let result = context.call(call.spec, &call.arguments);
+    let reply_bytes = result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
+    *wire_bytes += result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
+    if *wire_bytes > REPLIES_BYTES_MAX {
+        return Err(REPLY_TOO_LARGE);
+    }
+    context.state.meter.release_to(before + reply_bytes);
+    context.charge(before + reply_bytes - context.state.meter.bytes())?;
+    result
+}

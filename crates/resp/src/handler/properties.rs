@@ -1,0 +1,160 @@
+//! The properties that a row of the command table can declare. Outside its handler, a command is
+//! known only by these properties and never by its name.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvstore_service::{MemberUse, ReadRequirement};
+use kvstore_types::{CollectionKind, Edit, Expiry, Ttl};
+
+use super::subcommands::Subcommands;
+use crate::node::channels::SubscriptionKind;
+
+/// Determines how a command is executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CommandKind {
+    /// Accesses no keys and may be called from a script.
+    Plain,
+    /// Concerns the connection or the server.
+    Session,
+    /// `GET`, which has a dedicated fast path.
+    Get,
+    /// Reads its keys.
+    Read,
+    /// Writes its keys.
+    Write,
+    /// Writes its keys, possibly in another database.
+    CrossDb,
+    /// Waits for elements, unless it is part of a transaction. The handler makes one attempt.
+    Blocking,
+    /// May list keys.
+    Listing,
+    /// `FLUSHDB` and `FLUSHALL`.
+    Flush,
+    /// Compiles or runs a script.
+    Script,
+    /// Changes how the connection processes commands. The connection handles it instead of a
+    /// handler.
+    Mode,
+}
+
+/// Specifies which arguments of a command are keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyPositions {
+    None,
+    First,
+    /// The argument after a subcommand.
+    Second,
+    FirstTwo,
+    All,
+    /// Alternating keys and values.
+    Pairs,
+    /// The second argument is the number of keys that follow it.
+    Counted,
+    /// The first argument is the number of keys that follow it.
+    CountedFirst,
+    /// All arguments except the timeout at the end.
+    AllButLast,
+    /// The first half of the arguments after `STREAMS`.
+    Streams,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CommandFlag {
+    /// Works on the hash cache, and needs no savepoint.
+    Hash,
+    /// Depends only on the existence, type or TTL of its keys.
+    IgnoresValue,
+    /// Does not parse its values, so it is fast even if they are large.
+    Opaque,
+    /// Counts toward the keyspace hits and misses of `INFO`.
+    Lookup,
+    /// Removes a range of elements, in batches if it is large.
+    RemovesRange,
+    /// Deletes its keys, in batches if there are many.
+    Deletes,
+    /// Flushes all databases.
+    AllDatabases,
+    /// Selects the database that its argument names.
+    Selects,
+    /// Runs without a token.
+    NoAuth,
+    /// Is exempt from rate limits and from token lookup failures. If it were rejected, the
+    /// following commands would run outside their transaction or in the wrong database.
+    Unmetered,
+    /// Can have a password in any argument.
+    Secret,
+    /// Takes a protocol version as its first argument.
+    Handshake,
+    /// Publishes to the channel in its first argument, and counts this node's subscribers.
+    Publishes,
+    /// Depends on the state or the settings of the client's node.
+    NodeLocal,
+    /// Reports on the server, and must work during an overload.
+    Status,
+}
+
+/// What the connection does for a command, instead of or in addition to calling its handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConnectionAction {
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Unwatch,
+    Subscribe(SubscriptionKind),
+    Unsubscribe(SubscriptionKind),
+    Ping,
+    Monitor,
+    Reset,
+    Quit,
+}
+
+/// A property that depends on the arguments.
+type FromArguments<T> = fn(&[Bytes]) -> T;
+/// A property that also depends on the store clock, in milliseconds.
+type FromTime<T> = fn(&[Bytes], i64) -> T;
+/// Receives the name, value and TTL of a put. Returns `None` if the name is invalid.
+pub(crate) type PutSink<'a> = dyn FnMut(&Bytes, &Bytes, Option<Ttl>) -> Option<()> + 'a;
+type PlainPuts = fn(&[Bytes], i64, &mut PutSink<'_>) -> Option<()>;
+/// The kind of collection that a command waits for, and its timeout.
+pub(crate) type BlockingWait = (CollectionKind, Option<Duration>);
+
+/// The properties that only a few commands have.
+#[derive(Debug)]
+pub(crate) struct CommandOptions {
+    pub(crate) action: Option<ConnectionAction>,
+    pub(crate) subcommands: Option<&'static Subcommands>,
+    /// Replaces the row's read requirement.
+    pub(crate) needs: Option<FromArguments<ReadRequirement>>,
+    /// The steps of work that the size of the arguments does not explain.
+    pub(crate) steps: Option<FromArguments<usize>>,
+    /// Whether a read can take as long as a listing.
+    pub(crate) is_slow: Option<FromArguments<bool>>,
+    /// Returns `None` if the call does not block, or has an error that its handler will report.
+    pub(crate) waits: Option<FromArguments<Option<BlockingWait>>>,
+    /// Produces the puts of a call that is valid, does not depend on stored data and replies `OK`.
+    /// Returns `None` for any other call.
+    pub(crate) puts: Option<PlainPuts>,
+    /// The patch that has the same effect. It cannot conflict, even if other nodes write its key.
+    pub(crate) patch: Option<FromTime<Option<(Edit, Expiry)>>>,
+    /// The index of the first argument that is usually a member, and how the member is used.
+    pub(crate) member: Option<(usize, MemberUse)>,
+    /// If the command names a script by its digest, the command that takes the source instead.
+    pub(crate) with_source: Option<&'static str>,
+}
+
+impl CommandOptions {
+    pub(crate) const NONE: Self = Self {
+        action: None,
+        subcommands: None,
+        needs: None,
+        steps: None,
+        is_slow: None,
+        waits: None,
+        puts: None,
+        patch: None,
+        member: None,
+        with_source: None,
+    };
+}

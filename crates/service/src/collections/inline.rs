@@ -1,0 +1,147 @@
+//! The elements of an inline collection, which stay in their JSON form. A command decodes only the
+//! elements that it uses, and a change copies the text of the others.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kvstore_types::CollectionKind;
+
+use super::element::{Element, write_json_string};
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct InlineElements {
+    /// The elements without whitespace, separated by commas.
+    text: Bytes,
+    /// The offset at which each element ends.
+    ends: Vec<usize>,
+}
+
+impl InlineElements {
+    pub(super) const EMPTY: Self = Self { text: Bytes::new(), ends: Vec::new() };
+
+    /// Finds about `count` elements in JSON that continues after the opening bracket of an array.
+    /// Returns them with the text after the array, or `None` if it contains whitespace.
+    pub(super) fn split(json: &Bytes, count: usize) -> Option<(Self, &[u8])> {
+        let (mut rest, mut ends) = (&json[..], Vec::with_capacity(count + 1));
+        while !rest.starts_with(b"]") {
+            rest = skip_element(if ends.is_empty() { rest } else { rest.strip_prefix(b",")? })?;
+            ends.push(json.len() - rest.len());
+        }
+        Some((Self { text: json.slice(..json.len() - rest.len()), ends }, rest.get(1..)?))
+    }
+
+    pub(super) fn new(kind: CollectionKind, elements: &[Element]) -> Self {
+        let (mut text, mut ends) = (Vec::new(), Vec::new());
+        for element in elements {
+            text.extend((!ends.is_empty()).then_some(b','));
+            element.write_json(kind, &mut text);
+            ends.push(text.len());
+        }
+        Self { text: text.into(), ends }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub(super) fn text(&self) -> &[u8] {
+        &self.text
+    }
+
+    /// Decodes an element. Returns `None` if it is missing or corrupt.
+    pub(super) fn get(&self, kind: CollectionKind, index: usize) -> Option<Element> {
+        let json = std::str::from_utf8(self.slice(index..index + 1)?).ok()?;
+        let mut element = Element::from_json(kind, json).ok()?;
+        if kind == CollectionKind::Set {
+            element.sort_key = index as u128 + 1;
+        }
+        Some(element)
+    }
+
+    /// Returns the index of a member of a set or a sorted set, or that of a corrupt element.
+    pub(super) fn position(&self, kind: CollectionKind, member: &[u8]) -> Option<usize> {
+        if member.len() > self.text.len() {
+            return None;
+        }
+        // Escape sequences and binary data have several spellings.
+        if memchr::memchr2(b'\\', 0xF4, &self.text).is_some() {
+            return (0..self.len()).find(|index| {
+                self.get(kind, *index).is_none_or(|element| element.member(kind) == member)
+            });
+        }
+        let mut wanted = Vec::with_capacity(member.len() + 8);
+        wanted.extend((kind != CollectionKind::Set).then_some(b'['));
+        write_json_string(member, &mut wanted);
+        (0..self.len()).find(|index| {
+            self.slice(*index..index + 1).is_some_and(|json| json.starts_with(&wanted))
+        })
+    }
+
+    /// Returns the number of elements whose sort key is less than `sort_key`, or `None` if an
+    /// element is corrupt.
+    pub(super) fn rank_of(&self, kind: CollectionKind, sort_key: u128) -> Option<usize> {
+        let mut range = 0..self.len();
+        while !range.is_empty() {
+            let middle = range.start.midpoint(range.end);
+            if self.get(kind, middle)?.sort_key < sort_key {
+                range.start = middle + 1;
+            } else {
+                range.end = middle;
+            }
+        }
+        Some(range.start)
+    }
+
+    /// Removes a range of elements, which may be empty, and inserts `element` in its place.
+    pub(super) fn splice(
+        &mut self,
+        kind: CollectionKind,
+        range: Range<usize>,
+        element: Option<&Element>,
+    ) {
+        let added = element.map_or(0, |element| element.payload.len() + 32);
+        let mut text = Vec::with_capacity(self.text.len() + added);
+        text.extend_from_slice(self.slice(0..range.start).unwrap_or_default());
+        let end = element.map(|element| {
+            text.extend((!text.is_empty()).then_some(b','));
+            element.write_json(kind, &mut text);
+            text.len()
+        });
+        if let Some(after) = self.slice(range.end..self.len()) {
+            text.extend((!text.is_empty()).then_some(b','));
+            text.extend_from_slice(after);
+        }
+        for end in self.ends.iter_mut().skip(range.end) {
+            *end = *end + text.len() - self.text.len();
+        }
+        self.ends.splice(range, end);
+        self.text = text.into();
+    }
+
+    /// Returns the text of some elements, or `None` if the range is empty.
+    fn slice(&self, range: Range<usize>) -> Option<&[u8]> {
+        let end_before = |index: usize| self.ends.get(index.checked_sub(1)?).copied();
+        self.text.get(end_before(range.start).map_or(0, |end| end + 1)..end_before(range.end)?)
+    }
+}
+
+/// Skips a string or an array of strings.
+fn skip_element(json: &[u8]) -> Option<&[u8]> {
+    let Some(mut rest) = json.strip_prefix(b"[") else { return skip_string(json) };
+    loop {
+        match skip_string(rest)? {
+            [b',', next @ ..] => rest = next,
+            end => return end.strip_prefix(b"]"),
+        }
+    }
+}
+
+fn skip_string(json: &[u8]) -> Option<&[u8]> {
+    let mut rest = json.strip_prefix(b"\"")?;
+    loop {
+        match rest.get(rest.iter().position(|byte| matches!(byte, b'"' | b'\\'))?..)? {
+            [b'"', after @ ..] => return Some(after),
+            escape => rest = escape.get(2..)?,
+        }
+    }
+}

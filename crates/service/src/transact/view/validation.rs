@@ -1,0 +1,83 @@
+//! Determines which of a view's reads must be validated, and checks them.
+
+use kvstore_types::{Entry, Item, Key, Mutation, Projection, WriteBatch};
+
+use super::{KeyUsage, TransactionView, is_paged_entry};
+use crate::{
+    ServiceError,
+    collections::is_part,
+    transact::{
+        concurrent_reads::read_concurrently,
+        slot::{KeySlot, ReadDependency},
+    },
+};
+
+impl TransactionView {
+    /// If a job only read one stored entry, removes that read from the commit and returns `true`.
+    /// Such a read is already linearizable, so the job does not have to wait for its group.
+    pub(in crate::transact) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
+        if let [key] = &*usage.keys
+            && !(usage.has_written || usage.may_see_others)
+            && self.torn.is_empty()
+            && let Some(slot) = self.slot_indexes.get(key).and_then(|at| self.slots.get_mut(*at))
+        {
+            (slot.dependency, slot.last_job) = (ReadDependency::Nothing, 0);
+            return true;
+        }
+        false
+    }
+
+    /// Returns the keys of a batch whose conditions fail for the entries in this view.
+    pub(in crate::transact) fn failed_conditions(
+        &self,
+        batch: &WriteBatch,
+    ) -> impl Iterator<Item = Key> {
+        let fails = |item: &&Item| {
+            let entry = self.find_slot(&item.key).and_then(KeySlot::entry);
+            item.condition
+                .is_some_and(|condition| !condition.holds(entry.map(|entry| &entry.header)))
+        };
+        batch.items().iter().filter(fails).map(|item| item.key.clone())
+    }
+
+    /// Returns the batch that commits the writes on the condition that all reads are still valid.
+    /// Returns `None` if there is nothing to commit or validate, because reads of a single key or
+    /// from a single snapshot are already linearizable. That is not true for a collection's parts.
+    pub(in crate::transact) fn into_batch(self) -> Option<WriteBatch> {
+        let is_snapshot = self.slots.len() == self.snapshot_slot_count;
+        let items: Vec<Item> = self.slots.into_iter().filter_map(KeySlot::into_item).collect();
+        let needs_nothing = (self.snapshot.is_some()
+            || !self.has_read_parts && (is_snapshot || items.len() == 1))
+            && items.iter().all(|item| item.mutation == Mutation::Check);
+        if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() }
+    }
+
+    /// Returns the keys in the view, except for parts.
+    pub(in crate::transact) fn keys(&self) -> Vec<Key> {
+        self.slots
+            .iter()
+            .map(|slot| &slot.key)
+            .filter(|key| !is_part(key.as_str()))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns whether the parts that were read since the last call belong to their heads.
+    pub(in crate::transact) async fn validate_parts(&mut self) -> Result<bool, ServiceError> {
+        let mut is_valid = self.torn.is_empty() && self.incomplete.get().is_none();
+        if is_valid && std::mem::take(&mut self.has_read_parts) {
+            let guards = self.slots.iter().filter(|slot| {
+                slot.dependency == ReadDependency::Revision
+                    && (is_part(slot.key.as_str()) || slot.entry().is_some_and(is_paged_entry))
+            });
+            let keys: Vec<_> = guards.map(|slot| (&slot.key, Projection::Header)).collect();
+            let revision = |entry: Option<&Entry>| entry.map(|entry| entry.header.revision);
+            read_concurrently(&*self.resources.store, &keys, self.consistency, |key, current| {
+                is_valid &= revision(current.as_ref())
+                    == revision(self.find_slot(key).and_then(KeySlot::entry));
+            })
+            .await?;
+        }
+        Ok(is_valid)
+    }
+}
