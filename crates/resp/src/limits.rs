@@ -83,6 +83,10 @@ pub(crate) const BIT_OFFSET_MAX: usize = u32::MAX as usize;
 /// A `BITFIELD` that extends a string by more than this runs on a blocking thread.
 pub(crate) const INLINE_PADDING_BYTES_MAX: usize = 64 << 10;
 
+/// The reply for a range of up to this many small elements is built before its memory is reserved.
+pub(crate) const ENCODED_ELEMENTS_MAX: u64 = 256;
+/// A larger hash always gets an index of its fields.
+pub(crate) const PLAIN_HASH_BYTES_MAX: usize = 4 << 10;
 /// A hash that grows during a pipeline becomes paged at this size at the latest.
 pub(crate) const DEFERRED_FIELDS_MAX: usize = 10_000;
 /// The number of elements that one scan of a paged collection examines, unless `COUNT` asks for

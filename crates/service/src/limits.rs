@@ -53,6 +53,9 @@ pub(crate) const GROUP_TIME_MS_MAX: u64 = 100;
 /// How long a transaction with `may_block` set can run on an async worker. Once a group has run
 /// there for twice this long, its remaining `may_block` transactions move to a blocking thread.
 pub(crate) const INLINE_TIME_MS_MAX: u64 = 1;
+/// A long pipeline gets that time again for each this many steps. `INLINE_WORK_BYTES_MAX` limits the
+/// total to five times.
+pub(crate) const INLINE_TIME_STEPS: usize = 64;
 /// The maximum number of value bytes that commands may parse on an async worker thread.
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
 /// A group of transactions runs on an async worker thread only if it processes at most this many

@@ -1,8 +1,9 @@
 //! Validation of JSON values. Values are stored verbatim and embedded in responses, so validation
 //! is strict enough that no value can prevent a client from parsing a page of results.
 
-use std::{borrow::Cow, collections::HashSet, fmt};
+use std::{borrow::Cow, cell::Cell, fmt};
 
+use foldhash::{HashSet, HashSetExt as _};
 use serde::{
     Deserialize,
     de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor},
@@ -13,11 +14,13 @@ use crate::limits::{JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
 /// Validates a JSON document. The error describes the construct that some clients could not parse.
 pub(crate) fn check_json(text: &str) -> Result<(), String> {
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    let checked = StrictJsonVisitor { depth: 0 }
-        .deserialize(&mut deserializer)
-        .and_then(|()| deserializer.end());
+    let has_number = &Cell::new(false);
+    let checked =
+        StrictJsonVisitor { depth: 0, has_number, fields_hint: (text.len() / 8).min(100) }
+            .deserialize(&mut deserializer)
+            .and_then(|()| deserializer.end());
     checked.map_err(|error| json_error(&error))?;
-    if longest_number(text) > JSON_NUMBER_CHARS_MAX {
+    if has_number.get() && longest_number(text) > JSON_NUMBER_CHARS_MAX {
         return Err(format!("a number has more than {JSON_NUMBER_CHARS_MAX} characters"));
     }
     Ok(())
@@ -60,22 +63,25 @@ fn longest_number(text: &str) -> usize {
 
 /// A visitor that recursively checks a value for excessive nesting and duplicate field names.
 #[derive(Clone, Copy)]
-struct StrictJsonVisitor {
+struct StrictJsonVisitor<'a> {
     depth: usize,
+    has_number: &'a Cell<bool>,
+    /// The expected number of fields, if the value is an object.
+    fields_hint: usize,
 }
 
-impl StrictJsonVisitor {
+impl StrictJsonVisitor<'_> {
     fn nested<E: Error>(self) -> Result<Self, E> {
         if self.depth == JSON_DEPTH_MAX {
             return Err(E::custom(format_args!(
                 "it is nested more than {JSON_DEPTH_MAX} levels deep"
             )));
         }
-        Ok(Self { depth: self.depth + 1 })
+        Ok(Self { depth: self.depth + 1, fields_hint: 0, ..self })
     }
 }
 
-impl<'de> DeserializeSeed<'de> for StrictJsonVisitor {
+impl<'de> DeserializeSeed<'de> for StrictJsonVisitor<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -84,27 +90,23 @@ impl<'de> DeserializeSeed<'de> for StrictJsonVisitor {
 }
 
 macro_rules! accept_scalars {
-    ($($visit:ident($type:ty)),+) => {
+    ($is_number:literal: $($visit:ident($type:ty)),+) => {
         $(fn $visit<E>(self, _: $type) -> Result<(), E> {
+            self.has_number.set(self.has_number.get() | $is_number);
             Ok(())
         })+
     };
 }
 
-impl<'de> Visitor<'de> for StrictJsonVisitor {
+impl<'de> Visitor<'de> for StrictJsonVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JSON")
     }
 
-    accept_scalars!(
-        visit_bool(bool),
-        visit_i64(i64),
-        visit_u64(u64),
-        visit_f64(f64),
-        visit_str(&str)
-    );
+    accept_scalars!(true: visit_i64(i64), visit_u64(u64), visit_f64(f64));
+    accept_scalars!(false: visit_bool(bool), visit_str(&str));
 
     fn visit_unit<E>(self) -> Result<(), E> {
         Ok(())
@@ -117,16 +119,14 @@ impl<'de> Visitor<'de> for StrictJsonVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
-        let (nested, mut names) = (self.nested()?, HashSet::new());
+        let (nested, mut names) = (self.nested()?, HashSet::with_capacity(self.fields_hint));
         while let Some(name) = fields.next_key::<JsonString<'de>>()? {
-            let name: Cow<'de, str> = name.0;
-            if names.contains(&name) {
+            if let Some(name) = names.replace(name.0) {
                 let truncated_name: String = name.chars().take(80).collect();
                 return Err(A::Error::custom(format_args!(
                     "the field {truncated_name:?} occurs twice"
                 )));
             }
-            names.insert(name);
             fields.next_value_seed(nested)?;
         }
         Ok(())

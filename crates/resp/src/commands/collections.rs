@@ -14,8 +14,11 @@ use crate::{
         command::{CommandContext, CommandResult},
         properties::BlockingWait,
     },
-    limits::{SCAN_ELEMENTS_MIN, SEND_BYTES, SHORT_PATTERN_BYTES_MAX},
-    protocol::{numbers::integer, reply::Reply},
+    limits::{ENCODED_ELEMENTS_MAX, SCAN_ELEMENTS_MIN, SEND_BYTES, SHORT_PATTERN_BYTES_MAX},
+    protocol::{
+        numbers::integer,
+        reply::{Reply, write_string},
+    },
 };
 
 pub(super) fn open(
@@ -77,7 +80,8 @@ pub(super) fn replies_while(
     mut add: impl FnMut(Element, &mut Vec<Reply>) -> Result<bool, CommandError>,
 ) -> Result<Vec<Reply>, CommandError> {
     let CommandContext { view, state, node, deadline, .. } = context;
-    let (mut replies, mut visited) = (Vec::new(), 0_u32);
+    let (mut replies, mut visited) =
+        (Vec::with_capacity(range.end.saturating_sub(range.start).min(128) as usize), 0_u32);
     collection.visit(view, range, reverse, |_, element| {
         visited = visited.wrapping_add(1);
         if visited.is_multiple_of(64) {
@@ -101,6 +105,28 @@ pub(super) fn payloads(
         replies.push(Reply::Bulk(element.payload));
         Ok(true)
     })
+}
+
+/// Returns the payloads in a range of ranks as an array. A short range is encoded directly.
+pub(super) fn payload_array(
+    context: &mut CommandContext<'_>,
+    collection: &Collection,
+    range: Range<u64>,
+) -> CommandResult {
+    if let count @ 1..=ENCODED_ELEMENTS_MAX = range.end.saturating_sub(range.start)
+        && let Some(average) =
+            collection.paged_bytes().and_then(|bytes| bytes.checked_div(collection.len()))
+    {
+        let mut encoded =
+            Vec::with_capacity(((average + 10) * count).min(SEND_BYTES as u64) as usize);
+        if collection.visit_small(context.view, range.clone(), |payload| {
+            write_string(&mut encoded, payload)
+        })? {
+            context.charge(encoded.len())?;
+            return Ok(Reply::Strings(count as u32, encoded.into_boxed_slice().into()));
+        }
+    }
+    payloads(context, collection, (range, false)).map(Reply::Array)
 }
 
 /// Converts inclusive indexes, which count from the end if they are negative, to a range of ranks.

@@ -7,8 +7,8 @@ use kvstore_service::{Collection, Element};
 use kvstore_types::CollectionKind::List;
 
 use super::collections::{
-    index_range, open, parse_at_least, parse_count, parse_signed, parse_timeout, payloads,
-    remove_range, take, update,
+    index_range, open, parse_at_least, parse_count, parse_signed, parse_timeout, payload_array,
+    payloads, remove_range, take, update,
 };
 use crate::{
     error::{CommandError, NO_KEY, SYNTAX},
@@ -202,7 +202,7 @@ pub(super) fn lrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let ([name, start, stop], _) = split(arguments)?;
     let (start, stop) = (parse_integer(start)?, parse_integer(stop)?);
     let list = open(context, name, List)?;
-    payloads(context, &list, (index_range(list.len(), start, stop), false)).map(Reply::Array)
+    payload_array(context, &list, index_range(list.len(), start, stop))
 }
 
 pub(super) fn lset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

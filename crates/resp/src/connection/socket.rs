@@ -23,7 +23,7 @@ use crate::{
         DISCONNECT_CHECK_INTERVAL, ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT,
         SEND_TIMEOUT_WITHOUT_MEMORY,
     },
-    protocol::reply::{Reply, ReplyBody, RespVersion},
+    protocol::reply::{Reply, ReplyBody, RespVersion, write_value},
 };
 
 /// The factor by which the memory for received bytes may exceed their size. The buffer doubles as
@@ -179,6 +179,9 @@ impl RespSocket {
 
     /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
     pub(crate) async fn send(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
+        self.output.reserve(
+            (reply.wire_bytes() * 9 / 8 + 16).min(SEND_BYTES.saturating_sub(self.output.len())),
+        );
         let (mut next, mut open_aggregates) = (Some(reply), Vec::new());
         loop {
             match next.map(|reply| reply.write_header(&mut self.output, version)) {
@@ -199,7 +202,13 @@ impl RespSocket {
                 self.flush().await?;
             }
             let Some(innermost) = open_aggregates.last_mut() else { return Ok(()) };
-            next = innermost.next();
+            next = innermost.find(|element| match element {
+                Reply::Bulk(bytes) if self.output.len() + bytes.len() < SEND_BYTES => {
+                    write_value(&mut self.output, Some(bytes), version);
+                    false
+                }
+                _ => true,
+            });
         }
     }
 

@@ -14,6 +14,7 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
+use super::plain_hash::PlainHash;
 use crate::{
     error::{CommandError, WRONG_TYPE},
     protocol::numbers::json_number,
@@ -36,6 +37,8 @@ pub(crate) fn is_hash(content: &TransactionValue) -> bool {
 
 #[derive(Default)]
 pub(crate) struct RedisHash {
+    /// If this is set, `fields` is empty until a change needs it.
+    plain: Option<PlainHash>,
     /// Maps field names to JSON-encoded values. Most of them are slices of the stored document. A
     /// deleted field keeps its position with an empty value, because removing it would shift all
     /// later fields.
@@ -52,6 +55,11 @@ impl RedisHash {
         content: &TransactionValue,
         reserve: &mut dyn FnMut(usize) -> Result<(), CommandError>,
     ) -> Result<Self, CommandError> {
+        if is_json(content)
+            && let plain @ Some(_) = PlainHash::open(&content.bytes)
+        {
+            return Ok(Self { plain, ..Self::default() });
+        }
         let json = is_hash(content)
             .then(|| std::str::from_utf8(&content.bytes).ok())
             .flatten()
@@ -64,33 +72,45 @@ impl RedisHash {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.fields.len() - self.deleted
+        self.plain.as_ref().map_or(self.fields.len() - self.deleted, PlainHash::len)
     }
 
     /// Returns the memory that the hash needs in addition to the stored document.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.fields.len() * FIELD_BYTES + self.added_bytes
+        (self.len() + self.deleted) * FIELD_BYTES + self.added_bytes
     }
 
     pub(crate) fn get(&self, field: &[u8]) -> Option<HashElement<'_>> {
-        self.json(field).map(HashElement::Value)
+        let name = escape::to_text(field);
+        match &self.plain {
+            Some(plain) => {
+                plain.get(name.as_bytes()).map(|json| HashElement::Value(json, &plain.json))
+            }
+            None => self
+                .fields
+                .get(name.as_bytes())
+                .filter(|json| !json.is_empty())
+                .map(|json| HashElement::Value(json, json)),
+        }
     }
 
     /// Returns the names and values in insertion order.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = [HashElement<'_>; 2]> {
-        self.fields
-            .iter()
-            .filter(|(_, json)| !json.is_empty())
-            .map(|(name, json)| [HashElement::Name(name), HashElement::Value(json)])
+        use HashElement::{Name, Value};
+        let plain = self.plain.iter().flat_map(|plain| {
+            plain.pairs().map(|(name, json)| [Name(name, &plain.json), Value(json, &plain.json)])
+        });
+        let indexed = self.fields.iter().filter(|(_, json)| !json.is_empty());
+        plain.chain(indexed.map(|(name, json)| [Name(name, name), Value(json, json)]))
     }
 
     /// Returns whether a paged hash would show the same JSON values. That requires strings that
     /// survive the conversion to bytes and back.
     pub(crate) fn has_only_strings(&self) -> bool {
         let survives = |text: &str| escape::to_text(&escape::to_bytes(text)) == text;
-        self.fields.iter().filter(|(_, json)| !json.is_empty()).all(|(name, json)| {
-            unquote(json).is_some_and(|text| survives(&text))
-                && survives(&String::from_utf8_lossy(name))
+        self.pairs().flatten().all(|element| match element {
+            HashElement::Name(name, _) => survives(&String::from_utf8_lossy(name)),
+            HashElement::Value(json, _) => unquote(json).is_some_and(|text| survives(&text)),
         })
     }
 
@@ -101,14 +121,15 @@ impl RedisHash {
 
     /// Stores the result of an increment. A JSON number stays a number.
     pub(crate) fn set_number(&mut self, field: &[u8], number: &str) {
-        match self.json(field).and_then(|json| json.first()) {
-            None | Some(b'"') => self.set(field, number.as_bytes()),
+        match self.get(field) {
+            None | Some(HashElement::Value([b'"', ..], _)) => self.set(field, number.as_bytes()),
             _ => self.set_json(field, json_number(number)),
         };
     }
 
     /// Removes a field and returns whether it existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
+        self.build_index();
         let existed = self
             .fields
             .get_mut(escape::to_text(field).as_bytes())
@@ -119,6 +140,9 @@ impl RedisHash {
     }
 
     pub(crate) fn to_json(&self) -> Bytes {
+        if let Some(plain) = &self.plain {
+            return plain.json.clone();
+        }
         let mut json = Vec::with_capacity(
             self.fields.iter().map(|(name, value)| name.len() + value.len() + 4).sum::<usize>() + 1,
         );
@@ -133,12 +157,29 @@ impl RedisHash {
         json.into()
     }
 
-    fn json(&self, field: &[u8]) -> Option<&Bytes> {
-        self.fields.get(escape::to_text(field).as_bytes()).filter(|json| !json.is_empty())
+    fn build_index(&mut self) {
+        if let Some(plain) = self.plain.take() {
+            self.fields.reserve(plain.len() + 1);
+            self.fields.extend(
+                plain
+                    .pairs()
+                    .map(|(name, json)| (plain.json.slice_ref(name), plain.json.slice_ref(json))),
+            );
+        }
     }
 
     fn set_json(&mut self, field: &[u8], json: String) -> bool {
-        let name = Bytes::from(escape::to_text(field).into_owned());
+        let name = escape::to_text(field);
+        // Each replacement copies the text, so a series of them uses the index.
+        if !self.is_changed
+            && let Some(plain) = &mut self.plain
+            && plain.replace(name.as_bytes(), json.as_bytes()).is_some()
+        {
+            (self.is_changed, self.added_bytes) = (true, plain.json.len());
+            return false;
+        }
+        self.build_index();
+        let name = Bytes::from(name.into_owned());
         // A field that was deleted and is set again moves to the end, as in Redis.
         if self.fields.get(&name).is_some_and(Bytes::is_empty) {
             self.fields.shift_remove(&name);
@@ -150,19 +191,19 @@ impl RedisHash {
     }
 }
 
-/// The name or the value of a field, in its stored form.
+/// The name or the value of a field, in its stored form, with the buffer that contains it.
 #[derive(Clone, Copy)]
 pub(crate) enum HashElement<'a> {
-    Name(&'a Bytes),
-    Value(&'a Bytes),
+    Name(&'a [u8], &'a Bytes),
+    Value(&'a [u8], &'a Bytes),
 }
 
 impl<'a> HashElement<'a> {
     /// Returns the bytes that a client sees. They are borrowed unless they contain escapes.
     pub(crate) fn bytes(self) -> Cow<'a, [u8]> {
         let text = match self {
-            Self::Name(name) => String::from_utf8_lossy(name),
-            Self::Value(json) => match unquote(json) {
+            Self::Name(name, _) => String::from_utf8_lossy(name),
+            Self::Value(json, _) => match unquote(json) {
                 Some(text) => text,
                 None => return Cow::Borrowed(json),
             },
@@ -175,7 +216,7 @@ impl<'a> HashElement<'a> {
 
     /// Returns the buffer that [`Self::bytes`] borrows from.
     pub(crate) const fn buffer(self) -> &'a Bytes {
-        let (Self::Name(buffer) | Self::Value(buffer)) = self;
+        let (Self::Name(_, buffer) | Self::Value(_, buffer)) = self;
         buffer
     }
 }

@@ -5,3 +5,4 @@ pub(crate) mod glob;
 pub(crate) mod hash;
 pub(crate) mod hash_cache;
 pub(crate) mod listing;
+mod plain_hash;

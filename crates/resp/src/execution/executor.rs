@@ -30,7 +30,7 @@ pub(crate) struct Executor<'a> {
     /// The remaining work, which runs from the last element to the first.
     pub(super) pending: Vec<(Operations, ExecutionMode)>,
     /// Keeps the memory of the values in the last results reserved while they are sent.
-    pub(super) finished_view: Option<TransactionView>,
+    pub(super) finished_view: Option<Box<TransactionView>>,
 }
 
 pub(super) enum ExecutionMode {
@@ -83,7 +83,7 @@ impl<'a> Executor<'a> {
                     Box::pin(self.write(operations, is_disconnected)).await
                 }
                 (operations, ExecutionMode::Read(failures, view)) => {
-                    Box::pin(self.read(operations, failures, view, is_disconnected)).await
+                    self.read(operations, failures, view, is_disconnected).await
                 }
             };
             if results.is_some() {

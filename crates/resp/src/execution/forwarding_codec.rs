@@ -21,7 +21,7 @@ use crate::{
         memory_meter::MemoryMeter,
     },
     limits::TABLE_DEPTH_MAX,
-    protocol::reply::Reply,
+    protocol::reply::{Reply, decode_strings},
 };
 
 const FORMAT: u8 = 1;
@@ -205,6 +205,7 @@ fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
         Reply::Push(items) => (b'>', items),
         Reply::Pairs(items) => (b'p', items),
         Reply::PairMap(items) => (b'm', items),
+        Reply::Strings(_, encoded) => return put_reply(out, &decode_strings(encoded)),
         scalar => return put_scalar(out, scalar),
     };
     out.push(tag);

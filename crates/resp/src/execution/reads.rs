@@ -81,7 +81,7 @@ impl Executor<'_> {
             running().map(|call| call.arguments.len() * ARGUMENT_BYTES).sum(),
         )?;
         let view = match view {
-            Some(view) => *view,
+            Some(view) => view,
             None => self.load(operations, failures).await?,
         };
         let pool = pool_for(running(), &view);
@@ -101,7 +101,7 @@ impl Executor<'_> {
         self.client = client;
         if results.results.len() < operations.len() {
             let rest = operations.slice(results.results.len()..operations.len());
-            self.pending.push((rest, ExecutionMode::Read(failures.clone(), view.map(Box::new))));
+            self.pending.push((rest, ExecutionMode::Read(failures.clone(), view)));
         } else {
             self.finished_view = view;
         }
@@ -113,7 +113,7 @@ impl Executor<'_> {
         &self,
         operations: &Operations,
         failures: &KnownFailures,
-    ) -> Result<TransactionView, CommandError> {
+    ) -> Result<Box<TransactionView>, CommandError> {
         let Self { node, session, caller, client, .. } = self;
         let single = if let [Operation::Command(call)] = &**operations { Some(call) } else { None };
         if single.is_some_and(|call| {

@@ -10,7 +10,7 @@ use crate::{
     error::{CommandError, REPLY_TOO_LARGE, TIMED_OUT},
     handler::{command::CommandResult, memory_meter::MemoryMeter},
     limits::{ARGUMENTS_MAX, REPLIES_BYTES_MAX, TABLE_DEPTH_MAX},
-    protocol::reply::{Reply, nest_pairs},
+    protocol::reply::{Reply, decode_strings, nest_pairs},
 };
 
 /// Converts a command's reply to a Lua value.
@@ -23,6 +23,7 @@ pub(super) fn to_lua(lua: &Lua, quota: ScriptQuota, reply: Reply) -> mlua::Resul
         Reply::Error(text) => tagged("err", &text),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
         Reply::Double(number) => to_lua(lua, quota, Reply::bulk(format_double(number))),
+        Reply::Strings(_, encoded) => to_lua(lua, quota, decode_strings(&encoded)),
         Reply::PairMap(elements) => to_lua(lua, quota, Reply::Array(nest_pairs(elements))),
         Reply::Bulk(bytes) | Reply::BigNumber(bytes) | Reply::Verbatim(_, bytes) => {
             quota.create_string(lua, &bytes).map(Value::String)

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use kvstore_service::format_double;
 
+use super::numbers::integer;
+
 /// The protocol version that a connection uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum RespVersion {
@@ -27,6 +29,8 @@ pub(crate) enum Reply {
     Null,
     NullArray,
     Array(Vec<Self>),
+    /// An array of this many bulk strings, at least one, which are already encoded.
+    Strings(u32, Bytes),
     Set(Vec<Self>),
     /// Alternating keys and values.
     Map(Vec<Self>),
@@ -78,13 +82,23 @@ impl Reply {
         self.size("$10\r\n\r\n".len())
     }
 
+    #[inline]
     fn size(&self, overhead: usize) -> usize {
+        if let Self::Bulk(bytes) = self {
+            overhead + bytes.len()
+        } else {
+            self.nested_size(overhead)
+        }
+    }
+
+    fn nested_size(&self, overhead: usize) -> usize {
         overhead
             + match self {
                 Self::Status(bytes)
                 | Self::Error(bytes)
                 | Self::Bulk(bytes)
                 | Self::BigNumber(bytes)
+                | Self::Strings(_, bytes)
                 | Self::Verbatim(_, bytes) => bytes.len(),
                 Self::Array(items)
                 | Self::Set(items)
@@ -125,6 +139,11 @@ impl Reply {
             Self::Bulk(bytes) | Self::BigNumber(bytes) | Self::Verbatim(_, bytes) => {
                 write_length(out, b'$', bytes.len());
                 return ReplyBody::Bytes(bytes);
+            }
+            Self::Strings(count, mut encoded) => {
+                write_length(out, b'*', count as usize);
+                encoded.truncate(encoded.len().saturating_sub(2));
+                return ReplyBody::Bytes(encoded);
             }
             Self::Set(items) if is_resp3 => (b'~', items.len(), items),
             Self::Pairs(items) if is_resp3 => (b'*', items.len() / 2, nest_pairs(items)),
@@ -167,12 +186,29 @@ pub(crate) fn nest_pairs(items: Vec<Reply>) -> Vec<Reply> {
     std::iter::from_fn(|| Some(Reply::Array(vec![items.next()?, items.next()?]))).collect()
 }
 
+/// Converts the contents of [`Reply::Strings`] to an ordinary array.
+pub(crate) fn decode_strings(encoded: &Bytes) -> Reply {
+    let mut rest = &encoded[..];
+    let next = || {
+        let end = memchr::memchr(b'\r', rest)?;
+        let length = usize::try_from(integer(rest.get(1..end)?)?).ok()?;
+        let (string, after) = rest.get(end + 2..)?.split_at_checked(length)?;
+        rest = after.get(2..)?;
+        Some(Reply::Bulk(encoded.slice_ref(string)))
+    };
+    Reply::Array(std::iter::from_fn(next).collect())
+}
+
 /// Appends a bulk string or a null without constructing a `Reply`.
 pub(crate) fn write_value(out: &mut Vec<u8>, value: Option<&Bytes>, version: RespVersion) {
     let Some(value) = value else {
         Reply::Null.write_header(out, version);
         return;
     };
+    write_string(out, value);
+}
+
+pub(crate) fn write_string(out: &mut Vec<u8>, value: &[u8]) {
     write_length(out, b'$', value.len());
     out.extend_from_slice(value);
     out.extend_from_slice(b"\r\n");

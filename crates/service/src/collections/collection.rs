@@ -15,10 +15,7 @@ use super::{
 };
 use crate::{
     Permission, ServiceError, TransactionValue, TransactionView, ViewError,
-    limits::{
-        INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX, PREFETCHED_PARTS_MAX, TRIM_COPIED_BYTES_MAX,
-        TRIMMED_IN_PLACE_MAX,
-    },
+    limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX, PREFETCHED_PARTS_MAX},
 };
 
 /// A collection that a transaction has opened. A missing key is an empty collection.
@@ -33,7 +30,7 @@ pub struct Collection {
     pub(super) ttl: Option<Ttl>,
     exists: bool,
     pub(super) is_changed: bool,
-    pages: RecentPages,
+    pub(super) pages: RecentPages,
 }
 
 impl Collection {
@@ -183,6 +180,21 @@ impl Collection {
         Ok(())
     }
 
+    /// A faster [`Self::visit`] for the small payloads of a paged collection. Returns `false` if it
+    /// has not visited all of the range.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn visit_small(
+        &self,
+        view: &mut TransactionView,
+        range: Range<u64>,
+        visit: impl FnMut(&[u8]),
+    ) -> Result<bool, ViewError> {
+        let Some(head) = self.head.paged() else { return Ok(false) };
+        self.paged(view, *head).visit_in_page(range, visit)
+    }
+
     /// Returns the element with this rank.
     ///
     /// # Errors
@@ -327,35 +339,6 @@ impl Collection {
         Ok(())
     }
 
-    /// Removes all other ranks by copying `kept` to a new tree, and leaves the old tree to the
-    /// garbage collector. Returns `false` and changes nothing unless this saves much work.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
-    pub fn try_keep_only(
-        &mut self,
-        view: &mut TransactionView,
-        kept: &[Range<u64>],
-    ) -> Result<bool, ViewError> {
-        let count: u64 = kept.iter().map(|range| range.end.saturating_sub(range.start)).sum();
-        let is_cheaper = count <= TRANSACTION_ITEMS_MAX as u64 / 2
-            && self.len().saturating_sub(count) > TRIMMED_IN_PLACE_MAX.max(count * 2);
-        let Some(head) = self.head.paged().filter(|_| is_cheaper) else { return Ok(false) };
-        let (mut paged, mut bytes) = (self.paged(view, *head), 0);
-        for mut range in kept.iter().cloned() {
-            while !range.is_empty() {
-                let cells = paged.next_cells(&mut range, false)?;
-                bytes += cells.iter().map(|cell| cell.size(self.kind)).sum::<u64>();
-                if bytes > TRIM_COPIED_BYTES_MAX {
-                    return Ok(false);
-                }
-            }
-        }
-        (self.head, self.is_changed) = (self.copy(view, self.key.clone(), kept)?.head, true);
-        self.pages.take();
-        Ok(true)
-    }
-
     /// Writes the head if the collection has changed. Deletes the key if no element remains, unless
     /// it is a stream.
     ///
@@ -394,40 +377,19 @@ impl Collection {
         self.head.paged().map_or(Ok(()), |paged| set_owner(view, paged.tree, to))
     }
 
-    /// Stores a copy of the elements and the expiry under the key `to`.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
-    pub fn copy_to(&self, view: &mut TransactionView, to: Key) -> Result<(), ViewError> {
-        view.caller().check_key(Permission::Write, &to)?;
-        if has_members(self.kind) && self.len() > TRANSACTION_ITEMS_MAX as u64 {
-            return Err(ViewError::TooManyKeys);
-        }
-        self.copy(view, to, std::slice::from_ref(&(0..self.len())))?.save(view)
-    }
-
-    fn copy(
-        &self,
-        view: &mut TransactionView,
-        to: Key,
-        ranges: &[Range<u64>],
-    ) -> Result<Self, ViewError> {
-        let mut copy = Self::empty(to, self.kind, self.ttl);
-        for range in ranges {
-            self.visit(view, range.clone(), false, |view, element| {
-                copy.insert(view, copy.len(), element).map(|()| true)
-            })?;
-        }
-        (copy.head.last_key, copy.is_changed) = (self.head.last_key, true);
-        Ok(copy)
-    }
-
     pub(super) fn paged<'a>(
         &'a self,
         view: &'a mut TransactionView,
         head: PagedHead,
     ) -> PagedElements<'a> {
-        PagedElements { view, key: &self.key, kind: self.kind, head, steps: 0, pages: &self.pages }
+        PagedElements {
+            view,
+            key: &self.key,
+            kind: self.kind,
+            head,
+            leaves_max: 0,
+            pages: &self.pages,
+        }
     }
 
     fn edit(
@@ -454,7 +416,7 @@ impl Collection {
                     key: &self.key,
                     kind: self.kind,
                     head: *head,
-                    steps: 0,
+                    leaves_max: 0,
                     pages: &self.pages,
                 };
                 paged.splice(range, element)?;

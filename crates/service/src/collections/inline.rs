@@ -72,9 +72,16 @@ impl InlineElements {
         let mut wanted = Vec::with_capacity(member.len() + 8);
         wanted.extend((kind != CollectionKind::Set).then_some(b'['));
         write_json_string(member, &mut wanted);
-        (0..self.len()).find(|index| {
-            self.slice(*index..index + 1).is_some_and(|json| json.starts_with(&wanted))
-        })
+        // Other matches start in the middle of an element, and can overlap the right one.
+        let mut from = 0;
+        loop {
+            let start = from + memchr::memmem::find(self.text.get(from..)?, &wanted)?;
+            let Some(comma) = start.checked_sub(1) else { return Some(0) };
+            if let Ok(previous) = self.ends.binary_search(&comma) {
+                return Some(previous + 1);
+            }
+            from = start + 1;
+        }
     }
 
     /// Returns the number of elements whose sort key is less than `sort_key`, or `None` if an

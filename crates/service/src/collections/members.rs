@@ -169,11 +169,15 @@ impl Collection {
         previous: Option<u128>,
         element: Element,
     ) -> Result<(), ViewError> {
+        let mut rank = self.rank_of_member(view, element.sort_key, &element.payload)?;
         if let Some(previous) = previous {
-            let rank = self.rank_of_member(view, previous, &element.payload)?;
-            self.remove(view, rank..rank + 1)?;
+            let old_rank = self.rank_of_member(view, previous, &element.payload)?;
+            rank -= u64::from(rank > old_rank);
+            if rank == old_rank {
+                return self.splice(view, rank..rank + 1, element);
+            }
+            self.remove(view, old_rank..old_rank + 1)?;
         }
-        let rank = self.rank_of_member(view, element.sort_key, &element.payload)?;
         self.insert(view, rank, element)
     }
 

@@ -18,6 +18,7 @@
 
 mod collection;
 mod collector;
+mod copy;
 mod documents;
 mod element;
 mod elements;

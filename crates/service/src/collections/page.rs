@@ -58,6 +58,10 @@ impl TreePage {
         (size == page.size() && found == count).then_some(page)
     }
 
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     pub(super) fn into_bytes(self) -> Bytes {
         self.0
     }
@@ -75,19 +79,14 @@ impl TreePage {
     }
 
     pub(super) fn cells(&self) -> impl Iterator<Item = &[u8]> {
-        let mut rest = self.body();
-        std::iter::from_fn(move || {
-            let (length, after) = rest.split_first_chunk()?;
-            let cell;
-            (cell, rest) = after.split_at_checked(u16::from_le_bytes(*length).into())?;
-            Some(cell)
-        })
+        split_cells(self.body())
     }
 
-    /// Returns cells by their positions. They share the page's memory.
-    pub(super) fn shared_cells(&self, range: Range<usize>) -> Vec<Bytes> {
-        let cells = self.cells().take(range.end).skip(range.start);
-        cells.map(|cell| self.0.slice_ref(cell)).collect()
+    /// Appends cells by their positions. They share one copy of those cells, so they neither keep
+    /// the page in memory nor contend with other readers for its reference count.
+    pub(super) fn append_cells(&self, range: Range<usize>, cells: &mut Vec<Bytes>) {
+        let copy = Bytes::copy_from_slice(self.0.get(self.offsets(range)).unwrap_or_default());
+        cells.extend(split_cells(&copy).map(|cell| copy.slice_ref(cell)));
     }
 
     pub(super) fn children(&self) -> impl Iterator<Item = ChildRef> {
@@ -114,9 +113,7 @@ impl TreePage {
 
     /// Replaces a range of cells. A cell must be smaller than 64 KiB.
     pub(super) fn splice(&self, range: Range<usize>, cells: &[impl AsRef<[u8]>]) -> Self {
-        let mut sizes = self.cells().map(|cell| LENGTH_BYTES + cell.len());
-        let start = 1 + sizes.by_ref().take(range.start).sum::<usize>();
-        let end = start + sizes.take(range.len()).sum::<usize>();
+        let Range { start, end } = self.offsets(range);
         let added: usize = cells.iter().map(|cell| LENGTH_BYTES + cell.as_ref().len()).sum();
         let mut bytes = Vec::with_capacity(self.size() - (end - start) + added);
         bytes.extend_from_slice(self.0.get(..start).unwrap_or_default());
@@ -148,7 +145,24 @@ impl TreePage {
         Self([&self.0, right.body()].concat().into())
     }
 
+    /// Returns the bytes that a range of cells occupies.
+    fn offsets(&self, range: Range<usize>) -> Range<usize> {
+        let mut sizes = self.cells().map(|cell| LENGTH_BYTES + cell.len());
+        let start = 1 + sizes.by_ref().take(range.start).sum::<usize>();
+        let end = start + sizes.take(range.len()).sum::<usize>();
+        start..end
+    }
+
     fn body(&self) -> &[u8] {
         self.0.get(1..).unwrap_or_default()
     }
+}
+
+fn split_cells(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (length, after) = rest.split_first_chunk()?;
+        let cell;
+        (cell, rest) = after.split_at_checked(u16::from_le_bytes(*length).into())?;
+        Some(cell)
+    })
 }

@@ -6,7 +6,7 @@
 
 use std::{cell::RefCell, ops::Range};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use kvstore_types::{
     CollectionKind, Key,
     encoding::{Reader as _, Writer as _},
@@ -43,9 +43,9 @@ pub(super) struct PagedElements<'a> {
     pub(super) key: &'a Key,
     pub(super) kind: CollectionKind,
     pub(super) head: PagedHead,
-    /// The number of calls of `next_cells`. Each reads more leaves than the last, so a long scan
+    /// The number of leaves that the last call of `next_cells` could read. It grows, so a long scan
     /// rarely descends from the root, and a scan that stops early reads little.
-    pub(super) steps: usize,
+    pub(super) leaves_max: usize,
     pub(super) pages: &'a RecentPages,
 }
 
@@ -92,15 +92,45 @@ impl PagedElements<'_> {
         range: &mut Range<u64>,
         reverse: bool,
     ) -> Result<Vec<LeafCell>, ViewError> {
-        self.steps += 1;
-        let mut cells = self.tree().cells(self, range.clone(), reverse, self.steps)?;
+        self.leaves_max = (self.leaves_max * 8).clamp(1, PREFETCHED_PARTS_MAX);
+        let mut cells = self.tree().cells(self, range.clone(), reverse, self.leaves_max)?;
         if reverse {
             cells.reverse();
             range.end -= cells.len() as u64;
         } else {
             range.start += cells.len() as u64;
         }
-        cells.iter().map(|cell| self.decode(cell)).collect()
+        let mut decoded = Vec::with_capacity(cells.len());
+        for cell in cells {
+            decoded.push(self.parse(cell).ok_or_else(|| self.inconsistency())?);
+        }
+        Ok(decoded)
+    }
+
+    /// Passes the payloads in a range to `visit` without copying them. Returns `false` if any is
+    /// stored outside its page.
+    pub(super) fn visit_in_page(
+        &mut self,
+        mut range: Range<u64>,
+        mut visit: impl FnMut(&[u8]),
+    ) -> Result<bool, ViewError> {
+        let (tree, mut is_in_page) = (self.tree(), true);
+        while is_in_page && !range.is_empty() {
+            let start = range.start;
+            tree.visit_leaves(self, range.clone(), (false, PREFETCHED_PARTS_MAX), |leaf, at| {
+                for cell in leaf.cells().take(at.end).skip(at.start) {
+                    match cell.get(tree.key_bytes..) {
+                        Some([IN_PAGE, payload @ ..]) => visit(payload),
+                        _ => is_in_page = false,
+                    }
+                    range.start += 1;
+                }
+            })?;
+            if range.start == start {
+                return Err(self.inconsistency());
+            }
+        }
+        Ok(is_in_page)
     }
 
     /// Reads the small overflow values of several cells at once, where that saves round trips.
@@ -108,6 +138,7 @@ impl PagedElements<'_> {
         self.prefetch(cells.filter_map(LeafCell::prefetchable_part));
     }
 
+    #[inline]
     pub(super) fn load(&mut self, cell: LeafCell) -> Result<Element, ViewError> {
         match cell {
             LeafCell::InPage(element) => Ok(element),
@@ -224,14 +255,18 @@ impl PagedElements<'_> {
     }
 
     pub(super) fn decode(&self, cell: &Bytes) -> Result<LeafCell, ViewError> {
-        self.parse(cell).ok_or_else(|| self.inconsistency())
+        self.parse(cell.clone()).ok_or_else(|| self.inconsistency())
     }
 
-    fn parse(&self, cell: &Bytes) -> Option<LeafCell> {
+    #[inline]
+    fn parse(&self, mut cell: Bytes) -> Option<LeafCell> {
         let (sort_key, mut rest) = cell.split_at_checked(sort_key_bytes(self.kind))?;
         let sort_key = decode_sort_key(sort_key);
         match rest.take_u8().ok()? {
-            IN_PAGE => Some(LeafCell::InPage(Element::new(sort_key, cell.slice_ref(rest)))),
+            IN_PAGE => {
+                cell.advance(sort_key_bytes(self.kind) + 1);
+                Some(LeafCell::InPage(Element::new(sort_key, cell)))
+            }
             IN_OVERFLOW => Some(LeafCell::Overflow {
                 sort_key,
                 member_hash: u128::from_le_bytes(rest.take_array().ok()?),
@@ -283,6 +318,13 @@ impl PageStore for PagedElements<'_> {
     }
 
     fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), ViewError> {
+        // Replacing an element usually leaves the pages above its leaf unchanged.
+        let is_same = |(recent, stored): &(ChildRef, TreePage)| {
+            recent.page == page && bytes.as_deref() == Some(stored.as_bytes())
+        };
+        if self.pages.borrow().iter().any(is_same) {
+            return Ok(());
+        }
         self.pages.borrow_mut().retain(|(recent, _)| recent.page != page);
         self.view.write_part(&self.head.tree.part_key(page), bytes, None)
     }

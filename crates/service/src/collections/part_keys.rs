@@ -9,7 +9,7 @@
 //!
 //! The prefix is specific enough that no key from an earlier version has it by accident.
 
-use std::{fmt::Write as _, sync::LazyLock};
+use std::sync::LazyLock;
 
 use kvstore_storage::PART_PREFIX as PREFIX;
 use kvstore_types::{Key, KeyRange};
@@ -56,11 +56,11 @@ impl TreeId {
     }
 
     pub(super) fn part_key(&self, number: u64) -> Key {
-        self.key_with(format_args!(".{number:x}"))
+        self.key_with(b'.', number.into(), number.checked_ilog2().unwrap_or(0) as usize / 4 + 1)
     }
 
     pub(super) fn index_key(&self, member_hash: u128) -> Key {
-        self.key_with(format_args!(":{member_hash:032x}"))
+        self.key_with(b':', member_hash, 32)
     }
 
     /// Returns the range of the index entries.
@@ -73,12 +73,18 @@ impl TreeId {
         KeyRange::prefix(&[PREFIX, "t", self.as_str()].concat())
     }
 
-    fn key_with(&self, suffix: std::fmt::Arguments<'_>) -> Key {
-        let mut text = String::with_capacity(96);
-        text.extend([PREFIX, "t", self.as_str()]);
-        // Writing to a string cannot fail.
-        let _ = text.write_fmt(suffix);
-        key(&text)
+    /// Appends a hexadecimal number. This is much faster than `format!`, and it runs for every page.
+    fn key_with(&self, separator: u8, mut number: u128, digits: usize) -> Key {
+        let mut text = [b't'; PREFIX.len() + 66];
+        let (start, suffix) = text.split_at_mut(PREFIX.len() + 33);
+        start.split_at_mut(PREFIX.len()).0.copy_from_slice(PREFIX.as_bytes());
+        start.split_at_mut(PREFIX.len() + 1).1.copy_from_slice(&self.0);
+        suffix.fill(separator);
+        for digit in suffix.iter_mut().skip(1).take(digits).rev() {
+            *digit = b"0123456789abcdef".get(number as usize & 15).copied().unwrap_or_default();
+            number >>= 4;
+        }
+        key(std::str::from_utf8(text.split_at(PREFIX.len() + 34 + digits).0).unwrap_or_default())
     }
 }
 

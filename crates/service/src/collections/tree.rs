@@ -78,9 +78,24 @@ impl CountedTree {
         from_end: bool,
         leaves_max: usize,
     ) -> Result<Vec<Bytes>, S::Error> {
-        let in_range = |leaf: &TreePage, base: u64| {
+        let mut cells = Vec::with_capacity(range.end.saturating_sub(range.start).min(128) as usize);
+        self.visit_leaves(store, range, (from_end, leaves_max), |leaf, range| {
+            leaf.append_cells(range, &mut cells)
+        })?;
+        if cells.is_empty() { Err(store.inconsistency()) } else { Ok(cells) }
+    }
+
+    /// Like [`Self::cells`], but passes each leaf and the positions of its cells to `visit`.
+    pub(super) fn visit_leaves<S: PageStore>(
+        &self,
+        store: &mut S,
+        range: Range<u64>,
+        (from_end, leaves_max): (bool, usize),
+        mut visit: impl FnMut(&TreePage, Range<usize>),
+    ) -> Result<(), S::Error> {
+        let mut append = |leaf: &TreePage, base: u64| {
             let at = |rank: u64| usize::try_from(rank.saturating_sub(base)).unwrap_or(usize::MAX);
-            leaf.shared_cells(at(range.start)..at(range.end))
+            visit(leaf, at(range.start)..at(range.end));
         };
         let (mut page, mut base) = (self.root(store)?, 0);
         while page.level() > 0 {
@@ -100,18 +115,17 @@ impl CountedTree {
             children.truncate(leaves_max);
             if page.level() == 1 && children.len() > 1 {
                 children.sort_unstable_by_key(|(start, _)| *start);
-                let mut cells = Vec::new();
                 for (index, (start, child)) in children.iter().enumerate() {
                     store.prefetch(children.iter().skip(index).map(|(_, child)| child.page));
-                    cells.extend(in_range(&self.child(store, &page, *child)?, *start));
+                    append(&self.child(store, &page, *child)?, *start);
                 }
-                return Ok(cells);
+                return Ok(());
             }
             let &(start, child) = children.first().ok_or_else(|| store.inconsistency())?;
             (page, base) = (self.child(store, &page, child)?, start);
         }
-        let cells = in_range(&page, base);
-        if cells.is_empty() { Err(store.inconsistency()) } else { Ok(cells) }
+        append(&page, base);
+        Ok(())
     }
 
     /// Returns the leaves that can contain any of these sort keys, which must be in order. It reads
@@ -153,7 +167,7 @@ impl CountedTree {
         let mut cells = Vec::new();
         for (index, leaf) in leaves.iter().enumerate() {
             store.prefetch(leaves.iter().skip(index).map(|leaf| leaf.page));
-            cells.extend(self.load_at(store, *leaf, 0)?.shared_cells(0..usize::MAX));
+            self.load_at(store, *leaf, 0)?.append_cells(0..usize::MAX, &mut cells);
         }
         Ok(cells)
     }

@@ -30,8 +30,9 @@ pub(super) struct GroupResources {
 }
 
 impl Service {
-    /// Creates an empty view with capacity for this number of keys.
-    pub(super) fn view(&self, caller: Arc<Caller>, keys: usize) -> TransactionView {
+    /// Creates an empty view with capacity for this number of keys. It is boxed, so that the
+    /// futures that hold it stay small.
+    pub(super) fn view(&self, caller: Arc<Caller>, keys: usize) -> Box<TransactionView> {
         let limits = self.limits();
         let resources = ViewResources {
             store: Arc::clone(&self.store),
@@ -40,7 +41,7 @@ impl Service {
             written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
             collections: self.collections,
         };
-        TransactionView::new(resources, caller, self.store_clock(), keys)
+        Box::new(TransactionView::new(resources, caller, self.store_clock(), keys))
     }
 }
 
@@ -207,7 +208,7 @@ impl TransactionGroup {
         &self,
         jobs: &mut [TransactionJob],
         caller: Arc<Caller>,
-    ) -> Result<TransactionView, ServiceError> {
+    ) -> Result<Box<TransactionView>, ServiceError> {
         let service = &self.resources.service;
         let keys = declared_reads(jobs);
         let mut view = service.view(caller, keys.len());
@@ -236,7 +237,7 @@ impl TransactionGroup {
         jobs: &mut [TransactionJob],
         batch: &WriteBatch,
         caller: Arc<Caller>,
-    ) -> Result<Option<TransactionView>, ServiceError> {
+    ) -> Result<Option<Box<TransactionView>>, ServiceError> {
         let service = &self.resources.service;
         let keys: HashSet<Key> = declared_reads(jobs)
             .into_iter()
@@ -359,7 +360,7 @@ async fn back_off(conflicts: u32) {
 
 async fn attempt_on_thread(
     pool: &ThreadPool,
-    mut view: TransactionView,
+    mut view: Box<TransactionView>,
     jobs: &mut Vec<TransactionJob>,
 ) -> Result<GroupAttempt, ServiceError> {
     let deadline = jobs.iter().map(|job| job.deadline).max().unwrap_or_else(Instant::now);

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Caller, ServiceError,
-    limits::{GROUP_TIME_MS_MAX, INLINE_TIME_MS_MAX, TRANSACTION_WAIT_MS_MAX},
+    limits::{GROUP_TIME_MS_MAX, INLINE_TIME_MS_MAX, INLINE_TIME_STEPS, TRANSACTION_WAIT_MS_MAX},
 };
 
 /// How much of an entry must be read before a transaction runs.
@@ -137,7 +137,7 @@ pub(super) struct GroupAttempt {
 impl GroupAttempt {
     /// Runs the jobs in order. A job that fails in the store, has waited too long or only reads one
     /// key gets its response immediately.
-    pub(super) fn run(mut view: TransactionView, all: Vec<TransactionJob>) -> Self {
+    pub(super) fn run(mut view: Box<TransactionView>, all: Vec<TransactionJob>) -> Self {
         // Limit the time of a group with several jobs. The group holds the locks of all its jobs,
         // so one slow job would also delay the clients that wait for the other jobs' keys.
         let (is_on_thread, inline_limit) =
@@ -161,7 +161,8 @@ impl GroupAttempt {
                 continue;
             }
             let is_trial = job.transaction.may_block && !is_on_thread;
-            let time_limit = if is_trial { Some(now + inline_limit) } else { group_deadline };
+            let trial_time = inline_limit * (1 + job.transaction.steps / INLINE_TIME_STEPS) as u32;
+            let time_limit = if is_trial { Some(now + trial_time) } else { group_deadline };
             let is_timed_out = || time_limit.is_some_and(|limit| Instant::now() >= limit);
             view.begin_job(
                 Arc::clone(&job.transaction.caller),

@@ -32,10 +32,10 @@ impl Session<'_> {
     /// Fails if no thread becomes available in time, or if the store fails.
     pub async fn read_view<T: Send + 'static>(
         &self,
-        mut view: TransactionView,
+        mut view: Box<TransactionView>,
         mut pool: Option<ReadPool>,
         mut read: impl FnMut(&mut TransactionView) -> T + Send + 'static,
-    ) -> Result<(T, Option<TransactionView>), ServiceError> {
+    ) -> Result<(T, Option<Box<TransactionView>>), ServiceError> {
         for attempt in 1.. {
             view.begin_read();
             let result;
@@ -95,7 +95,7 @@ impl Session<'_> {
         caller: &Arc<Caller>,
         keys: Vec<(Key, ReadRequirement)>,
         consistency: Consistency,
-    ) -> Result<TransactionView, ServiceError> {
+    ) -> Result<Box<TransactionView>, ServiceError> {
         debug_assert!(
             std::ptr::eq(self.caller, &**caller),
             "the view must belong to the session's caller"
@@ -122,7 +122,7 @@ impl Session<'_> {
         caller: &Arc<Caller>,
         keys: Vec<(Key, ReadRequirement)>,
         consistency: Consistency,
-    ) -> Result<TransactionView, ServiceError> {
+    ) -> Result<Box<TransactionView>, ServiceError> {
         let (keys, projection) = self.readable(keys);
         let mut view = self.view(Arc::clone(caller), keys.len());
         for key in &keys {
@@ -204,7 +204,7 @@ impl Service {
         &self,
         caller: Arc<Caller>,
         keys: &[Key],
-    ) -> Result<Option<TransactionView>, ServiceError> {
+    ) -> Result<Option<Box<TransactionView>>, ServiceError> {
         let Some(snapshot) = self.store.snapshot().await? else { return Ok(None) };
         let mut view = self.view(caller, keys.len());
         for keys in keys.chunks(READ_KEYS_MAX) {
@@ -224,9 +224,9 @@ impl Service {
     >(
         &self,
         pool: ReadPool,
-        mut view: TransactionView,
+        mut view: Box<TransactionView>,
         mut read: F,
-    ) -> Result<(T, TransactionView, F), ServiceError> {
+    ) -> Result<(T, Box<TransactionView>, F), ServiceError> {
         let threads = &self.transactions.threads;
         let pool = match pool {
             ReadPool::Heavy => &threads.heavy_reads,

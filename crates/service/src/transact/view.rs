@@ -37,6 +37,9 @@ use crate::{
     messages,
 };
 
+/// Most views have so few keys that a hash table would cost more than it saves.
+const UNINDEXED_SLOTS: usize = 2;
+
 /// The keys that one job has used, not counting messages and parts.
 #[derive(Default)]
 pub(super) struct KeyUsage {
@@ -108,6 +111,7 @@ pub struct TransactionView {
     /// The keys in order of first use, which is also their order in the batch and in the change
     /// feed.
     slots: Vec<KeySlot>,
+    /// The index of each slot after the first few, which are searched directly.
     slot_indexes: HashMap<Key, usize>,
     undo_log: UndoLog,
 }
@@ -150,7 +154,7 @@ impl TransactionView {
             time_limit: None,
             reservations: Vec::new(),
             slots: Vec::with_capacity(keys),
-            slot_indexes: HashMap::with_capacity(keys),
+            slot_indexes: HashMap::with_capacity(keys.saturating_sub(UNINDEXED_SLOTS)),
             undo_log: UndoLog::default(),
         }
     }
@@ -343,8 +347,7 @@ impl TransactionView {
     pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
         self.now = entry.iter().fold(self.now, |now, entry| now.max(entry.header.updated_at));
         self.has_paged_heads |= entry.as_ref().is_some_and(is_paged_entry);
-        self.slot_indexes.insert(key.clone(), self.slots.len());
-        self.slots.push(KeySlot::new(key.clone(), Some(entry)));
+        self.push_slot(KeySlot::new(key.clone(), Some(entry)));
     }
 
     pub(super) fn insert_all(&mut self, keys: &[Key], read: ReservedRead<Vec<Option<Entry>>>) {
@@ -368,10 +371,9 @@ impl TransactionView {
     }
 
     fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
-        let index = self.slot_indexes.get(key).copied().unwrap_or(self.slots.len());
+        let index = self.index_of(key).unwrap_or(self.slots.len());
         if index == self.slots.len() && index < TRANSACTION_KEYS_MAX {
-            self.slot_indexes.insert(key.clone(), index);
-            self.slots.push(KeySlot::new(key.clone(), None));
+            self.push_slot(KeySlot::new(key.clone(), None));
         }
         self.has_reached_limit |= index == self.slots.len();
         let slot = self.slots.get_mut(index).ok_or(ViewError::TooManyKeys)?;
@@ -437,7 +439,21 @@ impl TransactionView {
     }
 
     fn find_slot(&self, key: &Key) -> Option<&KeySlot> {
-        self.slots.get(*self.slot_indexes.get(key)?)
+        self.slots.get(self.index_of(key)?)
+    }
+
+    fn index_of(&self, key: &Key) -> Option<usize> {
+        self.slot_indexes
+            .get(key)
+            .copied()
+            .or_else(|| self.slots.iter().take(UNINDEXED_SLOTS).position(|slot| slot.key == *key))
+    }
+
+    fn push_slot(&mut self, slot: KeySlot) {
+        if self.slots.len() >= UNINDEXED_SLOTS {
+            self.slot_indexes.insert(slot.key.clone(), self.slots.len());
+        }
+        self.slots.push(slot);
     }
 
     fn change(&mut self, key: &Key, change: BufferedWrite) -> Result<(), ViewError> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use kvstore_storage::{ReservedRead, StoreError, reserve_for_entry};
 use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
+use tokio::runtime::Handle;
 
 use super::TransactionView;
 use crate::{
@@ -123,17 +124,16 @@ impl TransactionView {
             let reserved = entry.map(|entry| reserve_for_entry(&self.resources.budget, entry));
             return Ok(reserved.transpose().map_err(StoreError::from)?);
         }
-        let store = Arc::clone(&self.resources.store);
-        let mut read = store.read(key, projection, self.consistency);
+        let mut read = self.resources.store.read(key, projection, self.consistency);
         let is_small = |entry: &Option<Entry>| {
             entry.iter().flat_map(|entry| &entry.value).all(|v| v.len() <= INLINE_READ_BYTES_MAX)
         };
         let entry = match self.reads_locally.then(|| (&mut read).now_or_never()).flatten() {
             Some(Ok(entry)) if self.is_on_thread() || is_small(&entry) => entry,
-            Some(result) => self.block_on_read(async { result })?,
+            Some(result) => block_on(&self.runtime, &mut self.failure, async { result })?,
             None => {
                 self.slow_reads += 1;
-                self.block_on_read(read)?
+                block_on(&self.runtime, &mut self.failure, read)?
             }
         };
         if self.reads_locally {
@@ -173,10 +173,18 @@ impl TransactionView {
         &mut self,
         read: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, ServiceError> {
-        let result = match &self.runtime {
-            Some(runtime) => runtime.block_on(read),
-            None => Err(StoreError::NotSupported("a transaction tried to block an async worker")),
-        };
-        result.map_err(|error| self.failure.insert(error.into()).clone())
+        block_on(&self.runtime, &mut self.failure, read)
     }
+}
+
+fn block_on<T>(
+    runtime: &Option<Handle>,
+    failure: &mut Option<ServiceError>,
+    read: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, ServiceError> {
+    let result = match runtime {
+        Some(runtime) => runtime.block_on(read),
+        None => Err(StoreError::NotSupported("a transaction tried to block an async worker")),
+    };
+    result.map_err(|error| failure.insert(error.into()).clone())
 }

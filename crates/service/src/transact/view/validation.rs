@@ -19,7 +19,7 @@ impl TransactionView {
         if let [key] = &*usage.keys
             && !(usage.has_written || usage.may_see_others)
             && self.torn.is_empty()
-            && let Some(slot) = self.slot_indexes.get(key).and_then(|at| self.slots.get_mut(*at))
+            && let Some(slot) = self.index_of(key).and_then(|at| self.slots.get_mut(at))
         {
             (slot.dependency, slot.last_job) = (ReadDependency::Nothing, 0);
             return true;

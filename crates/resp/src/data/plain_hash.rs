@@ -1,0 +1,79 @@
+//! Reads and edits a small hash as text, if it has only strings without escape sequences and no
+//! whitespace. That is much cheaper than building an index for one command.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::limits::PLAIN_HASH_BYTES_MAX;
+
+pub(super) struct PlainHash {
+    pub(super) json: Bytes,
+    /// The offsets of each field's name and value, which both include their quotes.
+    fields: Vec<[u16; 2]>,
+}
+
+impl PlainHash {
+    /// Returns `None` unless valid JSON has the plain form.
+    pub(super) fn open(json: &Bytes) -> Option<Self> {
+        if json.len() > PLAIN_HASH_BYTES_MAX || memchr::memchr(b'\\', json).is_some() {
+            return None;
+        }
+        let (mut rest, mut fields) = (json.strip_prefix(b"{")?, Vec::with_capacity(json.len() / 8));
+        loop {
+            let value = skip_string(rest)?.strip_prefix(b":")?;
+            fields.push([rest, value].map(|text| (json.len() - text.len()) as u16));
+            match skip_string(value)? {
+                b"}" => return Some(Self { json: json.clone(), fields }),
+                next => rest = next.strip_prefix(b",")?,
+            }
+        }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.fields.len()
+    }
+
+    /// Returns the unquoted name and the JSON value of each field.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.spans().filter_map(|(name, value)| self.json.get(name).zip(self.json.get(value)))
+    }
+
+    pub(super) fn get(&self, name: &[u8]) -> Option<&[u8]> {
+        self.json.get(self.find(name)?)
+    }
+
+    /// Replaces the value of an existing field with a JSON string. Returns `None` and changes nothing
+    /// if there is no such field, or if the hash would not stay plain.
+    pub(super) fn replace(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+        let old = self.find(name)?;
+        if self.json.len() + value.len() > PLAIN_HASH_BYTES_MAX || value.contains(&b'\\') {
+            return None;
+        }
+        self.json = [self.json.get(..old.start)?, value, self.json.get(old.end..)?].concat().into();
+        for offset in self.fields.iter_mut().flatten().filter(|at| usize::from(**at) > old.start) {
+            *offset = (usize::from(*offset) + value.len() - old.len()) as u16;
+        }
+        Some(())
+    }
+
+    fn find(&self, wanted: &[u8]) -> Option<Range<usize>> {
+        // Most names differ in their length or their last byte.
+        let is_wanted = |name: &[u8]| name.last() == wanted.last() && name == wanted;
+        self.spans().find_map(|(name, value)| is_wanted(self.json.get(name)?).then_some(value))
+    }
+
+    fn spans(&self) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
+        self.fields.iter().enumerate().map(|(index, offsets)| {
+            let [name, value] = offsets.map(usize::from);
+            let next =
+                self.fields.get(index + 1).map_or(self.json.len(), |[next, _]| (*next).into());
+            (name + 1..value - 2, value..next - 1)
+        })
+    }
+}
+
+fn skip_string(json: &[u8]) -> Option<&[u8]> {
+    let text = json.strip_prefix(b"\"")?;
+    text.get(text.iter().position(|byte| *byte == b'"')? + 1..)
+}

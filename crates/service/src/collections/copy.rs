@@ -1,0 +1,70 @@
+//! Copies elements to a new tree, for `COPY` and for trims that keep few elements.
+
+use std::ops::Range;
+
+use kvstore_types::{Key, limits::TRANSACTION_ITEMS_MAX};
+
+use super::{collection::Collection, element::has_members};
+use crate::{
+    Permission, TransactionView, ViewError,
+    limits::{TRIM_COPIED_BYTES_MAX, TRIMMED_IN_PLACE_MAX},
+};
+
+impl Collection {
+    /// Removes all other ranks by copying `kept` to a new tree, and leaves the old tree to the
+    /// garbage collector. Returns `false` and changes nothing unless this saves much work.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn try_keep_only(
+        &mut self,
+        view: &mut TransactionView,
+        kept: &[Range<u64>],
+    ) -> Result<bool, ViewError> {
+        let count: u64 = kept.iter().map(|range| range.end.saturating_sub(range.start)).sum();
+        let is_cheaper = count <= TRANSACTION_ITEMS_MAX as u64 / 2
+            && self.len().saturating_sub(count) > TRIMMED_IN_PLACE_MAX.max(count * 2);
+        let Some(head) = self.head.paged().filter(|_| is_cheaper) else { return Ok(false) };
+        let (mut paged, mut bytes) = (self.paged(view, *head), 0);
+        for mut range in kept.iter().cloned() {
+            while !range.is_empty() {
+                let cells = paged.next_cells(&mut range, false)?;
+                bytes += cells.iter().map(|cell| cell.size(self.kind)).sum::<u64>();
+                if bytes > TRIM_COPIED_BYTES_MAX {
+                    return Ok(false);
+                }
+            }
+        }
+        (self.head, self.is_changed) = (self.copy(view, self.key.clone(), kept)?.head, true);
+        self.pages.take();
+        Ok(true)
+    }
+
+    /// Stores a copy of the elements and the expiry under the key `to`.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn copy_to(&self, view: &mut TransactionView, to: Key) -> Result<(), ViewError> {
+        view.caller().check_key(Permission::Write, &to)?;
+        if has_members(self.kind) && self.len() > TRANSACTION_ITEMS_MAX as u64 {
+            return Err(ViewError::TooManyKeys);
+        }
+        self.copy(view, to, std::slice::from_ref(&(0..self.len())))?.save(view)
+    }
+
+    fn copy(
+        &self,
+        view: &mut TransactionView,
+        to: Key,
+        ranges: &[Range<u64>],
+    ) -> Result<Self, ViewError> {
+        let mut copy = Self::empty(to, self.kind, self.ttl);
+        for range in ranges {
+            self.visit(view, range.clone(), false, |view, element| {
+                copy.insert(view, copy.len(), element).map(|()| true)
+            })?;
+        }
+        (copy.head.last_key, copy.is_changed) = (self.head.last_key, true);
+        Ok(copy)
+    }
+}
