@@ -10,7 +10,7 @@ use kvstore_types::{Consistency, Entry, KeyRange, Projection, RangeQuery};
 use super::{
     CaseError,
     assertions::{cases, ensure, ensure_eq},
-    test_store::{TestStore, key_of, keys, pattern, put, put_ttl},
+    test_store::{TestStore, delete, key_of, keys, pattern, put, put_ttl},
 };
 
 cases! {
@@ -22,6 +22,7 @@ cases! {
     multi_key_read_preserves_the_requested_order: ["C9"],
     multi_key_read_uses_one_snapshot: ["C9"],
     read_each_matches_single_reads: ["C33", "C17"],
+    snapshot_does_not_see_later_writes: ["C35"],
 }
 
 async fn empty_store_returns_empty_results(harness: TestStore) -> Result<(), CaseError> {
@@ -318,5 +319,20 @@ async fn read_each_matches_single_reads(harness: TestStore) -> Result<(), CaseEr
             visited.len()
         );
     }
+    Ok(())
+}
+
+async fn snapshot_does_not_see_later_writes(harness: TestStore) -> Result<(), CaseError> {
+    harness.apply(vec![put("a", "1"), put("b", pattern(10_000)), put("c", "3")]).await?;
+    let before = harness.get_many(&["a", "b", "c", "d"]).await?;
+    let Some(snapshot) = harness.store.snapshot().await? else { return Ok(()) };
+    let all = [key_of("a")?, key_of("b")?, key_of("c")?, key_of("d")?];
+    ensure_eq!(snapshot.read_many(&all[..1]).await?.value, before[..1].to_vec(), "the first read");
+    harness.apply(vec![put("a", "5"), put("b", "6"), delete("c"), put("d", "7")]).await?;
+    ensure!(harness.get_many(&["d"]).await?[0].is_some(), "other reads must see the write");
+    ensure_eq!(snapshot.read_many(&all).await?.value, before, "a read after the write");
+    let page = snapshot.read_range(&RangeQuery::of(KeyRange::prefix(""))).await?.value;
+    let listed: Vec<_> = page.entries.into_iter().map(|entry| entry.key).collect();
+    ensure_eq!(listed, all[..3].to_vec(), "the keys of a page");
     Ok(())
 }

@@ -208,7 +208,7 @@ fn cluster_pipelines_and_read_only_transactions_survive_contention() {
     retry_on_election(&servers, || read_only_transactions_see_one_snapshot(&servers));
 }
 
-fn serve_postgres(url: &str) -> ServerProcess {
+pub(super) fn serve_postgres(url: &str) -> ServerProcess {
     ServerProcess::start_command(kvstore(
         &[
             &["serve", "--storage", "postgres", "--listen", ":0", "--database-url", url],

@@ -152,9 +152,11 @@ pub(super) fn compare(
             sent += step.len();
             pipeline.extend(step.into_iter().chain(generator.checks()));
         }
+        // Pieces end inside commands, inside `MULTI` blocks and after `WATCH`.
+        let piece_bytes = if round % 3 == 1 { 40 + round * 7 % 400 } else { usize::MAX };
         let pairs = pair_replies(
             &pipeline,
-            ours.pipeline(&pipeline).expect("our replies"),
+            ours.pipeline_in_pieces(&pipeline, piece_bytes).expect("our replies"),
             theirs.pipeline(&pipeline).expect("Redis's replies"),
         );
         for (index, (command, (ours, theirs))) in pairs.iter().enumerate() {
@@ -248,6 +250,11 @@ const FIXED_PIPELINES: &[&str] = &[
     "MULTI; MULTI; WATCH a; SET a 1; EXEC; MULTI; EXEC x; EXEC; MULTI; RESET; EXEC",
     "SET a 1 PXAT 5; EXISTS a; SET a 1; GETEX a EXAT 5; EXISTS a; SET a 1; SET a 2 EXAT 5 GET; \
      GET a",
+    "SET a 1; MULTI; INCR a; NOPE; EXEC; GET a; MULTI; INCR a; LPOP a; EXEC; SELECT 1; GET a; \
+     MULTI; SELECT 0; EXEC; GET a; SELECT 99; MULTI; DEL a; DISCARD; EXEC; GET; INCR a",
+    "SADD s a , ],[ :; SISMEMBER s ,; SREM s ,; SISMEMBER s ,; SADD s \" \\; SMISMEMBER s a \" \\ \
+     ,; ZADD z 1 [ 2 , 3 ],[ 4 1; ZMSCORE z 1 2 , ],[; HSET h a , : b; HSET h a long; HMGET h , \
+     : a b; HSET h : \"; HGETALL h",
     "MULTI; SET r 1; RANDOMKEY; FLUSHDB; RANDOMKEY; DBSIZE; EXEC",
     "HELLO 4; HELLO x; HELLO 3 SETNAME; HELLO 3 AUTH nobody x; AUTH x; AUTH default x; AUTH a b \
      c; CLUSTER NODES",

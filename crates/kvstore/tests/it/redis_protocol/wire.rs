@@ -167,6 +167,26 @@ impl RespClient {
         commands.iter().map(|_| self.read()).collect()
     }
 
+    /// Sends a pipeline in pieces of this size. It waits for the replies to each piece's complete
+    /// commands, so the server cannot receive two pieces together.
+    pub(super) fn pipeline_in_pieces(
+        &mut self,
+        commands: &[CommandArgs],
+        bytes: usize,
+    ) -> io::Result<Vec<WireReply>> {
+        let mut sizes = commands.chunks(1).map(|command| encode(command).len()).peekable();
+        let (mut replies, mut unanswered) = (Vec::new(), 0);
+        for piece in encode(commands).chunks(bytes) {
+            self.send(piece)?;
+            unanswered += piece.len();
+            while let Some(size) = sizes.next_if(|size| *size <= unanswered) {
+                unanswered -= size;
+                replies.push(self.read()?);
+            }
+        }
+        Ok(replies)
+    }
+
     pub(super) fn call(&mut self, command: &[&[u8]]) -> WireReply {
         self.pipeline(&[command.iter().map(|word| word.to_vec()).collect()])
             .expect("a reply")
