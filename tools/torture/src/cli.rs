@@ -10,7 +10,7 @@ use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, print_line};
 use crate::{
     archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
-    postgres, power_loss, queues, random, refill, stalled_sync, sync_order,
+    mixed_pipelines, postgres, power_loss, queues, random, refill, stalled_sync, sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -82,6 +82,7 @@ enum TortureSubcommand {
 enum TortureTest {
     Kill,
     KillPipelines,
+    MixedPipelines,
     Histories,
     SyncOrder,
     PowerLoss,
@@ -197,6 +198,12 @@ async fn run_single_node_tests(
         summary.add(
             "kill -9 with Redis pipelines",
             kill_pipelines::run(setup, repetitions.kills.div_ceil(4)).await,
+        );
+    }
+    if is_selected(TortureTest::MixedPipelines) {
+        summary.add(
+            "mixed Redis pipelines",
+            mixed_pipelines::run(setup, repetitions.kills.div_ceil(4), None).await,
         );
     }
     if is_selected(TortureTest::Histories) {

@@ -85,7 +85,7 @@ fn keys(cycle: u32, client: usize) -> [String; 5] {
 }
 
 /// Connects with retries, because the Redis port may open slightly later than the HTTP port.
-async fn connect(client: &redis::Client) -> anyhow::Result<MultiplexedConnection> {
+pub(crate) async fn connect(client: &redis::Client) -> anyhow::Result<MultiplexedConnection> {
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(None)
         .set_response_timeout(Some(WAIT_TIMEOUT));

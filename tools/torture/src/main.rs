@@ -29,6 +29,7 @@ mod journal;
 mod kill;
 mod kill_pipelines;
 mod linear;
+mod mixed_pipelines;
 mod mount;
 mod observe;
 mod postgres;

@@ -1,5 +1,5 @@
 //! Mutation tests for the cluster. A mutant is a server with one deliberate bug, built with the
-//! `mutants` feature. The fault rounds or the job queue test must detect every mutant, which shows
+//! `mutants` feature. One of the fault-injection tests must detect every mutant, which shows
 //! that a passing run is meaningful.
 
 use std::time::Instant;
@@ -12,9 +12,9 @@ use super::fault::ClusterFault::{self, *};
 use super::plan;
 use super::rate::RequestRate;
 use super::rounds::ClusterRun;
-use crate::queues;
 use crate::setup::TortureSetup;
 use crate::summary::{TestReport, not_run, print_line};
+use crate::{mixed_pipelines, queues};
 
 /// Options for the `cluster-mutants` subcommand.
 #[derive(Debug, Args)]
@@ -46,6 +46,8 @@ enum MutantTest {
     Rounds(&'static [ClusterFault]),
     /// The job queue test with its default options.
     Queues,
+    /// Mixed pipelines on a single node.
+    Pipelines,
 }
 
 const fn mutant(
@@ -56,7 +58,7 @@ const fn mutant(
     Mutant { name, exposed_by: MutantTest::Rounds(faults), symptom }
 }
 
-const MUTANTS: [Mutant; 21] = [
+const MUTANTS: [Mutant; 22] = [
     mutant("acknowledges-before-sync", &[PowerCut], ""),
     mutant("appends-within-a-heartbeat", &[LinksSlow], ""),
     mutant("errors-mean-not-applied", &[LeaderKilled, LinksCut], ""),
@@ -86,6 +88,11 @@ const MUTANTS: [Mutant; 21] = [
         exposed_by: MutantTest::Queues,
         symptom: "the collection renamed:",
     },
+    Mutant {
+        name: "read-before-sync",
+        exposed_by: MutantTest::Pipelines,
+        symptom: "after a read had returned",
+    },
 ];
 
 pub(crate) async fn run(
@@ -104,6 +111,9 @@ pub(crate) async fn run(
         let report = match exposed_by {
             MutantTest::Rounds(faults) => run_rounds(&setup, options, name, faults).await?,
             MutantTest::Queues => queues::run_mutant(&setup, name).await?,
+            MutantTest::Pipelines => {
+                mixed_pipelines::run(&setup, options.rounds, Some(name)).await?
+            }
         };
         let violations = match report {
             TestReport::Failed(violations) => violations,
