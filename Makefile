@@ -66,7 +66,8 @@ bench: tools ## Measure the server against its peers on this machine
 	$(BIN)/kvstore-bench --svg $(BIN)/rates.svg
 
 # Valkey (valkey-server) and Kvrocks (kvrocks) are measured if they are on the PATH.
-bench-redis: build deps-system ## Compare twelve Redis workloads with Redis, Valkey and Kvrocks
+bench-redis: tools ## Compare mixed traffic and single commands with Redis, Valkey and Kvrocks
+	python3 -B scripts/bench/traffic.py $(BIN)/kvstore
 	python3 -B scripts/bench/compare.py small $(BIN)/kvstore --output $(BIN)
 
 bench-large: build deps-system ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP

@@ -74,14 +74,31 @@ def free_port() -> int:
 
 
 @contextmanager
-def started(programs: dict[str, str], *extra: str) -> Iterator[list[Server]]:
+def started(
+    programs: dict[str, str], *extra: str, sync_delay_us: int = 0
+) -> Iterator[list[Server]]:
     """Starts each program with an empty temporary directory and the `extra` options."""
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvstore-bench-")))
-        yield [start(stack, name, program, root, *extra) for name, program in programs.items()]
+        env = {}
+        if sync_delay_us:
+            env["LD_PRELOAD"] = str(root / "slow_sync.so")
+            options = ["-shared", "-fPIC", "-Wall", "-Werror", f"-DDELAY_US={sync_delay_us}"]
+            source = Path(__file__).with_name("slow_sync.c")
+            subprocess.check_call(["cc", *options, "-o", env["LD_PRELOAD"], source])
+        yield [
+            start(stack, name, program, root, *extra, env=env) for name, program in programs.items()
+        ]
 
 
-def start(stack: ExitStack, name: str, program: str, root: Path, *extra: str) -> Server:
+def start(
+    stack: ExitStack,
+    name: str,
+    program: str,
+    root: Path,
+    *extra: str,
+    env: dict[str, str] | None = None,
+) -> Server:
     """Starts a peer, or kvstore if `name` is not a peer's name. `stack` stops it."""
     directory, port, http_port = root / name, free_port(), None
     directory.mkdir()
@@ -98,7 +115,12 @@ def start(stack: ExitStack, name: str, program: str, root: Path, *extra: str) ->
     log_path = root / f"{name}.log"
     with log_path.open("wb") as log:
         process = subprocess.Popen(
-            [program, *options], cwd=root, env={}, stdout=log, stderr=log, start_new_session=True
+            [program, *options],
+            cwd=root,
+            env=env or {},
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
         )
     stack.callback(kill, process)
     server = Server(name, process, directory, port, http_port)
