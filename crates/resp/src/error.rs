@@ -101,6 +101,10 @@ impl CommandError {
         Reply::Error(self.into_text().into())
     }
 
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!((self, TIMED_OUT), (Self::Limit(text), Self::Limit(timeout)) if *text == timeout)
+    }
+
     /// Returns whether the same command may succeed later.
     pub(crate) fn is_retryable(&self) -> bool {
         match self {

@@ -52,8 +52,11 @@ pub(crate) const RETRIES_MAX: u32 = u32::MAX;
 /// commands is to split it. The fallback for an increment or a TTL change is to let the store apply
 /// it directly.
 pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
-/// The time limit for one attempt of a script, an `EXEC` or a group of pipelined writes.
+/// The time limit for one attempt of a command, a script or an `EXEC`.
 pub(crate) const TRANSACTION_TIME_MAX: Duration = Duration::from_secs(5);
+/// A transaction of several operations commits the finished ones after this time, because it holds
+/// the locks of all of them.
+pub(crate) const GROUP_TIME_MAX: Duration = Duration::from_millis(250);
 /// The time limit for `KEYS` or `DBSIZE` outside a transaction.
 pub(crate) const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
 /// The maximum total size of the replies of one transaction, as they are sent.

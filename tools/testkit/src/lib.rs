@@ -30,7 +30,7 @@ pub use object_storage::{MockResponse, Moto, ProxyAction, StorageProxy, StorageR
 pub use packages::installed_packages;
 pub use pgbouncer::{PgBouncer, PoolMode};
 pub use ports::{free_port, free_ports};
-pub use postgres::{PostgresOptions, PostgresServer, SyncMode};
+pub use postgres::{FAKE_CITUS_CATALOG, PostgresOptions, PostgresServer, SyncMode};
 pub use process::ChildProcess;
 pub use prometheus::Prometheus;
 pub use proxy::{Proxy, TrafficDirection, TrafficFlow};

@@ -23,6 +23,15 @@ use crate::{
     wait::wait_until,
 };
 
+/// Makes plain PostgreSQL look like Citus with a distributed table, so that the store uses the code
+/// paths that need no shared snapshot.
+pub const FAKE_CITUS_CATALOG: &str = "INSERT INTO pg_extension (oid, extname, extowner, \
+    extnamespace, extrelocatable, extversion) SELECT 1, 'citus', 10, oid, false, '0' FROM \
+    pg_namespace WHERE nspname = 'public'; CREATE TABLE pg_dist_partition AS SELECT \
+    'kv'::regclass AS logicalrelid, 'h'::\"char\" AS partmethod; CREATE FUNCTION \
+    get_shard_id_for_distribution_column(regclass, text) RETURNS bigint LANGUAGE sql AS 'SELECT \
+    hashtext($2)::bigint & 3'; DROP TRIGGER kv_inserted ON kv; DROP TRIGGER kv_updated ON kv";
+
 /// The startup timeout, including crash recovery.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The user that runs PostgreSQL if the tests run as root, because PostgreSQL does not run as root.

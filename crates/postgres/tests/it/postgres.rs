@@ -42,15 +42,6 @@ const EMPTY_TABLES: &str = "TRUNCATE kv, kv_requests, kv_meta, kv_fence_nodes, k
 /// Checks for Citus. If it is installed, the fixture distributes the table.
 const HAS_CITUS: &str = "SELECT count(*) FROM pg_extension WHERE extname = 'citus'";
 
-/// Makes plain PostgreSQL look like Citus with a distributed table, so that the store uses the code
-/// paths that need no shared snapshot.
-pub(crate) const FAKE_CITUS_CATALOG: &str = "INSERT INTO pg_extension (oid, extname, extowner, \
-    extnamespace, extrelocatable, extversion) SELECT 1, 'citus', 10, oid, false, '0' FROM \
-    pg_namespace WHERE nspname = 'public'; CREATE TABLE pg_dist_partition AS SELECT \
-    'kv'::regclass AS logicalrelid, 'h'::\"char\" AS partmethod; CREATE FUNCTION \
-    get_shard_id_for_distribution_column(regclass, text) RETURNS bigint LANGUAGE sql AS 'SELECT \
-    hashtext($2)::bigint & 3'; DROP TRIGGER kv_inserted ON kv; DROP TRIGGER kv_updated ON kv";
-
 /// Returns whether the tests use an external database, which may be any PostgreSQL-compatible
 /// system.
 pub(crate) fn is_external() -> bool {
@@ -142,7 +133,7 @@ impl ConformanceDatabase {
         let Self::Dedicated { server, url, .. } = self else { return Ok(()) };
         migrate_postgres(PostgresConfig::from_url(url)?).await?;
         let (server, name) = (Arc::clone(server), self.name().to_owned());
-        blocking(move || server.sql(&name, FAKE_CITUS_CATALOG)).await.map(drop)
+        blocking(move || server.sql(&name, kvstore_testkit::FAKE_CITUS_CATALOG)).await.map(drop)
     }
 
     fn name(&self) -> &str {

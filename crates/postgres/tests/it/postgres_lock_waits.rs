@@ -8,7 +8,6 @@ use kvstore_types::{Consistency, KeyRange, RangeQuery, RestoreOutcome, Revision}
 
 use crate::{
     database::{Database, put_item, write},
-    postgres::FAKE_CITUS_CATALOG,
     postgres_failures::{key, run, value},
     postgres_sweeper::try_restore,
 };
@@ -48,7 +47,7 @@ fn reads_of_expired_keys_wait_for_a_slow_sweep() {
         let database = Database::new().await;
         write(&*database.node().await, [put_item("due", "v", 1)]).await;
         if is_distributed {
-            database.sql(FAKE_CITUS_CATALOG);
+            database.sql(kvstore_testkit::FAKE_CITUS_CATALOG);
         }
         let config = if is_pooled { database.pooled_config() } else { database.config() };
         let node = database.node_with(config).await;

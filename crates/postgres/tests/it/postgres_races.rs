@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tokio_postgres::NoTls;
 
 use crate::{
-    postgres::{FAKE_CITUS_CATALOG, pooler},
+    postgres::pooler,
     postgres_failures::{
         DEADLINE, FORWARD, HELD, HOLD, MARKER, cluster, key, open, proxy, put, run, value,
     },
@@ -132,7 +132,9 @@ fn distributed_page_is_retried_after_deadlock_with_sweeper() {
     run(async {
         let (postgres, url, name) = database().await;
         drop(open(&url).await);
-        postgres.sql(&name, FAKE_CITUS_CATALOG).expect("the table is marked as distributed");
+        postgres
+            .sql(&name, kvstore_testkit::FAKE_CITUS_CATALOG)
+            .expect("the table is marked as distributed");
         let clock = Arc::new(ManualClock::at(START));
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         config.reclaim_every = None;
@@ -183,7 +185,9 @@ fn distributed_page_rereads_changed_entries() {
         for name in ["first", MARKER, "gone", "last"] {
             direct.write(put(name, &large("a"))).await.expect("the write succeeds");
         }
-        postgres.sql(&name, FAKE_CITUS_CATALOG).expect("the table is marked as distributed");
+        postgres
+            .sql(&name, kvstore_testkit::FAKE_CITUS_CATALOG)
+            .expect("the table is marked as distributed");
         let mode = Arc::new(AtomicU8::new(FORWARD));
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
         let proxied = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;

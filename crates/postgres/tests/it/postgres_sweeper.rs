@@ -8,7 +8,6 @@ use kvstore_types::{Header, RestoreBatch, RestoreItem, RestoreOutcome, Revision}
 
 use crate::{
     database::{Database, ONLY_AT_STARTUP, delete_item, put_item, write, write_many},
-    postgres::FAKE_CITUS_CATALOG,
     postgres_failures::{key, run},
 };
 
@@ -27,7 +26,7 @@ fn one_round_reclaims_the_whole_backlog() {
                  number",
             );
             if is_distributed {
-                database.sql(FAKE_CITUS_CATALOG);
+                database.sql(kvstore_testkit::FAKE_CITUS_CATALOG);
             }
             database.clock.advance(Duration::from_secs(10));
             let sweeping = database.maintaining_node(ONLY_AT_STARTUP).await;

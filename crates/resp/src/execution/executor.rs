@@ -43,6 +43,7 @@ pub(super) enum ExecutionMode {
 #[derive(Clone, Default)]
 pub(super) struct KnownFailures {
     pub(super) of_writes: Option<CommandError>,
+    pub(super) of_execs: Option<CommandError>,
     pub(super) of_reads: Option<CommandError>,
 }
 
@@ -136,10 +137,15 @@ impl<'a> Executor<'a> {
 }
 
 impl KnownFailures {
+    pub(super) fn runs_exec(&self, operations: &[Operation]) -> bool {
+        operations.iter().any(|operation| operation.is_exec() && self.of(operation).is_none())
+    }
+
     pub(super) fn of(&self, operation: &Operation) -> Option<&CommandError> {
         match operation {
             Operation::Command(call) if call.spec.kind == CommandKind::Plain => None,
             _ if operation.may_write() => self.of_writes.as_ref(),
+            Operation::Exec(..) if self.of_execs.is_some() => self.of_execs.as_ref(),
             _ => self.of_reads.as_ref(),
         }
     }

@@ -92,11 +92,12 @@ impl Executor<'_> {
             Err(error) if plan.operations.iter().any(Operation::may_write) => Err(error),
             _ => return None,
         };
-        let database = plan
-            .operations
-            .calls()
-            .fold(self.client.database, |database, call| call.database_after(database));
-        if database != self.client.database && matches!(result, Ok(Some(_))) {
+        let finished =
+            result.as_ref().ok().and_then(Option::as_ref).map_or(0, |done| done.results.len());
+        let calls = plan.operations.iter().take(finished).flat_map(Operation::calls);
+        let database =
+            calls.fold(self.client.database, |database, call| call.database_after(database));
+        if database != self.client.database {
             Arc::make_mut(&mut self.client).database = database;
         }
         Some(result)

@@ -95,6 +95,8 @@ impl ForwardedPlan {
             CommandOrigin::FollowerAfterConflict
         };
         let plan = TransactionPlan {
+            // An earlier version expects all results.
+            may_end_early: operations.len() > 1 && !rest.is_empty(),
             operations: Operations::new(operations),
             is_removal_batch: layout == REMOVAL_BATCH,
             origin,

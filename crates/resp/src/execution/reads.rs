@@ -53,6 +53,13 @@ impl Executor<'_> {
                 };
                 self.pending.extend((0..count).rev().map(single));
             }
+            // After `READONLY`, only `EXEC` needs the leader.
+            (Err(error), all)
+                if self.client.consistency == Consistency::Stale && failures.runs_exec(all) =>
+            {
+                let failures = KnownFailures { of_execs: Some(error), ..failures };
+                self.pending.push((operations, ExecutionMode::Read(failures, None)));
+            }
             // Commands such as `SELECT` must still run.
             (Err(error), _) => {
                 let failures = KnownFailures { of_reads: Some(error), ..failures };
@@ -122,9 +129,11 @@ impl Executor<'_> {
         }) {
             Box::pin(node.keyspace.refresh(&node.service, caller)).await;
         }
-        let has_exec =
-            operations.iter().any(|operation| operation.is_exec() && !operation.may_write());
-        let consistency = if has_exec { Consistency::Linearizable } else { client.consistency };
+        let consistency = if failures.runs_exec(operations) {
+            Consistency::Linearizable
+        } else {
+            client.consistency
+        };
         let keys =
             || operations.keys(client.database, |operation| failures.of(operation).is_none());
         Ok(match session.snapshot(caller, keys(), consistency).await {

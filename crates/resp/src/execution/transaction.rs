@@ -13,7 +13,9 @@ use crate::{
         deadline::Deadline,
         properties::CommandKind,
     },
-    limits::{PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS, TRANSACTION_TIME_MAX},
+    limits::{
+        GROUP_TIME_MAX, PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS, TRANSACTION_TIME_MAX,
+    },
     node::{client::ClientSettings, state::RespNode},
     protocol::reply::Reply,
 };
@@ -29,18 +31,30 @@ pub(crate) struct TransactionPlan {
     /// followed by a second result. That result is an array with the indexes for the next batch, if
     /// the command takes indexes.
     pub(crate) is_removal_batch: bool,
+    /// Whether it may return the results of only the first operations, without running the others.
+    pub(crate) may_end_early: bool,
     pub(crate) origin: CommandOrigin,
     pub(crate) retries: u32,
 }
 
 impl TransactionPlan {
-    pub(super) const fn new(operations: Operations, retries: u32) -> Self {
-        Self { operations, is_removal_batch: false, origin: CommandOrigin::Client, retries }
+    pub(super) fn new(operations: Operations, retries: u32) -> Self {
+        Self {
+            may_end_early: operations.len() > 1,
+            operations,
+            is_removal_batch: false,
+            origin: CommandOrigin::Client,
+            retries,
+        }
     }
 
     /// Runs the operations in order. A failed one does not affect the others, unless it has run out
     /// of a resource that they share.
-    fn run(&self, context: &mut CommandContext<'_>) -> Result<CommandResults, CommandError> {
+    fn run(
+        &self,
+        context: &mut CommandContext<'_>,
+        end: Instant,
+    ) -> Result<CommandResults, CommandError> {
         context.state.origin = self.origin;
         context.state.removal = self.is_removal_batch.then_some(RemovalBatch {
             elements_left: REMOVAL_BATCH_ELEMENTS,
@@ -48,10 +62,15 @@ impl TransactionPlan {
             indexes: None,
         });
         let (mut results, mut wire_bytes) = (Vec::with_capacity(self.operations.len()), 0);
-        for operations in self.operations.chunks(PREFETCHED_COMMANDS_MAX) {
+        'all: for operations in self.operations.chunks(PREFETCHED_COMMANDS_MAX) {
             prefetch_members(context, operations.iter().flat_map(Operation::calls));
             for operation in operations {
                 match operation.run(context, &mut wire_bytes) {
+                    Err(error)
+                        if self.may_end_early && error.is_timeout() && Instant::now() >= end =>
+                    {
+                        break 'all;
+                    }
                     Err(error @ CommandError::NeedsOrigin) => return Err(error),
                     Err(error) if error.is_resource_exhaustion() || context.view.has_failed() => {
                         return Err(error);
@@ -104,16 +123,20 @@ impl RespNode {
         let (node, original_client) = (Arc::clone(self), Arc::clone(client));
         let closure = move |view: &mut TransactionView| {
             let (mut client, mut state) = (Arc::clone(&original_client), GroupState::default());
-            let at = Instant::now() + TRANSACTION_TIME_MAX;
+            let at = Instant::now()
+                + if plan.may_end_early { GROUP_TIME_MAX } else { TRANSACTION_TIME_MAX };
             let deadline = &Deadline::at(view.time_limit().map_or(at, |limit| limit.min(at)));
-            let result = plan.run(&mut CommandContext {
-                node: &node,
-                table: &COMMAND_TABLE,
-                client: &mut client,
-                view,
-                state: &mut state,
-                deadline,
-            });
+            let result = plan.run(
+                &mut CommandContext {
+                    node: &node,
+                    table: &COMMAND_TABLE,
+                    client: &mut client,
+                    view,
+                    state: &mut state,
+                    deadline,
+                },
+                at,
+            );
             result.map(|result| (result, client, state.counted))
         };
         #[cfg(feature = "mutants")]

@@ -47,7 +47,15 @@ impl Executor<'_> {
             single,
             patch,
         ) {
-            (Ok(Some(results)), ..) => return Some(results),
+            (Ok(Some(results)), ..) => {
+                let done = results.results.len();
+                if done < count {
+                    // The interrupted operation may be slow, so it must lock only its own keys.
+                    self.schedule(operations.slice(done + 1..count));
+                    self.schedule(operations.slice(done..done + 1));
+                }
+                return (done > 0).then_some(results);
+            }
             (failed, ..) if count > 1 => {
                 self.schedule_parts(operations, failed.err());
                 return None;
@@ -78,7 +86,7 @@ impl Executor<'_> {
                 operations.chunk_by(are_reads).map(<[_]>::len).collect()
             }
             of_writes => {
-                let failures = KnownFailures { of_writes, of_reads: None };
+                let failures = KnownFailures { of_writes, ..KnownFailures::default() };
                 return self.pending.push((operations, ExecutionMode::Read(failures, None)));
             }
         };

@@ -197,6 +197,10 @@ fn every_cluster_node_serves_commands_and_reports_leader_loss() {
     let mut wire = RespClient::connect(servers.first().expect("one"));
     eventually("writes are rejected", || wire.query("SET k 1").starts_with("-CLUSTERDOWN"));
     assert_eq!(wire.query("READONLY; GET absent; PING"), "+OK; nil; +PONG");
+    assert_starts_with(
+        &wire.query("GET absent; MULTI; GET absent; EXEC"),
+        "nil; +OK; +QUEUED; -CLUSTERDOWN",
+    );
 }
 
 #[test]

@@ -8,7 +8,6 @@ use kvstore_storage::{OpenError, StoreError, StoreState};
 use super::reading::{after, end, insert_sql, is_purged, read_all};
 use crate::{
     database::{Database, config_for, put_item, session, write},
-    postgres::FAKE_CITUS_CATALOG,
     postgres_failures::{DEADLINE, run},
 };
 
@@ -98,7 +97,7 @@ fn distributed_table_names_citus_as_the_cause() {
     run(async {
         let database = Database::new().await;
         drop(database.node().await);
-        database.sql(FAKE_CITUS_CATALOG);
+        database.sql(kvstore_testkit::FAKE_CITUS_CATALOG);
         let error = database.node().await.changes_end().await.expect_err("there is no feed");
         assert!(matches!(error, StoreError::NotSupported(cause) if cause.contains("Citus")));
         let error = switch_postgres_feed(database.config(), true).await.expect_err("a failure");

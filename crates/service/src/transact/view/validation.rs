@@ -1,11 +1,12 @@
 //! Determines which of a view's reads must be validated, and checks them.
 
-use kvstore_types::{Entry, Item, Key, Mutation, Projection, WriteBatch};
+use kvstore_types::{Entry, Item, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 
 use super::{KeyUsage, TransactionView, is_paged_entry};
 use crate::{
     ServiceError,
     collections::is_part,
+    limits::TRANSACTION_READS_MAX,
     transact::{
         concurrent_reads::read_concurrently,
         slot::{KeySlot, ReadDependency},
@@ -72,11 +73,23 @@ impl TransactionView {
             });
             let keys: Vec<_> = guards.map(|slot| (&slot.key, Projection::Header)).collect();
             let revision = |entry: Option<&Entry>| entry.map(|entry| entry.header.revision);
-            read_concurrently(&*self.resources.store, &keys, self.consistency, |key, current| {
+            let mut check = |key: &Key, current: Option<Entry>| {
                 is_valid &= revision(current.as_ref())
                     == revision(self.find_slot(key).and_then(KeySlot::entry));
-            })
-            .await?;
+            };
+            for keys in keys.chunks(READ_KEYS_MAX) {
+                // Each statement on a sharded table visits every shard, so few statements are faster.
+                if keys.len() > TRANSACTION_READS_MAX
+                    && !self.reads_locally
+                    && let keys = Vec::from_iter(keys.iter().map(|(key, _)| (*key).clone()))
+                    && let Ok(read) = self.resources.store.read_many(&keys, self.consistency).await
+                {
+                    keys.iter().zip(read.value).for_each(|(key, current)| check(key, current));
+                } else {
+                    read_concurrently(&*self.resources.store, keys, self.consistency, &mut check)
+                        .await?;
+                }
+            }
         }
         Ok(is_valid)
     }

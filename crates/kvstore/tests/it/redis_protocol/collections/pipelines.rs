@@ -12,11 +12,11 @@ use super::{
 use crate::{
     redis_protocol::{
         backends::serve_postgres,
-        wire::{LISTEN, RespClient, split_command, start},
+        wire::{LISTEN, RespClient, TIMEOUT_ERROR, split_command, start},
     },
     support::{
         backend::{Backend, test_each_backend},
-        running::ServerProcess,
+        running::{ServerProcess, eventually},
     },
 };
 
@@ -53,6 +53,7 @@ fn count_commits(server: &ServerProcess) {
         ),
         ("INCR @; MULTI; GET @; EXEC; PUBLISH news 1", ":1; +OK; +QUEUED; [1]; :0"),
     ];
+    let mut counts = Vec::new();
     for (mix, kinds) in kinds.chunks(1).chain([&kinds[..5], &kinds]).enumerate() {
         let (commands, replies): (Vec<_>, Vec<_>) = (0..64)
             .zip(kinds.iter().cycle())
@@ -67,8 +68,12 @@ fn count_commits(server: &ServerProcess) {
         let entries = page.get("results").and_then(Value::as_array).expect("entries");
         let commits: BTreeSet<_> =
             entries.iter().map(|entry| entry["revision"].as_u64().expect("a revision")).collect();
-        assert!(entries.len() / commits.len() >= 30, "{} commits for {kinds:?}", commits.len());
+        counts.push(commits.len());
+        assert_eq!(entries.len(), 64);
     }
+    // A stall of the machine can end a group early, so one mix may need two more commits.
+    counts.sort_unstable();
+    assert!(matches!(*counts, [.., ..=2, ..=4]), "commits of each mix: {counts:?}");
 }
 
 fn follower_keeps_its_database_and_subscribers(nodes: &[&ServerProcess]) {
@@ -86,6 +91,25 @@ fn follower_keeps_its_database_and_subscribers(nodes: &[&ServerProcess]) {
             format!(":{count}; {reply}")
         );
     }
+}
+
+#[test]
+fn slow_script_does_not_hold_the_keys_of_its_group_in_a_cluster() {
+    on_a_cluster(&[slow_script_leaves_its_group]);
+}
+
+/// The first write is committed and both keys are free while the script runs into its time limit.
+fn slow_script_leaves_its_group(nodes: &[&ServerProcess]) {
+    let [mut wire, mut other, mut earlier] =
+        [(); 3].map(|()| RespClient::connect(nodes.last().expect("a node")));
+    let sha = wire.query("SCRIPT LOAD repeat\tuntil(false)");
+    let commands = format!("INCR a\r\nEVALSHA {sha} 0\r\nINCR b\r\nSELECT 1\r\nINCR b\r\n");
+    earlier.send(format!("EVALSHA {sha} 0\r\n").as_bytes()).expect("sent");
+    wire.send(commands.as_bytes()).expect("sent");
+    eventually("the first write is committed", || other.query("GET a") == "1");
+    assert_eq!(other.query("INCR a; INCR b"), ":2; :1");
+    assert!(!earlier.has_reply(), "the group held its keys until the time limit of a script");
+    assert_eq!([(); 5].map(|()| wire.next()), [":1", TIMEOUT_ERROR, ":2", "+OK", ":1"]);
 }
 
 /// Returns the replies, with only the code of each error.

@@ -3,7 +3,7 @@
 use tempfile::TempDir;
 
 use super::fixtures::{
-    add, assert_all_intact, create_all, flags, http, items, scan, succeed, with_workers,
+    add, assert_all_intact, create_all, element, flags, http, items, scan, succeed, with_workers,
 };
 use crate::{
     redis_protocol::wire::{LISTEN, RespClient, start},
@@ -48,6 +48,23 @@ fn long_reads_of_busy_collections_finish_on_another_postgres_node() {
     let database = TestDatabase::create();
     let [writer, reader] = [(); 2].map(|()| database.start_node(&LISTEN));
     read_while_busy(&writer, &reader);
+}
+
+/// Hiding a page imitates a shard that has not finished its part of a commit.
+#[test]
+fn commands_wait_for_the_rest_of_a_commit_on_a_sharded_table() {
+    let database = TestDatabase::create();
+    database.start_node(&[]).stop();
+    database.sql(kvstore_testkit::FAKE_CITUS_CATALOG);
+    let server = database.start_node(&flags("60000"));
+    let [mut reader, mut writer, mut other] = [(); 3].map(|()| RespClient::connect(&server));
+    succeed(&mut writer, &add("list", "queue", 0..30));
+    database.sql("UPDATE kv SET key = key || 'hidden' WHERE key LIKE '%.0'");
+    reader.send(b"LINDEX queue 0\r\n").and(writer.send(b"RPUSH queue a\r\n")).expect("sent");
+    create_all(&mut other, "");
+    assert_all_intact(&mut other, "");
+    database.sql("UPDATE kv SET key = replace(key, 'hidden', '') WHERE key LIKE '%hidden'");
+    assert_eq!([reader.next(), writer.next()], [&element(0), ":31"]);
 }
 
 /// The list always holds consecutive numbers, and each write gives it a new part.
