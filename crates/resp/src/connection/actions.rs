@@ -1,4 +1,4 @@
-//! The commands that change the state of a connection and form a group of their own.
+//! The commands that change the state of a connection and form separate groups.
 
 use std::{io, sync::Arc};
 

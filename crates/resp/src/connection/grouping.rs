@@ -1,7 +1,7 @@
 //! Finds the commands at the start of a pipeline that can be admitted and executed together.
 //!
 //! A group can mix reads, writes, scripts, `MULTI` blocks and invalid commands. Any other command,
-//! such as `WATCH`, a listing or a blocking command, forms a group of its own.
+//! such as `WATCH`, a listing or a blocking command, forms a separate group.
 
 use kvstore_service::ResourceDemand;
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;

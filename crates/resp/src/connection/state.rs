@@ -97,7 +97,7 @@ impl<'a> RespRequest<'a> {
     }
 }
 
-/// What a command or a `MULTI` block needs from its group.
+/// The requirements that a command or a `MULTI` block places on its group.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct GroupNeeds {
     /// An upper bound on the number of keys.

@@ -231,7 +231,7 @@ pub(crate) struct GroupState {
     pub(crate) uses_node: bool,
 }
 
-/// Where a transaction comes from. The leader declines a forwarded one that needs the client's node.
+/// The origin of a transaction. The leader declines a forwarded one that needs the client's node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum CommandOrigin {
     #[default]

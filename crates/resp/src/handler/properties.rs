@@ -94,7 +94,7 @@ pub(crate) enum CommandFlag {
     Status,
 }
 
-/// What the connection does for a command, instead of or in addition to calling its handler.
+/// The connection's action for a command, instead of or in addition to calling its handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectionAction {
     Multi,

@@ -7,7 +7,7 @@ use crate::{
     limits::{PART_CACHE_BYTES_MAX, PREFETCHED_MEMBERS_MAX},
 };
 
-/// What a command does with a member, which determines the parts that it needs.
+/// A command's use of a member, which determines the parts that it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MemberUse {
