@@ -29,7 +29,6 @@
 
 mod bootstrap;
 mod clock;
-mod forwarding;
 mod health;
 mod member;
 mod membership;
@@ -38,6 +37,7 @@ mod raft;
 mod snapshot;
 mod store;
 mod transport;
+mod writes;
 
 pub use self::{
     member::ListenerProblem,

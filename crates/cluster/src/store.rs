@@ -1,6 +1,10 @@
 //! Implements the `Store` trait for a cluster node.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -20,7 +24,7 @@ use kvstore_types::{
 use tokio::{
     runtime::Runtime,
     sync::{mpsc, watch},
-    time::timeout,
+    time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -165,6 +169,11 @@ impl<E: Replica> ClusterStore<E> {
             leader: watch::Sender::new(KnownLeader::None),
             writer: watch::Sender::new(None),
             forward_queues: Default::default(),
+            revoked: Default::default(),
+            revoking: Default::default(),
+            started: Instant::now(),
+            term_started: Instant::now().into(),
+            has_resigned: Default::default(),
             stopping: CancellationToken::new(),
             configured_urls: nodes,
             listener_problem,
@@ -215,10 +224,12 @@ impl<E: Replica> LocalMember<E> {
             other.node.cluster_time.is_some() && other.node.term >= self.log.raft_log.term()
         });
         let follows = has_successor || matches!(*self.leader.borrow(), KnownLeader::Remote { .. });
+        // A leader that has resigned keeps archiving until it exits, because its successor may
+        // be stopped next.
         match self.local_writer() {
             Some(_) => ArchiveRole::Leader,
             None if self.exclusion.rejection_reason().is_some()
-                || follows && !self.stopping.is_cancelled() =>
+                || follows && !self.has_resigned.load(Ordering::Relaxed) =>
             {
                 ArchiveRole::Follower
             }
@@ -312,12 +323,34 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.change_members(&change).await
     }
 
-    fn is_follower(&self) -> bool {
-        matches!(*self.member.leader.borrow(), KnownLeader::Remote { .. })
+    fn is_replicated(&self) -> bool {
+        true
     }
 
-    async fn forward(&self, topic: ForwardTopic, body: Bytes) -> Result<Option<Bytes>, StoreError> {
-        self.member.forward_request(topic, body).await
+    fn is_follower(&self) -> bool {
+        !self.member.is_leader()
+    }
+
+    fn is_out_of_service(&self) -> bool {
+        self.member.is_out_of_service()
+    }
+
+    async fn resign(&self) {
+        self.member.has_resigned.store(true, Ordering::Relaxed);
+        self.member.transfer_leadership().await;
+    }
+
+    async fn forward(
+        &self,
+        topic: ForwardTopic,
+        body: Bytes,
+        is_abandoned: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<Bytes>, StoreError> {
+        self.member.forward_request(topic, body, is_abandoned).await
+    }
+
+    async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
+        self.member.broadcast(body).await
     }
 
     fn forwarded_requests(&self, topic: ForwardTopic) -> Option<mpsc::Receiver<ForwardedRequest>> {
@@ -396,6 +429,7 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     async fn shutdown(&self) -> Result<(), StoreError> {
         let member = &self.member;
+        member.has_resigned.store(true, Ordering::Relaxed);
         member.stopping.cancel();
         let writer = member.writer.borrow().clone();
         let finished = match writer {
@@ -404,8 +438,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         };
         member.record_log_ends(std::iter::empty());
         member.transfer_leadership().await;
-        // Forwarded writes have completed, but their replies are still in flight. If those replies
-        // were lost, the clients would get an unknown outcome.
+        // Forwarded writes have completed, but their replies are still in flight. A node of an
+        // earlier version would report an unknown outcome without them.
         tokio::time::sleep(REPLY_DRAIN_DELAY).await;
         member.peers.endpoint.close_all.cancel();
         member.log.stop();

@@ -29,7 +29,7 @@ pub use crate::log::{
         MatchingRecords,
         history::{HistoryReader, ReadableLog},
     },
-    commit_record::{CommitRecord, KeyChange, NewState},
+    commit_record::{CommitRecord, KeyChange, NewState, RECEIPTS_META_KEY},
 };
 
 // The write-ahead log. The Raft log is stored in the same file format.

@@ -5,6 +5,7 @@
 
 use std::{future::Future, io, sync::Arc, time::Duration};
 
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -21,6 +22,11 @@ use crate::{
 const PROBES_MAX: usize = 64;
 /// The delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Detects a lost client machine after a minute. A blocked worker would otherwise still get a job.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(30))
+    .with_interval(Duration::from_secs(10))
+    .with_retries(3);
 
 /// The settings of a listener.
 #[derive(Clone)]
@@ -172,6 +178,7 @@ fn serve_connection<P: ListenerProtocol>(
         // Without this, Nagle's algorithm delays small responses until the peer acknowledges
         // earlier data.
         let _ = stream.set_nodelay(true);
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         'served: {
             let (stream, permit) = match &shared.tls {
                 // The future is boxed, because otherwise every connection would keep the memory of

@@ -116,6 +116,11 @@ impl CommandError {
         }
     }
 
+    /// Returns whether nothing was applied because the store is unavailable, rather than busy.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Rejected(error) if matches!(&**error, ViewError::Service(error) if error.is_unavailable()))
+    }
+
     /// Returns whether the command may have been applied.
     pub(crate) fn is_outcome_unknown(&self) -> bool {
         match self {

@@ -146,3 +146,15 @@ pub(crate) const MONITOR_QUEUE_BYTES_MAX: u64 = 16 << 20;
 pub(crate) const MONITOR_ARGUMENT_BYTES_MAX: usize = 4 << 10;
 /// `MONITOR` omits the remaining arguments once a line has reached this size.
 pub(crate) const MONITOR_LINE_BYTES_MAX: usize = 64 << 10;
+
+/// How often a cluster node checks whether it is out of service.
+pub(crate) const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The node releases its clients after this many consecutive checks. One is not enough, because a
+/// process that was suspended needs a moment to reach the leader again.
+pub(crate) const OUTAGE_CHECKS_MIN: u32 = 4;
+/// The time that a new connection to such a node has for sending `READONLY`.
+pub(crate) const OUTAGE_CONNECTION_TIME: Duration = Duration::from_secs(1);
+/// How often a node confirms its subscriber counts to the other nodes.
+pub(crate) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(400);
+/// The subscribers of a node that has been silent for this long are no longer counted.
+pub(crate) const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(3);

@@ -89,6 +89,12 @@ impl ServiceError {
         matches!(self, Self::Rejected(rejection) if rejection.0.class == RejectionClass::OutcomeUnknown)
     }
 
+    /// Returns whether nothing was applied because the store is unavailable, rather than busy.
+    #[must_use]
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Rejected(rejection) if rejection.0.class == RejectionClass::Unavailable)
+    }
+
     /// Returns the reason code if the request was rejected.
     #[must_use]
     pub const fn reason(&self) -> Option<RejectionReason> {

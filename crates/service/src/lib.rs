@@ -18,6 +18,7 @@ mod compaction;
 mod delete_range;
 mod delete_value;
 mod error;
+mod forwarding;
 mod grant;
 mod health;
 mod limits;

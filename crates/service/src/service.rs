@@ -4,16 +4,15 @@
 use std::sync::{Arc, Mutex};
 
 use kvstore_storage::{
-    ArchiveControl, Budget, Clock, CompactionProgress, ForwardTopic, ForwardedRequest,
-    RejectionReason, Reservation, Store, StoreError, SystemClock,
+    ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, Store,
+    StoreError, SystemClock,
 };
 use kvstore_types::{
     CollectionKind, Consistency, FailedCondition, FailedPatch, Key, Outcome, Projection, Revision,
     Timestamp, Value, WriteBatch, limits,
 };
 
-use bytes::Bytes;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -119,33 +118,6 @@ impl Service {
     #[must_use]
     pub fn with_collection_settings(self, collections: CollectionSettings) -> Self {
         Self { collections, ..self }
-    }
-
-    /// Returns whether another cluster node is the leader.
-    #[must_use]
-    pub fn is_follower(&self) -> bool {
-        self.store.is_follower()
-    }
-
-    /// Hands a request to the leader. See [`Store::forward`].
-    ///
-    /// # Errors
-    /// Fails if the outcome is unknown.
-    pub async fn forward(
-        &self,
-        topic: ForwardTopic,
-        body: Bytes,
-    ) -> Result<Option<Bytes>, ServiceError> {
-        Ok(self.store.forward(topic, body).await?)
-    }
-
-    /// Starts receiving the requests that followers hand to this node, if it is part of a cluster.
-    #[must_use]
-    pub fn forwarded_requests(
-        &self,
-        topic: ForwardTopic,
-    ) -> Option<mpsc::Receiver<ForwardedRequest>> {
-        self.store.forwarded_requests(topic)
     }
 
     /// Sets the clock that determines when tokens and signed URLs expire.

@@ -3,6 +3,7 @@
 //! The store treats the requests as opaque bytes.
 
 use bytes::Bytes;
+use kvstore_types::ForwardId;
 use tokio::sync::oneshot;
 
 /// The kind of a forwarded request, which selects its handler on the leader.
@@ -13,6 +14,8 @@ pub enum ForwardTopic {
     Collections = 1,
     /// A transaction of Redis commands.
     RedisCommands = 2,
+    /// A message about a node's Redis subscribers, scripts or clients. Every node accepts it.
+    RedisNode = 3,
 }
 
 /// A request that another node has forwarded to this one.
@@ -20,16 +23,19 @@ pub enum ForwardTopic {
 #[non_exhaustive]
 pub struct ForwardedRequest {
     pub body: Bytes,
+    /// If this is set, the request's writes must form one batch that has a receipt with this ID.
+    /// Otherwise, the other node could conclude that nothing was applied and repeat the request.
+    pub id: Option<ForwardId>,
     /// The channel for the response. Send `None` to decline the request if nothing has been
-    /// applied. If the sender is dropped instead, the other node reports an unknown outcome.
+    /// applied. If the sender is dropped instead, the other node looks for a receipt.
     pub response: oneshot::Sender<Option<Bytes>>,
 }
 
 impl ForwardedRequest {
     /// Creates a request and the receiver for its response.
     #[must_use]
-    pub fn new(body: Bytes) -> (Self, oneshot::Receiver<Option<Bytes>>) {
+    pub fn new(body: Bytes, id: Option<ForwardId>) -> (Self, oneshot::Receiver<Option<Bytes>>) {
         let (response, receiver) = oneshot::channel();
-        (Self { body, response }, receiver)
+        (Self { body, id, response }, receiver)
     }
 }

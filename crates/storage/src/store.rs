@@ -165,26 +165,48 @@ pub trait Store: Send + Sync + 'static {
         Err(StoreError::NotSupported("this node is not part of a cluster"))
     }
 
-    /// Returns whether another node is known to be the cluster's leader. This is cheap.
+    /// Returns whether this node is part of a cluster. This is cheap.
+    fn is_replicated(&self) -> bool {
+        false
+    }
+
+    /// Returns whether this is a cluster node other than the leader. This is cheap.
     fn is_follower(&self) -> bool {
         false
     }
 
+    /// Returns whether this cluster node has been excluded, or has been unable to serve reads for
+    /// longer than an election takes. Its clients should then move to another node.
+    fn is_out_of_service(&self) -> bool {
+        false
+    }
+
+    /// Transfers leadership in preparation for a shutdown. The node keeps serving as a follower.
+    async fn resign(&self) {}
+
     /// Sends a request to the leader, waits until this node has applied the resulting writes, and
-    /// returns the leader's response.
+    /// returns the leader's response. Like a write, the request is repeated after a failover if it
+    /// was not applied, unless `is_abandoned` returns `true` by then.
     ///
     /// Returns `None` if nothing was applied, in which case the caller must handle the request
-    /// itself. That happens if no other node is the leader, or if the leader runs an older version,
-    /// is unreachable or declines the request.
+    /// itself. That happens if this node is the leader, or if the leader runs an older version or
+    /// declines the request.
     ///
     /// # Errors
-    /// Returns [`StoreError::Unknown`] if the leader may have handled the request.
+    /// See [`Store::write`].
     async fn forward(
         &self,
         _topic: ForwardTopic,
         _body: Bytes,
+        _is_abandoned: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<Bytes>, StoreError> {
         Ok(None)
+    }
+
+    /// Sends a [`ForwardTopic::RedisNode`] request to the other cluster nodes, and returns the
+    /// responses that arrive in time.
+    async fn broadcast(&self, _body: Bytes) -> Vec<Bytes> {
+        Vec::new()
     }
 
     /// Starts receiving the requests that other nodes forward to this one. They are declined before

@@ -2,7 +2,8 @@
 //! item.
 
 use crate::{
-    Edit, Expiry, Header, IdempotencyKey, Key, Patch, RequestHash, Revision, Timestamp, Ttl, Value,
+    Edit, Expiry, ForwardId, Header, IdempotencyKey, Key, Patch, Receipt, RequestHash, Revision,
+    Timestamp, Ttl, Value,
     encoding::Writer,
     limits::{BATCH_ITEMS_MAX, TRANSACTION_KEYS_MAX},
 };
@@ -100,6 +101,7 @@ pub struct WriteBatch {
     items: Vec<Item>,
     idempotency: Option<(IdempotencyKey, RequestHash)>,
     frees_space: bool,
+    receipts: Vec<(ForwardId, Receipt)>,
 }
 
 /// The reason why a list of items is not a valid batch.
@@ -279,7 +281,7 @@ impl WriteBatch {
 
     fn from_validated(items: Vec<Item>, idempotency: Option<IdempotencyKey>) -> Self {
         let idempotency = idempotency.map(|key| (key, RequestHash::of(&items)));
-        Self { items, idempotency, frees_space: false }
+        Self { items, idempotency, frees_space: false, receipts: Vec::new() }
     }
 
     /// Identifies retries of this batch by `hash`, the hash of the request that produced it,
@@ -287,6 +289,18 @@ impl WriteBatch {
     #[must_use]
     pub fn for_request(self, hash: RequestHash) -> Self {
         Self { idempotency: self.idempotency.map(|(key, _)| (key, hash)), ..self }
+    }
+
+    /// Names the forwarded requests that this batch commits.
+    #[must_use]
+    pub fn with_receipts(self, receipts: Vec<(ForwardId, Receipt)>) -> Self {
+        Self { receipts, ..self }
+    }
+
+    /// Returns the receipts that a cluster logs if the batch is applied.
+    #[must_use]
+    pub fn receipts(&self) -> &[(ForwardId, Receipt)] {
+        &self.receipts
     }
 
     /// Returns the items in their original order.

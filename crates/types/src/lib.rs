@@ -25,6 +25,7 @@ mod merge_patch;
 mod outcome;
 mod patch;
 mod range;
+mod receipt;
 pub mod redis_names;
 mod restore;
 mod time;
@@ -47,6 +48,7 @@ pub use key::{Key, KeyError};
 pub use outcome::{Applied, FailedCondition, FailedPatch, ItemOutcome, Kind, Outcome};
 pub use patch::{Edit, Expiry, Patch, PatchError};
 pub use range::{KeyFilter, KeyRange, Page, RangeError, RangeQuery};
+pub use receipt::{ForwardId, Receipt};
 pub use restore::{
     MetadataError, RESTORED_NUMBER_MAX, RestoreBatch, RestoreEvaluation, RestoreItem,
     RestoreOutcome, evaluate_restore,

@@ -1,7 +1,7 @@
 //! Reports the health of a node and its cluster to operators, load balancers and other nodes.
 //! Nothing in this module waits for a disk or a peer.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use kvstore_embedded::{
     WriteAvailability,
@@ -14,9 +14,6 @@ use openraft::async_runtime::WatchReceiver as _;
 
 use super::node_status::{LeaderEligibility, NodeStatus, PeerReport};
 use crate::{member::LocalMember, raft::leader::KnownLeader};
-
-/// The sync duration at which the health report warns about the disk.
-const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(300);
 
 impl<E: Replica> LocalMember<E> {
     /// Returns this node's state and a description of its problems.
@@ -56,7 +53,8 @@ impl<E: Replica> LocalMember<E> {
             .max()
             .unwrap_or_default();
         (!self.is_ready()).then(|| {
-            match self.timing.problem(round_trip, self.log.raft_log.sync_delay()) {
+            // `disk_health` reports a slow disk.
+            match self.timing.problem(round_trip, Duration::ZERO) {
                 _ if !self.cluster_view(None).has_majority() => {
                     "the cluster has no leader: a majority of its nodes must be available"
                         .to_owned()
@@ -75,6 +73,7 @@ impl<E: Replica> LocalMember<E> {
         match self.unavailable_reason() {
             Some(RejectionReason::ShuttingDown) => LeaderEligibility::CannotWrite,
             Some(_) => LeaderEligibility::Excluded,
+            None if self.has_resigned.load(Ordering::Relaxed) => LeaderEligibility::CannotWrite,
             None if mutant::is_enabled("leads-without-room")
                 || mutant::is_enabled("gathers-unsynced-entries") =>
             {
@@ -92,9 +91,10 @@ impl<E: Replica> LocalMember<E> {
         let (delay, full) = (self.log.raft_log.sync_delay(), |problem| {
             (StoreState::DiskFull, LeaderEligibility::CannotWrite, Some(problem))
         });
-        let slow = (delay >= SLOW_SYNC_THRESHOLD).then(|| {
-            format!("syncing the log takes {:.1} seconds; check the disk", delay.as_secs_f32())
-        });
+        let slow = self
+            .timing
+            .problem(Duration::ZERO, delay)
+            .map(|problem| format!("check the disk: {problem}"));
         match (self.engine.write_availability(), self.engine.last_write_shortage()) {
             (WriteAvailability::Corrupt, _) => {
                 let advice = "is corrupt or unreadable; check the disk and replace this node";
@@ -175,7 +175,10 @@ impl<E: Replica> LocalMember<E> {
         self.cluster_view(Some(self.health()))
     }
 
-    fn cluster_view(&self, mut own_health: Option<(StoreState, Option<String>)>) -> ClusterStatus {
+    pub(crate) fn cluster_view(
+        &self,
+        mut own_health: Option<(StoreState, Option<String>)>,
+    ) -> ClusterStatus {
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let voter_sets = metrics.membership_config.membership().get_joint_config().clone();
         // Raft's own view of the leader is out of date while Raft waits for a stalled disk.
@@ -201,7 +204,13 @@ impl<E: Replica> LocalMember<E> {
         });
         let mut nodes: Vec<_> = nodes.collect();
         nodes.sort_by_key(|node| node.id != self.id);
-        ClusterStatus { term: self.log.raft_log.term(), nodes, voter_sets }
+        let mut status = ClusterStatus { term: self.log.raft_log.term(), nodes, voter_sets };
+        // Raft remembers a leader that is unreachable or has lost its majority.
+        if status.leader().is_none() {
+            let former = status.nodes.iter_mut().filter(|node| node.role == MemberRole::Leader);
+            former.for_each(|node| node.role = MemberRole::Follower);
+        }
+        status
     }
 
     fn fill_peer_status(&self, member: &mut MemberStatus) {

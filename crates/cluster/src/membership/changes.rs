@@ -308,8 +308,9 @@ impl<E: Replica> LocalMember<E> {
         // A node with corrupt data counts toward the majority of the current voters, but not toward
         // the majority of the resulting voters. Such a node still acknowledges entries for a while,
         // which may be long enough to commit this change.
+        let resulting = (current.last() != Some(&next)).then_some((&next, None));
         let sets =
-            current.iter().map(|voters| (voters, Some(StoreState::Corrupt))).chain([(&next, None)]);
+            current.iter().map(|voters| (voters, Some(StoreState::Corrupt))).chain(resulting);
         for (voters, tolerated) in sets {
             let is_writable = |node: &NodeStatus| {
                 node.eligibility < LeaderEligibility::CannotWrite || Some(node.state) == tolerated

@@ -16,7 +16,12 @@ impl<E: Replica> LocalMember<E> {
     /// Tracks the current leader until the node shuts down.
     pub(crate) async fn track_leader(self: Arc<Self>) {
         let (mut metrics, mut voted) = (self.raft.server_metrics(), self.log.raft_log.watch_vote());
+        let mut last_term = 0;
         loop {
+            let voted_term = self.log.raft_log.term();
+            if std::mem::replace(&mut last_term, voted_term) < voted_term {
+                *self.term_started.lock() = tokio::time::Instant::now();
+            }
             let current = metrics.borrow_watched().clone();
             let term = current.vote.leader_id.term;
             // Raft's metrics do not change while it waits for a stalled disk to store a vote. The

@@ -1,5 +1,6 @@
 //! Consensus: the Raft log, the state machine, elections, leadership and linearizable reads.
 
+mod availability;
 pub(crate) mod codec;
 mod election;
 pub(crate) mod followers;
@@ -14,6 +15,7 @@ pub(crate) mod raft_log;
 pub(crate) mod raft_types;
 mod read_barrier;
 pub(crate) mod read_rounds;
+pub(crate) mod receipts;
 pub(crate) mod replication_receiver;
 pub(crate) mod state_machine;
 pub(crate) mod term_starts;

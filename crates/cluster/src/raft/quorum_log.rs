@@ -15,6 +15,7 @@ use kvstore_embedded::{
     replication::{AppliedState, CommitLog, CommitRecord, LogStats, NewState},
 };
 use kvstore_storage::EngineError;
+use kvstore_types::{Outcome, WriteBatch};
 use openraft::{errors::ClientWriteError, impls::ProgressResponder};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -23,6 +24,7 @@ use super::{
     proposals::{ProposalOutcome, ProposalTracker},
     raft_log::RaftLog,
     raft_types::{RaftProposal, committed_leader},
+    receipts::add_receipts,
     state_machine::Raft,
 };
 
@@ -62,6 +64,11 @@ impl QuorumLog {
     /// Restricts later commits to this term.
     pub(crate) fn set_leader_term(&self, term: u64) {
         self.term.store(term, Ordering::Release);
+    }
+
+    /// Returns the term of the current writer. It cannot change while that writer is in use.
+    pub(crate) fn leader_term(&self) -> u64 {
+        self.term.load(Ordering::Acquire)
     }
 
     /// Cancels any wait for a quorum.
@@ -138,7 +145,7 @@ impl CommitLog for QuorumLog {
             }
         }
         let proposal = RaftProposal::new(evaluated_on, record);
-        match runtime.block_on(self.propose(raft, self.term.load(Ordering::Acquire), proposal))? {
+        match runtime.block_on(self.propose(raft, self.leader_term(), proposal))? {
             ProposalOutcome::Applied => Ok(()),
             ProposalOutcome::Discarded => Err(EngineError::NotLeader),
             ProposalOutcome::Unknown => Err(EngineError::Write(
@@ -149,6 +156,10 @@ impl CommitLog for QuorumLog {
 
     fn logs_rejections(&self) -> bool {
         true
+    }
+
+    fn add_receipts(&self, record: &mut CommitRecord, batch: &WriteBatch, outcome: &Outcome) {
+        add_receipts(record, batch, outcome);
     }
 
     fn change_feed(&self) -> &Arc<ChangeFeed> {

@@ -34,15 +34,13 @@ impl<E: Replica> LocalMember<E> {
             || self.unavailable_reason().map_or(Ok(()), |reason| Err(StoreError::from(reason)));
         check_available()?;
         let has_passed_barrier = mutant::is_enabled("reads-without-a-barrier")
-            || self.read_rounds.wait_for_next(self.timing.request()).await;
+            || tokio::select! {
+                biased;
+                () = self.read_rounds.wait_for_next() => true,
+                () = self.overdue() => false,
+            };
         check_available()?;
         if has_passed_barrier { Ok(()) } else { Err(self.read_error()) }
-    }
-
-    /// Returns whether this node is ready. It stays ready until reads have failed for a full
-    /// request timeout, because an election that takes less time than that only delays requests.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.read_rounds.has_succeeded_within(self.timing.request())
     }
 
     pub(crate) fn read_error(&self) -> StoreError {

@@ -35,21 +35,16 @@ impl ReadRounds {
         let _ = timeout(pause, self.requested.notified()).await;
     }
 
-    /// Waits for a round that starts after this call, and returns whether one succeeded in time.
-    pub(crate) async fn wait_for_next(&self, within: Duration) -> bool {
+    /// Waits for the success of a round that starts after this call.
+    pub(crate) async fn wait_for_next(&self) {
         let (running, mut last_success) =
             (self.started.load(Ordering::SeqCst), self.last_success.subscribe());
         self.requested.notify_one();
-        timeout(
-            within,
-            last_success
-                .wait_for(|last_success| last_success.is_some_and(|(round, _)| round > running)),
-        )
-        .await
-        .is_ok()
+        // This cannot fail, because `self` owns the sender.
+        let _ = last_success.wait_for(|last| last.is_some_and(|(round, _)| round > running)).await;
     }
 
-    pub(crate) fn has_succeeded_within(&self, period: Duration) -> bool {
-        self.last_success.borrow().is_some_and(|(_, at)| at.elapsed() <= period)
+    pub(crate) fn last_success(&self) -> Option<Instant> {
+        self.last_success.borrow().map(|(_, at)| at)
     }
 }

@@ -30,6 +30,7 @@ use super::{
     },
     proposals::ProposalTracker,
     raft_types::{LogId, RaftLogEntry, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
+    receipts::ReceiptTracker,
     term_starts,
 };
 use crate::snapshot::{RaftSnapshot, SnapshotData, SnapshotManager};
@@ -48,6 +49,7 @@ struct StateMachineInner {
     snapshots: SnapshotManager,
     feed: Arc<ChangeFeed>,
     proposals: Arc<ProposalTracker>,
+    receipts: ReceiptTracker,
     membership: Mutex<StoredMembership>,
     /// The number of applied entries.
     applied: watch::Sender<u64>,
@@ -79,7 +81,9 @@ impl StateMachine {
             .last()
             .into_iter()
             .for_each(|index| feed.invalidate_until(index + 1));
+        let sender = getrandom::u64().map_err(|error| EngineError::Read(error.to_string()))?;
         let inner = StateMachineInner {
+            receipts: ReceiptTracker::new(sender),
             membership: Default::default(),
             snapshots: SnapshotManager::new(Arc::clone(&replica)),
             replica,
@@ -94,6 +98,10 @@ impl StateMachine {
         };
         inner.load()?;
         Ok(Self(Arc::new(inner)))
+    }
+
+    pub(crate) fn receipts(&self) -> &ReceiptTracker {
+        &self.0.receipts
     }
 
     /// Returns a receiver for the number of applied entries.
@@ -196,9 +204,11 @@ impl StateMachineInner {
         }
         if self.diverged_at.get().is_some() {
             self.proposals.abandon();
+            self.receipts.abandon("this node has diverged");
             return Ok(());
         }
         self.proposals.reached_term(term);
+        self.receipts.reached_term(term);
         match &entry.payload {
             EntryPayload::Normal(proposal) => {
                 if proposal.record.meta.iter().any(|(name, _)| name == COLLECTIONS_META_KEY) {
@@ -216,6 +226,7 @@ impl StateMachineInner {
                     self.replica.apply_next(id, &proposal.record)?;
                 }
                 self.feed.publish(id, &proposal.record, LogOffset::default());
+                self.receipts.applied(&proposal.record);
             }
             payload => {
                 let mut noop = self.replica.noop_record();
@@ -303,6 +314,7 @@ impl RaftStateMachine<Types> for StateMachine {
             }
         })?;
         inner.proposals.abandon();
+        inner.receipts.abandon("this node installed a Raft snapshot while it was waiting");
         inner.feed.restart(inner.replica.applied());
         inner.load().map_err(io::Error::other)
     }

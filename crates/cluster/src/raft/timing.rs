@@ -30,7 +30,7 @@ impl RaftTiming {
         self.election.max(Duration::from_secs(1))
     }
 
-    /// How long a request waits for a leader. This covers a failover, including one split vote.
+    /// How long a request waits for a leader. See `availability.rs` for the exceptions.
     pub(crate) fn request(self) -> Duration {
         (self.election * 4).max(Duration::from_secs(3))
     }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use kvstore_types::{
-    DecodeError,
+    DecodeError, ForwardId,
     encoding::{Reader as _, Writer as _},
 };
 use openraft::raft::{
@@ -18,9 +18,11 @@ use crate::raft::{
     raft_types::{LogId, Types},
 };
 
-/// The message version of this node. It is compatible with versions 2 and 3 until the cluster has
-/// enabled collections, and never with version 1.
-pub(crate) const VERSION: u8 = 4;
+/// The message version of this node. It is compatible with version 4, with versions 2 and 3 until
+/// the cluster has enabled collections, and never with version 1.
+pub(crate) const VERSION: u8 = 5;
+/// The first message version that supports receipts and broadcasts.
+pub(crate) const RECEIPTS_VERSION: u8 = 5;
 /// The first message version that supports collections and forwarded requests.
 pub(crate) const COLLECTIONS_VERSION: u8 = 4;
 
@@ -42,6 +44,10 @@ pub(crate) const HAS_ENTRY: u8 = 22;
 // Version 2 sends these two kinds instead of `CHANGE_MEMBERS` and `WRITE` for some requests.
 pub(crate) const REQUEST_LEADERSHIP_TRANSFER: u8 = 21;
 pub(crate) const TIMED_WRITE: u8 = 23;
+/// The body of a `WRITE` or a forwarded request, followed by its kind and a `ForwardId`.
+pub(crate) const TRACKED: u8 = 24;
+/// A `ForwardId`. The reply is a number of applied entries, or empty if the term has ended.
+pub(crate) const REVOKE: u8 = 25;
 /// The kind of a forwarded request is this number plus its topic, so that the body needs no header.
 pub(crate) const FORWARD: u8 = 128;
 
@@ -167,4 +173,31 @@ pub(crate) fn decode_transfer(
         body.take_varint()?,
         take_log_id(&mut body)?,
     ))
+}
+
+pub(crate) fn put_forward_id(out: &mut Vec<u8>, id: ForwardId) {
+    out.extend([id.term, id.sender, id.sequence].map(u64::to_le_bytes).as_flattened());
+}
+
+pub(crate) fn decode_forward_id(mut body: &[u8]) -> Result<ForwardId, DecodeError> {
+    let mut next = || body.take_array().map(u64::from_le_bytes);
+    Ok(ForwardId::new(next()?, next()?, next()?))
+}
+
+const TRAILER_BYTES: usize = 1 + 3 * 8;
+
+/// The kind and the ID come last, so that a large body is usually not copied.
+pub(crate) fn encode_tracked(kind: u8, body: Bytes, id: ForwardId) -> Bytes {
+    let mut out = Vec::from(body);
+    out.reserve_exact(TRAILER_BYTES);
+    out.push(kind);
+    put_forward_id(&mut out, id);
+    out.into()
+}
+
+pub(crate) fn decode_tracked(mut body: Bytes) -> Result<(u8, Bytes, ForwardId), DecodeError> {
+    let &[kind, ref id @ ..] = body.last_chunk::<TRAILER_BYTES>().ok_or(DecodeError::Truncated)?;
+    let id = decode_forward_id(id)?;
+    body.truncate(body.len() - TRAILER_BYTES);
+    Ok((kind, body, id))
 }

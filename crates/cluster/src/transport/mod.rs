@@ -8,4 +8,4 @@ pub(crate) mod network;
 pub(crate) mod peer_connection;
 pub(crate) mod peers;
 mod request_handler;
-mod value_codec;
+pub(crate) mod value_codec;

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::Reservation;
-use kvstore_types::{DecodeError, encoding::Writer as _};
+use kvstore_types::{DecodeError, Receipt, encoding::Writer as _};
 use openraft::raft::AppendEntriesResponse;
 use tokio::time::Instant;
 
@@ -14,8 +14,8 @@ use super::{
     batch_codec::{decode_batch, decode_restore, encode_write_reply},
     messages::{
         self, APPEND, CHANGE_MEMBERS, FORWARD, HAS_ENTRY, NODE_STATUS, PRE_VOTE, READ_INDEX,
-        REQUEST_LEADERSHIP_TRANSFER, RESTORE, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_OFFER,
-        TIMED_WRITE, TRANSFER_LEADER, VOTE, WRITE,
+        REQUEST_LEADERSHIP_TRANSFER, RESTORE, REVOKE, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_OFFER,
+        TIMED_WRITE, TRACKED, TRANSFER_LEADER, VOTE, WRITE,
     },
     peer_connection::PeerRequestHandler,
 };
@@ -36,11 +36,17 @@ const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 #[async_trait]
 impl<E: Replica> PeerRequestHandler for LocalMember<E> {
     async fn handle(&self, kind: u8, body: Bytes) -> Result<Bytes, String> {
+        let (kind, body, id) = if kind == TRACKED {
+            let (kind, body, id) = messages::decode_tracked(body).map_err(malformed_request)?;
+            (kind, body, Some(id))
+        } else {
+            (kind, body, None)
+        };
         match kind {
             WRITE | TIMED_WRITE => {
-                let answer = self
-                    .write_locally(Arc::new(decode_batch(&body).map_err(malformed_request)?))
-                    .await;
+                let receipts = Vec::from_iter(id.map(|id| (id, Receipt::Outcome)));
+                let batch = decode_batch(&body).map_err(malformed_request)?.with_receipts(receipts);
+                let answer = self.write_locally(Arc::new(batch)).await;
                 Ok(encode_write_reply(&answer, self.engine.applied().number))
             }
             RESTORE => {
@@ -49,7 +55,11 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
                     .await;
                 Ok(encode_write_reply(&answer, self.engine.applied().number))
             }
-            FORWARD.. => Ok(self.handle_forwarded_request(kind, body).await),
+            FORWARD.. => Ok(self.handle_forwarded_request(kind, body, id).await),
+            REVOKE => Ok(self
+                .revoke(messages::decode_forward_id(&body).map_err(malformed_request)?)
+                .await
+                .map_or_else(Bytes::new, |applied| encoded(|out| out.put_varint(applied)))),
             READ_INDEX => Ok(self
                 .read_index()
                 .await
@@ -71,7 +81,8 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
     /// memory may be held by writes that are waiting for those messages.
     async fn reserve_memory(&self, kind: u8, bytes: u64) -> Option<Reservation> {
         let deadline = Instant::now() + MEMORY_WAIT_MAX;
-        while matches!(kind, WRITE | TIMED_WRITE | RESTORE | FORWARD..) && Instant::now() < deadline
+        while matches!(kind, WRITE | TIMED_WRITE | RESTORE | TRACKED | FORWARD..)
+            && Instant::now() < deadline
         {
             if let Some(reservation) = self.budget.reserve(bytes) {
                 return Some(reservation);

@@ -221,6 +221,11 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         let database = self.database.load();
         let GroupEvaluation { outcomes, mut record, decided_at } =
             evaluate_group(&**database, group, proposed_stamp);
+        for (WriteProposal { batch, .. }, outcome) in group.iter().zip(&outcomes) {
+            if let ([_, ..], Ok(outcome @ Outcome::Applied(_))) = (batch.receipts(), outcome) {
+                database.log.add_receipts(&mut record, batch, outcome);
+            }
+        }
         let logs_rejections = database.log.logs_rejections();
         if logs_rejections {
             record.position.stamp = record.position.stamp.max(decided_at);

@@ -18,6 +18,10 @@ pub(crate) use self::codec::add_values;
 /// part of the storage format, because deletes use it to locate the value.
 pub(crate) const INLINE_BYTES_MAX: u64 = 4 << 10;
 
+/// The name of the metadata that carries a cluster's receipts. It is logged but not stored. Earlier
+/// versions store its latest value without interpreting it.
+pub const RECEIPTS_META_KEY: &str = "receipts";
+
 /// Returns whether a value of this length is stored out of line.
 pub(crate) const fn is_out_of_line(value_len: u64) -> bool {
     value_len > INLINE_BYTES_MAX

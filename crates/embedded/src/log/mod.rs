@@ -17,6 +17,7 @@ pub(crate) mod wal;
 use std::sync::Arc;
 
 use kvstore_storage::EngineError;
+use kvstore_types::{Outcome, WriteBatch};
 
 use self::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogStats};
 use crate::{config::ChangeRetention, state::AppliedState};
@@ -38,6 +39,9 @@ pub trait CommitLog: Send + Sync {
     fn logs_rejections(&self) -> bool {
         false
     }
+
+    /// Adds the receipts of an applied batch to the record of its group. Only a cluster has any.
+    fn add_receipts(&self, _record: &mut CommitRecord, _batch: &WriteBatch, _outcome: &Outcome) {}
 
     /// Returns the change feed of this log.
     fn change_feed(&self) -> &Arc<ChangeFeed>;

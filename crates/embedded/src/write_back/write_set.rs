@@ -8,7 +8,9 @@ use kvstore_types::{IdempotencyKey, Key};
 
 use super::entry_cache::CachedKeyState;
 use crate::{
-    log::commit_record::{CommitRecord, IdempotencyChange, KeyChange, PreviousEntry},
+    log::commit_record::{
+        CommitRecord, IdempotencyChange, KeyChange, PreviousEntry, RECEIPTS_META_KEY,
+    },
     storage_engine::layout::AppliedLogTip,
 };
 
@@ -59,7 +61,7 @@ impl WriteSet {
             self.latest_idempotency_changes.insert(key.clone(), self.idempotency_changes.len());
             self.idempotency_changes.push(change.clone());
         }
-        self.meta.extend_from_slice(&record.meta);
+        self.meta.extend(record.meta.iter().filter(|(name, _)| name != RECEIPTS_META_KEY).cloned());
         self.bytes += CHANGE_OVERHEAD_BYTES * (1 + record.idempotency_changes.len());
         self.tip = Some(tip);
     }

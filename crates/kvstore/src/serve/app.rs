@@ -6,7 +6,7 @@ use std::{convert::Infallible, io::Write, net::SocketAddr, sync::Arc, time::Dura
 use anyhow::Context;
 use kvstore_api::{ApiOptions, ConnectionLimit, HttpApp, ServeOptions};
 use kvstore_service::{CollectionSettings, Service, ServiceLimits};
-use kvstore_storage::{Budget, MemoryPlan, SystemClock};
+use kvstore_storage::{Budget, MemoryPlan, Store, SystemClock};
 use kvstore_types::Consistency;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::task::JoinHandle;
@@ -207,7 +207,7 @@ async fn serve_store(
             (served, redis_aborted) = async { tokio::join!(kvstore_api::serve(listener, app.clone(), serve_options, stop.clone()), serving_redis) } => {
                 served.map(|aborted| aborted + redis_aborted)
             }
-            never = stop_after_signal(shutdown, &app, drain, &stop) => match never {},
+            never = stop_after_signal(shutdown, &app, &*store, drain, &stop) => match never {},
         }
     });
     tokio::select! {
@@ -277,11 +277,15 @@ fn spawn_token_refresh(settings: &ServerSettings, service: &Service, stop: &Canc
 async fn stop_after_signal(
     shutdown: &CancellationToken,
     app: &HttpApp,
+    store: &dyn Store,
     drain: Duration,
     stop: &CancellationToken,
 ) -> Infallible {
     shutdown.cancelled().await;
-    if app.mark_not_ready() {
+    let is_probed = app.mark_not_ready();
+    // The other nodes' clients must not depend on this node while it drains.
+    store.resign().await;
+    if is_probed {
         let grace_period = drain / 2;
         tracing::info!(
             seconds = grace_period.as_secs_f32(),

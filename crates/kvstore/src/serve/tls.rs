@@ -77,7 +77,7 @@ impl ServerTls {
         let identity =
             Arc::new(TlsIdentity::read(certificate, key).map_err(|error| anyhow!(error))?);
         let mut upkeep = JoinSet::new();
-        upkeep.spawn(watch_certificate(Arc::clone(&identity), reloads));
+        upkeep.spawn(watch_certificate(Arc::clone(&identity), reloads, renewal(is_self_signed)));
         Ok(Self { identity, is_self_signed, _upkeep: upkeep })
     }
 
@@ -90,10 +90,12 @@ impl ServerTls {
     /// Returns a health check that reports a problem once the certificate has expired.
     pub(crate) fn expiry_check(&self) -> ListenerProblem {
         let identity = Arc::clone(&self.identity);
-        let problem = "its TLS certificate has expired, so clients reject it; replace the \
-            certificate file";
+        let problem = format!(
+            "its TLS certificate has expired, so clients reject it; {}",
+            renewal(self.is_self_signed)
+        );
         Arc::new(move || {
-            matches!(identity.remaining(), CertificateValidity::Expired).then(|| problem.to_owned())
+            matches!(identity.remaining(), CertificateValidity::Expired).then(|| problem.clone())
         })
     }
 
@@ -132,8 +134,13 @@ fn host_name() -> Option<String> {
     (is_name && host != "localhost").then(|| host.to_ascii_lowercase())
 }
 
+/// Returns the advice for a certificate that is about to expire.
+const fn renewal(is_self_signed: bool) -> &'static str {
+    if is_self_signed { "restart the server to renew it" } else { "replace the certificate file" }
+}
+
 /// Reloads the certificate when its files change, and warns once a day when it is about to expire.
-async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatcher) {
+async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatcher, renewal: &str) {
     metrics::describe_gauge!(
         "kvstore_tls_certificate_expiry_timestamp_seconds",
         metrics::Unit::Seconds,
@@ -156,24 +163,23 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
                 warned = None;
             }
         }
-        if warned.is_none_or(|at| at.elapsed() >= DAY) && warn_about_expiry(&identity) {
+        if warned.is_none_or(|at| at.elapsed() >= DAY) && warn_about_expiry(&identity, renewal) {
             warned = Some(Instant::now());
         }
     }
 }
 
 /// Logs a warning if the certificate has expired or expires soon. Returns whether it logged one.
-fn warn_about_expiry(identity: &TlsIdentity) -> bool {
+fn warn_about_expiry(identity: &TlsIdentity, renewal: &str) -> bool {
     let certificate = identity.file().display();
     match identity.remaining() {
         CertificateValidity::Valid { .. } => return false,
         CertificateValidity::ExpiringSoon { days } => {
-            tracing::warn!(%certificate, days, "the TLS certificate expires soon; replace the \
-                certificate file")
+            tracing::warn!(%certificate, days, "the TLS certificate expires soon; {renewal}")
         }
         CertificateValidity::Expired => {
             tracing::warn!(%certificate, "the TLS certificate has expired, so clients reject it; \
-                replace the certificate file")
+                {renewal}")
         }
     }
     true

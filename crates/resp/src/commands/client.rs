@@ -14,7 +14,10 @@ use crate::{
         subcommands::Subcommands,
     },
     limits::PATTERN_BYTES_MAX,
-    node::client::{ClientSettings, ReplyMode},
+    node::{
+        client::{ClientFilter, ReplyMode},
+        peer_message,
+    },
     protocol::{
         numbers::integer,
         reply::{Reply, RespVersion},
@@ -215,31 +218,34 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 
 /// Lists the connections that use the caller's token, or all connections if the caller is an
 /// administrator.
-fn list(context: &CommandContext<'_>, filter: &[Bytes]) -> CommandResult {
-    let subscribers = context.node.channels.subscriber_ids();
-    let matches_filter: Box<dyn Fn(&ClientSettings) -> bool> =
-        match (filter.first().map(|option| keyword(option)).as_deref(), filter) {
-            (None, _) => Box::new(|_| true),
-            (Some("type"), [_, kind]) => match keyword(kind).as_str() {
-                "normal" => Box::new(|client| !subscribers.contains(&client.id)),
-                "pubsub" => Box::new(|client| subscribers.contains(&client.id)),
-                "master" | "replica" | "slave" => Box::new(|_| false),
-                _ => {
-                    return Err(format!("ERR Unknown client type '{}'", display_bytes(kind)).into());
-                }
-            },
-            (Some("id"), [_, ids @ ..]) if !ids.is_empty() => {
-                let ids: Option<std::collections::HashSet<i64>> =
-                    ids.iter().map(|id| integer(id)).collect();
-                let ids = ids.ok_or(CommandError::text("ERR Invalid client ID"))?;
-                Box::new(move |client| ids.contains(&client.id.cast_signed()))
-            }
-            _ => return Err(SYNTAX),
-        };
+fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> CommandResult {
     let sees_all = context.view.caller().has(Permission::Admin);
-    let clients = context.node.clients.lock();
-    let visible = clients.values().filter(|client| {
-        (sees_all || client.user == context.client.user) && matches_filter(client)
-    });
-    Ok(Reply::text(visible.map(|client| client.info_line()).collect()))
+    let mut filter = ClientFilter {
+        user: (!sees_all).then(|| context.client.user.clone()),
+        ..ClientFilter::default()
+    };
+    match (options.first().map(|option| keyword(option)).as_deref(), options) {
+        (None, _) => {}
+        (Some("type"), [_, kind]) => match keyword(kind).as_str() {
+            "normal" => filter.is_subscriber = Some(false),
+            "pubsub" => filter.is_subscriber = Some(true),
+            "master" | "replica" | "slave" => return Ok(Reply::text(String::new())),
+            _ => return Err(format!("ERR Unknown client type '{}'", display_bytes(kind)).into()),
+        },
+        (Some("id"), [_, ids @ ..]) if !ids.is_empty() => {
+            let ids: Option<_> = ids.iter().map(|id| integer(id)).collect();
+            filter.ids = Some(ids.ok_or(CommandError::text("ERR Invalid client ID"))?);
+        }
+        _ => return Err(SYNTAX),
+    }
+    let request = || {
+        peer_message::encode(
+            peer_message::LIST_CLIENTS,
+            &serde_json::to_vec(&filter).unwrap_or_default(),
+        )
+    };
+    let others = context.view.broadcast(request)?;
+    let mut lines = context.node.list_clients(&filter);
+    lines.extend(others.iter().map(|lines| String::from_utf8_lossy(lines)));
+    Ok(Reply::text(lines))
 }

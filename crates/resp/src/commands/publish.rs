@@ -74,7 +74,7 @@ pub(super) fn pubsub(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
                 names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect(),
             )
         }
-        ("numpat", []) => Reply::count(channels.name_count(SubscriptionKind::Pattern)),
+        ("numpat", []) => Reply::count(channels.names(SubscriptionKind::Pattern).len()),
         _ => return PUBSUB.other(subcommand, arguments.len()),
     })
 }

@@ -15,7 +15,10 @@ use crate::{
     limits::SCRIPT_RUNS_ON_THREAD,
     lua,
     lua::ScriptAccess,
-    node::state::CompiledScript,
+    node::{
+        peer_message::{self, FIND_SCRIPT, FLUSH_SCRIPTS, LOAD_SCRIPT},
+        state::CompiledScript,
+    },
     protocol::reply::Reply,
 };
 
@@ -30,7 +33,7 @@ fn check_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
         .map(drop)?)
 }
 
-/// Checks the permission for `SCRIPT FLUSH`. All clients of a node share the script cache, so a
+/// Checks the permission for `SCRIPT FLUSH`. All clients share the script cache, so a
 /// token that is limited to some keys must not clear it.
 fn check_flush_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
@@ -56,21 +59,27 @@ fn load(
     }
     context.view.require_thread()?;
     let script = lua::compile(source)?;
-    context.node.scripts.lock().insert(
-        sha.clone(),
-        script.clone(),
-        script.bytecode.len() + source.len(),
-    );
+    context.node.cache_script(sha.clone(), script.clone());
     Ok((sha, script))
 }
 
+/// Looks for a script in this node's cache, and then in those of the other cluster nodes.
 fn find(
     context: &mut CommandContext<'_>,
     sha: &[u8],
 ) -> Result<(String, CompiledScript), CommandError> {
     let sha = String::from_utf8_lossy(sha.get(..41).unwrap_or(sha)).to_ascii_lowercase();
-    let script = context.node.scripts.lock().get(&sha);
-    Ok((sha, script.ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?))
+    if let Some(script) = context.node.scripts.lock().get(&sha) {
+        return Ok((sha, script));
+    }
+    context.check_deadline()?;
+    let sources = context.view.broadcast(|| peer_message::encode(FIND_SCRIPT, sha.as_bytes()))?;
+    load(
+        context,
+        sources
+            .first()
+            .ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?,
+    )
 }
 
 type ScriptLookup =
@@ -132,10 +141,19 @@ pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         check_permission(context)
     }?;
     match (keyword(subcommand).as_str(), arguments) {
-        ("load", [text]) => Ok(Reply::bulk(load(context, text)?.0)),
-        ("exists", [_, ..]) => Ok(Reply::Array(
-            arguments.iter().map(|sha| find(context, sha).is_ok().into()).collect(),
-        )),
+        ("load", [text]) => {
+            let (sha, _) = load(context, text)?;
+            // The script must remain available if this node fails.
+            context.view.broadcast(|| peer_message::encode(LOAD_SCRIPT, text))?;
+            Ok(Reply::bulk(sha))
+        }
+        ("exists", [_, ..]) => {
+            let exists = |sha: &Bytes| match find(context, sha) {
+                Err(CommandError::Text(_)) => Ok(false.into()),
+                found => found.map(|_| true.into()),
+            };
+            arguments.iter().map(exists).collect::<Result<_, _>>().map(Reply::Array)
+        }
         ("flush", modes)
             if modes.len() < 2
                 && modes.iter().all(|mode| matches!(keyword(mode).as_str(), "sync" | "async")) =>
@@ -143,6 +161,7 @@ pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             // Clearing the cache cannot be undone. Move to a blocking thread first, because a later
             // move would roll back the transaction and run it again.
             context.view.require_thread()?;
+            context.view.broadcast(|| peer_message::encode(FLUSH_SCRIPTS, &[]))?;
             context.node.scripts.lock().clear();
             Ok(Reply::OK)
         }

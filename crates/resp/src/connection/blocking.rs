@@ -1,8 +1,14 @@
 //! Blocking commands, which repeat an ordinary attempt until it finds something. Between attempts,
-//! a connection holds no session, lock or thread. Nothing cancels an attempt that has started, so a
-//! timeout cannot lose an element.
+//! a connection holds no session, lock or thread. A timeout never cancels an attempt that has
+//! started, so it cannot lose an element.
 
-use std::{future::pending, io, sync::Arc, time::Duration};
+use std::{
+    future::{pending, poll_fn},
+    io,
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
 
 use kvstore_service::{
     Caller, Collection, ReadRequirement, RejectionReason, ResourceDemand, Session, ViewError,
@@ -13,6 +19,7 @@ use tokio::{
     sync::SemaphorePermit,
     time::{Instant, sleep, sleep_until},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::streams::StreamRead,
@@ -23,7 +30,7 @@ use crate::{
         operation::{CommandResults, Operation, Operations},
     },
     handler::{command::CommandCall, properties::KeyPositions},
-    limits::BLOCKED_RETRY_INTERVAL,
+    limits::{BLOCKED_RETRY_INTERVAL, DISCONNECT_CHECK_INTERVAL},
     node::wait_queues::{QueuedClient, WakeTurn},
     protocol::reply::Reply,
 };
@@ -43,6 +50,7 @@ pub(crate) struct BlockingCall {
 enum WaitEnd<'a> {
     TryAgain(Option<WakeTurn>, Option<SemaphorePermit<'a>>),
     TimedOut,
+    Stopping,
     Revoked,
 }
 
@@ -77,19 +85,26 @@ impl RespConnection<'_> {
         let mut queued = node.waiters.join(keys, kind);
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let (mut unadmitted, mut turn, mut permit) = (1, None, None);
+        // A cluster node that is cut off sees no pushes, so it reads once more before it reports
+        // a timeout.
+        let mut needs_last_attempt = node.service.is_replicated();
         let result = loop {
             queued.begin_attempt();
             let attempt = Box::pin(self.attempt(caller, &mut call, &mut unadmitted));
             // The first poll queues the attempt for the key's lock.
             let (attempt, ()) = tokio::join!(biased; attempt, async { drop(turn) });
             drop(permit);
+            let is_unavailable = attempt.as_ref().is_err_and(CommandError::is_unavailable);
             let found_nothing = match attempt {
                 Ok(results) if is_empty(&results) => true,
                 // Keep waiting after a retryable error, because the workers of several job queue
                 // libraries exit when they receive one.
                 Err(error) if error.is_retryable() => false,
-                // Redis clients learn of an unknown outcome by losing their connection.
-                Err(error) if error.is_outcome_unknown() => {
+                // Workers reconnect after losing their connection, possibly to another node.
+                Err(error)
+                    if error.is_outcome_unknown()
+                        || is_unavailable && node.service.is_out_of_service() =>
+                {
                     let _counted = error.into_text();
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
@@ -98,7 +113,16 @@ impl RespConnection<'_> {
             queued.block(&node.service, found_nothing);
             match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
                 WaitEnd::TryAgain(next, granted) => (turn, permit) = (next, granted),
-                WaitEnd::TimedOut => break Ok(CommandResults::one(Ok(Reply::NullArray))),
+                // A null reply would claim that the queue is empty.
+                WaitEnd::TimedOut | WaitEnd::Stopping if is_unavailable => {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+                WaitEnd::TimedOut if std::mem::take(&mut needs_last_attempt) => {
+                    (turn, permit) = (None, queued.permit_attempt().await)
+                }
+                WaitEnd::TimedOut | WaitEnd::Stopping => {
+                    break Ok(CommandResults::one(Ok(Reply::NullArray)));
+                }
                 WaitEnd::Revoked => {
                     self.is_closing = true;
                     break Err(NO_AUTH);
@@ -128,7 +152,21 @@ impl RespConnection<'_> {
         let operations = Operations::new([Operation::Command(call.clone())]);
         let mut executor =
             Executor::new(self.node, (&session, caller), Arc::clone(&self.client), operations);
-        let results = executor.next(&|| false).await.unwrap_or_default();
+        // An attempt can wait for an election, during which the client may leave.
+        let withdrawn = executor.withdrawn.insert(CancellationToken::new()).clone();
+        let watch_client = async {
+            sleep(DISCONNECT_CHECK_INTERVAL).await;
+            if !self.socket.stream.is_closed_by_peer() {
+                self.socket.disconnected().await;
+            }
+            withdrawn.cancel();
+            pending().await
+        };
+        let results = tokio::select! {
+            biased;
+            results = executor.next(&|| false) => results.unwrap_or_default(),
+            never = watch_client => never,
+        };
         match results.results.first() {
             Some(Err(error)) => Err(error.clone()),
             _ => Ok(results),
@@ -193,11 +231,15 @@ impl RespConnection<'_> {
             WaitEnd::TryAgain(turn, queued.permit_attempt().await)
         };
         let revocation = caller.revocation();
+        let released = poll_fn(|_| {
+            if self.node.outage.releases(&self.client) { Poll::Ready(()) } else { Poll::Pending }
+        });
         let end = tokio::select! {
             biased;
             error = self.socket.disconnected() => return Err(error),
             () = revocation.cancelled() => WaitEnd::Revoked,
-            () = self.node.service.stopping().cancelled() => WaitEnd::TimedOut,
+            () = self.node.service.stopping().cancelled() => WaitEnd::Stopping,
+            () = released => return Err(io::ErrorKind::ConnectionAborted.into()),
             () = timeout => WaitEnd::TimedOut,
             end = change => end,
         };

@@ -55,10 +55,9 @@ pub fn serve(
         node: Arc::new(RespNode::new(service, settings, port)),
         metrics: CommandMetrics::new(&COMMAND_TABLE),
     };
-    let followers = Arc::clone(&protocol.node).serve_followers(shutdown.clone());
+    let cluster_tasks = Arc::clone(&protocol.node).run_cluster_tasks(shutdown.clone());
     Box::pin(async move {
-        // A separate task, so that forwarded transactions do not wait for the accept loop.
-        tokio::spawn(followers);
+        tokio::spawn(cluster_tasks);
         listen(listener, protocol, options, shutdown).await
     })
 }
@@ -74,7 +73,8 @@ impl RespProtocol {
         stream: ClientStream,
         tracker: &RequestTracker,
     ) -> Box<RespConnection<'_>> {
-        let id = self.node.stats.connections.fetch_add(1, Ordering::Relaxed) + 1;
+        let id =
+            self.node.stats.connections.fetch_add(1, Ordering::Relaxed) + self.node.first_client_id;
         let connection = Box::new(RespConnection {
             node: &self.node,
             metrics: &self.metrics,
@@ -155,6 +155,10 @@ impl RespConnection<'_> {
         closer: &ConnectionCloser,
     ) -> impl Future<Output = io::Result<()>> + Send {
         async move {
+            if self.node.service.is_replicated() {
+                let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+                self.node.outage.tasks.lock().insert(self.client.id, task);
+            }
             let mut parser = RespParser::default();
             while !self.is_closing && !closer.is_draining() {
                 if self.socket.input.is_empty()
@@ -188,6 +192,9 @@ impl RespConnection<'_> {
         self.socket.send_backlog(cx)?;
         if closer.is_draining() {
             Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
+        } else if self.node.outage.releases(&self.client) {
+            self.is_closing = true;
+            Poll::Ready(Ok(()))
         } else {
             self.socket.poll_receive(cx)
         }
@@ -296,6 +303,11 @@ impl RespConnection<'_> {
             });
         }
         self.execute_pipeline(&requests).await?;
+        if node.channels.cluster.is_some()
+            && requests.iter().any(RespRequest::changes_subscriptions)
+        {
+            Box::pin(self.wait_for_other_nodes()).await;
+        }
         if self.subscriptions.is_some() {
             Box::pin(self.deliver()).await?;
         }

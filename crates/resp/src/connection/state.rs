@@ -69,6 +69,13 @@ impl<'a> RespRequest<'a> {
         self.spec?.options.action
     }
 
+    pub(crate) fn changes_subscriptions(&self) -> bool {
+        matches!(
+            self.action(),
+            Some(ConnectionAction::Subscribe(_) | ConnectionAction::Unsubscribe(_))
+        )
+    }
+
     pub(crate) fn arguments(&self) -> impl Iterator<Item = Bytes> {
         self.argument_ranges.iter().skip(1).map(|argument| self.bytes.slice(argument.clone()))
     }
@@ -254,5 +261,6 @@ impl Drop for RespConnection<'_> {
     fn drop(&mut self) {
         self.unsubscribe_all();
         self.node.clients.lock().remove(&self.client.id);
+        self.node.outage.tasks.lock().remove(&self.client.id);
     }
 }

@@ -1,6 +1,6 @@
 //! Implements `SUBSCRIBE` and related commands, and sends queued messages to a subscriber.
 
-use std::{collections::HashMap, io, pin::pin, sync::Arc};
+use std::{collections::HashMap, future::poll_fn, io, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_service::{Caller, Permission, Session};
@@ -10,7 +10,7 @@ use crate::{
     data::glob::Glob,
     error::CommandError,
     handler::command::CommandResult,
-    limits::{DELIVERY_WAIT_MAX, ITERATION_COMMANDS_MAX, SUBSCRIPTIONS_MAX},
+    limits::{ANNOUNCEMENT_INTERVAL, DELIVERY_WAIT_MAX, ITERATION_COMMANDS_MAX, SUBSCRIPTIONS_MAX},
     node::{
         channels::{SubscriptionKind, parse_channel},
         mailbox::Mailbox,
@@ -163,6 +163,27 @@ impl RespConnection<'_> {
             confirmation(command, Some(name), self.reported_count(subscription_kind))
         };
         Ok(names.into_iter().map(confirm).collect())
+    }
+
+    /// Delays the confirmations until the other nodes count this connection's subscriptions. More
+    /// input ends the wait, because a client that does not wait for its confirmations expects its
+    /// next subscription to start at once.
+    pub(crate) async fn wait_for_other_nodes(&mut self) {
+        let Some(counts) = &self.node.channels.cluster else { return };
+        let mailbox = self.mailbox();
+        let message = async {
+            mailbox.as_ref()?.wakeup.notified().await;
+            Some(())
+        };
+        if self.socket.input.is_empty() {
+            tokio::select! {
+                () = counts.wait_until_announced() => {}
+                // An error recurs at the next read.
+                _ = poll_fn(|cx| self.socket.poll_receive(cx)) => {}
+                // Messages must not pile up while an unresponsive node delays the announcement.
+                Some(()) = async { tokio::time::sleep(ANNOUNCEMENT_INTERVAL / 4).await; message.await } => {}
+            }
+        }
     }
 
     /// Sends the messages that this node has committed so far, so that the next reply does not

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use kvstore_service::{Caller, Session, TransactionView};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     error::{ABANDONED, CommandError},
@@ -27,6 +28,8 @@ pub(crate) struct Executor<'a> {
     pub(crate) client: Arc<ClientSettings>,
     /// Whether an operation was stopped because the client disconnected.
     pub(crate) is_abandoned: bool,
+    /// Canceling this prevents the writes that have not been submitted yet.
+    pub(crate) withdrawn: Option<CancellationToken>,
     /// The remaining work, which runs from the last element to the first.
     pub(super) pending: Vec<(Operations, ExecutionMode)>,
     /// Keeps the memory of the values in the last results reserved while they are sent.
@@ -64,6 +67,7 @@ impl<'a> Executor<'a> {
             caller,
             client,
             is_abandoned: false,
+            withdrawn: None,
             pending: Vec::with_capacity(1),
             finished_view: None,
         };

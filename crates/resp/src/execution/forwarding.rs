@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_service::{ForwardTopic, ForwardedRequest, RejectionReason, ResourceDemand};
-use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
+use kvstore_types::{ForwardId, limits::ITEM_OVERHEAD_BYTES};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -19,8 +19,9 @@ use crate::{
     error::CommandError,
     execution::{
         executor::Executor,
-        forwarding_codec::{ForwardedPlan, LeaderResponse, encode_plan},
+        forwarding_codec::{ForwardedPlan, encode_plan},
         operation::{Operation, Operations},
+        response_codec::LeaderResponse,
         transaction::{TransactionPlan, TransactionResult},
     },
     handler::{
@@ -48,31 +49,37 @@ enum Placement {
 
 impl Executor<'_> {
     /// Runs a transaction on the appropriate node.
-    pub(super) async fn transact(&mut self, plan: TransactionPlan) -> TransactionResult {
-        if self.session.is_follower()
-            && let Some(result) = Box::pin(self.transact_as_follower(&plan)).await
+    pub(super) async fn transact(&mut self, mut plan: TransactionPlan) -> TransactionResult {
+        plan.withdrawn.clone_from(&self.withdrawn);
+        if self.session.is_replicated()
+            && let Some(result) = Box::pin(self.transact_in_cluster(&plan)).await
         {
             return result;
         }
         self.node.transact(self.session, (self.caller, &mut self.client), plan).await
     }
 
-    /// Returns `None` if nothing was applied and the transaction must run on this node.
-    async fn transact_as_follower(&mut self, plan: &TransactionPlan) -> Option<TransactionResult> {
-        match self.node.placement(&plan.operations) {
-            Placement::Local => return None,
-            Placement::LocalFirst => {}
-            Placement::Leader => {
-                if let Some(result) = self.forward(plan, CommandOrigin::Follower).await {
-                    return Some(result);
-                }
+    /// Returns `None` if nothing was applied and the transaction must run on this node. The node is
+    /// chosen again after a conflict, because the leader may have changed.
+    async fn transact_in_cluster(&mut self, plan: &TransactionPlan) -> Option<TransactionResult> {
+        for (origin, forwarded_up_to) in [
+            (CommandOrigin::Follower, Placement::Leader),
+            (CommandOrigin::FollowerAfterConflict, Placement::LocalFirst),
+            (CommandOrigin::FollowerAfterConflict, Placement::LocalFirst),
+        ] {
+            if self.session.is_follower()
+                && self.node.placement(&plan.operations) <= forwarded_up_to
+                && let Some(result) = Box::pin(self.forward(plan, origin)).await
+            {
+                return Some(result);
+            }
+            let local = TransactionPlan { retries: RETRIES_BEFORE_FALLBACK, ..plan.clone() };
+            match self.node.transact(self.session, (self.caller, &mut self.client), local).await {
+                Ok(None) => {}
+                result => return Some(result),
             }
         }
-        let local = TransactionPlan { retries: RETRIES_BEFORE_FALLBACK, ..plan.clone() };
-        match self.node.transact(self.session, (self.caller, &mut self.client), local).await {
-            Ok(None) => self.forward(plan, CommandOrigin::FollowerAfterConflict).await,
-            result => Some(result),
-        }
+        None
     }
 
     /// Returns `None` if the leader has not applied anything.
@@ -88,7 +95,23 @@ impl Executor<'_> {
             response = self.ask_leader(&plan).await;
         }
         let result = match response {
+            // A leader of an earlier version does not decline requests while it shuts down.
+            Ok(Some(LeaderResponse::Finished(Err(CommandError::Remote(error)))))
+                if error.is_retryable
+                    && ["(shutting_down)", "(no_leader)"]
+                        .iter()
+                        .any(|code| error.text.ends_with(code)) =>
+            {
+                return None;
+            }
             Ok(Some(LeaderResponse::Finished(result))) => result,
+            // A script that uses no keys needs no leader.
+            Err(error)
+                if error.is_unavailable()
+                    && plan.operations.keys(self.client.database, |_| true).is_empty() =>
+            {
+                return None;
+            }
             Err(error) if plan.operations.iter().any(Operation::may_write) => Err(error),
             _ => return None,
         };
@@ -108,7 +131,11 @@ impl Executor<'_> {
         plan: &TransactionPlan,
     ) -> Result<Option<LeaderResponse>, CommandError> {
         let request = encode_plan(self.caller, self.client.database, plan);
-        let Some(body) = self.session.forward(ForwardTopic::RedisCommands, request).await? else {
+        let Some(body) = self
+            .session
+            .forward(ForwardTopic::RedisCommands, request, &|| plan.is_withdrawn())
+            .await?
+        else {
             return Ok(None);
         };
         let mut response = LeaderResponse::decode(&body).map_err(|error| {
@@ -126,26 +153,28 @@ impl Executor<'_> {
 impl RespNode {
     /// Runs the transactions of followers until `shutdown` is canceled.
     pub(crate) async fn serve_followers(self: Arc<Self>, shutdown: CancellationToken) {
-        let Some(mut requests) = self.service.forwarded_requests(ForwardTopic::RedisCommands)
-        else {
-            return;
+        let respond = |ForwardedRequest { body, id, response, .. }| {
+            let node = Arc::clone(&self);
+            async move {
+                match node.respond(&body, id).await {
+                    // The follower's log will reveal the outcome.
+                    Some(LeaderResponse::Finished(Err(error))) if error.is_outcome_unknown() => {}
+                    result => drop(response.send(result.map(LeaderResponse::encode))),
+                }
+            }
         };
-        while let Some(Some(request)) = shutdown.run_until_cancelled(requests.recv()).await {
-            let (node, ForwardedRequest { body, response, .. }) = (Arc::clone(&self), request);
-            tokio::spawn(async move {
-                let _ = response.send(node.respond(&body).await.map(LeaderResponse::encode));
-            });
-        }
-        requests.close();
-        while let Some(request) = requests.recv().await {
-            let _ = request.response.send(None);
-        }
+        self.service.serve_forwarded(ForwardTopic::RedisCommands, &shutdown, respond).await;
     }
 
-    /// Returns `None` for a request that this version does not understand, or that needs the
-    /// node of its client.
-    async fn respond(self: &Arc<Self>, body: &Bytes) -> Option<LeaderResponse> {
-        let ForwardedPlan { caller, database, plan } = ForwardedPlan::decode(body).ok()?;
+    /// Returns `None` for a request that this version does not understand, that needs the node of
+    /// its client, or that another leader must run.
+    async fn respond(
+        self: &Arc<Self>,
+        body: &Bytes,
+        id: Option<ForwardId>,
+    ) -> Option<LeaderResponse> {
+        let ForwardedPlan { caller, database, mut plan } = ForwardedPlan::decode(body).ok()?;
+        plan.forward_id = id;
         let needs_script = |call: &&CommandCall| call.spec.options.with_source.is_some();
         if plan.operations.calls().filter(needs_script).any(|call| self.script_of(call).is_none()) {
             return Some(LeaderResponse::ScriptMissing);
@@ -159,8 +188,11 @@ impl RespNode {
             Ok(session) => self.transact(&session, (&caller, &mut client), plan).await,
             Err(error) => Err(error.into()),
         };
-        (!matches!(result, Err(CommandError::NeedsOrigin)))
-            .then_some(LeaderResponse::Finished(result))
+        match result {
+            Err(error) if error.is_unavailable() => None,
+            Err(CommandError::NeedsOrigin) => None,
+            result => Some(LeaderResponse::Finished(result)),
+        }
     }
 
     fn placement(&self, operations: &[Operation]) -> Placement {
@@ -172,8 +204,7 @@ impl RespNode {
             CommandKind::Session | CommandKind::Listing => Placement::Local,
             CommandKind::Script => match self.script_of(call) {
                 Some(script) if !script.uses_node.load(Ordering::Relaxed) => Placement::Leader,
-                None if call.spec.options.with_source.is_some() => Placement::Local,
-                // `EVAL` must also add the script to this node's cache.
+                // The command must also add the script to this node's cache.
                 _ => Placement::LocalFirst,
             },
             _ => Placement::Leader,

@@ -6,6 +6,8 @@ pub(crate) mod executor;
 pub(crate) mod forwarding;
 pub(crate) mod forwarding_codec;
 pub(crate) mod operation;
+mod peer_requests;
 pub(crate) mod reads;
+mod response_codec;
 pub(crate) mod transaction;
 pub(crate) mod writes;

@@ -3,11 +3,16 @@
 use std::{sync::Arc, time::Instant};
 
 use kvstore_service::{Caller, Session, TransactionSpec, TransactionView};
+use kvstore_types::ForwardId;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::COMMAND_TABLE,
-    error::CommandError,
-    execution::operation::{CommandResults, Operation, Operations, prefetch_members},
+    error::{ABANDONED, CommandError},
+    execution::{
+        operation::{CommandResults, Operation, Operations, prefetch_members},
+        response_codec::receipt,
+    },
     handler::{
         command::{CommandCall, CommandContext, CommandOrigin, GroupState, RemovalBatch},
         deadline::Deadline,
@@ -35,6 +40,10 @@ pub(crate) struct TransactionPlan {
     pub(crate) may_end_early: bool,
     pub(crate) origin: CommandOrigin,
     pub(crate) retries: u32,
+    /// The ID under which a follower expects the results in the log.
+    pub(crate) forward_id: Option<ForwardId>,
+    /// Once this is canceled, no further attempt starts.
+    pub(crate) withdrawn: Option<CancellationToken>,
 }
 
 impl TransactionPlan {
@@ -45,7 +54,13 @@ impl TransactionPlan {
             is_removal_batch: false,
             origin: CommandOrigin::Client,
             retries,
+            forward_id: None,
+            withdrawn: None,
         }
+    }
+
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.withdrawn.as_ref().is_some_and(CancellationToken::is_cancelled)
     }
 
     /// Runs the operations in order. A failed one does not affect the others, unless it has run out
@@ -55,6 +70,9 @@ impl TransactionPlan {
         context: &mut CommandContext<'_>,
         end: Instant,
     ) -> Result<CommandResults, CommandError> {
+        if self.is_withdrawn() {
+            return Err(ABANDONED);
+        }
         context.state.origin = self.origin;
         context.state.removal = self.is_removal_batch.then_some(RemovalBatch {
             elements_left: REMOVAL_BATCH_ELEMENTS,
@@ -84,6 +102,7 @@ impl TransactionPlan {
             let indexes = batch.indexes.into_iter().flatten().map(Reply::Integer);
             results.push(Ok(Reply::Array(indexes.collect())));
         }
+        context.view.attach_receipt(self.forward_id, || receipt(&results));
         Ok(CommandResults { results, meter: std::mem::take(&mut context.state.meter) })
     }
 

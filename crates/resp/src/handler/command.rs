@@ -237,7 +237,7 @@ pub(crate) enum CommandOrigin {
     #[default]
     Client,
     Follower,
-    /// It has conflicted on the follower, so `PUBLISH` may count the leader's subscribers.
+    /// It has conflicted on the follower, so `PUBLISH` may run on the leader.
     FollowerAfterConflict,
 }
 

@@ -86,7 +86,7 @@ pub(crate) enum CommandFlag {
     Secret,
     /// Takes a protocol version as its first argument.
     Handshake,
-    /// Publishes to the channel in its first argument, and counts this node's subscribers.
+    /// Publishes to the channel in its first argument, and counts its subscribers.
     Publishes,
     /// Depends on the state or the settings of the client's node.
     NodeLocal,

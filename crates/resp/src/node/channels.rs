@@ -21,8 +21,13 @@ use crate::{
     data::glob::Glob,
     error::CommandError,
     handler::deadline::Deadline,
-    node::mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, MessageRoute, PubSubMessage},
+    node::{
+        mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, MessageRoute, PubSubMessage},
+        subscriber_counts::SubscriberCounts,
+    },
 };
+
+pub(crate) use crate::node::subscriber_counts::SubscriptionKind;
 
 /// The maximum time that one read of the change feed waits for changes. When a connection needs the
 /// delivery task to catch up, the task cancels that read and starts again from the cursor that the
@@ -43,16 +48,6 @@ pub(crate) fn parse_channel(name: &[u8]) -> Result<Channel, CommandError> {
     channel.ok_or_else(|| {
         format!("ERR channel name must not exceed {} characters", Channel::NAME_CHARS_MAX).into()
     })
-}
-
-/// The kind of a subscription.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum SubscriptionKind {
-    Channel,
-    /// A channel of `SSUBSCRIBE`. There are no shards, so it receives the same messages as the
-    /// channel of `SUBSCRIBE` that has the same name.
-    ShardChannel,
-    Pattern,
 }
 
 /// One connection's subscription to one channel or pattern.
@@ -82,6 +77,8 @@ pub(crate) struct PendingSubscriber {
 /// The subscribers of a node.
 pub(crate) struct Channels {
     registry: Mutex<SubscriptionRegistry>,
+    /// Exists only in a cluster.
+    pub(crate) cluster: Option<SubscriberCounts>,
     budget: Budget,
     last_id: AtomicU64,
     /// The number of the last log record whose messages have been put in the mailboxes. Connections
@@ -122,9 +119,17 @@ impl SubscriptionRegistry {
 }
 
 impl Channels {
-    pub(crate) fn new(budget: Budget) -> Self {
+    pub(crate) fn new(budget: Budget, is_replicated: bool) -> Self {
+        let cluster = is_replicated.then(SubscriberCounts::default);
         let [delivered, awaited] = [u64::MAX, 0].map(watch::Sender::new);
-        Self { registry: Mutex::default(), budget, last_id: AtomicU64::new(0), delivered, awaited }
+        Self {
+            registry: Mutex::default(),
+            cluster,
+            budget,
+            last_id: AtomicU64::new(0),
+            delivered,
+            awaited,
+        }
     }
 
     /// Starts the delivery task unless it is running. Returns `None` if the store has no change
@@ -174,14 +179,13 @@ impl Channels {
             publishers: TaskTracker::new(),
             is_cancelled: AtomicBool::new(false),
         };
-        Arc::clone(
-            registry
-                .subscribers_mut(kind)
-                .entry(name)
-                .or_default()
-                .entry(connection)
-                .or_insert_with(|| Arc::new(subscription)),
-        )
+        let by_connection = registry.subscribers_mut(kind).entry(name.clone()).or_default();
+        let subscription =
+            Arc::clone(by_connection.entry(connection).or_insert_with(|| Arc::new(subscription)));
+        if let Some(cluster) = &self.cluster {
+            cluster.set_local((kind, name), by_connection.len());
+        }
+        subscription
     }
 
     /// Removes a subscription. After this call, it adds no more messages to its mailbox.
@@ -192,21 +196,30 @@ impl Channels {
         if let Some(subscription) = by_connection.remove(&connection) {
             subscription.is_cancelled.store(true, Ordering::Relaxed);
         }
+        if let Some(cluster) = &self.cluster {
+            cluster.set_local((kind, name.clone()), by_connection.len());
+        }
         if by_connection.is_empty() {
             subscribers.remove(name);
         }
     }
 
-    pub(crate) fn names(&self, kind: SubscriptionKind) -> Vec<Bytes> {
-        self.registry.lock().subscribers_mut(kind).keys().cloned().collect()
+    /// Returns the names that have subscribers on any node.
+    pub(crate) fn names(&self, kind: SubscriptionKind) -> HashSet<Bytes> {
+        let mut names =
+            self.cluster.as_ref().map(|cluster| cluster.remote_names(kind)).unwrap_or_default();
+        names.extend(self.registry.lock().subscribers_mut(kind).keys().cloned());
+        names
     }
 
+    /// Counts the names that have subscribers on this node.
     pub(crate) fn name_count(&self, kind: SubscriptionKind) -> usize {
         self.registry.lock().subscribers_mut(kind).len()
     }
 
     pub(crate) fn subscribers(&self, kind: SubscriptionKind, channel: &Bytes) -> usize {
-        self.registry.lock().subscribers_mut(kind).get(channel).map_or(0, HashMap::len)
+        let remote = self.cluster.as_ref().map_or(0, |cluster| cluster.remote_count(kind, channel));
+        remote + self.registry.lock().subscribers_mut(kind).get(channel).map_or(0, HashMap::len)
     }
 
     pub(crate) fn subscriber_ids(&self) -> HashSet<u64> {
@@ -232,7 +245,21 @@ impl Channels {
             }
             is_open
         };
-        Ok(self.receivers(name, channel, Some(deadline))?.into_iter().filter(will_receive).count())
+        let mut count =
+            self.receivers(name, channel, Some(deadline))?.into_iter().filter(will_receive).count();
+        if let Some(cluster) = &self.cluster {
+            use SubscriptionKind::{Channel, Pattern, ShardChannel};
+            count += cluster.remote_count(Channel, name) + cluster.remote_count(ShardChannel, name);
+            let patterns = cluster.remote_names(Pattern);
+            let matching = || matching_patterns(patterns.iter(), name, Some(deadline));
+            let is_quick = is_quick_to_match(patterns.iter(), name);
+            for pattern in
+                if is_quick { matching() } else { tokio::task::block_in_place(matching) }?
+            {
+                count += cluster.remote_count(Pattern, &pattern);
+            }
+        }
+        Ok(count)
     }
 
     /// Waits until the messages up to a log record are in their mailboxes.
@@ -249,17 +276,14 @@ impl Channels {
         deadline: Option<&Deadline>,
     ) -> Result<Vec<Arc<Subscription>>, CommandError> {
         let mut registry = self.registry.lock();
-        let patterns =
-            if registry.patterns.keys().map(Bytes::len).sum::<usize>().saturating_mul(name.len())
-                <= INLINE_MATCH_STEPS_MAX
-            {
-                matching_patterns(registry.patterns.keys(), name, deadline)?
-            } else {
-                let all: Vec<Bytes> = registry.patterns.keys().cloned().collect();
-                MutexGuard::unlocked(&mut registry, || {
-                    tokio::task::block_in_place(|| matching_patterns(all.iter(), name, deadline))
-                })?
-            };
+        let patterns = if is_quick_to_match(registry.patterns.keys(), name) {
+            matching_patterns(registry.patterns.keys(), name, deadline)?
+        } else {
+            let all: Vec<Bytes> = registry.patterns.keys().cloned().collect();
+            MutexGuard::unlocked(&mut registry, || {
+                tokio::task::block_in_place(|| matching_patterns(all.iter(), name, deadline))
+            })?
+        };
         let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
         let by_name = [registry.channels.get(name), registry.shard_channels.get(name)];
         let all = by_name.into_iter().flatten().chain(by_pattern).flat_map(HashMap::values);
@@ -365,6 +389,10 @@ impl Channels {
             }
         }
     }
+}
+
+fn is_quick_to_match<'a>(patterns: impl Iterator<Item = &'a Bytes>, name: &[u8]) -> bool {
+    patterns.map(Bytes::len).sum::<usize>().saturating_mul(name.len()) <= INLINE_MATCH_STEPS_MAX
 }
 
 /// Returns the patterns that match a channel name. This can only fail if there is a deadline.

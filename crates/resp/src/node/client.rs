@@ -1,6 +1,6 @@
 //! The per-connection settings that commands can change. This module does no I/O.
 
-use std::{net::SocketAddr, time::Instant};
+use std::{collections::HashSet, net::SocketAddr, time::Instant};
 
 use kvstore_types::Consistency;
 
@@ -25,6 +25,14 @@ pub(crate) struct ClientSettings {
     pub(crate) name: Box<str>,
     pub(crate) library: Box<str>,
     pub(crate) library_version: Box<str>,
+}
+
+/// Selects the connections that match all fields that are set.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+pub(crate) struct ClientFilter {
+    pub(crate) user: Option<Box<str>>,
+    pub(crate) is_subscriber: Option<bool>,
+    pub(crate) ids: Option<HashSet<i64>>,
 }
 
 /// The mode set by `CLIENT REPLY`.

@@ -16,8 +16,14 @@ use parking_lot::Mutex;
 use crate::{
     limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
     node::{
-        channels::Channels, client::ClientSettings, keyspace::Keyspace, lru_cache::LruCache,
-        monitors::Monitors, scan_cursors::ScanCursors, wait_queues::WaitQueues,
+        channels::Channels,
+        client::{ClientFilter, ClientSettings},
+        keyspace::Keyspace,
+        lru_cache::LruCache,
+        monitors::Monitors,
+        outage::OutageMonitor,
+        scan_cursors::ScanCursors,
+        wait_queues::WaitQueues,
     },
 };
 
@@ -50,7 +56,7 @@ pub(crate) struct CompiledScript {
 /// The counters reported by `INFO stats`. They count from the node's startup.
 #[derive(Default)]
 pub(crate) struct InfoStats {
-    /// The total number of accepted connections, which is also the ID of the newest connection.
+    /// The total number of accepted connections.
     pub(crate) connections: AtomicU64,
     pub(crate) rejected_connections: AtomicU64,
     pub(crate) commands: AtomicU64,
@@ -76,6 +82,9 @@ pub(crate) struct RespNode {
     pub(crate) transactions: TransactionManager,
     pub(crate) channels: Arc<Channels>,
     pub(crate) monitors: Monitors,
+    pub(crate) outage: OutageMonitor,
+    /// The ID of the first connection. In a cluster it is random, so that the nodes' IDs differ.
+    pub(crate) first_client_id: u64,
     /// A separate budget for input from unauthenticated clients, so that they cannot use up the
     /// memory of authenticated clients.
     pub(crate) anonymous_budget: Budget,
@@ -99,7 +108,13 @@ impl RespNode {
         let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
         Self {
             transactions: TransactionManager::new(service.clone()),
-            channels: Arc::new(Channels::new(reply_budget.clone())),
+            channels: Arc::new(Channels::new(reply_budget.clone(), service.is_replicated())),
+            outage: OutageMonitor::default(),
+            first_client_id: if service.is_replicated() {
+                rand::random_range(1..1 << 48)
+            } else {
+                1
+            },
             monitors: Monitors::default(),
             reply_budget,
             stats: InfoStats::default(),
@@ -114,5 +129,25 @@ impl RespNode {
             waiters: Arc::default(),
             scripts: Mutex::new(LruCache::new(SCRIPTS_MAX, SCRIPTS_BYTES_MAX)),
         }
+    }
+
+    pub(crate) fn cache_script(&self, sha: String, script: CompiledScript) {
+        let bytes = script.bytecode.len() + script.source.len();
+        self.scripts.lock().insert(sha, script, bytes);
+    }
+
+    /// Returns this node's lines of `CLIENT LIST`.
+    pub(crate) fn list_clients(
+        &self,
+        ClientFilter { user, is_subscriber, ids }: &ClientFilter,
+    ) -> String {
+        let subscribers = self.channels.subscriber_ids();
+        let clients = self.clients.lock();
+        let visible = clients.values().filter(|client| {
+            user.as_ref().is_none_or(|user| client.user == *user)
+                && is_subscriber.is_none_or(|wanted| subscribers.contains(&client.id) == wanted)
+                && ids.as_ref().is_none_or(|ids| ids.contains(&client.id.cast_signed()))
+        });
+        visible.map(|client| client.info_line()).collect()
     }
 }

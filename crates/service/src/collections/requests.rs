@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_storage::{ForwardTopic, ForwardedRequest, RejectionReason};
-use kvstore_types::{CollectionKind, Consistency, Key, Projection};
+use kvstore_types::{CollectionKind, Consistency, ForwardId, Key, Projection, Receipt};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -62,16 +62,18 @@ impl Session<'_> {
         let key = append.key.clone();
         self.caller.check_key(Permission::Write, &key)?;
         self.caller.check_key(Permission::Read, &key)?;
-        let request = CollectionRequest::Append(append.into());
-        if self.store.is_follower()
-            && let Ok(body) = serde_json::to_vec(&(key.as_str(), &request))
-            && let Some(response) =
-                self.store.forward(ForwardTopic::Collections, body.into()).await?
+        let request = Arc::new(CollectionRequest::Append(append.into()));
+        if !self.is_follower()
+            && let Some(outcome) = self.run_locally(key.clone(), Arc::clone(&request), None).await?
         {
+            return Ok(outcome);
+        }
+        let body = encode(&(key.as_str(), &*request))?;
+        if let Some(response) = self.forward(ForwardTopic::Collections, body, &|| false).await? {
             return serde_json::from_slice(&response)
                 .map_err(|error| RejectionReason::Unspecified.outcome_unknown(error).into());
         }
-        self.run_locally(key, request).await
+        Ok(self.run_locally(key, request, None).await?.ok_or(RejectionReason::NoLeader)?)
     }
 }
 
@@ -86,42 +88,47 @@ impl Service {
 
     /// Runs the garbage collector and handles other nodes' requests until `shutdown` is canceled.
     pub async fn run_collection_tasks(self, shutdown: CancellationToken) {
-        let serve = async {
-            let Some(mut requests) = self.store.forwarded_requests(ForwardTopic::Collections)
-            else {
-                return;
-            };
-            while let Some(Some(request)) = shutdown.run_until_cancelled(requests.recv()).await {
-                tokio::spawn(self.clone().respond(request));
-            }
-            requests.close();
-            while let Some(request) = requests.recv().await {
-                let _ = request.response.send(None);
-            }
-        };
+        let respond = |request| self.clone().respond(request);
+        let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, respond);
         tokio::join!(serve, shutdown.run_until_cancelled(self.run_collector()));
     }
 
     /// Runs a request under the key's lock. The caller must have checked the permissions.
+    /// Returns `None` if this node loses its leadership before it has applied the request.
     async fn run_locally(
         &self,
         key: Key,
-        CollectionRequest::Append(append): CollectionRequest,
-    ) -> Result<AppendOutcome, ServiceError> {
+        request: Arc<CollectionRequest>,
+        id: Option<ForwardId>,
+    ) -> Result<Option<AppendOutcome>, ServiceError> {
+        let CollectionRequest::Append(append) = &*request;
         let (caller, steps) =
             (Arc::clone(Caller::unrestricted()), 1 + append.elements.get().len() / 64);
-        self.transact_on_key((caller, key.clone()), steps, move |view| append.run(view, &key)).await
+        let (store, was_follower) = (Arc::clone(&self.store), self.is_follower());
+        self.transact_on_key((caller, key.clone()), steps, move |view| {
+            if store.is_follower() && !was_follower {
+                return Ok(None);
+            }
+            let CollectionRequest::Append(append) = &*request;
+            let outcome = append.run(view, &key)?;
+            view.attach_receipt(id, || {
+                encode(&outcome).map_or(Receipt::TooLarge, Receipt::Response)
+            });
+            Ok(Some(outcome))
+        })
+        .await
     }
 
     /// Handles another node's request. If it fails without effect, that node repeats it and reports
     /// its own error.
-    async fn respond(self, ForwardedRequest { body, response, .. }: ForwardedRequest) {
+    async fn respond(self, ForwardedRequest { body, id, response, .. }: ForwardedRequest) {
         let request = serde_json::from_slice::<(String, CollectionRequest)>(&body).ok();
         let result = match request.and_then(|(key, request)| Some((Key::new(&key).ok()?, request)))
         {
-            Some((key, request)) => {
-                self.run_locally(key, request).await.and_then(|outcome| encode(&outcome)).map(Some)
-            }
+            Some((key, request)) => self
+                .run_locally(key, Arc::new(request), id)
+                .await
+                .and_then(|outcome| outcome.as_ref().map(encode).transpose()),
             None => Ok(None),
         };
         if !result.as_ref().is_err_and(ServiceError::is_outcome_unknown) {

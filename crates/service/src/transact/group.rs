@@ -172,7 +172,10 @@ impl TransactionGroup {
                 }
                 Some(batch) => {
                     let is_divisible = jobs.iter().any(|job| job.transaction.is_divisible);
-                    self.write(batch, has_multiple_jobs || is_divisible).await?
+                    match self.write(batch, has_multiple_jobs || is_divisible).await {
+                        Err(error) if return_forwarded_jobs(jobs, &error) => continue,
+                        changed => changed?,
+                    }
                 }
             };
             if changed.is_empty() {
@@ -348,6 +351,19 @@ impl TransactionGroup {
             self.resources.start(self.resources.state.locks.requeue(jobs));
         }
     }
+}
+
+/// Fails the jobs of other nodes if this node may no longer commit them, so that those nodes repeat
+/// them. Returns whether it did, in which case the remaining jobs must run again.
+fn return_forwarded_jobs(jobs: &mut Vec<TransactionJob>, error: &ServiceError) -> bool {
+    let count = jobs.len();
+    if error.is_unavailable() && error.reason() == Some(RejectionReason::NoLeader) {
+        finish(
+            jobs.extract_if(.., |job| job.usage.receipt.is_some()).collect(),
+            &Err(error.clone()),
+        );
+    }
+    jobs.len() < count
 }
 
 /// Waits for a random time, because nodes that retry in lockstep would conflict again.

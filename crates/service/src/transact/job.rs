@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::RejectionReason;
-use kvstore_types::{Key, WriteBatch};
+use kvstore_types::{ForwardId, Key, Receipt, WriteBatch};
 use tokio::time::Instant;
 
 use super::{
@@ -46,6 +46,14 @@ pub struct TransactionSpec {
     /// Whether the transaction consists of unrelated writes. On a full disk it then fails as a
     /// whole, so that the caller can submit them separately.
     pub is_divisible: bool,
+}
+
+impl TransactionView {
+    /// Attaches the response of a forwarded request to the transaction's writes, if it has any.
+    /// This must be the last step of a transaction that succeeds.
+    pub fn attach_receipt(&mut self, id: Option<ForwardId>, receipt: impl FnOnce() -> Receipt) {
+        self.usage.receipt = id.filter(|_| self.usage.has_written).map(|id| (id, receipt()));
+    }
 }
 
 /// A transaction's closure and the channel for returning its result to the session.
@@ -193,13 +201,14 @@ impl GroupAttempt {
             }
         }
         view.torn.extend(view.incomplete.take());
+        let receipts = jobs.iter().filter_map(|job| job.usage.receipt.clone()).collect();
         Self {
             jobs,
             postponed,
             torn: std::mem::take(&mut view.torn),
             has_read_parts: view.has_read_parts,
             has_reached_limit: view.has_reached_limit,
-            batch: view.into_batch(),
+            batch: view.into_batch().map(|batch| batch.with_receipts(receipts)),
         }
     }
 }

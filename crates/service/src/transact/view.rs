@@ -17,7 +17,7 @@ use kvstore_storage::{
     Budget, RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreSnapshot,
 };
 use kvstore_types::{
-    Consistency, Entry, Key, Projection, Revision, Timestamp, Ttl,
+    Consistency, Entry, ForwardId, Key, Projection, Receipt, Revision, Timestamp, Ttl,
     limits::{
         BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX, ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX,
         TRANSACTION_KEYS_MAX,
@@ -47,6 +47,8 @@ pub(super) struct KeyUsage {
     /// Whether the job read any key. A job that only overwrites keys cannot conflict.
     pub(super) has_read: bool,
     pub(super) has_written: bool,
+    /// Set if the job has written on behalf of another node.
+    pub(super) receipt: Option<(ForwardId, Receipt)>,
     /// Whether the job may have seen the pending writes of an earlier job in its group.
     may_see_others: bool,
 }

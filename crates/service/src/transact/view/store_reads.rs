@@ -22,6 +22,21 @@ impl TransactionView {
         self.block_on_read(async { Ok(()) })
     }
 
+    /// Sends a message to the other cluster nodes, if there are any, and returns their responses.
+    ///
+    /// # Errors
+    /// Fails like [`Self::require_thread`].
+    pub fn broadcast(
+        &mut self,
+        body: impl FnOnce() -> bytes::Bytes,
+    ) -> Result<Vec<bytes::Bytes>, ServiceError> {
+        let store = &self.resources.store;
+        if !store.is_replicated() {
+            return Ok(Vec::new());
+        }
+        block_on(&self.runtime, &mut self.failure, async { Ok(store.broadcast(body()).await) })
+    }
+
     /// Calls `visit` for each key in one page of a range, taking pending writes into account. The
     /// query's projection determines whether values are included. Returns the cursor for the next
     /// page.

@@ -1,0 +1,67 @@
+//! Decides how long a request waits for a leader, and when a node stops being ready.
+
+use std::time::Duration;
+
+use kvstore_embedded::replication::Replica;
+use openraft::{Instant as _, async_runtime::WatchReceiver as _};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::member::LocalMember;
+
+/// How long a request waits on a node that is known to have no quorum. It covers one poll of the
+/// other members, which may have just returned. A full timeout for each request would add up for
+/// commands that wait for each other.
+const WAIT_WITHOUT_QUORUM: Duration = Duration::from_millis(600);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+impl<E: Replica> LocalMember<E> {
+    /// Returns whether this node is ready. It stays ready until reads have failed for as long as a
+    /// request waits, because a shorter election only delays requests.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.read_rounds.last_success().is_some_and(|at| !self.has_timed_out(at))
+    }
+
+    /// See [`kvstore_storage::Store::is_out_of_service`].
+    pub(crate) fn is_out_of_service(&self) -> bool {
+        self.unavailable_reason().is_some()
+            || self.has_timed_out(self.read_rounds.last_success().unwrap_or(self.started))
+    }
+
+    /// Returns whether a request that has been waiting for a leader since `start` must fail.
+    pub(crate) fn is_overdue(&self, start: Instant) -> bool {
+        self.has_timed_out(start)
+            || start.elapsed() >= WAIT_WITHOUT_QUORUM
+                && self.read_rounds.last_success().is_some_and(|at| self.has_timed_out(at))
+                && !self.cluster_view(None).has_majority()
+    }
+
+    /// Completes when a request that starts waiting for a leader now must fail.
+    pub(crate) async fn overdue(&self) {
+        let start = Instant::now();
+        sleep_until(start + WAIT_WITHOUT_QUORUM).await;
+        while !self.is_overdue(start) {
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Completes once this node is neither ready nor a leader to which a quorum replies. openraft
+    /// never ends the term of an isolated leader, so its proposals would wait indefinitely.
+    pub(crate) async fn quorum_lost(&self) {
+        while self.is_ready() || self.has_quorum_replied() {
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether this node is the leader and a quorum has replied to it recently.
+    pub(crate) fn has_quorum_replied(&self) -> bool {
+        let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;
+        acknowledged.is_some_and(|at| at.elapsed() < self.timing.request() / 2)
+    }
+
+    /// A new term extends the timeout up to twice its length, so that a split vote fails no
+    /// request. Because of the pre-vote, a term starts only if a majority is reachable.
+    fn has_timed_out(&self, start: Instant) -> bool {
+        let (elapsed, timeout) = (start.elapsed(), self.timing.request());
+        elapsed > timeout && (elapsed > timeout * 2 || self.term_started.lock().elapsed() > timeout)
+    }
+}

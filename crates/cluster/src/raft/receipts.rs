@@ -1,0 +1,178 @@
+//! Determines the outcome of a forwarded request from the forwarding node's own log.
+//!
+//! The leader commits a request only in the term that its ID names, and logs a receipt with its
+//! writes. If the leader disappears, the forwarding node therefore either applies that receipt, or
+//! first applies an entry of a later term, which proves that the request will never be applied.
+//!
+//! ```text
+//! receipt   sender (8 bytes), sequence, response (empty if it was too large)
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kvstore_embedded::replication::{CommitRecord, RECEIPTS_META_KEY};
+use kvstore_types::{
+    DecodeError, ForwardId, Outcome, Receipt, WriteBatch,
+    encoding::{Reader as _, Writer as _},
+};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::transport::batch_codec::WireOutcome as _;
+
+/// Once the receipts of a record have reached this size, only short responses are added.
+const RECORD_BYTES_MAX: usize = 4 << 20;
+const SHORT_RESPONSE_BYTES_MAX: usize = 1 << 10;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LoggedOutcome {
+    Applied(Bytes),
+    /// The request will never be applied.
+    Discarded,
+    /// The log cannot provide a response, for this reason.
+    Unknown(&'static str),
+}
+
+/// The requests that this node has forwarded and is still waiting for.
+pub(crate) struct ReceiptTracker {
+    sender: u64,
+    state: Mutex<TrackedRequests>,
+}
+
+#[derive(Default)]
+struct TrackedRequests {
+    last_sequence: u64,
+    applied_term: u64,
+    /// The term and the waiter of each sequence number.
+    waiting: BTreeMap<u64, (u64, oneshot::Sender<LoggedOutcome>)>,
+}
+
+/// A request that is tracked until this value is dropped.
+pub(crate) struct PendingReceipt<'a> {
+    pub(crate) id: ForwardId,
+    tracker: &'a ReceiptTracker,
+    outcome: oneshot::Receiver<LoggedOutcome>,
+}
+
+impl ReceiptTracker {
+    /// `sender` must be random, because the log may have receipts from before a restart.
+    pub(crate) fn new(sender: u64) -> Self {
+        Self { sender, state: Mutex::default() }
+    }
+
+    /// Registers a request before it is sent. Returns `None` if its term has already ended.
+    pub(crate) fn register(&self, term: u64) -> Option<PendingReceipt<'_>> {
+        let (waiter, outcome) = oneshot::channel();
+        let mut state = self.state.lock();
+        if state.applied_term > term {
+            return None;
+        }
+        state.last_sequence += 1;
+        let id = ForwardId::new(term, self.sender, state.last_sequence);
+        state.waiting.insert(id.sequence, (term, waiter));
+        Some(PendingReceipt { id, tracker: self, outcome })
+    }
+
+    /// Returns an ID that is at least as high as those of all requests so far.
+    pub(crate) fn last_id(&self, term: u64) -> ForwardId {
+        ForwardId::new(term, self.sender, self.state.lock().last_sequence)
+    }
+
+    /// Reports that the next entry to be applied has this term.
+    pub(crate) fn reached_term(&self, term: u64) {
+        let previous = std::mem::replace(&mut self.state.lock().applied_term, term);
+        if previous < term {
+            self.resolve(&LoggedOutcome::Discarded, |_, requested| requested < term);
+        }
+    }
+
+    /// Reports that no further entry can contain the requests up to `last` in its term.
+    pub(crate) fn revoked(&self, last: ForwardId) {
+        self.resolve(&LoggedOutcome::Discarded, |sequence, term| {
+            term == last.term && sequence <= last.sequence
+        });
+    }
+
+    /// Reports that this node may have missed receipts.
+    pub(crate) fn abandon(&self, reason: &'static str) {
+        self.resolve(&LoggedOutcome::Unknown(reason), |_, _| true);
+    }
+
+    pub(crate) fn applied(&self, record: &CommitRecord) {
+        for (_, receipts) in record.meta.iter().filter(|(name, _)| name == RECEIPTS_META_KEY) {
+            if self.deliver(receipts).is_err() {
+                self.abandon("the log has an invalid receipt");
+            }
+        }
+    }
+
+    fn deliver(&self, mut receipts: &[u8]) -> Result<(), DecodeError> {
+        while !receipts.is_empty() {
+            let sender = u64::from_le_bytes(receipts.take_array()?);
+            let (sequence, response) = (receipts.take_varint()?, receipts.take_bytes()?);
+            let waiter =
+                (sender == self.sender).then(|| self.state.lock().waiting.remove(&sequence));
+            if let Some((_, waiter)) = waiter.flatten() {
+                let _ = waiter.send(match response {
+                    [] => LoggedOutcome::Unknown(
+                        "the write was applied, but its response was too large to recover",
+                    ),
+                    _ => LoggedOutcome::Applied(Bytes::copy_from_slice(response)),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn resolve(&self, outcome: &LoggedOutcome, matches: impl Fn(u64, u64) -> bool) {
+        let waiting = &mut self.state.lock().waiting;
+        for (_, (_, waiter)) in
+            waiting.extract_if(.., |sequence, (term, _)| matches(*sequence, *term))
+        {
+            let _ = waiter.send(outcome.clone());
+        }
+    }
+}
+
+impl PendingReceipt<'_> {
+    /// Waits for the outcome. This must not be called again after it has returned.
+    pub(crate) async fn outcome(&mut self) -> LoggedOutcome {
+        (&mut self.outcome).await.unwrap_or(LoggedOutcome::Unknown("the node has stopped"))
+    }
+}
+
+impl Drop for PendingReceipt<'_> {
+    fn drop(&mut self) {
+        if !self.outcome.is_terminated() {
+            self.tracker.state.lock().waiting.remove(&self.id.sequence);
+        }
+    }
+}
+
+/// Adds the receipts of an applied batch to a record.
+pub(crate) fn add_receipts(record: &mut CommitRecord, batch: &WriteBatch, outcome: &Outcome) {
+    let earlier = record.meta.pop_if(|(name, _)| name == RECEIPTS_META_KEY);
+    let (name, mut out) = earlier.unwrap_or_else(|| (RECEIPTS_META_KEY.to_owned(), Vec::new()));
+    for (id, receipt) in batch.receipts() {
+        let mut encoded = Vec::new();
+        let response = match receipt {
+            Receipt::Outcome => {
+                encoded.reserve(128);
+                outcome.encode(&mut encoded);
+                &encoded[..]
+            }
+            Receipt::Response(response) => response,
+            _ => &[],
+        };
+        let limit = if out.len() < RECORD_BYTES_MAX {
+            Receipt::BYTES_MAX
+        } else {
+            SHORT_RESPONSE_BYTES_MAX
+        };
+        out.extend(id.sender.to_le_bytes());
+        out.put_varint(id.sequence);
+        out.put_bytes(if response.len() <= limit { response } else { &[] });
+    }
+    record.meta.push((name, out));
+}

@@ -1,0 +1,113 @@
+//! Commits writes on the leader, and keeps it from committing a forwarded request that its sender
+//! may repeat.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_embedded::replication::{EngineWriter, Replica};
+use kvstore_storage::{RejectionReason, StoreError, limits::QUEUE_WAIT_MS_MAX};
+use kvstore_types::{ForwardId, Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
+use tokio::time::sleep;
+
+use crate::{member::LocalMember, transport::batch_codec::WriteReply};
+
+/// A write waits at least this long for a quorum. If it is still queued, it therefore times out
+/// there first, and its client learns that it was not applied.
+const QUORUM_WAIT_MIN: Duration = Duration::from_millis(QUEUE_WAIT_MS_MAX + 50);
+const UNCONFIRMED: &str = "the write was proposed but not confirmed";
+
+impl<E: Replica> LocalMember<E> {
+    pub(crate) async fn write_locally(&self, batch: Arc<WriteBatch>) -> WriteReply<Outcome> {
+        self.with_writer(batch.frees_space(), |writer| async move {
+            let revoked =
+                if batch.receipts().is_empty() { None } else { Some(self.revoked.read().await) };
+            let is_valid = |id: &ForwardId| {
+                let last = revoked.as_ref().and_then(|revoked| revoked.get(&(id.term, id.sender)));
+                id.term == self.log.leader_term() && Some(&id.sequence) > last
+            };
+            if !batch.receipts().iter().all(|(id, _)| is_valid(id)) {
+                return Err(RejectionReason::NoLeader.into());
+            }
+            writer.write(batch, &self.reads).await
+        })
+        .await
+    }
+
+    /// Rejects the sender's requests up to `last` from now on. Returns a number of entries that
+    /// contain all of their receipts, or `None` if this node is not the leader of their term.
+    pub(crate) async fn revoke(&self, last: ForwardId) -> Option<u64> {
+        let writer = self.local_writer().filter(|_| self.log.leader_term() == last.term)?;
+        let mut revoked = self.revoked.write().await;
+        revoked.retain(|(term, _), _| *term == last.term);
+        let sequence = revoked.entry((last.term, last.sender)).or_default();
+        *sequence = last.sequence.max(*sequence);
+        drop(revoked);
+        // The committer may still be working on a write whose task ended with its connection.
+        self.commit_current_time(&writer, &[]).await
+    }
+
+    pub(crate) async fn restore_locally(
+        &self,
+        batch: Arc<RestoreBatch>,
+    ) -> WriteReply<RestoreOutcome> {
+        self.with_writer(false, |writer| async move { writer.restore(batch).await }).await
+    }
+
+    async fn with_writer<T, F>(
+        &self,
+        frees_space: bool,
+        write: impl FnOnce(Arc<EngineWriter<E>>) -> F,
+    ) -> WriteReply<T>
+    where
+        F: Future<Output = Result<T, StoreError>>,
+    {
+        let Some(writer) = self.local_writer() else { return WriteReply::NotLeader };
+        if let Some(shortage) = self.quorum_shortage.lock().clone().filter(|_| !frees_space) {
+            return WriteReply::Done(Err(shortage.into()));
+        }
+        // If a writer rejects a write because it is stopping, the write was not applied and can be
+        // sent to the next leader.
+        let is_stopping = |reason| {
+            matches!(
+                reason,
+                RejectionReason::NoLeader
+                    | RejectionReason::StoreFailed
+                    | RejectionReason::ShuttingDown
+            )
+        };
+        let quorum_lost = async {
+            sleep(QUORUM_WAIT_MIN).await;
+            self.quorum_lost().await;
+        };
+        let result = tokio::select! {
+            biased;
+            result = write(writer) => result,
+            () = quorum_lost => Err(RejectionReason::NoMajority.outcome_unknown(UNCONFIRMED)),
+        };
+        match result {
+            Err(error) if error.rejection_reason().is_some_and(is_stopping) => {
+                WriteReply::NotLeader
+            }
+            result => {
+                WriteReply::Done(result.map_err(|error| self.attribute_to_quorum_loss(error)))
+            }
+        }
+    }
+
+    /// Changes the reason of `error` to `NoMajority` if no quorum has replied recently. The engine
+    /// only sees that its commit is taking long, so it cannot distinguish a lost quorum from a slow
+    /// disk.
+    fn attribute_to_quorum_loss(&self, error: StoreError) -> StoreError {
+        match error.rejection_reason() {
+            _ if self.has_quorum_replied() => error,
+            Some(
+                RejectionReason::WriteQueueFull
+                | RejectionReason::WriteQueueTimeout
+                | RejectionReason::WriteStalled,
+            ) => RejectionReason::NoMajority.into(),
+            None if !error.is_not_applied() => {
+                RejectionReason::NoMajority.outcome_unknown(UNCONFIRMED)
+            }
+            _ => error,
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The path of a write or a transaction from any node to the leader's log.
+
+mod leader;
+mod service_requests;
+mod submit;

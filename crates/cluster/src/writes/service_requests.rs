@@ -1,0 +1,172 @@
+//! Carries opaque requests to another node, and their responses back. That node passes them to its
+//! service tier (`kvstore-service`), the layer that runs on top of the store.
+//!
+//! A request's topic selects the part of the service tier that handles it, such as Redis commands.
+//! The service tier produces the response, and the leader wraps that response in a reply:
+//!
+//! ```text
+//! request   the body; the message kind is `FORWARD` plus the topic
+//! reply     `DECLINED`, `UNANSWERED` or `HANDLED`
+//!           after `DECLINED`: 1 if the recipient is not the leader
+//!           after `HANDLED`: the number of entries that the leader has applied (8 bytes), response
+//! ```
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kvstore_embedded::replication::Replica;
+use kvstore_storage::{
+    ForwardTopic, ForwardedRequest, RejectionReason, StoreError,
+    limits::{COMMIT_WAIT_MS_MAX, QUEUE_BATCHES_MAX, QUEUE_WAIT_MS_MAX},
+};
+use kvstore_types::{DecodeError, ForwardId, encoding::Reader as _};
+use tokio::{sync::mpsc, time::timeout};
+
+use super::submit::{Submission, SubmissionResult, unknown};
+use crate::{
+    member::LocalMember,
+    transport::{
+        batch_codec::WriteReply,
+        messages::{FORWARD, RECEIPTS_VERSION},
+        peers::ConnectionPurpose,
+    },
+};
+
+const BROADCAST: u8 = kind(ForwardTopic::RedisNode);
+
+/// The request was not executed, for example because the recipient is not the leader.
+const DECLINED: u8 = 0;
+const HANDLED: u8 = 1;
+/// The service tier dropped the request or did not respond in time, so the outcome is unknown.
+const UNANSWERED: u8 = 2;
+
+/// How long the leader waits for its service tier to respond. A transaction may wait for 10 seconds
+/// and run for 5 seconds before its commit starts.
+const RESPONSE_WAIT_MAX: Duration =
+    Duration::from_millis(20_000 + QUEUE_WAIT_MS_MAX + COMMIT_WAIT_MS_MAX);
+
+impl SubmissionResult for Option<Bytes> {
+    fn from_reply(reply: &Bytes) -> Result<(WriteReply<Self>, u64), DecodeError> {
+        let mut rest = &reply[..];
+        Ok(match rest.take_u8()? {
+            DECLINED if rest.starts_with(&[1]) => (WriteReply::NotLeader, 0),
+            DECLINED => (WriteReply::Done(Ok(None)), 0),
+            HANDLED => {
+                let applied = u64::from_le_bytes(rest.take_array()?);
+                (WriteReply::Done(Ok(Some(reply.slice_ref(rest)))), applied)
+            }
+            _ => (WriteReply::Done(Err(unknown("the leader did not report the result"))), 0),
+        })
+    }
+
+    fn from_receipt(response: Bytes) -> Result<Self, DecodeError> {
+        Ok(Some(response))
+    }
+}
+
+impl<E: Replica> LocalMember<E> {
+    /// See [`kvstore_storage::Store::forward`].
+    pub(crate) async fn forward_request(
+        &self,
+        topic: ForwardTopic,
+        body: Bytes,
+        is_abandoned: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<Bytes>, StoreError> {
+        use RejectionReason::{LeaderOutdated, MemoryFull};
+        let request = Submission {
+            kind: kind(topic),
+            bytes: body.len(),
+            encode: &|| body.clone(),
+            is_idempotent: false,
+            is_abandoned,
+        };
+        let local = || async {
+            if self.is_leader() { WriteReply::Done(Ok(None)) } else { WriteReply::NotLeader }
+        };
+        match self.submit(request, local).await {
+            Err(error) if matches!(error.rejection_reason(), Some(LeaderOutdated | MemoryFull)) => {
+                Ok(None)
+            }
+            response => Ok(response?.map(|response| self.charge(response))),
+        }
+    }
+
+    /// See [`kvstore_storage::Store::broadcast`].
+    pub(crate) async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
+        let members = self.membership();
+        // The version of a node that is down is unknown, so that node causes no delay.
+        let recipients = members.nodes().filter(|(id, node)| {
+            **id != self.id && self.peers.version(**id, &node.addr) >= Some(RECEIPTS_VERSION)
+        });
+        let mut calls = Vec::new();
+        for (id, node) in recipients {
+            let call = self.peers.call(
+                *id,
+                &node.addr,
+                ConnectionPurpose::Writes,
+                BROADCAST,
+                body.clone(),
+            );
+            calls.push(timeout(self.timing.connect(), call));
+        }
+        let replies = join_all(calls).await.into_iter().flatten().flatten();
+        let response = |reply| match SubmissionResult::from_reply(&reply) {
+            Ok((WriteReply::Done(Ok(Some(response))), _)) => Some(self.charge(response)),
+            _ => None,
+        };
+        replies.filter_map(response).collect()
+    }
+
+    /// See [`kvstore_storage::Store::forwarded_requests`].
+    pub(crate) fn open_forward_queue(
+        &self,
+        topic: ForwardTopic,
+    ) -> mpsc::Receiver<ForwardedRequest> {
+        let (sender, receiver) = mpsc::channel(QUEUE_BATCHES_MAX);
+        self.forward_queues.lock().insert(kind(topic), sender);
+        receiver
+    }
+
+    /// Passes a request to the service tier, and returns the reply. Unless the request is a
+    /// broadcast, this node must be the leader.
+    pub(crate) async fn handle_forwarded_request(
+        &self,
+        kind: u8,
+        body: Bytes,
+        id: Option<ForwardId>,
+    ) -> Bytes {
+        let is_leader = || {
+            self.local_writer().is_some() && id.is_none_or(|id| id.term == self.log.leader_term())
+        };
+        let declined = || Bytes::from(vec![DECLINED, (!is_leader()).into()]);
+        let (request, response) = ForwardedRequest::new(body, id);
+        let is_queued = (kind == BROADCAST || is_leader())
+            && (self.forward_queues.lock().get(&kind))
+                .is_some_and(|queue| queue.try_send(request).is_ok());
+        if !is_queued {
+            return declined();
+        }
+        match timeout(RESPONSE_WAIT_MAX, response).await {
+            Ok(Ok(Some(response))) => {
+                let applied = self.engine.applied().number.to_le_bytes();
+                self.charge([&[HANDLED][..], &applied, &response].concat().into())
+            }
+            Ok(Ok(None)) => declined(),
+            Ok(Err(_)) | Err(_) => Bytes::from_static(&[UNANSWERED]),
+        }
+    }
+
+    /// Counts a response against the memory budget if it fits. The response is delivered in
+    /// any case, because its request may have been applied.
+    fn charge(&self, response: Bytes) -> Bytes {
+        match self.budget.reserve(response.len() as u64) {
+            Some(reservation) => reservation.attach(response),
+            None => response,
+        }
+    }
+}
+
+const fn kind(topic: ForwardTopic) -> u8 {
+    FORWARD + topic as u8
+}

@@ -1,0 +1,52 @@
+//! Releases the clients of a cluster node that cannot serve. A load balancer steers only new
+//! connections, but Redis connections last for days.
+
+use std::{
+    collections::HashMap,
+    sync::atomic::{AtomicBool, Ordering},
+    task::Waker,
+};
+
+use kvstore_service::Service;
+use kvstore_types::Consistency;
+use parking_lot::Mutex;
+
+use crate::{
+    limits::{OUTAGE_CHECK_INTERVAL, OUTAGE_CHECKS_MIN, OUTAGE_CONNECTION_TIME},
+    node::client::ClientSettings,
+};
+
+#[derive(Default)]
+pub(crate) struct OutageMonitor {
+    is_out_of_service: AtomicBool,
+    /// The task of each connection. A future for each would enlarge every idle connection.
+    pub(crate) tasks: Mutex<HashMap<u64, Waker>>,
+}
+
+impl OutageMonitor {
+    /// Returns whether a connection must be closed instead of waiting. Its task is woken if the
+    /// answer may have changed.
+    pub(crate) fn releases(&self, client: &ClientSettings) -> bool {
+        self.is_out_of_service.load(Ordering::Relaxed)
+            && client.consistency != Consistency::Stale
+            && client.connected_at.elapsed() >= OUTAGE_CONNECTION_TIME
+    }
+
+    pub(crate) async fn run(&self, service: &Service) {
+        let mut failures: u32 = 0;
+        loop {
+            tokio::time::sleep(OUTAGE_CHECK_INTERVAL).await;
+            failures = if service.is_out_of_service() { failures.saturating_add(1) } else { 0 };
+            self.is_out_of_service.store(failures >= OUTAGE_CHECKS_MIN, Ordering::Relaxed);
+            if failures == OUTAGE_CHECKS_MIN {
+                tracing::warn!(
+                    "closing Redis connections, because this node cannot serve them; \
+                    see `kvstore cluster status`"
+                );
+            }
+            if failures >= OUTAGE_CHECKS_MIN {
+                self.tasks.lock().values().for_each(Waker::wake_by_ref);
+            }
+        }
+    }
+}

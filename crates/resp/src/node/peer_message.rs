@@ -1,0 +1,19 @@
+//! The messages through which the nodes of a cluster answer as one Redis. A message is a kind byte
+//! followed by a payload, and a node declines a kind that it does not know.
+
+use bytes::Bytes;
+
+/// An announcement of subscriber counts. The response is empty unless the recipient needs all of
+/// the counts.
+pub(crate) const SUBSCRIBERS: u8 = 1;
+/// The source of a script to cache.
+pub(crate) const LOAD_SCRIPT: u8 = 2;
+/// The digest of a script. The response is its source.
+pub(crate) const FIND_SCRIPT: u8 = 3;
+pub(crate) const FLUSH_SCRIPTS: u8 = 4;
+/// A `ClientFilter` in JSON. The response has the lines of `CLIENT LIST`.
+pub(crate) const LIST_CLIENTS: u8 = 5;
+
+pub(crate) fn encode(kind: u8, payload: &[u8]) -> Bytes {
+    [&[kind], payload].concat().into()
+}

@@ -1,0 +1,171 @@
+//! Counts the subscribers of a whole cluster. Each node announces the changes of its own counts, so
+//! that `PUBLISH` and `PUBSUB` never wait for another node. A node that has missed an announcement
+//! asks for a complete one.
+//!
+//! ```text
+//! announcement   sender, number, whether it is complete, then each topic's kind, name and count
+//! ```
+
+use std::{
+    collections::{HashMap, HashSet},
+    time::Instant,
+};
+
+use bytes::Bytes;
+use kvstore_service::{Budget, Service};
+use kvstore_types::{
+    DecodeError,
+    encoding::{Reader as _, Writer as _},
+};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::{sync::watch, time::timeout};
+
+use crate::{
+    limits::{ANNOUNCEMENT_INTERVAL, ANNOUNCEMENT_LIFETIME},
+    node::peer_message::SUBSCRIBERS,
+};
+
+/// The approximate memory of a count in addition to its name.
+const COUNT_BYTES: u64 = 128;
+
+/// The kind of a subscription. The numbers are sent to other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum SubscriptionKind {
+    Channel = 0,
+    /// A channel of `SSUBSCRIBE`. There are no shards, so it receives the same messages as the
+    /// channel of `SUBSCRIBE` that has the same name.
+    ShardChannel = 1,
+    Pattern = 2,
+}
+
+type Topic = (SubscriptionKind, Bytes);
+
+#[derive(Default)]
+pub(crate) struct SubscriberCounts {
+    local: Mutex<LocalCounts>,
+    /// The number of changes to the local counts.
+    changes: watch::Sender<u64>,
+    /// The number of those changes that the other nodes have received.
+    announced: watch::Sender<u64>,
+    remote: Mutex<HashMap<u64, RemoteCounts>>,
+}
+
+#[derive(Default)]
+struct LocalCounts {
+    counts: HashMap<Topic, usize>,
+    changed: HashSet<Topic>,
+}
+
+struct RemoteCounts {
+    number: u64,
+    received_at: Instant,
+    by_kind: [HashMap<Bytes, usize>; 3],
+}
+
+impl SubscriberCounts {
+    pub(crate) fn set_local(&self, topic: Topic, count: usize) {
+        let mut local = self.local.lock();
+        if count == 0 {
+            local.counts.remove(&topic);
+        } else {
+            local.counts.insert(topic.clone(), count);
+        }
+        local.changed.insert(topic);
+        self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// Waits until the nodes that respond have this node's current counts.
+    pub(crate) async fn wait_until_announced(&self) {
+        let (changes, mut announced) = (*self.changes.borrow(), self.announced.subscribe());
+        let _ =
+            timeout(ANNOUNCEMENT_LIFETIME, announced.wait_for(|announced| *announced >= changes))
+                .await;
+    }
+
+    pub(crate) fn remote_count(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
+        self.remote().values().filter_map(|node| node.by_kind.get(kind as usize)?.get(name)).sum()
+    }
+
+    pub(crate) fn remote_names(&self, kind: SubscriptionKind) -> HashSet<Bytes> {
+        let remote = self.remote();
+        remote
+            .values()
+            .filter_map(|node| node.by_kind.get(kind as usize))
+            .flat_map(HashMap::keys)
+            .cloned()
+            .collect()
+    }
+
+    /// Announces this node's counts indefinitely.
+    pub(crate) async fn announce(&self, service: &Service) {
+        let (sender, mut changes, mut is_complete) =
+            (rand::random(), self.changes.subscribe(), true);
+        for number in 0.. {
+            let included = *changes.borrow_and_update();
+            let responses = service.broadcast(self.announcement(sender, number, is_complete)).await;
+            is_complete = !is_complete && responses.iter().any(|response| !response.is_empty());
+            if !is_complete {
+                self.announced.send_replace(included);
+                let _ = timeout(ANNOUNCEMENT_INTERVAL, changes.changed()).await;
+            }
+        }
+    }
+
+    /// Applies an announcement. Returns `false` if this node needs a complete one.
+    pub(crate) fn receive(&self, mut body: &[u8], budget: &Budget) -> Result<bool, DecodeError> {
+        let (sender, number, is_complete) =
+            (body.take_varint()?, body.take_varint()?, body.take_u8()? != 0);
+        let mut remote = self.remote();
+        if is_complete {
+            let empty =
+                RemoteCounts { number, received_at: Instant::now(), by_kind: Default::default() };
+            remote.insert(sender, empty);
+        }
+        let Some(node) =
+            remote.get_mut(&sender).filter(|node| is_complete || node.number + 1 == number)
+        else {
+            return Ok(false);
+        };
+        while !body.is_empty() {
+            let counts = node
+                .by_kind
+                .get_mut(usize::from(body.take_u8()?))
+                .ok_or(DecodeError::OutOfRange)?;
+            let (name, count) = (body.take_bytes()?, body.take_varint()? as usize);
+            counts.remove(name);
+            if count > 0 {
+                let Some(reservation) = budget.reserve(name.len() as u64 + COUNT_BYTES) else {
+                    remote.remove(&sender);
+                    return Ok(false);
+                };
+                counts.insert(reservation.attach(Bytes::copy_from_slice(name)), count);
+            }
+        }
+        (node.number, node.received_at) = (number, Instant::now());
+        Ok(true)
+    }
+
+    fn announcement(&self, sender: u64, number: u64, is_complete: bool) -> Bytes {
+        let mut out = vec![SUBSCRIBERS];
+        out.put_varint(sender);
+        out.put_varint(number);
+        out.push(is_complete.into());
+        let mut local = self.local.lock();
+        let mut topics = std::mem::take(&mut local.changed);
+        if is_complete {
+            topics = local.counts.keys().cloned().collect();
+        }
+        for topic @ (kind, name) in &topics {
+            out.push(*kind as u8);
+            out.put_bytes(name);
+            out.put_varint(local.counts.get(topic).map_or(0, |count| *count as u64));
+        }
+        out.into()
+    }
+
+    fn remote(&self) -> MutexGuard<'_, HashMap<u64, RemoteCounts>> {
+        let mut remote = self.remote.lock();
+        remote.retain(|_, node| node.received_at.elapsed() < ANNOUNCEMENT_LIFETIME);
+        remote
+    }
+}

@@ -1,0 +1,62 @@
+//! Lets a protocol send requests to other cluster nodes, and serve their requests.
+
+use bytes::Bytes;
+use kvstore_storage::{ForwardTopic, ForwardedRequest};
+use tokio_util::sync::CancellationToken;
+
+use crate::{Service, ServiceError};
+
+impl Service {
+    /// Returns whether this node is part of a cluster.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        self.store.is_replicated()
+    }
+
+    /// Returns whether this is a cluster node other than the leader.
+    #[must_use]
+    pub fn is_follower(&self) -> bool {
+        self.store.is_follower()
+    }
+
+    /// See [`crate::Store::is_out_of_service`].
+    #[must_use]
+    pub fn is_out_of_service(&self) -> bool {
+        self.store.is_out_of_service()
+    }
+
+    /// Hands a request to the leader. See [`crate::Store::forward`].
+    ///
+    /// # Errors
+    /// Fails if there is no leader or the outcome is unknown.
+    pub async fn forward(
+        &self,
+        topic: ForwardTopic,
+        body: Bytes,
+        is_abandoned: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<Bytes>, ServiceError> {
+        Ok(self.store.forward(topic, body, is_abandoned).await?)
+    }
+
+    /// See [`crate::Store::broadcast`].
+    pub async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
+        self.store.broadcast(body).await
+    }
+
+    /// Handles each request from another node in a separate task, until `shutdown` is canceled.
+    pub async fn serve_forwarded<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        topic: ForwardTopic,
+        shutdown: &CancellationToken,
+        handle: impl Fn(ForwardedRequest) -> F,
+    ) {
+        let Some(mut requests) = self.store.forwarded_requests(topic) else { return };
+        while let Some(Some(request)) = shutdown.run_until_cancelled(requests.recv()).await {
+            tokio::spawn(handle(request));
+        }
+        requests.close();
+        while let Some(request) = requests.recv().await {
+            let _ = request.response.send(None);
+        }
+    }
+}
