@@ -188,3 +188,24 @@ fn running_clone_is_excluded_once_the_other_clone_is_ahead() {
         harness.health(former).contains("was rolled back")
     });
 }
+
+#[test]
+fn lost_node_is_replaced_while_another_one_is_corrupt() {
+    let mut harness = FaultHarness::with_three_nodes();
+    let [leader, corrupt, lost] = harness.roles();
+    let status = harness.status_of(lost, leader);
+    harness.corrupt_large_value(corrupt, &[]);
+    eventually("the corruption is reported", || {
+        harness.request(corrupt, "GET", "large");
+        harness.status_of(corrupt, leader).contains("corrupt")
+    });
+    harness.kill(lost);
+    fs::remove_dir_all(harness.nodes.data(lost)).expect("removable");
+    harness.start(lost);
+    let id = status.split('\t').next().expect("an ID");
+    expect_exit(
+        &harness.server(leader).client(&["cluster", "replace", id, &harness.url(lost)], b""),
+        0,
+    );
+    assert!(harness.has_key(lost, "first"));
+}
