@@ -6,12 +6,12 @@ use bytes::Bytes;
 use kvstore_storage::{ForwardTopic, ForwardedRequest, Store, StoreError};
 use kvstore_testkit::until;
 use kvstore_types::{
-    Consistency, FeedQuery, Item, Key, Mutation, Projection, WriteBatch,
+    Consistency, FeedQuery, Item, Key, Mutation, Projection, Receipt, WriteBatch,
     limits::TRANSACTION_ITEMS_MAX,
 };
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use crate::cluster_harness::ClusterHarness;
+use crate::{cluster::put, cluster_harness::ClusterHarness};
 
 const TOPIC: ForwardTopic = ForwardTopic::RedisCommands;
 
@@ -57,7 +57,8 @@ impl ForwardingCluster {
             self.attempts += 1;
             let numbered = Bytes::from([&body[..], &self.attempts.to_le_bytes()[..]].concat());
             let (store, sent) = (Arc::clone(self.harness.node(follower)), numbered.clone());
-            let mut result = tokio::spawn(async move { store.forward(TOPIC, sent).await });
+            let mut result =
+                tokio::spawn(async move { store.forward(TOPIC, sent, &|| false).await });
             let (leader, request) = loop {
                 let (node, request) = tokio::select! {
                     _ = &mut result => return false,
@@ -111,14 +112,61 @@ async fn forwarded_requests_report_their_outcome_and_do_not_wait_for_each_other(
         matches!(cluster.deliver(&small).await.respond(None).await, Ok(None))
     })
     .await;
+}
 
-    let PendingForward { request, result, .. } = cluster.deliver(&small).await;
-    drop(request);
-    assert!(matches!(result.await.expect("no panic"), Err(StoreError::Unknown(_))));
+fn batch_for(request: &ForwardedRequest, receipt: Receipt) -> Arc<WriteBatch> {
+    Arc::new(
+        WriteBatch::clone(&put("k", "v"))
+            .with_receipts(vec![(request.id.expect("an ID"), receipt)]),
+    )
+}
 
-    let PendingForward { leader, request: _unanswered, result, .. } = cluster.deliver(&small).await;
-    cluster.harness.stop(leader).await;
-    assert!(matches!(result.await.expect("no panic"), Err(StoreError::Unknown(_))));
+#[tokio::test(flavor = "multi_thread")]
+async fn committed_request_gets_its_response_from_the_log_and_is_not_repeated() {
+    let mut cluster = ForwardingCluster::start().await;
+    for (receipt, expected) in [
+        (Receipt::Response("done".into()), r#"Ok(Some(b"done"))"#),
+        (Receipt::TooLarge, "too large"),
+    ] {
+        let PendingForward { leader, request, result, .. } = cluster.deliver(&Bytes::new()).await;
+        cluster.harness.node(leader).write(batch_for(&request, receipt)).await.expect("a commit");
+        drop(request);
+        let result = format!("{:?}", result.await.expect("no panic"));
+        assert!(result.contains(expected), "{result}");
+        assert!(cluster.requests.is_empty());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unanswered_request_is_repeated_only_once_it_can_no_longer_commit() {
+    let mut cluster = ForwardingCluster::start().await;
+    for changes_leader in [false, true] {
+        let PendingForward { leader, follower, request, result } =
+            cluster.deliver(&Bytes::new()).await;
+        let late = batch_for(&request, Receipt::Response("late".into()));
+        if changes_leader {
+            let id = cluster.harness.id(3 - leader - follower);
+            let transfer = kvstore_storage::MembershipChange::TransferLeadership { id };
+            cluster.harness.node(leader).change_members(transfer).await.expect("a transfer");
+        } else {
+            drop(request);
+        }
+        let (_, repeated) = cluster.requests.recv().await.expect("a second attempt");
+        for node in 0..3 {
+            assert!(
+                cluster
+                    .harness
+                    .node(node)
+                    .write(Arc::clone(&late))
+                    .await
+                    .expect_err("revoked")
+                    .is_not_applied()
+            );
+        }
+        drop(repeated.response.send(Some("second".into())));
+        assert_eq!(result.await.expect("no panic").expect("a response"), Some("second".into()));
+        assert_eq!(cluster.harness.read(follower, "k").await, None);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,7 +186,7 @@ async fn only_the_leader_collects_garbage_and_it_declines_requests_without_a_rec
     for node in 0..3 {
         for topic in [TOPIC, ForwardTopic::Collections] {
             until("the request is declined", async || {
-                matches!(harness.node(node).forward(topic, Bytes::new()).await, Ok(None))
+                matches!(harness.node(node).forward(topic, Bytes::new(), &|| false).await, Ok(None))
             })
             .await;
         }
