@@ -75,7 +75,20 @@ find_kvstore() { [ -x "$kvstore" ] || kvstore=$(command -v kvstore) || die "buil
 # start_node NAME PORT: one stateless kvstore; the caller sets KVSTORE_DATABASE_URL, and REDIS_URL where there is a cache.
 start_node() {
     find_kvstore
-    spawn "$1" "$kvstore" serve --storage postgres --listen "127.0.0.1:$2"
+    spawn "$1" "$kvstore" serve --storage postgres --listen "127.0.0.1:$2" ${with_redis:+--redis-listen "$(redis_address "$2")"}
+}
+
+# redis_address PORT: prints the Redis address of the node or proxy that has this HTTP port.
+redis_address() { echo "127.0.0.1:$(($1 + 10))"; }
+
+# start_haproxy PORT NODE_1 NODE_2 [NODE_3]: starts HAProxy in front of the nodes on these ports.
+start_haproxy() {
+    local number addresses=("FRONT=127.0.0.1:$1" "REDIS_FRONT=$(redis_address "$1")") ports=("$@")
+    for ((number = 1; number < $#; number++)); do
+        addresses+=("NODE_$number=127.0.0.1:${ports[number]}" "REDIS_$number=$(redis_address "${ports[number]}")")
+    done
+    spawn haproxy env "${addresses[@]}" haproxy -db -f "$root/examples/haproxy/haproxy.cfg"
+    wait_for "HAProxy and a node behind it" 60 answers "http://127.0.0.1:$1/readyz"
 }
 
 # ready PORT...: waits until each of these nodes serves. Before that a proxy would answer 502 for it.
@@ -97,6 +110,11 @@ start_nginx() {
     # nginx reads no environment: the ports are written into a copy.
     sed -e "s/127.0.0.1:8000/127.0.0.1:$1/" -e "s/127.0.0.1:8001/127.0.0.1:$2/" -e "s/127.0.0.1:8002/127.0.0.1:$3/" \
         ${4:+-e "s/# \(server 127.0.0.1:\)8003/\1$4/"} "$root/examples/nginx/nginx.conf" >"$work/nginx/nginx.conf"
+    local third='/:8012/s/;/ backup;/'
+    [ -z "${4:-}" ] || third="s/# server 127.0.0.1:8013/server $(redis_address "$4")/"
+    sed -e "$third" -e "s/127.0.0.1:8010/$(redis_address "$1")/" -e "s/127.0.0.1:8011/$(redis_address "$2")/" \
+        -e "s/127.0.0.1:8012/$(redis_address "$3")/" "$root/examples/nginx/redis.conf" >"$work/nginx/redis.conf"
+    spawn nginx-redis nginx -p "$work/nginx" -e stderr -c redis.conf -g 'daemon off;'
     spawn nginx nginx -p "$work/nginx" -e stderr -c nginx.conf -g 'daemon off;'
     wait_for "nginx and a node behind it" 60 answers "http://127.0.0.1:$1/readyz"
 }

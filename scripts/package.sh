@@ -29,7 +29,7 @@ tar -C "$work" --owner 0 --group 0 -czf "$folder/kvstore-$version-linux-$(uname 
 cp -r packaging/debian "$tree"
 mv "$tree/kvstore.service" "$tree/kvstore.sysusers" "$tree/debian"
 # The documents keep their places to each other, so that links between them lead somewhere.
-cp --parents CHANGELOG.md docs/*.md docs/*/*.md packaging/README.md examples/nginx/nginx.conf examples/haproxy/haproxy.cfg "$tree"
+cp --parents CHANGELOG.md docs/*.md docs/*/*.md packaging/README.md examples/nginx/*.conf examples/haproxy/haproxy.cfg "$tree"
 for example in examples/prometheus examples/grafana; do
     if [ -d "$example" ]; then cp -r "$example" "$tree/examples"; fi
 done

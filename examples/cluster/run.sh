@@ -13,7 +13,7 @@ export REPLICA_NODES=127.0.0.1:$node_1,127.0.0.1:$node_2,127.0.0.1:$node_3
 # start_member NAME PORT: one node, with data of its own.
 start_member() {
     find_kvstore
-    spawn "$1" "$kvstore" serve --listen "127.0.0.1:$2" --data-dir "$work/$1"
+    spawn "$1" "$kvstore" serve --listen "127.0.0.1:$2" --redis-listen "$(redis_address "$2")" --data-dir "$work/$1"
 }
 
 up() {
@@ -26,12 +26,6 @@ up() {
     done
     "start_$1" "$port_base" "$node_1" "$node_2" "$node_3"
     say "$1 on http://127.0.0.1:$port_base, the nodes behind it on ports $node_1, $node_2 and $node_3"
-}
-
-# start_haproxy PORT NODE_1 NODE_2 NODE_3: the same settings as for nodes over PostgreSQL, and one node more.
-start_haproxy() {
-    FRONT=127.0.0.1:$1 NODE_1=127.0.0.1:$2 NODE_2=127.0.0.1:$3 NODE_3=127.0.0.1:$4 spawn haproxy haproxy -db -f "$here/../haproxy/haproxy.cfg"
-    wait_for "HAProxy and a node behind it" 60 answers "http://127.0.0.1:$1/readyz"
 }
 
 # restart NAME PORT: a planned restart. The node hands the lead over, if it has it. HAProxy learns of it by /readyz; nginx is told.

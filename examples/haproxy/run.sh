@@ -4,6 +4,7 @@
 set -euo pipefail
 default_work=${TMPDIR:-/tmp}/kvstore-example-haproxy
 default_port=8200
+with_redis=1
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../common.sh"
 
@@ -16,8 +17,7 @@ up() {
     start_node node-1 "$node_1"
     start_node node-2 "$node_2"
     ready "$node_1" "$node_2"
-    FRONT=127.0.0.1:$port_base NODE_1=127.0.0.1:$node_1 NODE_2=127.0.0.1:$node_2 spawn haproxy haproxy -db -f "$here/haproxy.cfg"
-    wait_for "HAProxy and a node behind it" 60 answers "http://127.0.0.1:$port_base/readyz"
+    start_haproxy "$port_base" "$node_1" "$node_2"
     say "HAProxy on http://127.0.0.1:$port_base, the nodes behind it on ports $node_1 and $node_2"
 }
 

@@ -140,6 +140,7 @@ fn value(text: &str) -> Bytes {
 async fn haproxy_is_transparent_and_never_retries_a_write() {
     let example = ExampleDeployment::up("haproxy");
     assert_keys_are_not_rewritten(&example).await;
+    wait_until_redis_works(&example);
     assert_responses_are_not_compressed(&example);
     assert_planned_restarts_lose_no_request(&example, false).await;
     assert_writes_are_not_retried(&example).await;
@@ -149,6 +150,7 @@ async fn haproxy_is_transparent_and_never_retries_a_write() {
 async fn nginx_is_transparent_and_never_retries_a_write() {
     let example = ExampleDeployment::up("nginx");
     assert_keys_are_not_rewritten(&example).await;
+    wait_until_redis_works(&example);
     assert_responses_are_not_compressed(&example);
     assert_planned_restarts_lose_no_request(&example, true).await;
     assert_writes_are_not_retried(&example).await;
@@ -158,6 +160,7 @@ async fn nginx_is_transparent_and_never_retries_a_write() {
 async fn cluster_behind_haproxy_survives_restarts_and_leader_loss() {
     let example = ExampleDeployment::up("cluster");
     assert_keys_are_not_rewritten(&example).await;
+    wait_until_redis_works(&example);
     assert_planned_restarts_lose_no_request(&example, false).await;
     example.signal(&example.leader(), Signal::KILL);
     wait_until_writes_succeed(&example).await;
@@ -169,6 +172,7 @@ async fn cluster_behind_haproxy_survives_restarts_and_leader_loss() {
 async fn cluster_behind_nginx_survives_restarts_and_skips_a_dead_node() {
     let example = ExampleDeployment::up_with("cluster", &["up", "nginx"]);
     assert_keys_are_not_rewritten(&example).await;
+    wait_until_redis_works(&example);
     assert_planned_restarts_lose_no_request(&example, true).await;
     example.signal(&example.leader(), Signal::KILL);
     wait_until_writes_succeed(&example).await;
@@ -347,4 +351,13 @@ async fn wait_until_writes_succeed(example: &ExampleDeployment) {
             "ten consecutive writes did not succeed within {DEADLINE:?}"
         );
     }
+    wait_until_redis_works(example);
+}
+
+fn wait_until_redis_works(example: &ExampleDeployment) {
+    let mut set = Command::new("redis-cli");
+    set.args(["-p", &(example.port + 10).to_string(), "SET", "through-redis", "1"]);
+    eventually("three consecutive connections can write", || {
+        (0..3).all(|_| set.output().expect("redis-cli runs").stdout == b"OK\n")
+    });
 }
