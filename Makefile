@@ -103,11 +103,14 @@ torture-cluster: tools ## Inject faults into clusters of three and five nodes, a
 	$(BIN)/kvstore-torture cluster-mutants --binary $(BIN)/../mutants/debug/kvstore
 
 # FROM names the commit to upgrade from; the default is the last release.
-FROM ?= 3701b02
+FROM ?= 1c027bb3
+WITHOUT_COLLECTIONS := 3701b02
+EARLIER := $(abspath $(BIN)/../earlier)
 test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes from an earlier commit under write load
-	rm -rf $(BIN)/../earlier/tree && mkdir -p $(BIN)/../earlier/tree && git archive $(FROM) | tar -x -C $(BIN)/../earlier/tree
-	cd $(BIN)/../earlier/tree && CARGO_TARGET_DIR=../target $(MAKE) build
-	KVSTORE_TEST_EARLIER_BINARY=$(abspath $(BIN)/../earlier/target/release/kvstore) $(RUN_TESTS) --nocapture --test-threads 1
+	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh $(FROM) $(EARLIER)) && \
+	KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS=$$(scripts/build-commit.sh $(WITHOUT_COLLECTIONS) $(EARLIER)) && \
+	export KVSTORE_TEST_EARLIER_BINARY KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS && \
+	$(RUN_TESTS) --nocapture --test-threads 1
 
 test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of the change feed
 	$(BIN)/kvstore-torture ha --failovers 10
@@ -125,7 +128,7 @@ test-spreadsheet: deps-test ## Regenerate the CSV fixtures by opening and saving
 	$(RUN_TESTS)
 	cargo test --locked --workspace --test it transfer::spreadsheet::
 
-test-cluster: deps-test ## Test a cluster with a slow network, slow disks and 2 GB of data, and print the figures
+test-cluster: deps-system ## Test a cluster with client libraries, a slow network, slow disks and 2 GB of data, and print the figures
 	$(RUN_TESTS) --nocapture --test-threads 1
 
 test-random: deps-system ## Run the Rust tests of the first two tiers, with a new seed for the property tests

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 
+use super::counters::CounterLoad;
 use super::deployment::ClusterDeployment;
 use super::rate::RequestRate;
 use crate::histories::random_duration;
@@ -34,12 +35,13 @@ pub(super) async fn run(
     rate: RequestRate,
 ) -> anyhow::Result<TestReport> {
     let (mut rounds, mut gaps) = (RoundRunner::with_load_config(rate.load()), Vec::new());
-    let clients = deployment.clients();
+    let (clients, mut increments) = (deployment.clients(), 0);
     observe::clear(clients.first().context("no nodes")?).await?;
     for failover in 1..=times {
         let load = rounds.start_load(&clients);
         RoundRunner::wait_for_all_kinds(&load, random_duration(LOAD_MS)).await?;
         let leader = deployment.leader().await?.index;
+        let counters = CounterLoad::start(deployment, Some(leader)).await?;
         let node = deployment.node_mut(leader)?;
         let (before, terminated_at) = (load.shared.counts.snapshot(), Instant::now());
         match exit {
@@ -52,6 +54,7 @@ pub(super) async fn run(
         gaps.push(longest_write_outage(&ops, terminated_at));
         deployment.start_node(leader).await?;
         deployment.wait_until_all_serving().await?;
+        increments += counters.verify(deployment).await?;
         let reader = clients.get(failover as usize % clients.len().max(1)).context("no nodes")?;
         rounds.check(reader, failover, &ops).await?;
         rounds.check_retries(reader, failover).await?;
@@ -68,7 +71,8 @@ pub(super) async fn run(
         rounds.violations.push(format!("no write was acknowledged for {longest:.2?}"));
     }
     let summary = format!(
-        "{} times; write outage: median {median:.2?}, maximum {longest:.2?}; {}",
+        "{} times; write outage: median {median:.2?}, maximum {longest:.2?}; {increments} increments on \
+         the other nodes without an error; {}",
         gaps.len(),
         rounds.summary()
     );

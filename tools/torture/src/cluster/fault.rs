@@ -128,6 +128,20 @@ impl ClusterFault {
         self >= Self::LeftBehind
     }
 
+    /// Returns whether the fault affects only the leader, so that no other node may fail a request.
+    pub(super) const fn affects_only_leader(self) -> bool {
+        use ClusterFault::*;
+        matches!(
+            self,
+            LeaderKilled
+                | LeaderRestarted
+                | LeaderPaused
+                | LeaderIsolated
+                | LinksCut
+                | LeadershipTransferred
+        )
+    }
+
     /// Returns whether the fault loses acknowledged writes by design. Such a fault runs before the
     /// round's load starts, so that it loses only the writes that it makes itself.
     pub(super) const fn needs_idle_cluster(self) -> bool {

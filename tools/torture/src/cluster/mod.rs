@@ -5,6 +5,7 @@
 //! that resource limits are respected.
 
 mod ballast;
+mod counters;
 mod deployment;
 mod failovers;
 mod fault;

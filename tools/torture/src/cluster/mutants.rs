@@ -61,7 +61,7 @@ const fn mutant(
 const MUTANTS: [Mutant; 22] = [
     mutant("acknowledges-before-sync", &[PowerCut], ""),
     mutant("appends-within-a-heartbeat", &[LinksSlow], ""),
-    mutant("errors-mean-not-applied", &[LeaderKilled, LinksCut], ""),
+    mutant("retries-blindly", &[LeaderKilled, LinksCut], ""),
     mutant("leader-misses-a-change", &[LinksCut], ""),
     mutant("leads-before-it-caught-up", &[LeaderKilled, AllKilled, LeadershipTransferred], ""),
     mutant("leads-on-after-a-restart", &[AllKilled], ""),

@@ -34,6 +34,7 @@ pub(super) struct ClusterNode {
     pub(super) client: Client,
     /// A client with a short timeout.
     pub(super) probe: Client,
+    pub(super) redis: redis::Client,
     pub(super) proxy: Arc<Proxy>,
     /// The source address of the node's outgoing connections.
     pub(super) source: IpAddr,
@@ -73,7 +74,9 @@ impl ClusterNode {
         let source = IpAddr::from(Ipv4Addr::new(127, 0, 1, number));
         launch.data_dir = disk.path.join("data");
         let clock = ClockControl(trigger.with_extension("clock"));
+        let redis = format!("127.0.0.1:{}", kvstore_testkit::free_port()?);
         launch.environment.extend([
+            ("KVSTORE_REDIS_LISTEN", redis.clone().into()),
             ("TORTURE_CLOCK", clock.0.clone().into()),
             ("TORTURE_SOURCE", source.to_string().into()),
             ("KVSTORE_MEMORY_MB", MEMORY_MIB.to_string().into()),
@@ -86,6 +89,7 @@ impl ClusterNode {
         launch.environment.insert(variable.0, variable.1.into());
         Ok(Ok(Self {
             server: None,
+            redis: redis::Client::open(format!("redis://{redis}"))?,
             client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites),
             probe: Client::with_timeout(&launch.url(), None, PROBE_TIMEOUT)?
                 .with_retries(Retries::KeyedWrites),

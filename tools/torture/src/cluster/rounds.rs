@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use kvstore_testkit::{WAIT_TIMEOUT, eventually};
 use tokio::time::Instant;
 
+use super::counters::CounterLoad;
 use super::deployment::ClusterDeployment;
 use super::fault::ClusterFault;
 use super::inject::inject;
@@ -48,6 +49,7 @@ pub(super) struct ClusterRun {
     transactions: TransactionCounts,
     injected: BTreeMap<ClusterFault, u32>,
     overlapped: u32,
+    increments: usize,
 }
 
 impl ClusterRun {
@@ -74,6 +76,7 @@ impl ClusterRun {
             transactions,
             injected,
             overlapped: 0,
+            increments: 0,
         })
     }
 
@@ -165,9 +168,14 @@ impl ClusterRun {
         let mut spans = Vec::new();
         for step in steps.iter().filter(|step| !step.first.fault.needs_idle_cluster()) {
             tokio::time::sleep(WARM_UP).await;
+            let is_failover = step.first.fault.affects_only_leader() && step.second.is_none();
+            let victim = is_failover.then_some(self.deployment.leader().await?.index);
+            let counters = CounterLoad::start(&self.deployment, victim).await?;
             let from = recording.now();
             self.step(step).await?;
             spans.push(FaultSpan { from, to: recording.now() });
+            self.increments +=
+                counters.verify(&self.deployment).await.with_context(|| step.to_string())?;
         }
         RoundRunner::wait_for_all_kinds_since(&load, &load.shared.counts.snapshot(), WAIT_TIMEOUT)
             .await?;
@@ -278,6 +286,7 @@ impl ClusterRun {
             self.rounds.summary(),
             self.histories.summary(),
             format!("multi-key: {snapshots} snapshots, {commits} commits"),
+            format!("{} increments applied exactly once", self.increments),
             self.watchers.summary(),
             self.deployment.peaks.summary(),
         ];

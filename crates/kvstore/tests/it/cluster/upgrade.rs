@@ -1,5 +1,5 @@
-//! Tests upgrades from an earlier binary that does not support collections. `make test-upgrade`
-//! builds that binary and runs these tests.
+//! Tests upgrades from the last release, and from a binary that does not support collections.
+//! `make test-upgrade` builds both and runs these tests.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
@@ -17,8 +17,11 @@ const ALL: [usize; 3] = [0, 1, 2];
 const REDIS: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 
 fn earlier(arguments: &[&str]) -> Command {
-    let binary = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
-        .expect("KVSTORE_TEST_EARLIER_BINARY is set to the path of the earlier binary");
+    binary_in("KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS", arguments)
+}
+
+fn binary_in(variable: &str, arguments: &[&str]) -> Command {
+    let binary = std::env::var_os(variable).expect(variable);
     let mut command = Command::new(binary);
     command.env_clear().args(arguments);
     command
@@ -47,8 +50,13 @@ fn assert_rejected_as_newer(command: Command) {
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn rolling_upgrade_works_with_either_version_as_leader() {
+    upgrade_one_node_at_a_time("KVSTORE_TEST_EARLIER_BINARY");
+    upgrade_one_node_at_a_time("KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS");
+}
+
+fn upgrade_one_node_at_a_time(variable: &str) {
     let nodes = ClusterLayout::new(3);
-    let start_earlier = |node| start(&nodes, earlier(&[]), node);
+    let start_earlier = |node| start(&nodes, binary_in(variable, &[]), node);
     let start_current = |node| start(&nodes, kvstore(&[]), node);
     let mut written = BTreeSet::new();
     // Write through each node, and then check that each node has all acknowledged writes.

@@ -6,7 +6,7 @@
 
 mod deployments;
 mod full_disk;
-mod packages;
+pub(crate) mod packages;
 
 use std::{
     path::Path,
@@ -84,7 +84,7 @@ scenarios! {
 #[test]
 fn programs_pass_their_linters() {
     let script = r#"php -l laravel_jobs.php
-        /usr/bin/ruby -wc sidekiq_jobs.rb 2>warnings
+        for program in *.rb; do /usr/bin/ruby -wc $program; done 2>warnings
         ! grep . warnings"#;
     expect_exit(&run_scenario(&[], script, &[]), 0);
 }

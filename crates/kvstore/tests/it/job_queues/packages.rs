@@ -6,7 +6,7 @@ use kvstore_testkit::installed_packages;
 
 /// Packages that are installed together. `make test-system` needs only the basic sets.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum PackageSet {
+pub(crate) enum PackageSet {
     BasicPython,
     ExtendedPython,
     /// arq requires an older redis-py than the other libraries use.
@@ -17,7 +17,7 @@ pub(super) enum PackageSet {
 
 impl PackageSet {
     /// Returns a shell command that makes the packages available in the current directory.
-    pub(super) fn activation(self) -> String {
+    pub(crate) fn activation(self) -> String {
         let dir = |name| installed_packages(name).expect("packages");
         let python = |name| format!("PATH='{}/bin':$PATH", dir(name).display());
         let node = |name| format!("ln -s '{}/node_modules' .", dir(name).display());
@@ -31,6 +31,6 @@ impl PackageSet {
     }
 }
 
-pub(super) fn programs_dir() -> PathBuf {
+pub(crate) fn programs_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/job_queues")
 }

@@ -49,3 +49,17 @@ fn connect(port: u16, count: u64) -> Vec<TcpStream> {
     }
     sockets
 }
+
+#[test]
+fn both_ports_use_tcp_keepalive() {
+    let (server, _dir) = super::start(&[]);
+    for socket in [server.connect(), super::RespClient::connect(&server).into_socket()] {
+        let [client, server] =
+            [socket.local_addr(), socket.peer_addr()].map(|at| at.expect("an address").port());
+        // The fields are the two addresses, the state, the queues and the kind of the pending timer.
+        let line = format!("0100007F:{server:04X} 0100007F:{client:04X} 01 00000000:00000000 02:");
+        crate::support::running::eventually("the keepalive timer runs", || {
+            std::fs::read_to_string("/proc/net/tcp").expect("the socket table").contains(&line)
+        });
+    }
+}

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::support::running::{DEADLINE, ServerProcess};
 
-pub(super) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
+pub(crate) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 
 /// With these settings, a few dozen elements form a tree with several levels.
 pub(super) const SMALL_PAGES: [&str; 4] =
@@ -79,7 +79,7 @@ impl RespClient {
         Self::connect_to_port(port(server))
     }
 
-    pub(super) fn connect_to_port(port: u16) -> Self {
+    pub(crate) fn connect_to_port(port: u16) -> Self {
         let stream =
             TcpStream::connect(("127.0.0.1", port)).expect("the server should be listening");
         stream
@@ -91,11 +91,11 @@ impl RespClient {
     }
 
     /// Returns the underlying socket and discards the read buffer.
-    pub(super) fn into_socket(self) -> TcpStream {
+    pub(crate) fn into_socket(self) -> TcpStream {
         self.0.into_inner()
     }
 
-    pub(super) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.get_mut().write_all(bytes)
     }
 
@@ -145,12 +145,12 @@ impl RespClient {
     }
 
     /// Reads the next reply or pushed message.
-    pub(super) fn next(&mut self) -> String {
+    pub(crate) fn next(&mut self) -> String {
         self.read().expect("a reply").to_string()
     }
 
     /// Reads everything until the server closes the connection.
-    pub(super) fn read_to_end(mut self) -> String {
+    pub(crate) fn read_to_end(mut self) -> String {
         let mut bytes = Vec::new();
         if let Err(error) = self.0.read_to_end(&mut bytes) {
             assert_eq!(
@@ -220,6 +220,6 @@ pub(super) fn script(text: &str, keys: &[&str]) -> CommandArgs {
 }
 
 #[track_caller]
-pub(super) fn assert_starts_with(reply: &str, prefix: &str) {
+pub(crate) fn assert_starts_with(reply: &str, prefix: &str) {
     assert!(reply.starts_with(prefix), "{reply:?} does not start with {prefix:?}");
 }

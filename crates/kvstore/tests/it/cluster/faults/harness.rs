@@ -14,6 +14,7 @@ use kvstore_testkit::{Proxy, TrafficFlow};
 
 use crate::{
     cluster::{stalls::put, status::wait_until_healthy},
+    redis_protocol::{RespClient, wire::LISTEN},
     support::{
         cluster_nodes::{ClusterLayout, wait_for_leader},
         noise::noise,
@@ -88,6 +89,7 @@ impl FaultHarness {
             .env("REPLICA_NODES", [0, 1, node.max(2)].map(|listed| self.url(listed)).join(","));
         command
             .env("LD_PRELOAD", &self.library)
+            .env("TORTURE_SOURCE", source(node).to_string())
             .env("TORTURE_TRIGGER", self.control_file(node, "syncs"))
             .env("TORTURE_CLOCK", self.control_file(node, "clock"));
         command.envs(
@@ -148,6 +150,25 @@ impl FaultHarness {
         self.proxies.iter().for_each(|proxy| {
             proxy.set_both(TrafficFlow::Latency(Duration::from_millis(millis / 2)))
         });
+    }
+
+    /// Silently holds all traffic between a node and its peers.
+    pub(super) fn isolate(&self, node: usize) {
+        self.proxies[node].set_both(TrafficFlow::Hold);
+        self.proxies.iter().for_each(|proxy| proxy.hold_client(source(node)));
+    }
+
+    pub(super) fn heal(&self) {
+        self.proxies.iter().for_each(Proxy::heal);
+    }
+
+    pub(super) fn redis(&self, node: usize) -> RespClient {
+        RespClient::connect(self.server(node))
+    }
+
+    /// Starts three nodes with Redis ports.
+    pub(super) fn with_redis() -> Self {
+        Self::stopped(None).start_cluster(&LISTEN)
     }
 
     pub(super) fn slow_syncs(&self, node: usize, millis: u64) {
@@ -240,6 +261,11 @@ impl FaultHarness {
             .unwrap_or_default()
             .to_owned()
     }
+}
+
+/// Returns the address from which a node connects to its peers.
+fn source(node: usize) -> std::net::IpAddr {
+    [127, 0, 1, node as u8 + 1].into()
 }
 
 /// Replaces a file atomically, because the preload library must never read a partially written

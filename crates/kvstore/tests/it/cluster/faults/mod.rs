@@ -3,10 +3,13 @@
 
 #![expect(clippy::indexing_slicing, reason = "tests index only the nodes that they have started")]
 
+mod applications;
 mod clocks;
 mod disks;
 mod divergence;
 mod figures;
 mod harness;
 mod members;
+mod one_redis;
+mod outages;
 mod timing;

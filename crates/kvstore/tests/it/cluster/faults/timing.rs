@@ -7,7 +7,7 @@ use crate::support::running::{eventually, expect_exit, kvstore, run, text};
 fn slow_disk_is_reported_but_causes_no_leader_change() {
     let harness = FaultHarness::stopped(Some(3_000)).start_cluster(&[]);
     let [leader, first, second] = harness.roles();
-    harness.slow_syncs(leader, 1_200);
+    harness.slow_syncs(leader, 1_700);
     [first, second].into_iter().for_each(|follower| harness.slow_syncs(follower, 400));
     let term = harness.metric(first, "kvstore_cluster_term");
     (0..16).for_each(|_| harness.put(first, "k"));
@@ -18,10 +18,11 @@ fn slow_disk_is_reported_but_causes_no_leader_change() {
         harness.server(leader).log()
     );
     assert!(
-        harness.status_of(leader, first).contains("syncing the log takes"),
+        harness.status_of(leader, first).contains("--election-timeout-ms (currently 3000)"),
         "{}",
         harness.status(first)
     );
+    assert!(!harness.status_of(first, first).contains("disk"), "{}", harness.status(first));
 }
 
 #[test]

@@ -1,0 +1,83 @@
+//! Tests what Redis clients see during an election, and on a node that cannot serve.
+
+use kvstore_testkit::TrafficFlow;
+
+use super::harness::{ALL, FaultHarness};
+use crate::{
+    redis_protocol::{RespClient, wire::assert_starts_with},
+    support::running::eventually,
+};
+
+fn send(harness: &FaultHarness, node: usize, command: &str) -> RespClient {
+    let mut client = harness.redis(node);
+    client.send(format!("{command}\r\n").as_bytes()).expect("sent");
+    client
+}
+
+#[test]
+fn isolated_leader_releases_its_clients_while_the_others_only_pause() {
+    let harness = FaultHarness::with_redis();
+    let [leader, follower, _] = harness.roles();
+    let [mut idle, mut subscriber, mut reader] = ALL.map(|_| harness.redis(leader));
+    assert_eq!(idle.query("PING"), "+PONG");
+    assert_eq!(subscriber.query("SUBSCRIBE news"), "[subscribe news :1]");
+    assert_eq!(reader.query("READONLY"), "+OK");
+    assert_eq!(harness.redis(follower).query("INCR n"), ":1");
+    let [patient, impatient] =
+        ["BRPOP jobs 0", "BRPOP jobs 3"].map(|pop| send(&harness, leader, pop));
+    eventually("both are blocked", || reader.query("INFO clients").contains("blocked_clients:2"));
+
+    harness.isolate(leader);
+    let (writer, late) =
+        (send(&harness, leader, "SET lost 1"), send(&harness, leader, "BRPOP jobs 0.1"));
+    assert_eq!(harness.redis(follower).query("INCR n; RPUSH jobs a"), ":2; :1");
+    let reply = writer.read_to_end();
+    assert!(reply.contains("(no_majority)"), "{reply}");
+    for client in [idle, subscriber, patient, impatient, late] {
+        assert_eq!(client.read_to_end(), "");
+    }
+    assert_eq!(reader.query("GET first"), "v");
+    assert_eq!(harness.redis(leader).query("READONLY; GET first"), "+OK; v");
+    assert_starts_with(&send(&harness, leader, "GET first").read_to_end(), "-CLUSTERDOWN");
+    assert!(!harness.status(leader).contains("\tleader"), "{}", harness.status(leader));
+
+    harness.heal();
+    eventually("the node serves again", || {
+        harness.redis(leader).query("GET n; LLEN jobs") == "2; :1"
+    });
+}
+
+#[test]
+fn no_job_is_popped_for_a_client_that_left_during_an_election() {
+    let mut harness = FaultHarness::with_redis();
+    let [leader, follower, _] = harness.roles();
+    let mut client = harness.redis(follower);
+    assert_eq!(client.query("RPUSH jobs a b c d"), ":4");
+    harness.kill(leader);
+    (0..3).for_each(|_| drop(send(&harness, follower, "BRPOP jobs 0.1")));
+    assert_eq!(client.query("BLPOP jobs 0.1"), "[jobs a]");
+    eventually("the others have ended", || {
+        client.query("INFO clients").contains("connected_clients:1\r")
+    });
+    assert_eq!(client.query("LLEN jobs"), ":3");
+}
+
+#[test]
+fn writes_survive_the_loss_of_the_connection_to_a_healthy_leader() {
+    use kvstore_testkit::TrafficDirection::{ToClient, ToServer};
+    let harness = FaultHarness::with_redis();
+    let [leader, follower, _] = harness.roles();
+    for (direction, key) in [(ToClient, "reply"), (ToServer, "request")] {
+        harness.proxies[leader].heal();
+        eventually("the follower dials the leader", || {
+            !harness.status(leader).contains("cannot connect")
+        });
+        assert_eq!(harness.redis(follower).query(&format!("RPUSH {key} a b c")), ":3");
+        harness.proxies[leader].set(direction, TrafficFlow::Hold);
+        let mut pop = send(&harness, follower, &format!("LPOP {key}"));
+        assert_eq!(harness.request(follower, "PUT", &format!("http-{key}")), 201);
+        assert_eq!(pop.next(), "a");
+        harness.proxies[leader].heal();
+        assert_eq!(harness.redis(leader).query(&format!("LRANGE {key} 0 -1")), "[b c]");
+    }
+}
