@@ -59,9 +59,11 @@ pub(crate) async fn read_elements(
     api: &RequestContext<'_>,
     request: Request,
 ) -> Result<Response, ApiProblem> {
-    let (key, query) = key::key_and_query_under(ELEMENTS, request.uri(), &["limit", "cursor"])?;
+    let (key, query) =
+        key::key_and_query_under(ELEMENTS, request.uri(), &["limit", "cursor", "reverse"])?;
     let limit = query.get("limit").map_or(Ok(ELEMENTS_DEFAULT), parse_limit)?;
-    let page = match api.session.read_elements(&key, query.non_empty("cursor"), limit).await? {
+    let (cursor, reverse) = (query.non_empty("cursor"), query.flag("reverse")?);
+    let page = match api.session.read_elements(&key, cursor, limit, reverse).await? {
         ElementsOutcome::Page(page) => page,
         ElementsOutcome::NotFound => return Err(not_found()),
         ElementsOutcome::WrongType => {
@@ -73,8 +75,8 @@ pub(crate) async fn read_elements(
         }
         ElementsOutcome::BadCursor => {
             return Err(bad_query(
-                "The cursor does not belong to this collection. Use next_cursor from the previous \
-                 page, or omit the cursor to start from the first element."
+                "The cursor does not belong to this collection or direction. Use next_cursor from \
+                 the previous page, or omit the cursor to start from the first element."
                     .to_owned(),
             ));
         }

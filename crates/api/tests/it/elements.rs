@@ -27,9 +27,14 @@ async fn length_after(server: &ApiTestServer, key: &str, body: Value) -> u64 {
 
 /// Reads all elements in pages of `limit`. A small set is always returned whole.
 async fn read_all(server: &ApiTestServer, key: &str, limit: usize) -> Value {
+    read_pages(server, key, limit, false).await
+}
+
+async fn read_pages(server: &ApiTestServer, key: &str, limit: usize, reverse: bool) -> Value {
     let (mut all, mut cursor) = (Vec::new(), String::new());
     loop {
-        let response = server.get(&format!("{ELEMENTS}{key}/?limit={limit}&cursor={cursor}")).await;
+        let path = format!("{ELEMENTS}{key}/?limit={limit}&cursor={cursor}&reverse={reverse}");
+        let response = server.get(&path).await;
         assert_eq!(response.status, 200, "{}", response.text());
         let page = response.json();
         let elements = page["elements"].as_array().unwrap();
@@ -63,6 +68,8 @@ async fn appended_elements_are_read_back_in_pages() {
         assert_eq!(response.json(), json!({ "key": key, "type": kind, "length": count }));
         assert_eq!(response.header("kv-key"), Some(&*key));
         assert_eq!(read_all(&server, &key, count / 2).await, elements, "{key}");
+        let reversed: Value = elements.as_array().unwrap().iter().rev().cloned().collect();
+        assert_eq!(read_pages(&server, &key, count / 2, true).await, reversed, "{key}");
 
         let first = server.get(&format!("{ELEMENTS}{key}")).await.json();
         let entry = server.get(&format!("{KV}{key}/")).await.json();
@@ -349,5 +356,24 @@ async fn keys_under_the_reserved_prefix_are_forbidden() {
             body => server.call(method, &path, &[JSON], body.to_string().as_bytes()).await,
         };
         assert_eq!(response.status, 403, "{method} {path}: {}", response.text());
+    }
+}
+
+#[tokio::test]
+async fn numeric_scores_with_ties_are_read_in_reverse() {
+    let server = ApiTestServer::start().await;
+    let scores = (0..300).map(|n| (format!("{n:03}"), f64::from(n / 20) / 2.0 - 3.0));
+    let elements: Vec<_> = scores.clone().collect();
+    length_after(&server, "top", json!({ "type": "zset", "elements": elements })).await;
+    let expected: Value =
+        scores.rev().map(|(name, score)| json!([name, score.to_string()])).collect();
+    assert_eq!(read_pages(&server, "top", 7, true).await, expected);
+
+    let page = server.get(&format!("{ELEMENTS}top/?reverse=true")).await.json();
+    let forward = format!("{ELEMENTS}top/?cursor={}", page["next_cursor"].as_str().unwrap());
+    assert_eq!(server.get(&forward).await.status, 400);
+    for (kind, element) in [("hash", json!(["a", 1])), ("zset", json!(["a", null]))] {
+        let body = json!({ "type": kind, "elements": [element] });
+        assert_eq!(append(&server, "bad", body).await.status, 400);
     }
 }

@@ -17,6 +17,7 @@ use kvstore_types::{
     escape,
 };
 use serde::Deserialize;
+use serde_json::value::RawValue;
 
 const SIGN_BIT: u64 = 1 << 63;
 
@@ -110,6 +111,18 @@ impl Element {
             }
             _ => Err("must be an ID followed by pairs of a field and its value"),
         }
+    }
+
+    /// Like [`Self::from_json`], but a score may also be a number, which is never the stored form.
+    pub(super) fn from_request(kind: CollectionKind, json: &str) -> Result<Self, &'static str> {
+        Self::from_json(kind, json).or_else(|problem| {
+            let (member, score): (JsonText<'_>, &RawValue) = serde_json::from_str(json)
+                .ok()
+                .filter(|_| kind == CollectionKind::SortedSet)
+                .ok_or(problem)?;
+            let score = parse_score(score.get().as_bytes()).ok_or("has an invalid score")?;
+            Ok(Self::new(score_key(score), escape::to_bytes(&member.0).into()))
+        })
     }
 
     /// Appends the JSON form.

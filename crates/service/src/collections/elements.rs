@@ -111,14 +111,18 @@ impl From<AppendElements> for AppendStep {
 /// The sort keys of a set or hash are unique, so all counts above 0 are equivalent. Its cursor uses
 /// the count to identify the tree, because another tree has other sort keys for the same members.
 /// Nodes of earlier versions accept such a cursor, and their own cursors have a count of 1.
+///
+/// With `reverse`, positions count from the end, and cursors start with `r`.
 pub(super) fn read_page(
     view: &mut TransactionView,
     key: &Key,
     cursor: Option<&str>,
     limit: usize,
+    reverse: bool,
 ) -> Result<ElementsOutcome, ViewError> {
+    let direction = if reverse { "r" } else { "" };
     let parse = |cursor: &str| {
-        let (sort_key, skipped) = cursor.split_once('-')?;
+        let (sort_key, skipped) = cursor.strip_prefix(direction)?.split_once('-')?;
         Some((u128::from_str_radix(sort_key, 16).ok()?, u64::from_str_radix(skipped, 16).ok()?))
     };
     let Some((sort_key, skipped)) = cursor.map_or(Some((0, 0)), parse) else {
@@ -141,15 +145,21 @@ pub(super) fn read_page(
     // a member would shift the position of a cursor.
     let is_whole = kind == CollectionKind::Set && collection.paged_bytes().is_none();
     let limit = if is_whole { ELEMENTS_MAX } else { limit };
+    let position_of = |view: &mut TransactionView, sort_key, is_after: bool| {
+        let rank = if is_after == reverse { Collection::rank_of } else { Collection::rank_after };
+        rank(&collection, view, sort_key)
+            .map(|rank| if reverse { length.saturating_sub(rank) } else { rank })
+    };
     let start = match kind {
-        _ if is_whole => 0,
+        _ if is_whole || cursor.is_none() => 0,
         CollectionKind::List => skipped.min(length),
-        _ => (collection.rank_of(view, sort_key)?.saturating_add(skipped))
-            .min(collection.rank_after(view, sort_key)?),
+        _ => (position_of(view, sort_key, false)?.saturating_add(skipped))
+            .min(position_of(view, sort_key, true)?),
     };
     let (mut json, mut end, mut last_key, mut reservations) = (vec![b'['], start, 0, Vec::new());
     let range = start..length.min(start + limit.clamp(1, ELEMENTS_MAX) as u64);
-    collection.visit(view, range, false, |view, element| {
+    let range = if reverse { length - range.end..length.saturating_sub(start) } else { range };
+    collection.visit(view, range, reverse, |view, element| {
         if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 16 {
             reservations.push(view.reserve(element.json_size() as usize)?);
         }
@@ -163,7 +173,7 @@ pub(super) fn read_page(
         _ if end >= length => None,
         CollectionKind::List => Some(end),
         _ if has_counters && tree.is_some() => tree,
-        _ => Some(end.saturating_sub(collection.rank_of(view, last_key)?)),
+        _ => Some(end.saturating_sub(position_of(view, last_key, false)?)),
     };
     let elements = String::from_utf8(json).ok().and_then(|json| RawValue::from_string(json).ok());
     Ok(ElementsOutcome::Page(ElementsPage {
@@ -172,7 +182,7 @@ pub(super) fn read_page(
         length,
         last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
         elements: elements.ok_or_else(|| view.inconsistent_parts(key))?,
-        next: next.map(|skipped| format!("{last_key:x}-{skipped:x}")),
+        next: next.map(|skipped| format!("{direction}{last_key:x}-{skipped:x}")),
         _reservations: reservations,
     }))
 }
@@ -230,7 +240,7 @@ impl AppendStep {
         let mut collection = Collection::open(view, key.clone(), self.kind)?;
         let _reservation = view.reserve(self.elements.get().len())?;
         let decode = |(index, json): (usize, &RawValue)| {
-            Element::from_json(self.kind, json.get())
+            Element::from_request(self.kind, json.get())
                 .map_err(|problem| invalid(format!("element {index} {problem}")))
         };
         let elements: Vec<_> =

@@ -25,7 +25,7 @@ enum CollectionRequest {
 }
 
 impl Session<'_> {
-    /// Reads up to `limit` elements of a collection.
+    /// Reads up to `limit` elements of a collection, from its end if `reverse` is set.
     ///
     /// # Errors
     /// Fails if the permission is missing, the memory budget is exhausted, or the store fails.
@@ -34,6 +34,7 @@ impl Session<'_> {
         key: &Key,
         cursor: Option<&str>,
         limit: usize,
+        reverse: bool,
     ) -> Result<ElementsOutcome, ServiceError> {
         self.caller.check_key(Permission::Read, key)?;
         let consistency = Consistency::Linearizable;
@@ -41,8 +42,9 @@ impl Session<'_> {
             return Ok(ElementsOutcome::NotFound);
         };
         let (read_key, cursor) = (key.clone(), cursor.map(str::to_owned));
-        let read =
-            move |view: &mut TransactionView| read_page(view, &read_key, cursor.as_deref(), limit);
+        let read = move |view: &mut TransactionView| {
+            read_page(view, &read_key, cursor.as_deref(), limit, reverse)
+        };
         if let Some(outcome) = self.read_parts_of(head, read.clone()).await? {
             return Ok(outcome);
         }
