@@ -20,7 +20,7 @@ use tower_http::cors::CorsLayer;
 
 use crate::{
     extensions::ProbesOnly,
-    operation::Operation,
+    operation::{Operation, REDIS},
     options::ApiOptions,
     peer_upgrade,
     problem::{ApiProblem, ProblemKind},
@@ -116,8 +116,9 @@ async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> R
         client_request_id: request_id::from_headers(request.headers()),
         log_entry: request_log::is_enabled().then(|| RequestLogEntry::new(peer, &request)),
     };
-    let result = catch_panic(check_and_dispatch(api, &trace, route, request)).await;
-    trace.finish(api, result)
+    let is_redis = request.uri().path().starts_with(REDIS);
+    let result = catch_panic(check_and_dispatch(api, peer, &trace, route, request)).await;
+    trace.finish(api, result.map_err(|problem| problem.with_error_field(is_redis)))
 }
 
 /// The state of one request that is needed to log it and record its metrics.
@@ -173,6 +174,7 @@ impl RequestTrace {
 /// Validates, authenticates and admits a request, and then calls its handler.
 async fn check_and_dispatch(
     api: &ApiState,
+    peer: Option<SocketAddr>,
     trace: &RequestTrace,
     route: Result<Operation, NoRoute>,
     mut request: Request,
@@ -236,7 +238,8 @@ async fn check_and_dispatch(
             }
         }
     })?;
-    let mut response = views::call(&api.with_session(session), operation, request).await?;
+    let mut response =
+        views::call(&api.with_session(session, &caller, peer), operation, request).await?;
     if let Some(signed_url) = signed_url {
         signed_url.add_headers(&mut response);
     }

@@ -27,6 +27,13 @@ pub(crate) const BACKUP_RATE_MB_MAX: u64 = 1_000_000;
 /// The maximum number of errors listed in a problem document. Further errors are only counted.
 pub(crate) const PROBLEM_ERRORS_MAX: usize = 100;
 
+/// The maximum number of Redis commands in one request.
+pub(crate) const REDIS_COMMANDS_MAX: usize = 10_000;
+/// The maximum total number of their names and arguments.
+pub(crate) const REDIS_ARGUMENTS_MAX: usize = 250_000;
+/// The memory that each of those needs in addition to its bytes.
+pub(crate) const REDIS_ARGUMENT_BYTES: usize = 32;
+
 /// The default number of elements in one page of a collection.
 pub(crate) const ELEMENTS_DEFAULT: usize = 100;
 /// The default number of changes in one response.

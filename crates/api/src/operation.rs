@@ -13,6 +13,8 @@ pub(crate) const BASE: &str = "/kv-store/v1";
 pub(crate) const KV: &str = "/kv-store/v1/kv/";
 /// The path prefix of a key whose elements are requested.
 pub(crate) const ELEMENTS: &str = "/kv-store/v1/elements/";
+/// The path prefix of the operations that run Redis commands.
+pub(crate) const REDIS: &str = "/kv-store/v1/redis";
 /// The path prefix of a cluster member's ID.
 pub(crate) const MEMBERS: &str = "/kv-store/v1/cluster/members/";
 /// The path prefix of a token name.
@@ -62,6 +64,9 @@ macro_rules! with_operations {
             ReadMany     read_many     Read      [POST "/kv-store/v1/read/"]                                 []
             ReadElements read_elements Read      [GET "/kv-store/v1/elements/{key}/", HEAD "/kv-store/v1/elements/{key}/", GET "/kv-store/v1/elements/", HEAD "/kv-store/v1/elements/"] [KeyNotFound, WrongType]
             AppendElements append_elements Write [POST "/kv-store/v1/elements/{key}/", POST "/kv-store/v1/elements/"] [WrongType]
+            RedisCommand redis_command Write [POST "/kv-store/v1/redis/"]                     [CommandFailed]
+            RedisPipeline redis_pipeline Write [POST "/kv-store/v1/redis/pipeline/"]            []
+            RedisTransaction redis_transaction Write [POST "/kv-store/v1/redis/multi-exec/"]          [CommandFailed]
             Backup       backup        NeverShed    [GET "/kv-store/v1/backup/", HEAD "/kv-store/v1/backup/"]   [BadQuery, TooManyBackups, Unavailable, NotSupported, NoSpace]
             SnapshotArchive snapshot_archive NeverShed [POST "/kv-store/v1/archive/snapshot/"]                  [BadQuery, NotSupported]
             StartCompaction start_compaction NeverShed [POST "/kv-store/v1/compaction/"]                        [BadQuery, NotSupported]

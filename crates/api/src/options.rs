@@ -2,6 +2,8 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use kvstore_service::RedisCommandRunner;
+
 use crate::{
     limits::{BODY_IDLE_TIMEOUT_MS_DEFAULT, BODY_TIMEOUT_MS_DEFAULT},
     peer_upgrade::PeerConnectionHandler,
@@ -20,6 +22,8 @@ pub struct ApiOptions {
     /// Whether `redis_listen` requires TLS. This cannot be inferred from the scheme of `node_url`,
     /// which may be the URL of a proxy.
     pub redis_uses_tls: bool,
+    /// Runs the commands that are sent to `/redis/`. Without it, those requests get 501.
+    pub redis_commands: Option<Arc<dyn RedisCommandRunner>>,
     /// The origins whose pages may read responses. An empty list disables CORS, and `*` allows
     /// every origin.
     pub cors_origins: Vec<String>,
@@ -49,6 +53,7 @@ impl Default for ApiOptions {
             listen: SocketAddr::from(([127, 0, 0, 1], 8000)),
             redis_listen: None,
             redis_uses_tls: false,
+            redis_commands: None,
             cors_origins: Vec::new(),
             node_url: "http://127.0.0.1:8000/kv-store/v1".to_owned(),
             render_metrics: Arc::new(String::new),

@@ -90,6 +90,12 @@ impl AllowedOrigins {
             "last-event-id",
             "prefer",
             "range",
+            "upstash-encoding",
+            "upstash-sync-token",
+            "upstash-telemetry-platform",
+            "upstash-telemetry-retry",
+            "upstash-telemetry-runtime",
+            "upstash-telemetry-sdk",
             "x-request-id",
         ];
         let response_headers = [

@@ -8,7 +8,9 @@ use std::borrow::Cow;
 
 use axum_core::body::Body;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use kvstore_service::{Rejection, RejectionClass, RejectionReason, ServiceError, StoreError};
+use kvstore_service::{
+    RedisFailure, Rejection, RejectionClass, RejectionReason, ServiceError, StoreError,
+};
 use serde::Serialize;
 
 use crate::{limits::PROBLEM_ERRORS_MAX, response::Response};
@@ -43,6 +45,7 @@ kinds! {
     BadBody            BAD_REQUEST "bad-body" "The body does not have the form that the operation \
         takes"
     BadCondition        BAD_REQUEST "bad-condition" "A condition is not valid"
+    CommandFailed       BAD_REQUEST "command-failed" "The Redis command returned an error"
     Unauthorized        UNAUTHORIZED "unauthorized" "A valid token is needed"
     Forbidden           FORBIDDEN "forbidden" "The caller does not have the right"
     CrossOrigin         FORBIDDEN "cross-origin" "A page of another origin sent the request"
@@ -126,6 +129,7 @@ struct ProblemData {
     outcome: FailedWriteOutcome,
     headers: Vec<(HeaderName, HeaderValue)>,
     cause: Option<String>,
+    has_error_field: bool,
 }
 
 #[derive(Serialize)]
@@ -134,6 +138,8 @@ struct ProblemDocument<'a> {
     title: &'a str,
     status: u16,
     detail: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     errors: &'a [BodyValidationError],
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -155,6 +161,7 @@ impl ApiProblem {
             outcome,
             headers: Vec::new(),
             cause: None,
+            has_error_field: false,
         }))
     }
 
@@ -201,6 +208,12 @@ impl ApiProblem {
         if self.0.kind == ProblemKind::Overloaded { self.close() } else { self }
     }
 
+    /// Sets whether `detail` is repeated as `error`, which is the field that Upstash's clients read.
+    pub(crate) fn with_error_field(mut self, has_error_field: bool) -> Self {
+        self.0.has_error_field = has_error_field;
+        self
+    }
+
     fn retry_later(self) -> Self {
         self.header(header::RETRY_AFTER, HeaderValue::from_static("1"))
     }
@@ -244,6 +257,7 @@ impl ApiProblem {
             title,
             status: status.as_u16(),
             detail: &self.0.detail,
+            error: self.0.has_error_field.then_some(&*self.0.detail),
             errors: &self.0.errors.list,
             reason: self.0.reason.map(RejectionReason::code),
             outcome: (is_write && status.is_server_error()).then_some(self.0.outcome),
@@ -333,6 +347,28 @@ impl From<ServiceError> for ApiProblem {
 impl From<RejectionReason> for ApiProblem {
     fn from(reason: RejectionReason) -> Self {
         ServiceError::from(reason).into()
+    }
+}
+
+impl From<RedisFailure> for ApiProblem {
+    fn from(RedisFailure { text, is_from_server, reason, .. }: RedisFailure) -> Self {
+        let problem_for = |kind| Self::new(kind, text.clone());
+        let mut problem = match text.split(' ').next().unwrap_or_default() {
+            "UNKNOWN" => problem_for(ProblemKind::OutcomeUnknown).outcome_unknown(),
+            _ if !is_from_server => problem_for(ProblemKind::CommandFailed),
+            _ if reason == Some(RejectionReason::RateLimited) => {
+                problem_for(ProblemKind::RateLimited).retry_later()
+            }
+            "NOAUTH" => problem_for(ProblemKind::Unauthorized),
+            "NOPERM" => problem_for(ProblemKind::Forbidden),
+            "OOM" => problem_for(ProblemKind::NoSpace),
+            "TRYAGAIN" | "CLUSTERDOWN" | "READONLY" => {
+                problem_for(ProblemKind::Unavailable).retry_later()
+            }
+            _ => problem_for(ProblemKind::CommandFailed),
+        };
+        problem.0.reason = reason;
+        problem
     }
 }
 

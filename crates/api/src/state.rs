@@ -1,9 +1,9 @@
 //! The state that handlers use. `RequestContext` combines the caller's service session with the
 //! state that all requests share.
 
-use std::ops::Deref;
+use std::{net::SocketAddr, ops::Deref, sync::Arc};
 
-use kvstore_service::{Service, Session};
+use kvstore_service::{Caller, Service, Session};
 
 use crate::{
     allowed_hosts::AllowedHosts, metrics::RequestMetrics, options::ApiOptions,
@@ -13,6 +13,8 @@ use crate::{
 /// The context of one request.
 pub(crate) struct RequestContext<'a> {
     pub(crate) session: Session<'a>,
+    pub(crate) caller: &'a Arc<Caller>,
+    pub(crate) peer: Option<SocketAddr>,
     shared: &'a ApiState,
 }
 
@@ -39,8 +41,13 @@ pub(crate) struct ApiState {
 
 impl ApiState {
     /// Creates the context for an admitted request.
-    pub(crate) const fn with_session<'a>(&'a self, session: Session<'a>) -> RequestContext<'a> {
-        RequestContext { session, shared: self }
+    pub(crate) const fn with_session<'a>(
+        &'a self,
+        session: Session<'a>,
+        caller: &'a Arc<Caller>,
+        peer: Option<SocketAddr>,
+    ) -> RequestContext<'a> {
+        RequestContext { session, caller, peer, shared: self }
     }
 
     pub(crate) fn new(service: Service, options: ApiOptions) -> Self {

@@ -56,6 +56,12 @@ pub(crate) fn hint(path: &str) -> &'static str {
             "The API documentation is at /kv-store/docs/, and its OpenAPI document is at \
              /kv-store/schema/."
         }
+        path if path.split('/').next() == Some("redis")
+            || matches!(path, "pipeline" | "multi-exec") =>
+        {
+            "POST a Redis command as a JSON array to /kv-store/v1/redis. To subscribe, use the \
+             Redis port."
+        }
         _ => "Keys are at /kv-store/v1/kv/<key>/.",
     }
 }

@@ -22,6 +22,7 @@ mod put_value;
 mod read_many;
 mod read_range;
 mod read_value;
+mod redis;
 mod restore;
 mod schema;
 mod tokens;
@@ -31,7 +32,7 @@ use axum_core::extract::Request;
 pub(crate) use self::{
     access::*, archive::*, backup::*, batch::*, changes::*, compaction::*, delete_range::*,
     delete_value::*, elements::*, health::*, index::*, links::*, members::*, metrics::*, pages::*,
-    patch_value::*, probes::*, put_value::*, read_many::*, read_range::*, read_value::*,
+    patch_value::*, probes::*, put_value::*, read_many::*, read_range::*, read_value::*, redis::*,
     restore::*, schema::*, tokens::*,
 };
 use crate::{

@@ -8,7 +8,10 @@
 //! 2. `connection` checks it, and puts it into a group with the commands that arrived with it.
 //! 3. `execution` runs the group as a read or as a transaction.
 //! 4. `commands` has its row in the command table and its handler, whose interface is in `handler`.
+//!
+//! For commands that arrive over HTTP, `batch` replaces the first two stages.
 
+mod batch;
 mod commands;
 mod connection;
 mod data;
@@ -19,7 +22,8 @@ mod limits;
 mod lua;
 mod node;
 mod protocol;
+mod server;
 
-pub use connection::serve::serve;
 pub use kvstore_net::{ListenerOptions, ListenerTls};
 pub use node::state::RespSettings;
+pub use server::{RespServer, supports_command};

@@ -147,6 +147,13 @@ pub(crate) const MONITOR_ARGUMENT_BYTES_MAX: usize = 4 << 10;
 /// `MONITOR` omits the remaining arguments once a line has reached this size.
 pub(crate) const MONITOR_LINE_BYTES_MAX: usize = 64 << 10;
 
+/// The maximum number of different unsupported commands that a node logs.
+pub(crate) const LOGGED_COMMANDS_MAX: usize = 100;
+/// A longer word is not logged as the name of an unsupported command.
+pub(crate) const COMMAND_NAME_BYTES_MAX: usize = 24;
+/// An error that fails an HTTP request is truncated to this size. A script can return a longer one.
+pub(crate) const FAILURE_BYTES_MAX: usize = 16 << 10;
+
 /// How often a cluster node checks whether it is out of service.
 pub(crate) const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The node releases its clients after this many consecutive checks. One is not enough, because a

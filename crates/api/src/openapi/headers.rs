@@ -6,7 +6,7 @@ use utoipa::openapi::{
     path::Operation as OpenApiOperation,
 };
 
-use crate::operation::{ELEMENTS, Route};
+use crate::operation::{ELEMENTS, REDIS, Route};
 
 /// The name, description and example of each response header.
 #[rustfmt::skip]
@@ -94,6 +94,7 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
         (
             is_write
                 && !is_range_delete
+                && !route.path.starts_with(REDIS)
                 && (!is_problem || (route.method == Method::DELETE && status == 404)),
             &["Idempotency-Replayed"],
         ),

@@ -13,7 +13,7 @@ use utoipa::openapi::{
 };
 
 use crate::{
-    operation::{Operation, Route, with_operations},
+    operation::{Operation, REDIS, Route, with_operations},
     problem::{ProblemKind, TYPE_PREFIX},
 };
 
@@ -48,18 +48,15 @@ const BODY_PROBLEMS: &[ProblemKind] = &[
     ProblemKind::TooLarge,
     ProblemKind::MediaType,
 ];
-const WRITE_PROBLEMS: &[ProblemKind] = &[
-    ProblemKind::BadCondition,
-    ProblemKind::PreconditionFailed,
-    ProblemKind::IdempotencyMismatch,
-    ProblemKind::OutcomeUnknown,
-    ProblemKind::NoSpace,
-];
+const CONDITION_PROBLEMS: &[ProblemKind] =
+    &[ProblemKind::PreconditionFailed, ProblemKind::IdempotencyMismatch];
+const WRITE_PROBLEMS: &[ProblemKind] =
+    &[ProblemKind::BadCondition, ProblemKind::OutcomeUnknown, ProblemKind::NoSpace];
 
 /// Returns the problem kinds that an operation can return.
 fn kinds(openapi_operation: &OpenApiOperation, route: &Route) -> Vec<ProblemKind> {
     let operation = route.operation;
-    let groups: [(bool, &[ProblemKind]); 8] = [
+    let groups: [(bool, &[ProblemKind]); 9] = [
         (true, COMMON_PROBLEMS),
         (
             !operation.is_public(),
@@ -70,6 +67,7 @@ fn kinds(openapi_operation: &OpenApiOperation, route: &Route) -> Vec<ProblemKind
         (route.has_key(), &[ProblemKind::BadKey]),
         (openapi_operation.request_body.is_some(), BODY_PROBLEMS),
         (operation.is_write(), WRITE_PROBLEMS),
+        (operation.is_write() && !route.path.starts_with(REDIS), CONDITION_PROBLEMS),
         (true, own_problems(operation)),
     ];
     groups
@@ -224,6 +222,7 @@ const fn example_detail(kind: ProblemKind) -> &'static str {
         ProblemKind::BadBody            => "The body has 2 validation errors. See errors.",
         ProblemKind::BadCondition        => "If-Match must be * or a single ETag returned by this \
             server, such as \"42\".",
+        ProblemKind::CommandFailed       => "ERR value is not an integer or out of range",
         ProblemKind::Unauthorized        => "Send a token as \"Authorization: Bearer <token>\".",
         ProblemKind::Forbidden           => "The token lacks the write permission for \"user:1\"; \
             it may only write keys that start with \"todo:\".",

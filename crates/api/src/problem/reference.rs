@@ -66,6 +66,9 @@ const fn type_meaning(kind: ProblemKind) -> &'static str {
             "The request body failed validation, for example because a field is missing or has \
              the wrong type."
         }
+        ProblemKind::CommandFailed => {
+            "A Redis command that was sent over HTTP failed. `detail` contains the Redis error."
+        }
         ProblemKind::BadCondition => {
             "A precondition header, such as `If-Match`, is malformed or is not supported by this \
              operation."

@@ -161,16 +161,19 @@ pub(crate) fn elements<'a>(
     too_long: impl FnOnce(usize) -> String,
     errors: &mut ValidationErrors,
 ) -> Option<Vec<&'a RawValue>> {
-    let detail = match raw.map(|raw| {
-        serde_json::Deserializer::from_str(raw.get()).deserialize_seq(ElementsVisitor { max })
-    }) {
-        Some(Ok((elements, count))) if count <= max => return Some(elements),
-        Some(Ok((_, count))) => too_long(count),
-        Some(Err(_)) => "must be an array".into(),
+    let detail = match raw.map(|raw| array(raw.get(), max)) {
+        Some(Some((elements, count))) if count <= max => return Some(elements),
+        Some(Some((_, count))) => too_long(count),
+        Some(None) => "must be an array".into(),
         None => "the field is missing".into(),
     };
     errors.push(pointer("", name), detail);
     None
+}
+
+/// Returns the first `max` raw elements of an array and its length, or `None` for any other value.
+pub(crate) fn array(text: &str, max: usize) -> Option<(Vec<&RawValue>, usize)> {
+    serde_json::Deserializer::from_str(text).deserialize_seq(ElementsVisitor { max }).ok()
 }
 
 /// A visitor that counts all elements of an array but stores at most `max`.

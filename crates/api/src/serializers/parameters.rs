@@ -39,6 +39,19 @@ pub(crate) struct ElementsOptions {
     /// The `next_cursor` from the previous page.
     #[param(required = false, nullable = false)]
     cursor: Option<String>,
+    /// Set to true to start from the last element, such as the highest score or the newest stream
+    /// entry. Send the same value for every page.
+    #[param(default = false, required = false, nullable = false)]
+    reverse: Option<bool>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(crate) struct RedisHeaders {
+    /// Set to `base64` to encode each string in a result, except for the status `OK`. Otherwise,
+    /// bytes that are not valid UTF-8 are replaced with U+FFFD.
+    #[param(rename = "Upstash-Encoding", pattern = "^base64$", required = false, nullable = false)]
+    encoding: Option<String>,
 }
 
 #[derive(IntoParams)]

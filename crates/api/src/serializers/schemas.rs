@@ -10,12 +10,14 @@
 )]
 
 mod collections;
+mod redis;
 mod requests;
 
 use serde::Serialize;
 use utoipa::ToSchema;
 
 pub(crate) use collections::*;
+pub(crate) use redis::*;
 pub(crate) use requests::*;
 
 /// A key with its value and metadata.
@@ -207,6 +209,9 @@ pub(crate) struct Problem {
     status: u16,
     /// A human-readable explanation of what went wrong and what to do.
     detail: String,
+    /// A copy of `detail` for Upstash's clients. Only the paths under `/redis/` have this field.
+    #[schema(required = false, nullable = false)]
+    error: Option<String>,
     /// The validation errors in the request body, up to a maximum of 100.
     #[schema(required = false, nullable = false)]
     errors: Option<Vec<Fault>>,

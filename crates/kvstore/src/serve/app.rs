@@ -175,7 +175,9 @@ async fn serve_store(
     };
     let redis_address = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let address = listener.local_addr().context("failed to get the listener's address")?;
+    let redis = redis_listener::server(settings, &service, redis_address);
     let options = ApiOptions {
+        redis_commands: Some(Arc::new(redis.clone())),
         peer_handler,
         redis_listen: redis_address,
         ..api_options(settings, address, telemetry::renderer(metrics.clone()))
@@ -199,8 +201,7 @@ async fn serve_store(
         tokio::spawn(service.clone().run_scheduled_backups(schedule, clock, background.clone()))
     });
     let (stop, drain) = (CancellationToken::new(), serve_options.drain);
-    let serving_redis =
-        redis_listener::serve(redis_listener, settings, &service, &serve_options, &stop);
+    let serving_redis = redis_listener::serve(redis_listener, redis, &serve_options, &stop);
     drop(service);
     let mut serving = Box::pin(async {
         tokio::select! {

@@ -1,20 +1,35 @@
 //! The optional listener for the Redis protocol. It shares the connection limit, certificate and
 //! drain timeout with the HTTP listener.
 
+use std::net::SocketAddr;
+
 use kvstore_api::ServeOptions;
-use kvstore_resp::{ListenerOptions, ListenerTls, RespSettings};
+use kvstore_resp::{ListenerOptions, ListenerTls, RespServer, RespSettings};
 use kvstore_service::Service;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::settings::ServerSettings;
 
+/// Creates the Redis side of the node, which the HTTP API needs even if the listener is off.
+pub(crate) fn server(
+    settings: &ServerSettings,
+    service: &Service,
+    address: Option<SocketAddr>,
+) -> RespServer {
+    let settings = RespSettings {
+        protects_db0: settings.redis_protect_db0,
+        #[cfg(feature = "mutants")]
+        reads_before_sync: settings.mutant.as_deref() == Some("read-before-sync"),
+    };
+    RespServer::new(service.clone(), settings, address.map_or(0, |address| address.port()))
+}
+
 /// Serves the listener, if there is one, until `stop` is canceled. Returns the number of
 /// connections that were closed forcibly.
 pub(crate) fn serve(
     listener: Option<TcpListener>,
-    settings: &ServerSettings,
-    service: &Service,
+    server: RespServer,
     http: &ServeOptions,
     stop: &CancellationToken,
 ) -> impl Future<Output = usize> + use<> {
@@ -23,13 +38,7 @@ pub(crate) fn serve(
         .clone()
         .map(|config| ListenerTls { config, handshake_timeout: http.header_timeout });
     let options = ListenerOptions { connections: http.connections.clone(), drain: http.drain, tls };
-    let settings = RespSettings {
-        protects_db0: settings.redis_protect_db0,
-        #[cfg(feature = "mutants")]
-        reads_before_sync: settings.mutant.as_deref() == Some("read-before-sync"),
-    };
-    let serving = listener.map(|listener| {
-        kvstore_resp::serve(listener, service.clone(), settings, options, stop.clone())
-    });
+    server.spawn_cluster_tasks(stop.clone());
+    let serving = listener.map(|listener| server.listen(listener, options, stop.clone()));
     async move { if let Some(serving) = serving { serving.await } else { 0 } }
 }

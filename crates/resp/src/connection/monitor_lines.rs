@@ -1,7 +1,7 @@
 //! Formats a connection's commands as the lines of `MONITOR`, and sends the queued lines to a
 //! connection that monitors.
 
-use std::io;
+use std::{io, net::SocketAddr};
 
 use bytes::Bytes;
 
@@ -16,6 +16,7 @@ use crate::{
     node::{
         channels::{SubscriptionKind, parse_channel},
         monitors::MonitorSender,
+        state::RespNode,
     },
     protocol::reply::Reply,
 };
@@ -53,20 +54,8 @@ impl RespConnection<'_> {
     }
 
     #[cold]
-    fn queue_monitor_lines(&self, requests: &[RespRequest<'_>], mut database: DatabaseNumber) {
-        let (monitors, micros) =
-            (self.node.monitors.open(), self.node.service.store_clock().as_micros());
-        let time = format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
-        let peer = self.client.peer.map_or("?:0".into(), |peer| peer.to_string());
-        let mut show = |name: &[u8], call: &CommandCall| {
-            database = call.database_after(database);
-            let mut line = None;
-            for monitor in monitors.iter().filter(|monitor| may_see(monitor, call, database)) {
-                monitor.send(line.get_or_insert_with(|| {
-                    format_line(format!("{time} [{} {peer}]", database.number()), name, call)
-                }));
-            }
-        };
+    fn queue_monitor_lines(&self, requests: &[RespRequest<'_>], database: DatabaseNumber) {
+        let mut show = monitor_writer(self.node, self.client.peer, database);
         for request in requests {
             let Some(call) = request.call() else { continue };
             // As in Redis, the commands of a transaction appear when it runs.
@@ -78,6 +67,26 @@ impl RespConnection<'_> {
                 }
             }
             show(request.argument(0), &call);
+        }
+    }
+}
+
+/// Returns a function that shows a client's consecutive commands to the node's monitors.
+pub(crate) fn monitor_writer(
+    node: &RespNode,
+    peer: Option<SocketAddr>,
+    mut database: DatabaseNumber,
+) -> impl FnMut(&[u8], &CommandCall) {
+    let (monitors, micros) = (node.monitors.open(), node.service.store_clock().as_micros());
+    let time = format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
+    let peer = peer.map_or("?:0".into(), |peer| peer.to_string());
+    move |name: &[u8], call: &CommandCall| {
+        database = call.database_after(database);
+        let mut line = None;
+        for monitor in monitors.iter().filter(|monitor| may_see(monitor, call, database)) {
+            monitor.send(line.get_or_insert_with(|| {
+                format_line(format!("{time} [{} {peer}]", database.number()), name, call)
+            }));
         }
     }
 }

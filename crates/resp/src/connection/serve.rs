@@ -17,14 +17,13 @@ use kvstore_net::{
     AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit,
     ListenerOptions, ListenerProtocol, RequestTracker, listen,
 };
-use kvstore_service::{CallerCache, RejectionReason, Service};
+use kvstore_service::{CallerCache, RejectionReason};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::COMMAND_TABLE,
     connection::{
-        metrics::CommandMetrics,
         socket::RespSocket,
         state::{RespConnection, RespRequest},
     },
@@ -33,41 +32,24 @@ use crate::{
         ANONYMOUS_ARGUMENTS_MAX, ANONYMOUS_COMMAND_BYTES_MAX, ARGUMENTS_MAX, COMMAND_TIMEOUT,
         ITERATION_BYTES_MAX, ITERATION_COMMANDS_MAX,
     },
-    node::{
-        client::ClientSettings,
-        state::{RespNode, RespSettings},
-    },
+    node::client::ClientSettings,
     protocol::parse::{CommandLimits, ProtocolError, RespParser},
+    server::RespServer,
 };
 
-/// Serves connections until `shutdown` is canceled, and then drains them within the configured time
-/// limit. Returns the number of connections that were closed forcibly.
-// The future is boxed, because an `async fn` would be compiled again by each crate that awaits it.
-pub fn serve(
-    listener: TcpListener,
-    service: Service,
-    settings: RespSettings,
-    options: ListenerOptions,
-    shutdown: CancellationToken,
-) -> BoxFuture<'static, usize> {
-    let port = listener.local_addr().map_or(0, |address| address.port());
-    let protocol = RespProtocol {
-        node: Arc::new(RespNode::new(service, settings, port)),
-        metrics: CommandMetrics::new(&COMMAND_TABLE),
-    };
-    let cluster_tasks = Arc::clone(&protocol.node).run_cluster_tasks(shutdown.clone());
-    Box::pin(async move {
-        tokio::spawn(cluster_tasks);
-        listen(listener, protocol, options, shutdown).await
-    })
-}
+impl RespServer {
+    /// Serves connections until `shutdown` is canceled, and then drains them within the configured
+    /// time limit. Returns the number of connections that were closed forcibly.
+    // The future is boxed, because an `async fn` would be compiled again by each crate that awaits it.
+    pub fn listen(
+        self,
+        listener: TcpListener,
+        options: ListenerOptions,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, usize> {
+        Box::pin(listen(listener, self, options, shutdown))
+    }
 
-struct RespProtocol {
-    node: Arc<RespNode>,
-    metrics: CommandMetrics,
-}
-
-impl RespProtocol {
     fn connection(
         &self,
         stream: ClientStream,
@@ -97,7 +79,7 @@ impl RespProtocol {
     }
 }
 
-impl ListenerProtocol for RespProtocol {
+impl ListenerProtocol for RespServer {
     // The memory of an idle connection is its task and this future. Tasks have a large alignment,
     // so boxing the future separately lets both fit into smaller allocator blocks.
     fn serve(

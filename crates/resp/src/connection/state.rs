@@ -84,6 +84,35 @@ impl<'a> RespRequest<'a> {
         Some(CommandCall { spec: self.valid_spec()?, arguments: self.arguments().collect() })
     }
 
+    /// Adds the command's reply to the metrics and to the counters of `INFO`.
+    #[inline]
+    pub(crate) fn count_reply(&self, node: &RespNode, metrics: &CommandMetrics, reply: &Reply) {
+        let has_failed = matches!(reply, Reply::Error(_));
+        metrics.count(self.table_index, has_failed, 1);
+        if has_failed {
+            node.stats.errors.fetch_add(1, Ordering::Relaxed);
+        }
+        let values = match (self.spec.is_some_and(|spec| spec.has(CommandFlag::Lookup)), reply) {
+            (true, Reply::Bulk(_) | Reply::Null) => std::slice::from_ref(reply),
+            (true, Reply::Array(values)) => values,
+            _ => &[],
+        };
+        let misses = values.iter().filter(|value| matches!(value, Reply::Null)).count();
+        node.stats.count_lookups(values.len(), misses);
+    }
+
+    #[cold]
+    pub(crate) fn log_if_unsupported(&self, node: &RespNode) {
+        let (name, subcommand) = (self.argument(0), self.argument(1));
+        match self.spec.map(|spec| spec.options.subcommands) {
+            None => node.unsupported.log(&[name]),
+            Some(Some(known)) if !known.contains(subcommand) => {
+                node.unsupported.log(&[name, subcommand])
+            }
+            Some(_) => {}
+        }
+    }
+
     /// Returns the error for an unknown command or a wrong number of arguments.
     #[cold]
     fn validation_error(&self) -> CommandError {
@@ -201,18 +230,10 @@ impl RespConnection<'_> {
         } else {
             None
         };
-        self.metrics.count(request.table_index, error.is_some(), 1);
-        if error.is_some() {
-            self.node.stats.errors.fetch_add(1, Ordering::Relaxed);
+        request.count_reply(self.node, self.metrics, &reply);
+        if error.is_some() && self.has_token() {
+            request.log_if_unsupported(self.node);
         }
-        let values = match (request.spec.is_some_and(|spec| spec.has(CommandFlag::Lookup)), &reply)
-        {
-            (true, Reply::Bulk(_) | Reply::Null) => std::slice::from_ref(&reply),
-            (true, Reply::Array(values)) => values,
-            _ => &[],
-        };
-        let misses = values.iter().filter(|value| matches!(value, Reply::Null)).count();
-        self.node.stats.count_lookups(values.len(), misses);
         self.log(request, error);
         let should_send = self.client.reply_mode == ReplyMode::On
             || Arc::make_mut(&mut self.client).should_send_reply();

@@ -25,7 +25,7 @@ impl RespNode {
         tokio::select! {
             () = self.service.serve_forwarded(ForwardTopic::RedisNode, &shutdown, respond) => {}
             () = counts.announce(&self.service) => {}
-            () = self.outage.run(&self.service) => {}
+            () = self.outage.run(&self.service), if self.port != 0 => {}
         }
     }
 

@@ -14,9 +14,9 @@ use crate::{
     handler::{
         arguments::parse_integer,
         command::{CommandCall, CommandResult},
-        properties::{CommandFlag, CommandKind},
+        properties::CommandFlag,
     },
-    limits::{GROUP_KEYS_MAX, RETRIES_BEFORE_FALLBACK, RETRIES_MAX},
+    limits::{RETRIES_BEFORE_FALLBACK, RETRIES_MAX},
     protocol::reply::Reply,
 };
 
@@ -32,8 +32,7 @@ impl Executor<'_> {
             all => (all.len(), None),
         };
         if let Some(call) = single
-            && (call.spec.kind == CommandKind::Flush
-                || call.spec.has(CommandFlag::Deletes) && call.arguments.len() > GROUP_KEYS_MAX)
+            && call.deletes_in_batches()
         {
             return Some(CommandResults::one(
                 Box::pin(self.delete_in_batches(call, is_disconnected)).await,
@@ -105,6 +104,7 @@ impl Executor<'_> {
         if call.spec.has(CommandFlag::Deletes) {
             return delete_all(session, caller, database, call).await;
         }
+        call.spec.check_flush(&self.client)?;
         self.while_connected(
             is_disconnected,
             flush(session, caller, database, self.node.settings, call),

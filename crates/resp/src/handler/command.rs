@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvstore_service::{ReadRequirement, TransactionView};
+use kvstore_service::{Permission, ReadRequirement, ServiceError, TransactionView};
 use kvstore_types::Key;
 
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
         memory_meter::MemoryMeter,
         properties::{CommandFlag, CommandKind, CommandOptions, ConnectionAction, KeyPositions},
     },
+    limits::GROUP_KEYS_MAX,
     node::{channels::CountedReceivers, client::ClientSettings, state::RespNode},
     protocol::{numbers::integer, reply::Reply},
 };
@@ -80,6 +81,18 @@ impl CommandSpec {
         use CommandKind::{CrossDb, Get, Plain, Read, Script, Write};
         matches!(self.kind, Plain | Get | Read | Write | CrossDb | Script)
             && !self.has(CommandFlag::NodeLocal)
+    }
+
+    /// Fails if the command would flush database 0 for a client that may not do so.
+    pub(crate) fn check_flush(&self, client: &ClientSettings) -> Result<(), CommandError> {
+        if self.kind == CommandKind::Flush
+            && !client.may_flush_db0
+            && (self.has(CommandFlag::AllDatabases) || client.database.number() == 0)
+        {
+            let permission = Permission::Admin;
+            return Err(ServiceError::Forbidden { permission, keys: Box::default() }.into());
+        }
+        Ok(())
     }
 
     /// Returns whether the command is subject to load shedding.
@@ -153,6 +166,12 @@ impl CommandCall {
         let bytes: usize = self.arguments.iter().map(Bytes::len).sum();
         let extra = self.spec.options.steps.map_or(0, |steps| steps(&self.arguments));
         1 + self.arguments.len() / 4 + bytes / STEP_BYTES + extra
+    }
+
+    /// Returns whether the call needs several commits if it runs outside a transaction.
+    pub(crate) fn deletes_in_batches(&self) -> bool {
+        self.spec.kind == CommandKind::Flush
+            || self.spec.has(CommandFlag::Deletes) && self.arguments.len() > GROUP_KEYS_MAX
     }
 
     /// Returns the database that is selected after the call.
@@ -309,6 +328,7 @@ impl CommandContext<'_> {
                 CommandOrigin::FollowerAfterConflict if spec.has(CommandFlag::Publishes) => {}
                 _ => return Err(CommandError::NeedsOrigin),
             }
+            spec.check_flush(self.client)?;
         }
         if spec.has(CommandFlag::Hash) {
             return (spec.handler)(self, arguments);

@@ -29,6 +29,11 @@ impl Subcommands {
         }
     }
 
+    pub(crate) fn contains(&self, subcommand: &[u8]) -> bool {
+        let mut names = self.arities.iter().map(|(name, _)| *name).chain(["help"]);
+        names.any(|name| subcommand.eq_ignore_ascii_case(name.as_bytes()))
+    }
+
     /// Returns whether `subcommand` is known but does not accept this number of arguments.
     pub(crate) fn has_wrong_arity(&self, subcommand: &[u8], argument_count: usize) -> bool {
         self.arities.iter().any(|(name, arity)| {

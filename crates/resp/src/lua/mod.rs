@@ -98,6 +98,8 @@ fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
             match flag {
                 b"no-writes" => is_read_only = true,
                 b"" | b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
+                // Upstash's flag for locking only the declared keys, which kvstore always does.
+                b"allow-key-locking" => {}
                 _ => {
                     return Err(format!(
                         "ERR Unexpected flag in script shebang: {}",

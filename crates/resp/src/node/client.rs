@@ -19,6 +19,8 @@ pub(crate) struct ClientSettings {
     pub(crate) reply_mode: ReplyMode,
     /// Set by `CLIENT NO-EVICT`. The connection is not evicted while it is idle.
     pub(crate) no_evict: bool,
+    /// Over HTTP, only a token with the `admin` permission may flush database 0.
+    pub(crate) may_flush_db0: bool,
     /// The password from the last successful `AUTH`. `user` is the name of that token.
     pub(crate) token: Option<Box<[u8]>>,
     pub(crate) user: Box<str>,
@@ -55,6 +57,7 @@ impl ClientSettings {
             consistency: Consistency::default(),
             reply_mode: ReplyMode::On,
             no_evict: false,
+            may_flush_db0: true,
             token: None,
             user: Box::default(),
             name: Box::default(),

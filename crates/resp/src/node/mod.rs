@@ -11,4 +11,5 @@ pub(crate) mod peer_message;
 pub(crate) mod scan_cursors;
 pub(crate) mod state;
 pub(crate) mod subscriber_counts;
+pub(crate) mod unsupported;
 pub(crate) mod wait_queues;

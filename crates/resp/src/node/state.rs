@@ -1,4 +1,4 @@
-//! The state shared by all connections of a listener.
+//! The state shared by all Redis connections and HTTP requests of a node.
 
 use std::{
     collections::BTreeMap,
@@ -23,6 +23,7 @@ use crate::{
         monitors::Monitors,
         outage::OutageMonitor,
         scan_cursors::ScanCursors,
+        unsupported::UnsupportedCommands,
         wait_queues::WaitQueues,
     },
 };
@@ -93,6 +94,7 @@ pub(crate) struct RespNode {
     pub(crate) reply_budget: Budget,
     pub(crate) stats: InfoStats,
     pub(crate) keyspace: Keyspace,
+    pub(crate) unsupported: UnsupportedCommands,
     pub(crate) port: u16,
     pub(crate) started_at: Instant,
     /// The settings of each connection, keyed by connection ID.
@@ -122,6 +124,7 @@ impl RespNode {
             anonymous_budget: Budget::new(service.budget().limit() / 8),
             service,
             settings,
+            unsupported: UnsupportedCommands::default(),
             port,
             started_at: Instant::now(),
             clients: Mutex::default(),

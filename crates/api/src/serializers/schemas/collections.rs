@@ -27,6 +27,22 @@ pub(crate) enum CollectionElement {
     Strings(Vec<String>),
 }
 
+/// An element to add. It has the form of `CollectionElement`, but a score may also be a number.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+pub(crate) enum AppendedElement {
+    Text(String),
+    Parts(Vec<TextOrScore>),
+}
+
+/// A part of an element. Only a score can be a number.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+pub(crate) enum TextOrScore {
+    Text(String),
+    Score(f64),
+}
+
 /// One page of a collection.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct CollectionPage {
@@ -52,7 +68,7 @@ pub(crate) struct AppendBody {
     r#type: CollectionType,
     /// The elements to add. In a stream, the ID `*` lets the server assign the next ID.
     #[schema(max_items = 10_000)]
-    elements: Vec<CollectionElement>,
+    elements: Vec<AppendedElement>,
     /// Set to true to insert each element at the front of a list, as `LPUSH` does.
     #[schema(required = false, nullable = false)]
     front: Option<bool>,

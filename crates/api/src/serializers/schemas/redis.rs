@@ -1,0 +1,32 @@
+//! The OpenAPI schemas of the operations that run Redis commands.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// A command name or an argument. A number or a boolean is passed as its JSON text.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+pub(crate) enum RedisArgument {
+    Text(String),
+    Number(f64),
+    Boolean(bool),
+}
+
+/// A command name followed by its arguments.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct RedisCommand(Vec<RedisArgument>);
+
+/// One or more commands, in the order in which they run.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct RedisCommands(Vec<RedisCommand>);
+
+/// The reply to one command, which has either `result` or `error`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct RedisReply {
+    /// A string, an integer, null or an array, as in RESP2.
+    #[schema(required = false)]
+    result: serde_json::Value,
+    /// The Redis error, which starts with a code such as `WRONGTYPE`.
+    #[schema(required = false, nullable = false)]
+    error: Option<String>,
+}

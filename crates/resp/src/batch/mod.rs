@@ -1,0 +1,241 @@
+//! Runs the commands of one HTTP request, as if they had arrived on a new connection.
+
+mod json_replies;
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use kvstore_service::{
+    Caller, Permission, RedisBatch, RedisBatchMode, RedisCommandRunner, RedisFailure,
+    RejectionReason, ResourceDemand, Session, ViewError,
+};
+
+use self::json_replies::JsonReplies;
+use crate::{
+    commands::COMMAND_TABLE,
+    connection::{monitor_lines::monitor_writer, state::RespRequest},
+    error::CommandError,
+    execution::{
+        executor::Executor,
+        operation::{CommandResults, Operation, Operations},
+    },
+    handler::{
+        command::{CommandCall, CommandResult, CommandSpec},
+        properties::{CommandFlag, CommandKind, ConnectionAction},
+    },
+    limits::{FAILURE_BYTES_MAX, GROUP_KEYS_MAX},
+    node::client::ClientSettings,
+    protocol::reply::Reply,
+    server::RespServer,
+};
+
+impl RedisCommandRunner for RespServer {
+    fn run<'a>(
+        &'a self,
+        session: &'a Session<'a>,
+        caller: &'a Arc<Caller>,
+        batch: RedisBatch,
+    ) -> BoxFuture<'a, Result<Bytes, RedisFailure>> {
+        Box::pin(async move {
+            // Each request has its own ID, because a client's share of the scan cursors is small.
+            let mut client = ClientSettings::new(rand::random(), batch.peer, Instant::now());
+            client.may_flush_db0 = session.check(Permission::Admin).is_ok();
+            let requests = requests_of(&batch);
+            let mut run = BatchRun {
+                server: self,
+                session,
+                caller,
+                client: Arc::new(client),
+                mode: batch.mode,
+                unanswered: &requests,
+                replies: JsonReplies::new(&self.node.reply_budget, &batch),
+            };
+            self.node.stats.commands.fetch_add(requests.len() as u64, Ordering::Relaxed);
+            match run.run_all().await {
+                Ok(()) => Ok(run.replies.finish()),
+                Err(error) => {
+                    for request in run.unanswered {
+                        request.count_reply(&self.node, &self.metrics, &Reply::Error(Bytes::new()));
+                    }
+                    Err(failure(error))
+                }
+            }
+        })
+    }
+}
+
+struct BatchRun<'a> {
+    server: &'a RespServer,
+    session: &'a Session<'a>,
+    caller: &'a Arc<Caller>,
+    client: Arc<ClientSettings>,
+    mode: RedisBatchMode,
+    unanswered: &'a [RespRequest<'a>],
+    replies: JsonReplies,
+}
+
+impl BatchRun<'_> {
+    async fn run_all(&mut self) -> Result<(), CommandError> {
+        let further = self.unanswered.len().saturating_sub(1);
+        let (admitted, rejection) =
+            match self.session.enter_group(self.caller, further, ResourceDemand::Control) {
+                Ok((_, admitted)) => (admitted, CommandError::from(RejectionReason::RateLimited)),
+                Err(error) => (0, error.into()),
+            };
+        let mut calls = Vec::with_capacity(self.unanswered.len());
+        for (index, request) in self.unanswered.iter().enumerate() {
+            calls.push(if index <= admitted {
+                self.check(request)
+            } else {
+                Err(rejection.clone())
+            });
+        }
+        if self.mode == RedisBatchMode::Transaction {
+            let calls = calls.into_iter().collect::<Result<_, _>>()?;
+            return self.execute(vec![Operation::Exec(calls, Vec::new())]).await;
+        }
+        let (mut group, mut keys) = (Vec::new(), 0);
+        for call in calls {
+            let needed = match &call {
+                Ok(call) if call.spec.is_groupable() => {
+                    call.spec.keys_max(call.arguments.len() + 1)
+                }
+                // This separates the command from the groups before and after it.
+                _ => GROUP_KEYS_MAX + 1,
+            };
+            keys += needed;
+            if keys > GROUP_KEYS_MAX {
+                self.execute(std::mem::take(&mut group)).await?;
+                keys = needed;
+            }
+            match call {
+                Ok(call) => group.push(Operation::Command(call)),
+                Err(error) => self.answer(Err(error))?,
+            }
+        }
+        self.execute(group).await
+    }
+
+    /// Rejects a command that is invalid or needs a connection.
+    fn check(&self, request: &RespRequest<'_>) -> Result<CommandCall, CommandError> {
+        use ConnectionAction::{Discard, Exec, Multi, Unwatch, Watch};
+        let spec = request
+            .checked_spec()
+            .inspect_err(|_| request.log_if_unsupported(&self.server.node))?;
+        let call = CommandCall { spec, arguments: request.arguments().collect() };
+        let reason = match (spec.kind, spec.options.action) {
+            (_, Some(Multi | Exec | Discard | Watch | Unwatch)) => {
+                "is not available over HTTP; send the transaction to /multi-exec, or use a script"
+            }
+            (CommandKind::Mode | CommandKind::Session, _) => {
+                "is not available over HTTP because it needs a connection; use the Redis port"
+            }
+            _ if spec.options.waits.is_some_and(|waits| waits(&call.arguments).is_some()) => {
+                "cannot block over HTTP; use its non-blocking form, or the Redis port"
+            }
+            _ if spec.has(CommandFlag::Selects) && self.mode == RedisBatchMode::Single => {
+                "lasts for only one request over HTTP; send it at the start of a pipeline"
+            }
+            _ => return Ok(call),
+        };
+        Err(format!("ERR '{}' {reason}", spec.name).into())
+    }
+
+    /// Runs the next unanswered commands as one group.
+    async fn execute(&mut self, operations: Vec<Operation>) -> Result<(), CommandError> {
+        let Some(first) = self.unanswered.first().filter(|_| !operations.is_empty()) else {
+            return Ok(());
+        };
+        let (RespServer { node, metrics }, started) = (self.server, Instant::now());
+        if node.monitors.is_active() {
+            let mut show = monitor_writer(node, self.client.peer, self.client.database);
+            for (request, call) in
+                self.unanswered.iter().zip(operations.iter().flat_map(Operation::calls))
+            {
+                show(request.argument(0), call);
+            }
+        }
+        let is_bulk_delete =
+            matches!(&*operations, [Operation::Command(call)] if call.deletes_in_batches());
+        let (client, operations) = (Arc::clone(&self.client), Operations::new(operations));
+        let mut executor = Executor::new(node, (self.session, self.caller), client, operations);
+        while let Some(CommandResults { results, meter: _meter }) = executor.next(&|| false).await {
+            for result in results {
+                match result {
+                    Ok(Reply::Array(replies)) if self.mode == RedisBatchMode::Transaction => {
+                        replies.into_iter().try_for_each(|reply| self.answer(Ok(reply)))?;
+                    }
+                    Err(error) if is_bulk_delete && reason(&error).is_some() => {
+                        self.answer(Err(unknown("some keys may have been deleted", error)))?;
+                    }
+                    result => self.answer(result)?,
+                }
+            }
+            tokio::task::consume_budget().await;
+        }
+        self.client = Arc::clone(&executor.client);
+        metrics.record_duration(first.table_index, started.elapsed());
+        Ok(())
+    }
+
+    /// Adds the next command's result to the response, or returns an error that fails the request.
+    fn answer(&mut self, result: CommandResult) -> Result<(), CommandError> {
+        let Some((request, rest)) = self.unanswered.split_first() else { return Ok(()) };
+        let reply = match (result, self.mode) {
+            (Ok(Reply::Error(text)), RedisBatchMode::Single) => {
+                return Err(String::from_utf8_lossy(&text).into_owned().into());
+            }
+            (Err(error), RedisBatchMode::Pipeline) => error.into_reply(),
+            (result, _) => result?,
+        };
+        request.count_reply(&self.server.node, &self.server.metrics, &reply);
+        self.unanswered = rest;
+        let Err(mut error) = self.replies.push(reply) else { return Ok(()) };
+        if request.spec.is_some_and(CommandSpec::may_write) {
+            error = unknown("the command may have been applied, but its reply was dropped", error);
+        }
+        if self.mode == RedisBatchMode::Single {
+            return Err(error);
+        }
+        self.replies.push_short_error(&error.into_text());
+        Ok(())
+    }
+}
+
+fn requests_of(batch: &RedisBatch) -> Vec<RespRequest<'_>> {
+    let requests = batch.commands.iter().map(|argument_ranges| {
+        let name = argument_ranges.first().and_then(|name| batch.bytes.get(name.clone()));
+        let (index, spec) = name.and_then(|name| COMMAND_TABLE.find(name)).unzip();
+        let table_index = index.unwrap_or(COMMAND_TABLE.specs.len());
+        RespRequest { spec, table_index, bytes: &batch.bytes, argument_ranges }
+    });
+    requests.collect()
+}
+
+/// Wraps an error whose own code would claim that nothing was applied.
+fn unknown(effect: &str, cause: CommandError) -> CommandError {
+    format!("UNKNOWN {effect}: {}", cause.into_text()).into()
+}
+
+fn reason(error: &CommandError) -> Option<RejectionReason> {
+    let CommandError::Rejected(error) = error else { return None };
+    if let ViewError::Service(error) = &**error { error.reason() } else { None }
+}
+
+fn failure(error: CommandError) -> RedisFailure {
+    let mut failure = RedisFailure::default();
+    failure.is_from_server = match &error {
+        CommandError::Text(_) => false,
+        // The leader also reports ordinary errors this way. A rejection ends with its reason code.
+        CommandError::Remote(error) => error.may_succeed_individually || error.text.ends_with(')'),
+        _ => true,
+    };
+    failure.reason = reason(&error);
+    failure.text = error.into_text();
+    failure.text.truncate(failure.text.floor_char_boundary(FAILURE_BYTES_MAX));
+    failure
+}

@@ -1,0 +1,48 @@
+//! The Redis side of a node. The Redis port and the HTTP API share it, so they see the same
+//! scripts, cursors and subscribers.
+
+use std::sync::Arc;
+
+use kvstore_service::Service;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    commands::COMMAND_TABLE,
+    connection::metrics::CommandMetrics,
+    node::state::{RespNode, RespSettings},
+};
+
+/// Runs Redis commands on one node. Cloning it is cheap.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct RespServer {
+    pub(crate) node: Arc<RespNode>,
+    pub(crate) metrics: Arc<CommandMetrics>,
+}
+
+impl RespServer {
+    /// Creates the server. `port` is 0 if the Redis port is off.
+    #[must_use]
+    pub fn new(service: Service, settings: RespSettings, port: u16) -> Self {
+        Self {
+            node: Arc::new(RespNode::new(service, settings, port)),
+            metrics: Arc::new(CommandMetrics::new(&COMMAND_TABLE)),
+        }
+    }
+
+    /// Serves the other cluster nodes in the background until `shutdown` is canceled.
+    pub fn spawn_cluster_tasks(&self, shutdown: CancellationToken) {
+        tokio::spawn(Arc::clone(&self.node).run_cluster_tasks(shutdown));
+    }
+}
+
+/// Returns whether the command table has a command. As in `INFO commandstats`, a subcommand is
+/// written like `client|list`.
+#[must_use]
+pub fn supports_command(name: &str) -> bool {
+    let mut words = name.split('|').map(str::as_bytes);
+    let Some((_, spec)) = words.next().and_then(|command| COMMAND_TABLE.find(command)) else {
+        return false;
+    };
+    spec.options.subcommands.zip(words.next()).is_none_or(|(known, word)| known.contains(word))
+}
