@@ -260,6 +260,8 @@ export class KvStore {
   count(options?: RangeOptions): Promise<number>;
   /** Deletes the keys that begin with a prefix, 10,000 at a time. Gives their number, less those of an answer that was lost. */
   deletePrefix(prefix: string, options?: CallOptions): Promise<number>;
+  /** Runs a Redis command and returns its reply. It is not retried if its outcome is unknown. */
+  redis<T = any>(command: readonly (string | number)[], options?: CallOptions): Promise<T>;
   /** Calls `show` with all entries under a prefix, in the order of their keys, now and after each change. Gives a function that stops it. */
   live<T = any>(
     prefix: string,

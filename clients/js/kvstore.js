@@ -168,6 +168,14 @@ export class KvStore {
     return this.#total("DELETE", "deleted", { prefix }, options);
   }
 
+  async redis(command, options = {}) {
+    check(options, CALL);
+    if (!Array.isArray(command)) throw new TypeError('a command must be an array, such as ["GET", "a"]');
+    command.forEach(checkWhole);
+    const request = { body: toJson(command), headers: { "Idempotency-Key": undefined }, isUnsafe: true };
+    return (await this.#transport.send("POST", "redis/", request, options)).result;
+  }
+
   watch(options = {}) {
     check(options, ["prefix", "cursor", "initial", "keysOnly", ...CALL]);
     return watch(this.#transport, options);

@@ -38,6 +38,14 @@ function answered(answers, options) {
 }
 
 describe("outages", { concurrency: true }, () => {
+  test("a Redis command is retried only if it was not applied", async () => {
+    for (const unknown of [[504, {}, { outcome: "unknown" }], [502], new Error("connection reset")]) {
+      const { kv, sent } = answered([[503, {}, { outcome: "not_applied" }], unknown, [200, {}, { result: 2 }]]);
+      await assert.rejects(kv.redis(["INCR", "n"]), { outcome: "unknown" });
+      assert.equal(sent.length, 2);
+    }
+  });
+
   test("a watch waits as long as it is asked to, and never comes back without a pause", async () => {
     const dates = { "Retry-After": "Thu, 01 Jan 2026 00:00:01 GMT", Date: "Thu, 01 Jan 2026 00:00:00 GMT" };
     const answers = [page([]), [503, { "Retry-After": "1" }], [503, dates], [502], page([]), page([]), page([change("put", "k", 1)])];

@@ -127,6 +127,10 @@ class AsyncKvStore(BaseClient):
         """Deletes the keys that begin with a prefix, 10,000 at a time. Gives their number, less those of an answer that was lost."""
         return await self._run(calls.delete_prefix(self._options, prefix))
 
+    async def redis(self, command: Iterable[str | float]) -> Any:
+        """Runs a Redis command and returns its reply. It is not retried if its outcome is unknown."""
+        return await self._run(calls.redis(self._options, command))
+
     async def live(self, prefix: str, *, keys_only: bool = False) -> AsyncIterator[builtins.list[Entry[Any]]]:
         """All entries under a prefix, in the order of their keys: now, and again after each change."""
         entries = LiveList(self._options, prefix, keys_only)

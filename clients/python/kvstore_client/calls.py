@@ -136,6 +136,16 @@ def delete_prefix(options: Options, prefix: str) -> Flow[int]:
     return _total(options, Request("DELETE", "kv/", {"prefix": prefix}, takes_idempotency_key=False), "deleted")
 
 
+def redis(options: Options, command: Iterable[str | float]) -> Flow[Any]:
+    if isinstance(command, (str, bytes)):
+        raise TypeError('a command must be a list, such as ["GET", "a"]')
+    arguments = list(command)
+    for argument in arguments:
+        check_whole(argument)
+    response = yield from send(options, json_request("POST", "redis/", arguments, takes_idempotency_key=False, is_unsafe=True))
+    return response["result"]
+
+
 def delete(options: Options, key: str, condition: Condition) -> Flow[bool]:
     request = Request("DELETE", path_of(key), headers=_headers(condition), absent=ABSENT)
     return (yield from _write(options, key, request)) is not None

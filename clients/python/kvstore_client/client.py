@@ -123,6 +123,10 @@ class KvStore(BaseClient):
         """Deletes the keys that begin with a prefix, 10,000 at a time. Gives their number, less those of an answer that was lost."""
         return self._run(calls.delete_prefix(self._options, prefix))
 
+    def redis(self, command: Iterable[str | float]) -> Any:
+        """Runs a Redis command and returns its reply. It is not retried if its outcome is unknown."""
+        return self._run(calls.redis(self._options, command))
+
     def live(self, prefix: str, *, keys_only: bool = False) -> Iterator[builtins.list[Entry[Any]]]:
         """All entries under a prefix, in the order of their keys: now, and again after each change."""
         entries = LiveList(self._options, prefix, keys_only)

@@ -65,7 +65,7 @@ Flow = Generator[Union[Request, float], Any, T]
 Run = Callable[[Flow[Any]], Any]
 
 
-def json_request(method: str, path: str, body: Mapping[str, Any], **more: Any) -> Request:
+def json_request(method: str, path: str, body: Mapping[str, Any] | list[Any], **more: Any) -> Request:
     headers = {"Content-Type": "application/json", **more.pop("headers", {})}
     return Request(method, path, headers=headers, body=to_json(body).encode(), **more)
 

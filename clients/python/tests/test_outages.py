@@ -69,6 +69,12 @@ class Retries(WithServer):
             await asyncio.gather(*(kv.put(f"limited:{number}", number) for number in range(16)))
         self.assertEqual(self.kv.count(prefix="limited:"), 16)
 
+    def test_a_redis_command_is_retried_only_if_it_was_not_applied(self) -> None:
+        answers: list[Any] = [(503, {}, {"outcome": "not_applied"}), (502, {}, ""), (200, {}, {"result": 2})]
+        with scripted(answers, []) as mock, KvStore(mock.url) as kv, self.assertRaises(KvError) as raised:
+            kv.redis(["INCR", "n"])
+        self.assertEqual((raised.exception.outcome, len(answers)), ("unknown", 1))
+
     def test_a_token_whose_answer_was_lost_is_not_asked_for_again(self) -> None:
         with cutting_proxy(self.server.url) as proxy, KvStore(f"{proxy.url}/db", token=TOKEN) as kv, self.assertRaises(KvError) as raised:
             kv.create_token("lost", rights=["read"])

@@ -129,6 +129,10 @@ impl ServerAddress {
         format!("{}/kv-store/v1/read/", self.0)
     }
 
+    pub(crate) fn redis(&self) -> String {
+        format!("{}/kv-store/v1/redis/", self.0)
+    }
+
     pub(crate) fn backup(&self, rate_mb: Option<u32>) -> String {
         let rate = rate_mb.map(|rate| format!("?rate_mb={rate}")).unwrap_or_default();
         format!("{}/kv-store/v1/backup/{rate}", self.0)

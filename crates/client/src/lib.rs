@@ -32,6 +32,7 @@ mod proxy;
 mod put;
 mod raw_pages;
 mod read_many;
+mod redis;
 mod restore;
 mod retries;
 mod send;

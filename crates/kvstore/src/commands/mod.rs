@@ -27,6 +27,7 @@ mod merge;
 mod migrate;
 mod patch;
 mod put;
+mod redis;
 mod restore;
 mod serve;
 mod token;
@@ -74,6 +75,8 @@ enum CliSubcommand {
     Watch(watch::WatchCommand),
     #[command(after_help = exit::WRITE_HELP)]
     Batch(batch::BatchCommand),
+    #[command(after_help = exit::REQUEST_HELP)]
+    Redis(redis::RedisCommand),
     Bench(bench::BenchCommand),
     #[command(after_help = exit::TRANSFER_HELP)]
     Import(import::ImportCommand),
@@ -155,6 +158,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
         CliSubcommand::Delete(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Watch(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Batch(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Redis(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Version(subcommand) => subcommand.run(),
         CliSubcommand::Completions(subcommand) => subcommand.run(Cli::command()),
         CliSubcommand::Man(subcommand) => subcommand.run(Cli::command()),
