@@ -105,6 +105,8 @@ pub(super) struct ImportCommand {
     state: Option<PathBuf>,
 
     /// Validate the input without storing anything
+    ///
+    /// With `--from-redis`, also name the commands that Redis has served and kvstore lacks.
     #[arg(long, conflicts_with_all = ["resume", "state"])]
     dry_run: bool,
 
@@ -149,7 +151,7 @@ impl ImportCommand {
         let (import, frontend) = (self.options(), TerminalFrontend(self.progress));
         let source = import.open()?;
         if self.dry_run {
-            let totals = import.dry_run(source, &frontend).await?;
+            let totals = import.dry_run(source, &frontend, kvstore_resp::supports_command).await?;
             report_dry_run(totals, &self.output_args)?;
             return Ok(if totals.skipped == 0 || self.skip_invalid {
                 Exit::Ok

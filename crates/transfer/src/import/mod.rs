@@ -137,15 +137,20 @@ impl ImportOptions {
         Ok(OpenedSource(source))
     }
 
-    /// Reads and validates the whole input without sending anything.
+    /// Reads and validates the whole input without sending anything. For a Redis server, it also
+    /// names the commands that the server has served and that `is_supported` rejects.
     ///
     /// # Errors
     /// Fails if the input cannot be read to its end.
     pub async fn dry_run(
         &self,
-        OpenedSource(source): OpenedSource,
+        OpenedSource(mut source): OpenedSource,
         frontend: &dyn Frontend,
+        is_supported: fn(&str) -> bool,
     ) -> anyhow::Result<ImportTotals> {
+        if let ImportSource::Redis(redis, _) = &mut source {
+            redis.is_supported = Some(is_supported);
+        }
         let total = source.total();
         let (sender, receiver) = mpsc::channel(2);
         let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Report };

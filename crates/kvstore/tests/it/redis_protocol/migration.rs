@@ -372,3 +372,25 @@ fn long_key_names_work_and_are_listed_in_shortened_form() {
     expect_exit(&over_http, 2);
     assert_eq!(server.stop().matches("key name was shortened").count(), 1);
 }
+
+#[test]
+fn dry_run_names_the_unsupported_commands_that_redis_has_served() {
+    let (mut source, (server, _dir)) = (RealRedis::start(), start(&[]));
+    let url = source.url();
+    let notes = || {
+        let output = server.client(&["import", "--from-redis", &url, "--dry-run"], b"");
+        expect_exit(&output, 0);
+        text(&output.stderr)
+    };
+    source.wire.query("SET a 1; CLIENT LIST");
+    for notes in [notes(), notes()] {
+        assert!(!notes.contains("support"), "{notes}");
+    }
+    source.wire.query("SORT b; SORT b; CLIENT TRACKING off; CONFIG SET notify-keyspace-events KEA");
+    let found = notes();
+    for part in ["CLIENT TRACKING (1 call), ", "SORT (2 calls);", "notify-keyspace-events"] {
+        assert!(found.contains(part), "{found}");
+    }
+    source.wire.query("ACL SETUSER default -info");
+    assert!(notes().contains("the check for unsupported commands was skipped"));
+}

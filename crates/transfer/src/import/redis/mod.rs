@@ -3,6 +3,7 @@
 //! they are stored.
 
 mod collections;
+mod compatibility;
 mod connection;
 mod elements;
 mod json_dumps;

@@ -16,6 +16,7 @@ use redis::{Pipeline, Value, cmd, pipe};
 
 use super::{
     collections::{self, CollectionCopy},
+    compatibility,
     connection::{RedisConnection, parse_reply},
     visitor::{RedisKey, RedisVisitor},
     writer::{KeySelection, RedisWriter},
@@ -41,6 +42,8 @@ pub(crate) struct RedisSource {
     databases: Vec<u64>,
     /// Whether expiry times are copied as they are. Otherwise, the remaining TTLs are copied.
     copies_expiry_times: bool,
+    /// If this is set, the commands that the server has served are checked with it.
+    pub(crate) is_supported: Option<fn(&str) -> bool>,
     /// The number of keys, or `None` if the user is not allowed to run DBSIZE.
     pub(crate) key_count: Option<u64>,
     /// The number of keys processed so far.
@@ -71,6 +74,7 @@ impl RedisSource {
             copies_expiry_times: has_expiry_times(&mut connection)?,
             connection,
             databases: Vec::new(),
+            is_supported: None,
             key_count: Some(0),
             keys_seen: Arc::default(),
             bytes_read: Arc::default(),
@@ -140,6 +144,11 @@ impl RedisSource {
         selection: &KeySelection,
         batcher: &mut Batcher,
     ) -> anyhow::Result<()> {
+        if let Some(is_supported) = self.is_supported.filter(|_| !self.is_kvstore()) {
+            for note in compatibility::notes(&mut self.connection, is_supported)? {
+                batcher.note(note)?;
+            }
+        }
         self.report_incomplete_source(batcher)?;
         let moved_database = self.connection.database.unwrap_or(0);
         let selection = &KeySelection { moved_database, ..selection.clone() };

@@ -1,0 +1,56 @@
+//! Finds out whether the clients of a Redis server use features that kvstore lacks.
+
+use redis::cmd;
+
+use super::connection::RedisConnection;
+
+/// Replicas send these commands, so they say nothing about the applications.
+const REPLICATION_COMMANDS: [&str; 3] = ["psync", "replconf", "sync"];
+
+/// Returns the notes for a dry run.
+pub(super) fn notes(
+    connection: &mut RedisConnection,
+    is_supported: fn(&str) -> bool,
+) -> anyhow::Result<Vec<String>> {
+    let stats: String = connection.run(cmd("INFO").arg("commandstats"))?.unwrap_or_default();
+    if !stats.contains("cmdstat_") {
+        let note = "the check for unsupported commands was skipped, because Redis did not return \
+            INFO commandstats; allow the Redis user to run INFO";
+        return Ok(vec![note.to_owned()]);
+    }
+    let mut missing: Vec<_> = stats
+        .lines()
+        .filter_map(served_command)
+        .filter(|(name, _)| !is_supported(name) && !REPLICATION_COMMANDS.contains(name))
+        .map(|(name, calls)| {
+            let name = name.replace('|', " ").to_uppercase();
+            format!("{} ({calls} call{})", name.escape_debug(), if calls == 1 { "" } else { "s" })
+        })
+        .collect();
+    missing.sort_unstable();
+    let mut notes = Vec::new();
+    if !missing.is_empty() {
+        notes.push(format!(
+            "Redis has served commands that kvstore does not support: {}; check whether your \
+             applications need them",
+            missing.join(", ")
+        ));
+    }
+    let setting = connection
+        .run::<(String, String)>(cmd("CONFIG").arg("GET").arg("notify-keyspace-events"))?;
+    if let Ok((_, events)) = setting
+        && !events.is_empty()
+    {
+        notes.push(format!(
+            "Redis has notify-keyspace-events set to {events:?}; check in kvstore's Redis guide \
+             that the events your applications need exist"
+        ));
+    }
+    Ok(notes)
+}
+
+/// Parses a line such as `cmdstat_get:calls=3,usec=9`.
+fn served_command(line: &str) -> Option<(&str, u64)> {
+    let (name, counters) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+    Some((name, counters.split(',').next()?.parse().ok().filter(|calls| *calls > 0)?))
+}
