@@ -385,6 +385,11 @@ fn redis_migration_examples_work() {
 }
 
 #[test]
+fn redis_over_http_examples_work() {
+    assert_examples_work("docs/guides/redis-over-http.md", true, 3, 1);
+}
+
+#[test]
 fn job_queue_guide_examples_work() {
     assert_examples_work("docs/guides/job-queues.md", true, 1, 6);
 }
