@@ -74,6 +74,8 @@ case ${1:-system} in
         once schemathesis from_pypi "$root/scripts/schemathesis-requirements.txt" --no-deps
         once redis-python from_pypi "$tests/redis_programs/requirements.txt" --no-deps
         once redis-node from_npm "$tests/redis_programs/package-lock.json"
+        once upstash-python from_pypi "$tests/upstash/requirements.txt" --no-deps
+        once upstash-node from_npm "$tests/upstash/package-lock.json"
         once queues-python from_pypi "$tests/job_queues/requirements/basic.txt" --no-deps
         once queues-node from_npm "$tests/job_queues/package-lock.json" --omit=dev
         ;;

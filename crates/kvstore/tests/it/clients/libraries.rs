@@ -90,7 +90,8 @@ fn python_code_passes_lints_and_type_checks() {
     let checks = r#"ruff check --no-cache --config pyproject.toml . ../../examples/python
         ruff format --no-cache --config pyproject.toml --check kvstore_client tests ../../examples/python/*.py
         mypy --cache-dir "$0/mypy" kvstore_client ../../examples/python/service.py
-        (cd ../../crates/kvstore/tests/job_queues; ruff check --no-cache --isolated . ../redis_programs)
+        (cd ../../crates/kvstore/tests/job_queues; ruff check --no-cache --isolated . ../redis_programs ../upstash)
+        mypy --cache-dir "$0/mypy" --python-executable "$0/../upstash-python/bin/python" ../../crates/kvstore/tests/upstash
         cd ../../scripts
         ruff check --no-cache bench tests
         ruff format --no-cache --check bench tests
@@ -140,7 +141,7 @@ fn cross_origin_page_uses_the_client_without_a_build_step() {
 /// Batch item fields that the Rust client does not support.
 const UNSUPPORTED_BATCH_FIELDS: &[&str] = &["check", "delete", "increment", "merge", "contentType"];
 /// Calls that only the JavaScript and Python clients have.
-const UNSUPPORTED_CALLS: &[&str] = &["cached", "enqueue", "exists", "hit", "page"];
+const UNSUPPORTED_CALLS: &[&str] = &["cached", "enqueue", "exists", "hit", "page", "redis"];
 
 fn is_supported(step: &Value) -> bool {
     let mut items = step["args"][0].as_array().into_iter().flatten().filter_map(Value::as_object);

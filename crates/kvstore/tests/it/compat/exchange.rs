@@ -10,14 +10,14 @@ use std::{
 use crate::support::running::DEADLINE;
 
 /// An HTTP response with lowercase header names.
-pub(super) struct RawResponse {
-    pub(super) status: u16,
-    pub(super) headers: BTreeMap<String, String>,
-    pub(super) body: Vec<u8>,
+pub(crate) struct RawResponse {
+    pub(crate) status: u16,
+    pub(crate) headers: BTreeMap<String, String>,
+    pub(crate) body: Vec<u8>,
 }
 
 /// Sends a request over a new connection. `line` contains the method and the path.
-pub(super) fn send(
+pub(crate) fn send(
     url: &str,
     line: &str,
     headers: &BTreeMap<String, String>,

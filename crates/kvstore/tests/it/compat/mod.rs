@@ -16,7 +16,7 @@ mod collections;
 mod commands;
 mod difference;
 mod entries;
-mod exchange;
+pub(crate) mod exchange;
 mod frozen_clock_server;
 mod generate;
 mod recording;

@@ -22,6 +22,7 @@ mod messages;
 mod migration;
 mod monitor_command;
 mod monitoring;
+mod over_http;
 mod postgres_channels;
 mod postgres_clock;
 mod programs;

@@ -8,8 +8,8 @@ use kvstore_testkit::installed_packages;
 
 use super::wire::{LISTEN, RespClient, port, start};
 use crate::support::{
-    backend::Backend,
-    running::{ServerProcess, expect_exit, run},
+    backend::{Backend, TestDatabase},
+    running::{ServerProcess, expect_exit, kvstore, run},
 };
 
 /// Runs a shell script, in the directory of `packages` if it needs any. `$0` is the directory that
@@ -57,6 +57,29 @@ fn programs_from_npm_run_unchanged() {
     let script = "node --test --test-name-pattern 'node-redis with RESP' programs.test.mjs";
     run_script(Some("redis-node"), &server, script);
     server.stop();
+}
+
+#[test]
+fn upstash_libraries_run_with_only_a_url_and_a_token() {
+    let python = ("upstash-python", r#"bin/python "$0/test_upstash.py""#);
+    let node = ("upstash-node", r#"cp "$0/upstash.test.mjs" .; node --test upstash.test.mjs"#);
+    let (dir, database) = (tempfile::tempdir().expect("a directory"), TestDatabase::create());
+    let mut embedded = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
+    embedded.arg(dir.path().join("data"));
+    for mut serve in [embedded, database.serve_command(&[])] {
+        serve.env("KVSTORE_TOKEN", "first-secret");
+        let server = ServerProcess::start_command(serve);
+        for (packages, script) in [python, node] {
+            let mut command = Command::new("bash");
+            command
+                .args(["-ec", script, concat!(env!("CARGO_MANIFEST_DIR"), "/tests/upstash")])
+                .current_dir(installed_packages(packages).expect("packages"))
+                .env("UPSTASH_REDIS_REST_URL", format!("{}/kv-store/v1/redis", server.url))
+                .env("UPSTASH_REDIS_REST_TOKEN", "first-secret");
+            expect_exit(&run(command, b""), 0);
+        }
+        server.stop();
+    }
 }
 
 #[test]
