@@ -5,7 +5,7 @@
 #   package the same, and what makes a Debian package
 #   test    the build packages and the servers that `make test` starts
 #   system  all of these, and what the other tests and the benchmarks use
-#   queues  Laravel's queue, for `make test-queues`
+#   queues  Laravel's queue and Symfony Messenger, for `make test-queues`
 #   spreadsheet  LibreOffice, for `make test-spreadsheet`
 set -euo pipefail
 
@@ -25,7 +25,7 @@ if [ "$what" = system ]; then
 fi
 
 if [ "$what" = queues ]; then
-    packages=(php-illuminate-queue php-illuminate-events)
+    packages=(php-illuminate-queue php-illuminate-events php-symfony-redis-messenger)
 fi
 if [ "$what" = spreadsheet ]; then
     packages=(libreoffice-calc-nogui)

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Installs the PyPI and npm packages of the tests into target/packages, so that no test
+# Installs the PyPI, npm and conda-forge packages of the tests into target/packages, so that no test
 # downloads anything. A set of packages is installed again only if its versions change.
 # Usage: scripts/install-packages.sh [system|queues]
 #   system  the packages for `make test-system`, the tortures and the benchmarks
-#   queues  the additional libraries for `make test-queues`
+#   queues  the additional libraries for `make test-queues`, and Traefik, which needs micromamba
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
@@ -45,6 +45,15 @@ from_npm() {
     npm ci --silent --ignore-scripts --no-audit --no-fund "${@:2}"
 }
 
+from_conda_forge() {
+    if ! command -v micromamba >/dev/null; then
+        echo "micromamba is missing. Install it from https://mamba.readthedocs.io, then try again." >&2
+        return 1
+    fi
+    micromamba create --quiet --yes --prefix "$PWD/env" --override-channels --channel conda-forge --file "$1"
+    ln -s env/bin .
+}
+
 python_client() {
     from_pypi "$1"
     # The client's tests write no bytecode, so compile the modules that they import.
@@ -83,6 +92,8 @@ case ${1:-system} in
         once queues-python-extended from_pypi "$tests/job_queues/requirements/extended.txt" --no-deps
         once queues-arq from_pypi "$tests/job_queues/requirements/arq.txt" --no-deps
         once queues-node-extended from_npm "$tests/job_queues/package-lock.json" --include=dev
+        once queues-python-streams from_pypi "$tests/job_queues/requirements/streams.txt" --no-deps
+        once queues-traefik from_conda_forge "$tests/job_queues/requirements/traefik-conda.txt"
         ;;
     *)
         echo "usage: $0 [system|queues]" >&2

@@ -78,12 +78,20 @@ scenarios! {
     moving_window: [ExtendedPython], "python moving_window.py";
     #[ignore = "run by make test-queues"]
     shared_limit: [ExtendedPython, ExtendedNode], "python shared_limit.py";
+    #[ignore = "run by make test-queues"]
+    docket: [StreamsPython], "python docket_jobs.py";
+    #[ignore = "run by make test-queues"]
+    taskiq: [StreamsPython], "python taskiq_jobs.py";
+    #[ignore = "run by make test-queues"]
+    symfony_messenger: [], "php symfony_jobs.php";
+    #[ignore = "run by make test-queues"]
+    traefik: [StreamsPython, Traefik], "python traefik_routes.py";
 }
 
 /// The JavaScript and Python programs are linted in `clients`.
 #[test]
 fn programs_pass_their_linters() {
-    let script = r#"php -l laravel_jobs.php
+    let script = r#"for program in *.php; do php -l $program; done
         for program in *.rb; do /usr/bin/ruby -wc $program; done 2>warnings
         ! grep . warnings"#;
     expect_exit(&run_scenario(&[], script, &[]), 0);

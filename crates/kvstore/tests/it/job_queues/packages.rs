@@ -11,6 +11,9 @@ pub(crate) enum PackageSet {
     ExtendedPython,
     /// arq requires an older redis-py than the other libraries use.
     Arq,
+    /// The libraries that use stream consumer groups.
+    StreamsPython,
+    Traefik,
     BasicNode,
     ExtendedNode,
 }
@@ -19,12 +22,14 @@ impl PackageSet {
     /// Returns a shell command that makes the packages available in the current directory.
     pub(crate) fn activation(self) -> String {
         let dir = |name| installed_packages(name).expect("packages");
-        let python = |name| format!("PATH='{}/bin':$PATH", dir(name).display());
+        let on_path = |name| format!("PATH='{}/bin':$PATH", dir(name).display());
         let node = |name| format!("ln -s '{}/node_modules' .", dir(name).display());
         match self {
-            Self::BasicPython => python("queues-python"),
-            Self::ExtendedPython => python("queues-python-extended"),
-            Self::Arq => python("queues-arq"),
+            Self::BasicPython => on_path("queues-python"),
+            Self::ExtendedPython => on_path("queues-python-extended"),
+            Self::Arq => on_path("queues-arq"),
+            Self::StreamsPython => on_path("queues-python-streams"),
+            Self::Traefik => on_path("queues-traefik"),
             Self::BasicNode => node("queues-node"),
             Self::ExtendedNode => node("queues-node-extended"),
         }
