@@ -18,6 +18,10 @@ use crate::{
 const RELOAD_INTERVAL: Duration = Duration::from_millis(1_500);
 /// The reload interval while the node is not ready because no reload has succeeded yet.
 const STARTUP_RELOAD_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the cache stays valid after a reload has stopped waiting for an election.
+const ELECTION_GRACE: Duration = Duration::from_millis(750);
+/// The longest time for which a reload waits for an election.
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How long a request waits for other requests that list or change tokens.
 const ADMINISTRATION_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The maximum number of attempts for a change that conflicts with concurrent changes.
@@ -171,12 +175,34 @@ impl Service {
     /// access only to the metrics.
     pub async fn reload_tokens(&self, consistency: Consistency) {
         let _guard = self.token_cache().update_lock.lock().await;
-        match timeout(CACHE_TTL - RELOAD_INTERVAL, self.read_document(consistency)).await {
-            Ok(Ok((document, _))) if consistency == Consistency::Stale => {
+        let result = tokio::select! {
+            result = self.read_document(consistency) => result.ok(),
+            () = self.reload_timeout() => None,
+        };
+        match result {
+            Some((document, _)) if consistency == Consistency::Stale => {
                 self.token_cache().update_from_stale(&document, self.now())
             }
-            Ok(Ok((document, _))) => self.token_cache().update(&document, self.now()),
-            _ => self.token_cache().record_read_failure(),
+            Some((document, _)) => self.token_cache().update(&document, self.now()),
+            None => self.token_cache().record_read_failure(),
+        }
+    }
+
+    /// Completes when a reload must give up. An election extends that time and the validity of the
+    /// cache. A node that is cut off gets no extension, because it goes out of service.
+    async fn reload_timeout(&self) {
+        let start = tokio::time::Instant::now();
+        loop {
+            tokio::time::sleep(ELECTION_GRACE / 5).await;
+            if self.is_replicated()
+                && !self.is_out_of_service()
+                && self.token_cache().is_current()
+                && start.elapsed() < ELECTION_WAIT_MAX
+            {
+                self.token_cache().keep_for(ELECTION_GRACE);
+            } else if start.elapsed() >= CACHE_TTL - RELOAD_INTERVAL {
+                return;
+            }
         }
     }
 

@@ -3,7 +3,8 @@
 //! Each node reloads the document frequently, so a token that is revoked on one node is rejected by
 //! all nodes within [`CACHE_TTL`]. A node that cannot read the document for that long accepts only
 //! the root token. The exception is `/metrics`, which matters most during an outage. Tokens that
-//! had the metrics permission in the last cached document keep it.
+//! had the metrics permission in the last cached document keep it. A cluster node keeps its cache
+//! for longer while a reload waits for an election, because requests wait for it too.
 
 use std::{
     collections::HashMap,
@@ -70,7 +71,7 @@ struct RootToken {
     caller: Arc<Caller>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 struct TokenTable {
     by_hash: HashMap<[u8; 32], (TokenRecord, Arc<Caller>)>,
     /// While `is_unreadable` is set, contains metrics-only callers for the tokens that had the
@@ -78,9 +79,9 @@ struct TokenTable {
     metrics_callers: HashMap<[u8; 32], Arc<Caller>>,
     /// Whether the store contains any tokens, including expired ones.
     has_tokens: bool,
-    /// When the document was last read. It is `None` before the first read and while
+    /// When the cached document expires. It is `None` before the first read and while
     /// `is_unreadable` is set.
-    read_at: Option<Instant>,
+    valid_until: Option<Instant>,
     /// Whether the document currently cannot be read.
     is_unreadable: bool,
     /// Whether only stale reads have succeeded since startup. The local data may be missing
@@ -145,9 +146,9 @@ impl TokenCache {
         self.table.load().is_unconfirmed
     }
 
-    /// Returns whether the document was read within the last [`CACHE_TTL`].
+    /// Returns whether the cached document is still valid.
     pub(crate) fn is_current(&self) -> bool {
-        self.table.load().read_at.is_some_and(|at| at.elapsed() <= CACHE_TTL)
+        self.table.load().valid_until.is_some_and(|at| Instant::now() <= at)
     }
 
     /// Returns whether the store contains any tokens.
@@ -241,7 +242,7 @@ impl TokenCache {
     ) -> bool {
         let mut table = TokenTable {
             has_tokens: !document.tokens.is_empty(),
-            read_at: Some(Instant::now()),
+            valid_until: Some(Instant::now() + CACHE_TTL),
             ..TokenTable::default()
         };
         for record in document.tokens.iter().filter(|record| record.is_valid_at(now)) {
@@ -258,7 +259,7 @@ impl TokenCache {
     /// may only read the metrics.
     pub(crate) fn update_from_stale(&self, document: &AccessDocument, now: Timestamp) {
         let before = self.table.load_full();
-        let is_first = before.read_at.is_none() && !before.has_tokens;
+        let is_first = before.valid_until.is_none() && !before.has_tokens;
         if is_first && document.tokens.is_empty() {
             self.update(document, now);
         } else if before.is_unreadable || (!before.has_tokens && !document.tokens.is_empty()) {
@@ -270,21 +271,32 @@ impl TokenCache {
         }
     }
 
+    /// Keeps a cache that has not expired valid for at least `duration`.
+    pub(crate) fn keep_for(&self, duration: Duration) {
+        let (table, now) = (self.table.load_full(), Instant::now());
+        if table.valid_until.is_some_and(|at| (now..now + duration).contains(&at)) {
+            self.replace(
+                &table,
+                TokenTable { valid_until: Some(now + duration), ..(*table).clone() },
+            );
+        }
+    }
+
     /// Records that the document could not be read. A recently cached document remains valid.
     pub(crate) fn record_read_failure(&self) {
         let table = self.table.load_full();
-        if table.read_at.is_none() && !table.is_unreadable {
+        if table.valid_until.is_none() && !table.is_unreadable {
             self.replace(&table, TokenTable { is_unreadable: true, ..TokenTable::default() });
         }
         self.invalidate_if_expired();
     }
 
-    /// Invalidates the cache if it is older than [`CACHE_TTL`]. Every lookup calls this, because a
+    /// Invalidates the cache if it has expired. Every lookup calls this, because a
     /// process that was suspended may serve requests before its next reload.
     fn invalidate_if_expired(&self) {
         let table = self.table.load();
         // A store without tokens is open to everyone, and it stays open while it cannot be read.
-        if !table.has_tokens || table.read_at.is_none_or(|at| at.elapsed() <= CACHE_TTL) {
+        if !table.has_tokens || table.valid_until.is_none_or(|at| Instant::now() <= at) {
             return;
         }
         if self

@@ -79,7 +79,7 @@ fn upgrade_one_node_at_a_time(variable: &str) {
         running.remove(upgraded).stop();
         exercise(&running);
         running.insert(upgraded, start_current(upgraded));
-        wait_until_healthy(&running[upgraded]);
+        wait_until_healthy(running.get(upgraded).expect("a node"));
         // A leader transfers leadership when it shuts down, so each mix of versions runs under
         // several different leaders.
         for node in ALL {

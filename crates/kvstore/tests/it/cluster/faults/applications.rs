@@ -1,5 +1,7 @@
 //! Runs unmodified client libraries while nodes fail. Their programs are in `tests/job_queues/`.
 
+#![expect(clippy::print_stdout, reason = "the long runs report their figures")]
+
 use std::{collections::BTreeSet, fs, os::unix::process::CommandExt as _, process::Command};
 
 use kvstore_testkit::ChildProcess;

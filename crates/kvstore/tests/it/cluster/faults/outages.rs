@@ -4,8 +4,14 @@ use kvstore_testkit::TrafficFlow;
 
 use super::harness::{ALL, FaultHarness};
 use crate::{
-    redis_protocol::{RespClient, wire::assert_starts_with},
-    support::running::eventually,
+    redis_protocol::{
+        RespClient,
+        wire::{LISTEN, assert_starts_with},
+    },
+    support::{
+        cluster_nodes::{ClusterLayout, wait_for_leader},
+        running::{eventually, text},
+    },
 };
 
 fn send(harness: &FaultHarness, node: usize, command: &str) -> RespClient {
@@ -80,4 +86,34 @@ fn writes_survive_the_loss_of_the_connection_to_a_healthy_leader() {
         harness.proxies[leader].heal();
         assert_eq!(harness.redis(leader).query(&format!("LRANGE {key} 0 -1")), "[b c]");
     }
+}
+
+#[test]
+fn tokens_stay_valid_during_a_long_election() {
+    const ROOT: &str = "first-secret";
+    let layout = ClusterLayout::new(3);
+    let flags = [&LISTEN[..], &["--election-timeout-ms", "5000", "--token", ROOT]].concat();
+    let nodes = ALL.map(|node| layout.start_with(node, &ALL, &flags));
+    let run = |node: usize, line: &str| {
+        let arguments: Vec<_> = line.split(' ').chain(["--token", ROOT]).collect();
+        text(&nodes[node].client(&arguments, b"").stdout)
+    };
+    let leader = wait_for_leader(|node| {
+        let status = run(node, "cluster status");
+        status.lines().any(|line| line.contains(&layout.address(node)) && line.contains("\tleader"))
+    });
+    let follower = (leader + 1) % 3;
+    eventually("all nodes vote", || {
+        run(follower, "cluster status").matches("\tfollower").count() == 2
+    });
+    let token = run(follower, "token create app --rights read,write");
+    let mut client = RespClient::connect(&nodes[follower]);
+    assert_eq!(client.query(&format!("AUTH {}; INCR n", token.trim())), "+OK; :1");
+    nodes[leader].signal(rustix::process::Signal::STOP);
+    let mut late = RespClient::connect(&nodes[follower]);
+    client.send(b"INCR n\r\n").expect("sent");
+    // Without an election, the cached tokens would have expired by now.
+    std::thread::sleep(std::time::Duration::from_millis(4_200));
+    assert_eq!(late.query(&format!("AUTH {}", token.trim())), "+OK");
+    assert_eq!([client.next(), client.query("GET n")], [":2", "2"]);
 }
