@@ -34,6 +34,7 @@ pub(super) fn on_cluster(scenario: fn(&[String]) -> Output) {
         for server in &servers {
             eventually("the node accepts collections", || accepts_collections(server));
         }
+        eventually("a node reports that it leads", || servers.iter().any(ServerProcess::is_leader));
         servers.sort_by_cached_key(|server| metric(server, "kvstore_cluster_is_leader"));
         let terms = || servers.each_ref().map(|server| metric(server, "kvstore_cluster_term"));
         let terms_before = terms();
