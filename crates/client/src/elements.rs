@@ -5,7 +5,9 @@
 //! strings is escaped with [`kvstore_types::escape`].
 
 use bytes::Bytes;
-use kvstore_types::{CollectionKind, Expiry, IdempotencyKey, Key, MediaType, Revision, Ttl};
+use kvstore_types::{
+    CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, MediaType, Revision, Ttl,
+};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
@@ -31,6 +33,10 @@ pub struct ElementsResponse {
     pub elements: Vec<Box<RawValue>>,
     /// The cursor of the next page, or `None` on the last page.
     pub next_cursor: Option<String>,
+    /// If a stream has had consumer groups, the cursor of the first page of those groups.
+    pub groups_cursor: Option<String>,
+    /// A page of consumer groups has these records instead of elements.
+    pub groups: Vec<GroupRecord>,
 }
 
 impl ElementsResponse {
@@ -55,6 +61,8 @@ pub struct AppendOptions {
     pub replace: bool,
     /// Raises the last ID of a stream after the elements have been added.
     pub last_id: Option<String>,
+    /// The consumer groups to create or update in a stream.
+    pub groups: Vec<GroupRecord>,
     /// The new expiry. By default, the expiry is unchanged.
     pub expiry: Expiry,
     /// An idempotency key, which makes retries safe. The client then retries automatically.
@@ -67,6 +75,7 @@ impl Default for AppendOptions {
             at_front: false,
             replace: false,
             last_id: None,
+            groups: Vec::new(),
             expiry: Expiry::Keep,
             idempotency: None,
         }
@@ -122,6 +131,9 @@ struct WireElementsResponse {
     last_id: Option<String>,
     elements: Vec<Box<RawValue>>,
     next_cursor: Option<String>,
+    groups_cursor: Option<String>,
+    #[serde(default)]
+    groups: Vec<GroupRecord>,
 }
 
 #[derive(Deserialize)]
@@ -164,6 +176,8 @@ impl Client {
             last_id: page.last_id,
             elements: page.elements,
             next_cursor: page.next_cursor,
+            groups_cursor: page.groups_cursor,
+            groups: page.groups,
         }))
     }
 
@@ -204,6 +218,9 @@ fn append_body(kind: CollectionKind, elements: &RawValue, options: &AppendOption
     }
     if let Some(last_id) = options.last_id.as_deref() {
         fields.push_str(&format!(",\"last_id\":{}", serde_json::Value::from(last_id)));
+    }
+    if !options.groups.is_empty() {
+        fields.push_str(&format!(",\"groups\":{}", serde_json::json!(options.groups)));
     }
     if let Expiry::Set(ttl) = options.expiry {
         let deadline = ttl.and_then(Ttl::deadline);

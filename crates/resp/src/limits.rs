@@ -165,3 +165,10 @@ pub(crate) const OUTAGE_CONNECTION_TIME: Duration = Duration::from_secs(1);
 pub(crate) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(400);
 /// The subscribers of a node that has been silent for this long are no longer counted.
 pub(crate) const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(3);
+
+/// A consumer that finds nothing updates its idle time only this often, because that is a write.
+pub(crate) const CONSUMER_SEEN_INTERVAL_MS: u64 = 1_000;
+/// A change of a stream wakes this many of the clients that wait in one consumer group.
+pub(crate) const WOKEN_CONSUMERS_MAX: usize = 8;
+/// `XAUTOCLAIM` examines this many pending entries for each one that it may claim.
+pub(crate) const AUTOCLAIM_ATTEMPTS_FACTOR: u64 = 10;

@@ -19,6 +19,12 @@ impl Service {
         self.store.is_follower()
     }
 
+    /// Returns the number of nodes, beyond the first, that sync a write before it is acknowledged.
+    #[must_use]
+    pub fn replicas_per_write(&self) -> usize {
+        self.store.status().cluster.map_or(0, |cluster| cluster.quorum() - 1)
+    }
+
     /// See [`crate::Store::is_out_of_service`].
     #[must_use]
     pub fn is_out_of_service(&self) -> bool {

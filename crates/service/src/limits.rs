@@ -137,3 +137,8 @@ pub(crate) const LEASE_BYTES_MAX: usize = 256;
 pub(crate) const LEASE_SECONDS_MAX: u64 = 3_600;
 /// A backup is aborted once the store has rejected new data for this many seconds in a row.
 pub(crate) const BACKUP_ON_FULL_DISK_SECONDS_MAX: u32 = 5;
+
+/// The maximum length of the name of a consumer group or a consumer.
+pub(crate) const GROUP_NAME_BYTES_MAX: usize = 1 << 10;
+/// The maximum number of records in one page of a stream's consumer groups.
+pub(crate) const GROUP_RECORDS_MAX: usize = 1_000;

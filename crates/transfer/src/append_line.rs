@@ -7,7 +7,7 @@
 //! even a partly imported collection expires when the original does. The lines have no `value` and
 //! no `revision`, so kvstore versions that predate collections reject them.
 
-use kvstore_types::{CollectionKind, Key};
+use kvstore_types::{CollectionKind, GroupRecord, Key};
 use serde::{Deserialize, Serialize};
 
 /// One line. `E` is the representation of the array of elements.
@@ -31,13 +31,21 @@ pub(crate) struct AppendField<E> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_id: Option<String>,
     pub(crate) elements: E,
+    /// The consumer groups of a stream, in lines that follow its entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) groups: Vec<GroupRecord>,
 }
 
 impl AppendLine<[(); 0]> {
     /// Returns a line that deletes the key, by replacing it with a list that has no elements.
     pub(crate) fn deletion(key: &Key) -> Self {
-        let append =
-            AppendField { kind: CollectionKind::List, replace: true, last_id: None, elements: [] };
+        let append = AppendField {
+            kind: CollectionKind::List,
+            replace: true,
+            last_id: None,
+            elements: [],
+            groups: Vec::new(),
+        };
         Self { key: key.as_str().to_owned(), append, expires_at: None }
     }
 }

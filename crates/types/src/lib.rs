@@ -16,6 +16,7 @@ pub mod escape;
 mod evaluate;
 mod feed;
 pub mod glob;
+mod group_record;
 mod idempotency;
 mod idempotency_key;
 mod json;
@@ -41,6 +42,7 @@ pub use evaluate::{Change, Evaluation, evaluate, next_stamp};
 pub use feed::{
     ChangeEvent, ChangesCursor, FeedCursor, FeedCursorError, FeedPage, FeedQuery, KnownKeys,
 };
+pub use group_record::GroupRecord;
 pub use idempotency::{IdempotencyRecord, RecordedItem};
 pub use idempotency_key::{IdempotencyKey, IdempotencyKeyError, RequestHash};
 pub use json::{JsonString, json_error};

@@ -1,23 +1,26 @@
 //! Parses and validates the body of a request that appends to a collection. The service validates
 //! the individual elements, because their form depends on the collection's type.
 
-use kvstore_types::{CollectionKind, Expiry, Ttl, limits::ELEMENTS_MAX};
+use kvstore_types::{CollectionKind, Expiry, GroupRecord, Ttl, limits::ELEMENTS_MAX};
 use serde_json::value::RawValue;
 
 use super::{entry_metadata::read_expires_at, json, ttl_input::TtlInput};
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
-const FIELDS: [&str; 7] = ["type", "elements", "front", "replace", "last_id", "ttl", "expires_at"];
+const FIELDS: [&str; 8] =
+    ["type", "elements", "front", "replace", "last_id", "groups", "ttl", "expires_at"];
 
 /// The elements and options of an append.
 pub(crate) struct ParsedAppendBody {
     pub(crate) kind: CollectionKind,
-    /// A JSON array with `count` elements.
+    /// A JSON array.
     pub(crate) elements: Box<RawValue>,
+    /// The number of elements and group records.
     pub(crate) count: usize,
     pub(crate) at_front: bool,
     pub(crate) replace: bool,
     pub(crate) last_id: Option<String>,
+    pub(crate) groups: Vec<GroupRecord>,
     pub(crate) expiry: Expiry,
 }
 
@@ -36,7 +39,7 @@ pub(crate) fn parse_append(body: &[u8]) -> Result<ParsedAppendBody, ApiProblem> 
 }
 
 fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppendBody> {
-    let [kind, elements, front, replace, last_id, ttl, expires_at] =
+    let [kind, elements, front, replace, last_id, groups, ttl, expires_at] =
         json::fields(text, "", &FIELDS, errors)?;
     let at = |name: &'static str| move || json::pointer("", name);
     if kind.is_none() {
@@ -56,6 +59,12 @@ fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppend
     });
     let last_id: Option<String> =
         last_id.and_then(|raw| json::field(raw, at("last_id"), "a string such as \"1-0\"", errors));
+    let groups: Vec<GroupRecord> = groups
+        .filter(|_| json::elements(groups, "groups", ELEMENTS_MAX, too_long, errors).is_some())
+        .and_then(|raw| {
+            json::field(raw, at("groups"), "an array of consumer group records", errors)
+        })
+        .unwrap_or_default();
     let deadline = read_expires_at(expires_at, "", errors).map(Ttl::until);
     let expiry = match ttl.and_then(|raw| TtlInput::read(raw, "", errors)) {
         None if deadline.is_some() => Expiry::Set(deadline),
@@ -69,7 +78,10 @@ fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppend
     if last_id.is_some() && kind != CollectionKind::Stream {
         errors.push("/last_id", "only a stream has a last ID");
     }
-    let count = count?;
+    if !groups.is_empty() && kind != CollectionKind::Stream {
+        errors.push("/groups", "only a stream has consumer groups");
+    }
+    let count = count? + groups.len();
     let elements = elements?.to_owned();
-    Some(ParsedAppendBody { kind, elements, count, at_front, replace, last_id, expiry })
+    Some(ParsedAppendBody { kind, elements, count, at_front, replace, last_id, groups, expiry })
 }

@@ -132,7 +132,7 @@ async fn append(
     let idempotency_key = idempotency_key(&parts.headers)?;
     let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
-    let ParsedAppendBody { kind, elements, count, at_front, replace, last_id, expiry } =
+    let ParsedAppendBody { kind, elements, count, at_front, replace, last_id, groups, expiry } =
         parse_append(&received.bytes)?;
     let idempotency = idempotency_key.map(|request_key| {
         (request_key, RequestHash::of_parts(&[b"append", key.as_bytes(), &received.bytes]))
@@ -145,6 +145,7 @@ async fn append(
         at_front,
         replace,
         last_id,
+        groups,
         expiry,
         idempotency,
     };
@@ -187,6 +188,14 @@ fn page_document(key: &Key, page: &ElementsPage) -> Vec<u8> {
     out.extend_from_slice(format!(",\"revision\":{}", page.revision).as_bytes());
     if page.last_id.is_some() {
         out.extend_from_slice(format!(",\"last_id\":{}", json(page.last_id.as_deref())).as_bytes());
+    }
+    if let Some(cursor) = &page.groups_cursor {
+        out.extend_from_slice(format!(",\"groups_cursor\":\"{cursor}\"").as_bytes());
+    }
+    if !page.groups.is_empty() {
+        out.extend_from_slice(b",\"groups\":");
+        // Writing to memory cannot fail.
+        let _ = serde_json::to_writer(&mut out, &page.groups);
     }
     let end = format!(",\"next_cursor\":{}}}", json(page.next.as_deref()));
     let rest = [",\"elements\":", page.elements.get(), &end];

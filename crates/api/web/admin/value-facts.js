@@ -58,6 +58,7 @@ export function Facts({ entry, isUnsaved }) {
     ${collection && html`<span>${lengthInWords(collection)}</span>`}
     <span title=${counted(length, "byte")}>${size(length)}</span>
     ${collection?.lastId && html`<span>last ID ${collection.lastId}</span>`}
+    ${collection?.groups > 0 && html`<span>${counted(collection.groups, "consumer group")}</span>`}
     ${!collection && mediaType && html`<span>${mediaType}</span>`}
     <span title=${`Revision ${about.revision}`}>version ${about.version}</span>
     <span title=${`Updated ${exact(about.updated_at)}\n\nCreated ${exact(about.created_at)}`}>updated ${ago(about.updated_at)}</span>

@@ -30,6 +30,25 @@ pub(super) fn bitfield_ro(context: &mut CommandContext<'_>, arguments: &[Bytes])
     execute(context, name, &operations)
 }
 
+/// Implements `GETBIT`, or `SETBIT` if there is a value.
+pub(super) fn single_bit(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name, offset], value) = split(arguments)?;
+    let field = Bitfield::parse(b"u1", if offset.starts_with(b"#") { b"" } else { offset })?;
+    let action = match value.first().map(|value| integer(value)) {
+        None => BitfieldAction::Get,
+        Some(Some(bit @ (0 | 1))) => BitfieldAction::Set(bit),
+        Some(_) => return Err(CommandError::text("ERR bit is not an integer or out of range")),
+    };
+    match execute(
+        context,
+        name,
+        &[BitfieldOperation { field, action, overflow: BitfieldOverflow::Wrap }],
+    )? {
+        Reply::Array(mut bits) => bits.pop().ok_or(SYNTAX),
+        reply => Ok(reply),
+    }
+}
+
 fn execute(
     context: &mut CommandContext<'_>,
     name: &[u8],

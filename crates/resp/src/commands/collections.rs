@@ -8,13 +8,16 @@ use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
 
 use super::scan::{ScanOptions, parse_cursor};
 use crate::{
-    error::{CommandError, SYNTAX},
+    error::{CommandError, REPLY_TOO_LARGE, SYNTAX},
     handler::{
-        arguments::parse_integer,
+        arguments::{keyword, parse_integer, split},
         command::{CommandContext, CommandResult},
         properties::BlockingWait,
     },
-    limits::{ENCODED_ELEMENTS_MAX, SCAN_ELEMENTS_MIN, SEND_BYTES, SHORT_PATTERN_BYTES_MAX},
+    limits::{
+        ENCODED_ELEMENTS_MAX, REPLIES_BYTES_MAX, SCAN_ELEMENTS_MIN, SEND_BYTES,
+        SHORT_PATTERN_BYTES_MAX,
+    },
     protocol::{
         numbers::integer,
         reply::{Reply, write_string},
@@ -196,7 +199,15 @@ pub(super) fn parse_timeout(argument: &[u8]) -> Result<Option<Duration>, Command
     timeout_from_millis((seconds * 1_000.0).ceil() as i64)
 }
 
-pub(super) fn timeout_from_millis(millis: i64) -> Result<Option<Duration>, CommandError> {
+/// Parses a timeout in milliseconds.
+pub(super) fn parse_millis(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
+    timeout_from_millis(
+        integer(argument)
+            .ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?,
+    )
+}
+
+fn timeout_from_millis(millis: i64) -> Result<Option<Duration>, CommandError> {
     // Redis rejects a timeout whose end overflows its clock.
     const MILLIS_MAX: i64 = i64::MAX - (1 << 41);
     match millis {
@@ -271,4 +282,126 @@ pub(super) fn scan(
 /// so it is copied unless it is large enough to have its own entry.
 pub(super) fn detached(bytes: Bytes) -> Bytes {
     if bytes.len() >= SEND_BYTES { bytes } else { Bytes::copy_from_slice(&bytes) }
+}
+
+/// Parses the arguments of `LMPOP`, `ZMPOP` and their blocking forms into keys, an end and a count.
+pub(super) fn parse_multi_pop<E>(
+    arguments: &[Bytes],
+    has_timeout: bool,
+    parse_end: impl Fn(&[u8]) -> Result<E, CommandError>,
+) -> Result<(&[Bytes], E, u64), CommandError> {
+    let (timeout, arguments) = arguments.split_at_checked(has_timeout.into()).ok_or(SYNTAX)?;
+    let ([keys], rest) = split(arguments)?;
+    let keys = parse_at_least(keys, 1, "ERR numkeys should be greater than 0")?;
+    let (names, options) =
+        rest.split_at_checked(usize::try_from(keys).unwrap_or(usize::MAX)).ok_or(SYNTAX)?;
+    let ([end], options) = split(options)?;
+    let end = parse_end(end)?;
+    let count = match options {
+        [] => 1,
+        [option, count, rest @ ..] if keyword(option) == "count" => {
+            let count = parse_at_least(count, 1, "ERR count should be greater than 0")?;
+            rest.is_empty().then_some(count).ok_or(SYNTAX)?
+        }
+        _ => return Err(SYNTAX),
+    };
+    timeout.iter().try_for_each(|timeout| parse_timeout(timeout).map(drop))?;
+    Ok((names, end, count))
+}
+
+/// Replaces a key with a collection of distinct elements, which must be in order.
+pub(super) fn store(
+    context: &mut CommandContext<'_>,
+    (name, kind): (&[u8], CollectionKind),
+    elements: impl IntoIterator<Item = Element>,
+) -> CommandResult {
+    context.view.delete(&context.key(name)?)?;
+    update(context, name, kind, |context, collection| {
+        for element in elements {
+            context.check_deadline()?;
+            collection.insert(context.view, collection.len(), element)?;
+        }
+        Ok(collection.len().into())
+    })
+}
+
+/// Chooses random ranks. A negative count allows repetitions.
+pub(super) fn random_ranks(
+    context: &mut CommandContext<'_>,
+    length: u64,
+    count: i64,
+) -> Result<Vec<u64>, CommandError> {
+    let wanted = if count < 0 && length > 0 {
+        count.unsigned_abs()
+    } else {
+        length.min(count.unsigned_abs())
+    };
+    if wanted > (REPLIES_BYTES_MAX / size_of::<Reply>()) as u64 {
+        return Err(REPLY_TOO_LARGE);
+    }
+    context.charge(wanted as usize * size_of::<u64>())?;
+    Ok(if count < 0 {
+        (0..wanted).map(|_| rand::random_range(0..length)).collect()
+    } else {
+        let ranks = rand::seq::index::sample(&mut rand::rng(), length as usize, wanted as usize);
+        ranks.into_iter().map(|rank| rank as u64).collect()
+    })
+}
+
+/// The arguments of `ZRANDMEMBER` and `HRANDFIELD` after the key.
+#[derive(Clone, Copy)]
+pub(super) struct RandomSample {
+    count: Option<i64>,
+    /// 2 if each member is followed by its score or value, and otherwise 1.
+    pub(super) columns: usize,
+}
+
+impl RandomSample {
+    pub(super) fn parse(arguments: &[Bytes], option: &str) -> Result<Self, CommandError> {
+        let count = arguments.first().map(|count| parse_signed(count)).transpose()?;
+        match arguments {
+            [] | [_] => Ok(Self { count, columns: 1 }),
+            [_, given] if keyword(given) == option => {
+                match count.map(i64::abs) > Some(i64::MAX / 2) {
+                    true => Err(CommandError::text("ERR value is out of range")),
+                    false => Ok(Self { count, columns: 2 }),
+                }
+            }
+            _ => Err(SYNTAX),
+        }
+    }
+
+    pub(super) fn ranks(
+        self,
+        context: &mut CommandContext<'_>,
+        length: u64,
+    ) -> Result<Vec<u64>, CommandError> {
+        random_ranks(context, length, self.count.unwrap_or(1))
+    }
+
+    pub(super) fn read<R: IntoIterator<Item = Reply>>(
+        self,
+        context: &mut CommandContext<'_>,
+        collection: &Collection,
+        columns: impl Fn(Element) -> R,
+    ) -> CommandResult {
+        let mut replies = Vec::new();
+        for rank in self.ranks(context, collection.len())? {
+            context.check_deadline()?;
+            for reply in columns(collection.get(context.view, rank)?).into_iter().take(self.columns)
+            {
+                context.charge(reply.memory_bytes())?;
+                replies.push(reply);
+            }
+        }
+        Ok(self.reply(replies))
+    }
+
+    pub(super) fn reply(self, mut replies: Vec<Reply>) -> Reply {
+        match (self.count, self.columns) {
+            (None, _) => replies.pop().unwrap_or(Reply::Null),
+            (_, 1) => Reply::Array(replies),
+            _ => Reply::Pairs(replies),
+        }
+    }
 }

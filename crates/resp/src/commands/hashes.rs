@@ -377,3 +377,26 @@ pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         |context, _| collections::scan(context, CollectionKind::Hash, arguments),
     )
 }
+
+pub(super) fn hrandfield(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], options) = split(arguments)?;
+    let sample = collections::RandomSample::parse(options, "withvalues")?;
+    read(
+        context,
+        name,
+        |hash, builder| {
+            let pairs: Vec<_> = hash.pairs().collect();
+            let ranks = sample.ranks(builder.context, pairs.len() as u64)?;
+            let chosen = ranks.into_iter().filter_map(|rank| pairs.get(rank as usize));
+            Ok(sample.reply(
+                builder
+                    .replies(chosen.flat_map(|pair| pair.iter().copied().take(sample.columns)))?,
+            ))
+        },
+        |context, hash| {
+            sample.read(context, hash, |element| {
+                Vec::from_iter(element.fields().map(collections::detached).map(Reply::Bulk))
+            })
+        },
+    )
+}

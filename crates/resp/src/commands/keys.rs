@@ -11,6 +11,7 @@ use crate::{
     handler::{
         arguments::{keyword, split},
         command::{CommandContext, CommandResult},
+        subcommands::Subcommands,
     },
     protocol::reply::Reply,
 };
@@ -129,4 +130,25 @@ pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         return Err(SAME_KEY);
     }
     Ok((transfer(context, (&from, &to), if_exists, false)? == Some(true)).into())
+}
+
+pub(super) const OBJECT: Subcommands =
+    Subcommands { command: "object", arities: &[("encoding", 3)] };
+
+/// Reports the encoding that Redis uses for large values of the key's type.
+pub(super) fn object(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([subcommand], arguments) = split(arguments)?;
+    let ("encoding", [name]) = (keyword(subcommand).as_str(), arguments) else {
+        return OBJECT.other(subcommand, arguments.len());
+    };
+    let Some(value) = context.view.get(&context.key(name)?, Projection::Full)? else {
+        return Ok(Reply::Null);
+    };
+    Ok(Reply::bulk(match type_name(&value) {
+        "string" => "raw",
+        "list" => "quicklist",
+        "zset" => "skiplist",
+        "stream" => "stream",
+        _ => "hashtable",
+    }))
 }

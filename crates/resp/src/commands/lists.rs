@@ -7,8 +7,8 @@ use kvstore_service::{Collection, Element};
 use kvstore_types::CollectionKind::List;
 
 use super::collections::{
-    index_range, open, parse_at_least, parse_count, parse_signed, parse_timeout, payload_array,
-    payloads, remove_range, take, update,
+    index_range, open, parse_at_least, parse_count, parse_multi_pop, parse_signed, parse_timeout,
+    payload_array, payloads, remove_range, take, update,
 };
 use crate::{
     error::{CommandError, NO_KEY, SYNTAX},
@@ -134,22 +134,7 @@ pub(super) fn multi_pop(
     has_timeout: bool,
     arguments: &[Bytes],
 ) -> CommandResult {
-    let (timeout, arguments) = arguments.split_at_checked(has_timeout.into()).ok_or(SYNTAX)?;
-    let ([keys], rest) = split(arguments)?;
-    let keys = parse_at_least(keys, 1, "ERR numkeys should be greater than 0")?;
-    let (names, options) =
-        rest.split_at_checked(usize::try_from(keys).unwrap_or(usize::MAX)).ok_or(SYNTAX)?;
-    let ([end], options) = split(options)?;
-    let end = ListEnd::parse(end)?;
-    let count = match options {
-        [] => 1,
-        [option, count, rest @ ..] if keyword(option) == "count" => {
-            let count = parse_at_least(count, 1, "ERR count should be greater than 0")?;
-            rest.is_empty().then_some(count).ok_or(SYNTAX)?
-        }
-        _ => return Err(SYNTAX),
-    };
-    timeout.iter().try_for_each(|timeout| parse_timeout(timeout).map(drop))?;
+    let (names, end, count) = parse_multi_pop(arguments, has_timeout, ListEnd::parse)?;
     Ok(pop_first(context, names, end, count)?
         .map_or(Reply::NullArray, |(name, popped)| Reply::Array(vec![name, Reply::Array(popped)])))
 }

@@ -3,11 +3,14 @@
 //! the columns.
 
 mod bitfield;
+mod bitmaps;
 mod client;
 mod collections;
 mod counters;
 mod expiry;
+mod groups;
 mod hashes;
+mod hyperloglogs;
 mod info;
 mod keys;
 mod lists;
@@ -16,6 +19,7 @@ mod scan;
 mod scripts;
 mod server;
 mod sets;
+mod sorted_algebra;
 mod sorted_ranges;
 mod sorted_sets;
 pub(crate) mod streams;
@@ -30,6 +34,11 @@ use kvstore_types::CollectionKind::{List, Set, SortedSet, Stream};
 
 use self::{
     lists::ListEnd::{Left, Right},
+    sorted_algebra::{
+        SetOperator::{Diff, Inter, Union},
+        SetOutput::{Card, Members, Store},
+        combine,
+    },
     sorted_ranges::RangeBy,
 };
 use crate::{
@@ -99,12 +108,21 @@ const SPECS: &[CommandSpec] = commands! {
     "incrbyfloat"   3 Write    First    Value   [] counters::incrbyfloat;
     "bitfield"     -2 Write    First    Value   [] bitfield::bitfield;
     "bitfield_ro"  -2 Read     First    Value   [] bitfield::bitfield_ro;
+    "setbit"        4 Write    First    Value   [] bitfield::single_bit;
+    "getbit"        3 Read     First    Value   [Opaque] bitfield::single_bit;
+    "bitcount"     -2 Read     First    Value   [] bitmaps::bitcount;
+    "bitpos"       -3 Read     First    Value   [] bitmaps::bitpos;
+    "bitop"        -4 Write    AllButFirst Value [] bitmaps::bitop;
+    "pfadd"        -2 Write    First    Value   [] hyperloglogs::pfadd, steps: |_| 4;
+    "pfcount"      -2 Read     All      Value   [] hyperloglogs::pfcount, steps: hyperloglogs::steps;
+    "pfmerge"      -2 Write    All      Value   [] hyperloglogs::pfmerge, steps: hyperloglogs::steps;
 
     "del"          -2 Write    All      Header  [Deletes] keys::del;
     "unlink"       -2 Write    All      Header  [Deletes] keys::del;
     "exists"       -2 Read     All      Header  [IgnoresValue] keys::exists;
     "touch"        -2 Read     All      Header  [IgnoresValue] keys::exists;
     "type"          2 Read     First    Value   [IgnoresValue Opaque] keys::type_of;
+    "object"       -2 Read     Second   Value   [IgnoresValue Opaque] keys::object, subcommands: &keys::OBJECT;
     "rename"        3 Write    FirstTwo Value   [] keys::rename;
     "renamenx"      3 Write    FirstTwo Value   [] keys::renamenx;
     "copy"         -3 CrossDb  FirstTwo Header  [] keys::copy;
@@ -142,6 +160,7 @@ const SPECS: &[CommandSpec] = commands! {
     "hkeys"         2 Read     First    Value   [Hash] hashes::hkeys;
     "hvals"         2 Read     First    Value   [Hash] hashes::hvals;
     "hstrlen"       3 Read     First    Value   [Hash] hashes::hstrlen;
+    "hrandfield"   -2 Read     First    Value   [Hash] hashes::hrandfield, steps: sets::srandmember_steps;
     "hincrby"       4 Write    First    Value   [Hash] hashes::hincrby, member: (1, MemberUse::Edit);
     "hincrbyfloat"  4 Write    First    Value   [Hash] hashes::hincrbyfloat, member: (1, MemberUse::Edit);
     "hscan"        -3 Read     First    Value   [Hash] hashes::hscan,
@@ -187,6 +206,10 @@ const SPECS: &[CommandSpec] = commands! {
     "sunion"           -2 Read     All          Value [] sets::sunion;
     "sinter"           -2 Read     All          Value [] sets::sinter;
     "sdiff"            -2 Read     All          Value [] sets::sdiff;
+    "sunionstore"      -3 Write    All          Value [] |context, arguments| sets::store_result(context, sets::sunion, arguments);
+    "sinterstore"      -3 Write    All          Value [] |context, arguments| sets::store_result(context, sets::sinter, arguments);
+    "sdiffstore"       -3 Write    All          Value [] |context, arguments| sets::store_result(context, sets::sdiff, arguments);
+    "sintercard"       -3 Read     CountedFirst Value [] sets::sintercard;
     "smembers"          2 Read     First        Value [] sets::sunion;
     "sscan"            -3 Read     First        Value [] |context, arguments| collections::scan(context, Set, arguments),
         steps: collections::scan_steps, is_slow: collections::has_long_pattern;
@@ -223,6 +246,18 @@ const SPECS: &[CommandSpec] = commands! {
     "zremrangebyrank"   4 Write    First        Value [RemovesRange] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Rank, arguments);
     "zremrangebyscore"  4 Write    First        Value [RemovesRange] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Score, arguments);
     "zremrangebylex"    4 Write    First        Value [RemovesRange] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Member, arguments);
+    "zrangestore"      -5 Write    FirstTwo     Value [] sorted_ranges::zrangestore;
+    "zrandmember"      -2 Read     First        Value [] sorted_sets::zrandmember, steps: sets::srandmember_steps;
+    "zmpop"            -4 Write    CountedFirst Value [] |context, arguments| sorted_sets::multi_pop(context, false, arguments);
+    "bzmpop"           -5 Blocking Counted      Value [] |context, arguments| sorted_sets::multi_pop(context, true, arguments),
+        waits: |arguments| collections::wait(SortedSet, arguments.first());
+    "zunion"           -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zunion", (Union, Members), arguments);
+    "zunionstore"      -4 Write    FirstAndCounted Value [] |context, arguments| combine(context, "zunionstore", (Union, Store), arguments);
+    "zinter"           -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zinter", (Inter, Members), arguments);
+    "zinterstore"      -4 Write    FirstAndCounted Value [] |context, arguments| combine(context, "zinterstore", (Inter, Store), arguments);
+    "zdiff"            -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zdiff", (Diff, Members), arguments);
+    "zdiffstore"       -4 Write    FirstAndCounted Value [] |context, arguments| combine(context, "zdiffstore", (Diff, Store), arguments);
+    "zintercard"       -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zintercard", (Inter, Card), arguments);
 
     "xadd"             -5 Write    First        Value [] streams::xadd;
     "xtrim"            -4 Write    First        Value [RemovesRange] streams::xtrim;
@@ -232,7 +267,15 @@ const SPECS: &[CommandSpec] = commands! {
     "xrange"           -4 Read     First        Value [] |context, arguments| streams::xrange(context, false, arguments);
     "xrevrange"        -4 Read     First        Value [] |context, arguments| streams::xrange(context, true, arguments);
     "xread"            -4 Blocking Streams      Value [] streams::xread,
-        waits: |arguments| Some((Stream, streams::StreamRead::parse(arguments).ok()?.block?));
+        waits: |arguments| Some((Stream, streams::StreamRead::parse(arguments, false).ok()?.block?));
+    "xreadgroup"       -7 Blocking GroupStreams Value [] groups::delivery::xreadgroup,
+        waits: |arguments| Some((Stream, streams::StreamRead::parse(arguments, true).ok()?.block?));
+    "xack"             -4 Write    First        Value [] groups::delivery::xack;
+    "xclaim"           -6 Write    First        Value [] groups::delivery::xclaim;
+    "xautoclaim"       -6 Write    First        Value [] groups::delivery::xautoclaim;
+    "xpending"         -3 Read     First        Value [] groups::info::xpending;
+    "xgroup"           -2 Write    Second       Value [] groups::admin::xgroup, subcommands: &groups::admin::XGROUP;
+    "xinfo"            -2 Read     Second       Value [] groups::info::xinfo, subcommands: &groups::info::XINFO;
 
     "multi"         1 Mode     None     Nothing [Unmetered] not_in_transaction, action: Action::Multi;
     "exec"          1 Mode     None     Nothing [] not_in_transaction, action: Action::Exec;
@@ -269,6 +312,8 @@ const SPECS: &[CommandSpec] = commands! {
     "ping"         -1 Plain    None     Nothing [] server::ping, action: Action::Ping;
     "echo"          2 Plain    None     Nothing [] server::echo;
     "time"          1 Plain    None     Nothing [] server::time;
+    "wait"          3 Plain    None     Nothing [] server::wait;
+    "waitaof"       4 Plain    None     Nothing [] server::waitaof;
     "info"         -1 Listing  None     Nothing [NodeLocal Status] info::info,
         is_slow: |arguments| KeyCounts::from_arguments(arguments) == KeyCounts::Exact;
     "monitor"       1 Mode     None     Nothing [] not_in_transaction, action: Action::Monitor;

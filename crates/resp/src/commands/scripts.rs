@@ -33,19 +33,23 @@ fn check_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
         .map(drop)?)
 }
 
-/// Checks the permission for `SCRIPT FLUSH`. All clients share the script cache, so a
-/// token that is limited to some keys must not clear it.
-fn check_flush_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
+/// Checks the permission for a command that affects all clients, which a token that is limited to
+/// some keys must not run.
+pub(super) fn check_server_permission(
+    context: &CommandContext<'_>,
+    command: &str,
+) -> Result<(), CommandError> {
     let caller = context.view.caller();
     if caller.has(Permission::Admin)
         || caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""))
     {
         return Ok(());
     }
-    Err(CommandError::text(
-        "NOPERM SCRIPT FLUSH requires a token with the admin permission, or with the write \
+    Err(format!(
+        "NOPERM {command} requires a token with the admin permission, or with the write \
          permission for all keys",
-    ))
+    )
+    .into())
 }
 
 /// Compiles a script unless it is cached. Returns its SHA-1 digest and the compiled script.
@@ -136,7 +140,7 @@ pub(super) fn evalsha_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
 pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     if keyword(subcommand) == "flush" {
-        check_flush_permission(context)
+        check_server_permission(context, "SCRIPT FLUSH")
     } else {
         check_permission(context)
     }?;

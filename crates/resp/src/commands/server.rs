@@ -2,20 +2,26 @@
 
 use bytes::Bytes;
 
+use super::{
+    collections::{parse_count, parse_millis},
+    scripts::check_server_permission,
+};
 use crate::{
     data::glob::Glob,
-    error::{CommandError, SYNTAX},
+    error::{CommandError, SYNTAX, display_bytes},
     handler::{
-        arguments::{keyword, split},
+        arguments::{keyword, parse_integer, split},
         command::{CommandContext, CommandResult, CommandSpec},
         properties::{CommandFlag, CommandKind, KeyPositions},
         subcommands::Subcommands,
     },
     limits::DATABASES,
+    node::{event_flags::EventFlags, peer_message},
     protocol::reply::Reply,
 };
 
-pub(super) const CONFIG: Subcommands = Subcommands { command: "config", arities: &[("get", -3)] };
+pub(super) const CONFIG: Subcommands =
+    Subcommands { command: "config", arities: &[("get", -3), ("set", -4)] };
 
 pub(super) const COMMAND: Subcommands = Subcommands {
     command: "command",
@@ -47,6 +53,7 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("get", [_, ..]) => {
             patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect::<Vec<_>>()
         }
+        ("set", [_, _, ..]) => return set_config(context, patterns),
         _ => return CONFIG.other(subcommand, patterns.len()),
     };
     let patterns =
@@ -60,7 +67,14 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("maxmemory", "0".into()),
         ("maxmemory-policy", "noeviction".into()),
         ("replica-read-only", "yes".into()),
-        ("notify-keyspace-events", String::new()),
+        (
+            "notify-keyspace-events",
+            if context.node.service.has_change_feed() {
+                context.node.channels.event_flags.lock().to_string()
+            } else {
+                String::new()
+            },
+        ),
         ("proto-max-bulk-len", context.node.service.limits().value_bytes_max.to_string()),
     ];
     let found = settings
@@ -69,6 +83,51 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     Ok(Reply::Map(
         found.flat_map(|(name, value)| [Reply::bulk(name), Reply::bulk(value)]).collect(),
     ))
+}
+
+fn set_config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (pairs @ [.., [_, value]], []) = arguments.as_chunks() else { return Err(SYNTAX) };
+    if let Some([name, _]) =
+        pairs.iter().find(|[name, _]| keyword(name) != "notify-keyspace-events")
+    {
+        return Err(format!(
+            "ERR Unknown option or number of arguments for CONFIG SET - '{}'",
+            display_bytes(name)
+        )
+        .into());
+    }
+    let flags = EventFlags::parse(value).ok_or(CommandError::text(
+        "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - Invalid \
+         event class character. Use 'Ag$lshzxeKEtmdn'.",
+    ))?;
+    context.node.service.check_change_feed()?;
+    let setting = &context.node.channels.event_flags;
+    match check_server_permission(context, "CONFIG SET") {
+        // Libraries send this command at startup, so any token may confirm the current setting.
+        Err(_) if *setting.lock() == flags => return Ok(Reply::OK),
+        permission => permission?,
+    }
+    context.view.broadcast(|| {
+        peer_message::encode(peer_message::EVENT_FLAGS, flags.to_string().as_bytes())
+    })?;
+    *setting.lock() = flags;
+    Ok(Reply::OK)
+}
+
+/// Every write has reached its replicas before its reply, so there is nothing to wait for.
+pub(super) fn wait(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([replicas, timeout], _) = split(arguments)?;
+    parse_integer(replicas).and_then(|_| parse_millis(timeout))?;
+    Ok(Reply::count(context.node.service.replicas_per_write()))
+}
+
+pub(super) fn waitaof(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let [local, rest @ ..] = arguments else { return Err(SYNTAX) };
+    if !matches!(parse_integer(local)?, 0 | 1) {
+        return Err(CommandError::text("ERR value is out of range, value must between 0 and 1"));
+    }
+    parse_count(rest.first().ok_or(SYNTAX)?)?;
+    Ok(Reply::Array(vec![Reply::Integer(1), wait(context, rest)?]))
 }
 
 pub(super) fn command(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -140,7 +199,11 @@ fn command_info(spec: &CommandSpec) -> Reply {
             "movablekeys",
             matches!(
                 spec.keys,
-                KeyPositions::Counted | KeyPositions::CountedFirst | KeyPositions::Streams
+                KeyPositions::Counted
+                    | KeyPositions::CountedFirst
+                    | KeyPositions::Streams
+                    | KeyPositions::GroupStreams
+                    | KeyPositions::FirstAndCounted
             ),
         ),
     ];
@@ -148,9 +211,11 @@ fn command_info(spec: &CommandSpec) -> Reply {
         KeyPositions::None
         | KeyPositions::Counted
         | KeyPositions::CountedFirst
+        | KeyPositions::GroupStreams
         | KeyPositions::Streams => [0, 0, 0],
+        KeyPositions::AllButFirst => [2, -1, 1],
         KeyPositions::AllButLast => [1, -2, 1],
-        KeyPositions::First => [1, 1, 1],
+        KeyPositions::First | KeyPositions::FirstAndCounted => [1, 1, 1],
         KeyPositions::Second => [2, 2, 1],
         KeyPositions::FirstTwo => [1, 2, 1],
         KeyPositions::All => [1, -1, 1],

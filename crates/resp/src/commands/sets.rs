@@ -3,19 +3,19 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, MemberUse};
+use kvstore_service::{Collection, Element, MemberUse};
 use kvstore_types::CollectionKind::Set;
 
 use super::collections::{
-    detached, open, parse_count, parse_signed, payloads, read_members, replies_while, update,
+    detached, open, parse_at_least, parse_count, parse_signed, payloads, random_ranks,
+    read_members, replies_while, store, update,
 };
 use crate::{
-    error::{CommandError, REPLY_TOO_LARGE, SYNTAX},
+    error::{CommandError, SYNTAX},
     handler::{
-        arguments::split,
-        command::{CommandContext, CommandResult},
+        arguments::{keyword, split},
+        command::{CommandContext, CommandHandler, CommandResult},
     },
-    limits::REPLIES_BYTES_MAX,
     protocol::{numbers::integer, reply::Reply},
 };
 
@@ -124,24 +124,15 @@ pub(super) fn srandmember(context: &mut CommandContext<'_>, arguments: &[Bytes])
         _ => return Err(SYNTAX),
     };
     let set = open(context, name, Set)?;
-    // A negative count allows repetitions.
-    let (wanted, may_repeat) = count.map_or((1, true), |count| (count.unsigned_abs(), count < 0));
-    let mut members = Vec::new();
-    if set.is_empty() || (wanted >= set.len() && !may_repeat) {
-        members = payloads(context, &set, (0..set.len(), false))?;
-    } else if wanted > (REPLIES_BYTES_MAX / size_of::<Reply>()) as u64 {
-        return Err(REPLY_TOO_LARGE);
-    } else if may_repeat {
-        for _ in 0..wanted {
-            members.push(member_at(context, &set, rand::random_range(0..set.len()))?);
+    let mut members = match count.unwrap_or(1) {
+        count if count >= set.len().cast_signed() => {
+            payloads(context, &set, (0..set.len(), false))?
         }
-    } else {
-        context.charge(wanted as usize * size_of::<u128>())?;
-        for rank in rand::seq::index::sample(&mut rand::rng(), set.len() as usize, wanted as usize)
-        {
-            members.push(member_at(context, &set, rank as u64)?);
+        count => {
+            let ranks = random_ranks(context, set.len(), count)?.into_iter();
+            ranks.map(|rank| member_at(context, &set, rank)).collect::<Result<_, _>>()?
         }
-    }
+    };
     Ok(if count.is_some() { Reply::Array(members) } else { members.pop().unwrap_or(Reply::Null) })
 }
 
@@ -164,28 +155,70 @@ pub(super) fn sunion(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comma
     Ok(Reply::Set(members))
 }
 
+/// Runs a command that returns a set, and stores that set under the first argument.
+pub(super) fn store_result(
+    context: &mut CommandContext<'_>,
+    command: CommandHandler,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let ([destination], names) = split(arguments)?;
+    let Reply::Set(members) = command(context, names)? else { return Err(SYNTAX) };
+    let element = |(number, member)| {
+        if let Reply::Bulk(member) = member { Some(Element::new(number, member)) } else { None }
+    };
+    store(context, (destination, Set), (1..).zip(members).filter_map(element))
+}
+
 pub(super) fn sinter(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
+    intersect(context, names, None)
+}
+
+pub(super) fn sintercard(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([count], rest) = split(arguments)?;
+    let count = parse_at_least(count, 1, "ERR numkeys should be greater than 0")?;
+    let (names, options) = rest
+        .split_at_checked(count as usize)
+        .ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))?;
+    let mut limit = 0;
+    for option in options.chunks(2) {
+        limit = match option {
+            [option, limit] if keyword(option) == "limit" => {
+                parse_at_least(limit, 0, "ERR LIMIT can't be negative")?
+            }
+            _ => return Err(SYNTAX),
+        };
+    }
+    intersect(context, names, Some(limit))
+}
+
+fn intersect(
+    context: &mut CommandContext<'_>,
+    names: &[Bytes],
+    count_up_to: Option<u64>,
+) -> CommandResult {
     let mut sets = open_all(context, names)?;
     sets.sort_by_key(Collection::len);
     let (smallest, others) = sets.split_first().ok_or(SYNTAX)?;
-    filter(context, smallest, others, true)
+    filter(context, smallest, others, true, count_up_to)
 }
 
 pub(super) fn sdiff(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], names) = split(arguments)?;
     let (first, others) = (open(context, name, Set)?, open_all(context, names)?);
-    filter(context, &first, &others, false)
+    filter(context, &first, &others, false, None)
 }
 
-/// Returns the members of `set` that are in all of the others, or in none of them.
+/// Returns the members of `set` that are in all of the others, or in none of them. With
+/// `count_up_to`, it only counts them, and 0 means no limit.
 fn filter(
     context: &mut CommandContext<'_>,
     set: &Collection,
     others: &[Collection],
     must_be_member: bool,
+    count_up_to: Option<u64>,
 ) -> CommandResult {
     let CommandContext { view, state, node, deadline, .. } = context;
-    let mut members = Vec::new();
+    let (mut members, mut count) = (Vec::new(), 0);
     let others = others.iter().map(|other| other.filter(view, set.len()));
     let others = others.collect::<Result<Vec<_>, _>>()?;
     set.visit(view, 0..set.len(), false, |view, element| {
@@ -195,10 +228,14 @@ fn filter(
                 return Ok(true);
             }
         }
+        count += 1;
+        if let Some(limit) = count_up_to {
+            return Ok(count != limit);
+        }
         let member = Reply::Bulk(detached(element.payload));
         state.meter.add(&node.reply_budget, member.memory_bytes())?;
         members.push(member);
         Ok::<_, CommandError>(true)
     })?;
-    Ok(Reply::Set(members))
+    Ok(if count_up_to.is_some() { count.into() } else { Reply::Set(members) })
 }

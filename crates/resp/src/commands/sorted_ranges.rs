@@ -7,7 +7,7 @@ use kvstore_service::{Collection, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::{
-    collections::{index_range, open, payloads, remove_range, take, update},
+    collections::{index_range, open, payloads, remove_range, store, take, update},
     sorted_sets::members_with_scores,
 };
 use crate::{
@@ -121,13 +121,27 @@ pub(super) fn zrange(
     fixed: Option<(RangeBy, bool)>,
     arguments: &[Bytes],
 ) -> CommandResult {
+    read_range(context, fixed, None, arguments)
+}
+
+pub(super) fn zrangestore(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([destination], arguments) = split(arguments)?;
+    read_range(context, None, Some(destination), arguments)
+}
+
+fn read_range(
+    context: &mut CommandContext<'_>,
+    fixed: Option<(RangeBy, bool)>,
+    destination: Option<&Bytes>,
+    arguments: &[Bytes],
+) -> CommandResult {
     let ([name, first, second], mut options) = split(arguments)?;
     let ((mut by, mut reverse), mut with_scores, mut offset, mut limit) =
         (fixed.unzip(), false, 0, -1);
     while let Some((option, rest)) = options.split_first() {
         options = rest;
         match (keyword(option).as_str(), rest) {
-            ("withscores", _) => with_scores = true,
+            ("withscores", _) if destination.is_none() => with_scores = true,
             ("limit", [skipped, count, rest @ ..]) => {
                 (offset, limit, options) = (parse_integer(skipped)?, parse_integer(count)?, rest)
             }
@@ -157,7 +171,15 @@ pub(super) fn zrange(
         let remaining = (range.end - range.start).saturating_sub(offset.cast_unsigned());
         range = take(take(range, remaining, !reverse), limit.cast_unsigned(), reverse);
     }
-    if with_scores {
+    if let Some(destination) = destination {
+        let mut elements = Vec::new();
+        set.visit(context.view, range, false, |_, element| {
+            let bytes = size_of_val(&element) + element.payload.len();
+            elements.push(element);
+            context.state.meter.add(&context.node.reply_budget, bytes).map(|()| true)
+        })?;
+        store(context, (destination, SortedSet), elements)
+    } else if with_scores {
         members_with_scores(context, &set, (range, reverse)).map(Reply::Pairs)
     } else {
         payloads(context, &set, (range, reverse)).map(Reply::Array)

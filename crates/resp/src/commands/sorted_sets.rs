@@ -7,7 +7,8 @@ use kvstore_service::{Collection, Element, MemberUse, parse_score, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::collections::{
-    open, parse_count, parse_timeout, read_members, replies_while, take, update,
+    RandomSample, detached, open, parse_count, parse_multi_pop, parse_timeout, read_members,
+    replies_while, take, update,
 };
 use crate::{
     error::{CommandError, NOT_FLOAT, SYNTAX},
@@ -69,7 +70,7 @@ impl AddOptions {
     }
 }
 
-fn score_of(sort_key: u128) -> f64 {
+pub(super) fn score_of(sort_key: u128) -> f64 {
     Element::new(sort_key, Bytes::new()).score()
 }
 
@@ -200,4 +201,35 @@ pub(super) fn bzpop(
         }
     }
     Ok(Reply::NullArray)
+}
+
+/// Implements `ZMPOP`, and makes one attempt of `BZMPOP`.
+pub(super) fn multi_pop(
+    context: &mut CommandContext<'_>,
+    has_timeout: bool,
+    arguments: &[Bytes],
+) -> CommandResult {
+    let (names, highest, count) =
+        parse_multi_pop(arguments, has_timeout, |end| match keyword(end).as_str() {
+            "min" => Ok(false),
+            "max" => Ok(true),
+            _ => Err(SYNTAX),
+        })?;
+    for name in names {
+        let popped = pop_members(context, name, highest, count)?;
+        if !popped.is_empty() {
+            let pairs = popped.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect();
+            return Ok(Reply::Array(vec![Reply::Bulk(name.clone()), Reply::Array(pairs)]));
+        }
+    }
+    Ok(Reply::NullArray)
+}
+
+pub(super) fn zrandmember(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([name], options) = split(arguments)?;
+    let (sample, set) =
+        (RandomSample::parse(options, "withscores")?, open(context, name, SortedSet)?);
+    sample.read(context, &set, |element| {
+        [Reply::Bulk(detached(element.payload.clone())), Reply::Double(element.score())]
+    })
 }

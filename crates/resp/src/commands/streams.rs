@@ -1,12 +1,12 @@
-//! The stream commands, without consumer groups.
+//! The stream commands that do not concern consumer groups.
 
 use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, format_stream_id, parse_stream_id};
+use kvstore_service::{Collection, Element, StreamCounters, format_stream_id, parse_stream_id};
 use kvstore_types::CollectionKind::Stream;
 
-use super::collections::{open, remove_range, replies_while, take, timeout_from_millis, update};
+use super::collections::{open, parse_millis, remove_range, replies_while, take, update};
 use crate::{
     error::{CommandError, SYNTAX},
     handler::{
@@ -14,18 +14,18 @@ use crate::{
         command::{CommandContext, CommandResult},
     },
     limits::APPROXIMATE_TRIM_LIMIT,
-    protocol::{numbers::integer, reply::Reply},
+    protocol::reply::Reply,
 };
 
 const INVALID_ID: CommandError =
     CommandError::text("ERR Invalid stream ID specified as stream command argument");
 
-fn parse_id(argument: &[u8]) -> Result<u128, CommandError> {
+pub(super) fn parse_id(argument: &[u8]) -> Result<u128, CommandError> {
     parse_stream_id(argument, 0).ok_or(INVALID_ID)
 }
 
 /// Parses a bound of `XRANGE`, and returns the first or last ID that it includes.
-fn parse_bound(argument: &[u8], is_end: bool) -> Result<u128, CommandError> {
+pub(super) fn parse_bound(argument: &[u8], is_end: bool) -> Result<u128, CommandError> {
     let parse = |id| parse_stream_id(id, if is_end { u64::MAX } else { 0 }).ok_or(INVALID_ID);
     match argument {
         b"-" => Ok(0),
@@ -40,14 +40,24 @@ fn parse_bound(argument: &[u8], is_end: bool) -> Result<u128, CommandError> {
     }
 }
 
-fn entries(
+pub(super) fn id_reply(id: u128) -> Reply {
+    Reply::bulk(format_stream_id(id))
+}
+
+pub(super) fn entry_reply(entry: &Element) -> Reply {
+    Reply::Array(vec![
+        id_reply(entry.sort_key),
+        Reply::Array(entry.fields().map(Reply::Bulk).collect()),
+    ])
+}
+
+pub(super) fn entries(
     context: &mut CommandContext<'_>,
     stream: &Collection,
     range: (Range<u64>, bool),
 ) -> Result<Vec<Reply>, CommandError> {
     replies_while(context, stream, range, |element, replies| {
-        let fields = Reply::Array(element.fields().map(Reply::Bulk).collect());
-        replies.push(Reply::Array(vec![Reply::bulk(format_stream_id(element.sort_key)), fields]));
+        replies.push(entry_reply(&element));
         Ok(true)
     })
 }
@@ -213,25 +223,30 @@ pub(super) fn xdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
             context.check_deadline()?;
             let id = parse_id(id)?;
             let range = stream.rank_of(context.view, id)?..stream.rank_after(context.view, id)?;
+            if !range.is_empty() && id > stream.counters().max_deleted_id {
+                stream.set_counters(StreamCounters { max_deleted_id: id, ..stream.counters() });
+            }
             stream.remove(context.view, range)?;
         }
         Ok((before - stream.len()).into())
     })
 }
 
-/// The options set statistics that streams do not keep here, so they are only validated.
 pub(super) fn xsetid(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, id], options) = split(arguments)?;
-    let (id, mut added) = (parse_id(id)?, u64::MAX);
+    let (id, mut added, mut deleted) = (parse_id(id)?, None, None);
     let too_small = |other| format!("ERR The ID specified in XSETID is smaller than the {other}");
     for option in options.chunks(2) {
         let [option, value] = option else { return Err(SYNTAX) };
         match keyword(option).as_str() {
             "entriesadded" => {
                 added = u64::try_from(parse_integer(value)?)
+                    .map(Some)
                     .map_err(|_| CommandError::text("ERR entries_added must be positive"))?;
             }
-            "maxdeletedid" if parse_id(value)? <= id => {}
+            "maxdeletedid" if parse_id(value)? <= id => {
+                deleted = Some(parse_id(value)?).filter(|id| *id > 0)
+            }
             "maxdeletedid" => return Err(too_small("provided max_deleted_entry_id").into()),
             _ => return Err(SYNTAX),
         }
@@ -240,14 +255,25 @@ pub(super) fn xsetid(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         if !stream.exists() {
             return Err(CommandError::text("ERR no such key"));
         }
+        let StreamCounters { entries_added, max_deleted_id } = stream.counters();
+        if id < max_deleted_id {
+            return Err(CommandError::text(
+                "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+            ));
+        }
         if stream.rank_after(context.view, id)? < stream.len() {
             return Err(too_small("target stream top item").into());
         }
-        if added < stream.len() {
+        let entries_added = added.unwrap_or(entries_added);
+        if entries_added < stream.len() {
             return Err(CommandError::text(
                 "ERR The entries_added specified in XSETID is smaller than the target stream length",
             ));
         }
+        stream.set_counters(StreamCounters {
+            entries_added,
+            max_deleted_id: deleted.unwrap_or(max_deleted_id),
+        });
         stream.set_last_id(id);
         Ok(Reply::OK)
     })
@@ -278,47 +304,51 @@ pub(super) fn xrange(
     entries(context, &stream, (take(range, count, reverse), reverse)).map(Reply::Array)
 }
 
-/// The arguments of `XREAD`.
+/// The arguments of `XREAD` and `XREADGROUP`.
 pub(crate) struct StreamRead<'a> {
-    count: u64,
+    /// The names of the group and the consumer.
+    pub(crate) group: Option<(&'a Bytes, &'a Bytes)>,
+    pub(super) no_ack: bool,
+    pub(super) count: u64,
     /// Set if the command blocks. It contains the timeout, if there is one.
     pub(crate) block: Option<Option<Duration>>,
     pub(crate) names: &'a [Bytes],
-    ids: &'a [Bytes],
+    pub(super) ids: &'a [Bytes],
 }
 
 impl<'a> StreamRead<'a> {
-    pub(crate) fn parse(mut arguments: &'a [Bytes]) -> Result<Self, CommandError> {
+    pub(crate) fn parse(mut arguments: &'a [Bytes], in_group: bool) -> Result<Self, CommandError> {
         let only_for_groups = |option: &str| {
             format!(
                 "ERR The {} option is only supported by XREADGROUP. You called XREAD instead.",
                 option.to_uppercase()
             )
         };
-        let (mut count, mut block) = (u64::MAX, None);
+        let (mut count, mut block, mut group, mut no_ack) = (u64::MAX, None, None, false);
         loop {
             let (option, rest) = arguments.split_first().ok_or(SYNTAX)?;
             arguments = rest.get(1..).unwrap_or_default();
             match (keyword(option).as_str(), rest) {
-                ("block", [timeout, ..]) => {
-                    let millis = integer(timeout).ok_or(CommandError::text(
-                        "ERR timeout is not an integer or out of range",
-                    ))?;
-                    block = Some(timeout_from_millis(millis)?);
+                ("block", [timeout, ..]) => block = Some(parse_millis(timeout)?),
+                ("group", [name, consumer, rest @ ..]) if in_group => {
+                    (group, arguments) = (Some((name, consumer)), rest)
                 }
+                ("noack", _) if in_group => (no_ack, arguments) = (true, rest),
                 ("count", [value, ..]) => {
                     let value = Some(parse_integer(value)?).filter(|count| *count > 0);
                     count = value.map_or(u64::MAX, i64::cast_unsigned);
                 }
                 ("streams", [_, ..]) if rest.len().is_multiple_of(2) => {
                     let (names, ids) = rest.split_at(rest.len() / 2);
-                    return Ok(Self { count, block, names, ids });
+                    return Ok(Self { group, no_ack, count, block, names, ids });
                 }
                 ("streams", [_, ..]) => {
-                    return Err(CommandError::text(
-                        "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' \
-                         must be specified.",
-                    ));
+                    let (command, id) = if in_group { ("xreadgroup", '>') } else { ("xread", '$') };
+                    return Err(format!(
+                        "ERR Unbalanced '{command}' list of streams: for each stream key an ID or \
+                         '{id}' must be specified.",
+                    )
+                    .into());
                 }
                 (option @ "group", [_, _, ..]) | (option @ "noack", _) => {
                     return Err(only_for_groups(option).into());
@@ -331,7 +361,7 @@ impl<'a> StreamRead<'a> {
 
 /// Makes one attempt of `XREAD`.
 pub(super) fn xread(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let StreamRead { count, names, ids, .. } = StreamRead::parse(arguments)?;
+    let StreamRead { count, names, ids, .. } = StreamRead::parse(arguments, false)?;
     let mut found = Vec::new();
     for (name, id) in names.iter().zip(ids) {
         let stream = open(context, name, Stream)?;

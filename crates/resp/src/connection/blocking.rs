@@ -82,7 +82,10 @@ impl RespConnection<'_> {
         // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
         let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };
         let keys = call.keys(self.client.database).take(awaited).map(|(key, _)| key);
-        let mut queued = node.waiters.join(keys, kind);
+        let read = (call.spec.keys == KeyPositions::GroupStreams)
+            .then(|| StreamRead::parse(&call.arguments, true));
+        let group = read.and_then(|read| Some(read.ok()?.group?.0.clone()));
+        let mut queued = node.waiters.join(keys, kind, group);
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let (mut unadmitted, mut turn, mut permit) = (1, None, None);
         // A cluster node that is cut off sees no pushes, so it reads once more before it reports
@@ -181,7 +184,7 @@ impl RespConnection<'_> {
         caller: &Arc<Caller>,
         call: &mut CommandCall,
     ) -> Result<(), CommandError> {
-        let names = StreamRead::parse(&call.arguments)?.names.to_vec();
+        let names = StreamRead::parse(&call.arguments, false)?.names.to_vec();
         let first_id = call.arguments.len() - names.len();
         let mut unresolved = Vec::new();
         for (name, id) in names.iter().zip(call.arguments.iter_mut().skip(first_id)) {

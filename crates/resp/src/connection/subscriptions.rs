@@ -14,6 +14,7 @@ use crate::{
     node::{
         channels::{SubscriptionKind, parse_channel},
         mailbox::Mailbox,
+        notifications::is_notification_topic,
     },
     protocol::reply::Reply,
 };
@@ -56,6 +57,8 @@ impl RespConnection<'_> {
         session.check(Permission::Read)?;
         for name in names {
             match subscription_kind {
+                // The permission for a notification depends on its key.
+                SubscriptionKind::Channel if is_notification_topic(name) => drop(Glob::new(name)?),
                 SubscriptionKind::Channel | SubscriptionKind::ShardChannel => {
                     caller.check_key(Permission::Read, parse_channel(name)?.permission_key())?
                 }
@@ -63,6 +66,10 @@ impl RespConnection<'_> {
             }
         }
         let channels = &self.node.channels;
+        let notifications = match names.iter().any(|name| is_notification_topic(name)) {
+            true => Some(channels.start_notifications(&self.node.service).await?),
+            false => None,
+        };
         let skip_earlier_messages = async {
             let pending = channels.start_delivery(session).await?;
             if let Some(pending) = &pending {
@@ -86,6 +93,9 @@ impl RespConnection<'_> {
                 (subscription_kind, name.clone()),
                 (self.client.id, &mailbox),
             );
+            if let Some(task) = notifications.as_ref().filter(|_| is_notification_topic(&name)) {
+                subscription.notifications.get_or_init(|| Arc::clone(task));
+            }
             let empty = || {
                 Box::new(Subscriptions {
                     caller: Arc::clone(caller),

@@ -4,5 +4,6 @@ pub(crate) mod databases;
 pub(crate) mod glob;
 pub(crate) mod hash;
 pub(crate) mod hash_cache;
+pub(crate) mod hyperloglog;
 pub(crate) mod listing;
 mod plain_hash;

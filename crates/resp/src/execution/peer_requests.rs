@@ -9,7 +9,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     lua,
     node::{
-        peer_message::{FIND_SCRIPT, FLUSH_SCRIPTS, LIST_CLIENTS, LOAD_SCRIPT, SUBSCRIBERS},
+        event_flags::EventFlags,
+        peer_message::{
+            EVENT_FLAGS, FIND_SCRIPT, FLUSH_SCRIPTS, LIST_CLIENTS, LOAD_SCRIPT, SUBSCRIBERS,
+        },
         state::RespNode,
     },
 };
@@ -50,6 +53,7 @@ impl RespNode {
                 let sha = String::from_utf8(payload.into()).ok()?;
                 return Some(self.scripts.lock().get(&sha)?.source);
             }
+            EVENT_FLAGS => *self.channels.event_flags.lock() = EventFlags::parse(&payload)?,
             FLUSH_SCRIPTS => self.scripts.lock().clear(),
             LIST_CLIENTS => {
                 return Some(self.list_clients(&serde_json::from_slice(&payload).ok()?).into());

@@ -144,12 +144,21 @@ impl CommandSpec {
             KeyPositions::Counted => (2, 1, counted(1)),
             KeyPositions::CountedFirst => (1, 1, counted(0)),
             KeyPositions::AllButLast => (0, 1, arguments.len().saturating_sub(1)),
-            KeyPositions::Streams => {
-                let at = arguments.iter().position(|word| word.eq_ignore_ascii_case(b"streams"));
-                at.map_or((0, 1, 0), |at| (at + 1, 1, (arguments.len() - at - 1) / 2))
+            KeyPositions::AllButFirst => (1, 1, usize::MAX),
+            KeyPositions::FirstAndCounted => (2, 1, counted(1)),
+            KeyPositions::Streams | KeyPositions::GroupStreams => {
+                let mut at = 0;
+                while let Some(word) =
+                    arguments.get(at).filter(|word| !word.eq_ignore_ascii_case(b"streams"))
+                {
+                    // A group or a consumer can be named "streams".
+                    at += if word.eq_ignore_ascii_case(b"group") { 3 } else { 1 };
+                }
+                (at + 1, 1, arguments.len().saturating_sub(at + 1) / 2)
             }
         };
-        arguments.iter().skip(skipped).step_by(step).take(count)
+        let destination = arguments.first().filter(|_| self.keys == KeyPositions::FirstAndCounted);
+        destination.into_iter().chain(arguments.iter().skip(skipped).step_by(step).take(count))
     }
 }
 

@@ -57,6 +57,12 @@ pub(crate) enum KeyPositions {
     AllButLast,
     /// The first half of the arguments after `STREAMS`.
     Streams,
+    /// The same, for a command that reads as a member of a consumer group.
+    GroupStreams,
+    /// All arguments after an operator.
+    AllButFirst,
+    /// A destination, followed by the number of further keys.
+    FirstAndCounted,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

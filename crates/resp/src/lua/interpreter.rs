@@ -33,8 +33,8 @@ use crate::{
 };
 
 /// The bytecode of the chunks that initialize an interpreter.
-static LIBRARY: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
-    [include_str!("interruptible.luau"), include_str!("library.luau")]
+static LIBRARY: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
+    [include_str!("interruptible.luau"), include_str!("struct.luau"), include_str!("library.luau")]
         .map(|source| Compiler::new().compile(source).unwrap_or_default())
 });
 
@@ -110,7 +110,7 @@ impl Interpreter {
             Value::NULL,
             TABLE_DEPTH_MAX,
         );
-        let [interruptible, library] = LIBRARY
+        let [interruptible, structs, library] = LIBRARY
             .each_ref()
             .map(|chunk| lua.load(&**chunk).set_mode(ChunkMode::Binary).set_name("=redis"));
         let require_thread = lua.create_function(move |lua, ()| {
@@ -120,7 +120,7 @@ impl Interpreter {
             })
         })?;
         interruptible.call::<()>(require_thread)?;
-        let (environment, runner) = library.call(natives)?;
+        let (environment, runner) = library.call((structs.call::<Table>(())?, natives))?;
         lua.set_interrupt(move |_| for_interrupt.get().check_time().map(|()| VmState::Continue));
         Ok(Self { environment, runner, loaded: RefCell::default(), quota, lua })
     }

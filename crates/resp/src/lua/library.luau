@@ -1,6 +1,6 @@
 -- The environment of scripts: the Redis library on top of a subset of Luau's. Every table is read-only, so a script cannot leave anything
 -- behind for the next one. This chunk returns the environment and the function that runs a script.
-local sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
+local struct, sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
 
 local find, gsub, sub = string.find, string.gsub, string.sub
 
@@ -327,7 +327,7 @@ end
 
 local environment = {
     redis = table.freeze(redis), cjson = table.freeze(cjson), cmsgpack = table.freeze(cmsgpack), bit = table.freeze(bit),
-    math = table.freeze(math), string = table.freeze(string), table = table.freeze(table),
+    server = redis, struct = struct, math = table.freeze(math), string = table.freeze(string), table = table.freeze(table),
     assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
     rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
     tonumber = tonumber, tostring = tostring, type = type, unpack = table.unpack, _VERSION = "Lua 5.1",

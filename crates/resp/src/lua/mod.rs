@@ -195,10 +195,10 @@ fn call_command(
     let (name, rest) = arguments.split_first().ok_or(CommandError::text(
         "ERR Please specify at least one argument for this redis lib call",
     ))?;
-    let (_, spec) = context
-        .table
-        .find(name)
-        .ok_or(CommandError::text("ERR Unknown Redis command called from script"))?;
+    let (_, spec) = context.table.find(name).ok_or_else(|| {
+        context.node.unsupported.log(&[name]);
+        CommandError::text("ERR Unknown Redis command called from script")
+    })?;
     if !spec.accepts(arguments.len())
         || spec
             .options

@@ -4,7 +4,7 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::{
-        Arc,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -12,16 +12,17 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_service::{Budget, Caller, Channel, Reservation, ServiceError, Session, Watcher};
-use kvstore_types::{Entry, escape};
+use kvstore_types::{Key, escape};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker, task_tracker::TaskTrackerToken};
 
 use crate::{
     data::glob::Glob,
     error::CommandError,
     handler::deadline::Deadline,
     node::{
+        event_flags::EventFlags,
         mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, MessageRoute, PubSubMessage},
         subscriber_counts::SubscriberCounts,
     },
@@ -50,6 +51,9 @@ pub(crate) fn parse_channel(name: &[u8]) -> Result<Channel, CommandError> {
     })
 }
 
+/// The task that sends keyspace notifications (`notifications.rs`).
+pub(crate) type NotificationTask = AbortOnDropHandle<()>;
+
 /// One connection's subscription to one channel or pattern.
 pub(crate) struct Subscription {
     id: u64,
@@ -59,6 +63,8 @@ pub(crate) struct Subscription {
     /// Tracks the unfinished transactions that have counted this subscription as a receiver. Once
     /// the tracker is closed, `PUBLISH` no longer counts the subscription.
     pub(crate) publishers: TaskTracker,
+    /// Set if the subscription receives keyspace notifications.
+    pub(crate) notifications: OnceLock<Arc<NotificationTask>>,
     is_cancelled: AtomicBool,
 }
 
@@ -79,6 +85,8 @@ pub(crate) struct Channels {
     registry: Mutex<SubscriptionRegistry>,
     /// Exists only in a cluster.
     pub(crate) cluster: Option<SubscriberCounts>,
+    pub(crate) event_flags: Mutex<EventFlags>,
+    pub(super) notification_task: Mutex<Weak<NotificationTask>>,
     budget: Budget,
     last_id: AtomicU64,
     /// The number of the last log record whose messages have been put in the mailboxes. Connections
@@ -124,6 +132,8 @@ impl Channels {
         let [delivered, awaited] = [u64::MAX, 0].map(watch::Sender::new);
         Self {
             registry: Mutex::default(),
+            event_flags: Mutex::default(),
+            notification_task: Mutex::default(),
             cluster,
             budget,
             last_id: AtomicU64::new(0),
@@ -177,6 +187,7 @@ impl Channels {
                 SubscriptionKind::Pattern => MessageRoute::Pattern(name.clone()),
             },
             publishers: TaskTracker::new(),
+            notifications: OnceLock::new(),
             is_cancelled: AtomicBool::new(false),
         };
         let by_connection = registry.subscribers_mut(kind).entry(name.clone()).or_default();
@@ -245,8 +256,11 @@ impl Channels {
             }
             is_open
         };
-        let mut count =
-            self.receivers(name, channel, Some(deadline))?.into_iter().filter(will_receive).count();
+        let mut count = self
+            .receivers(name, channel.permission_key(), Some(deadline))?
+            .into_iter()
+            .filter(will_receive)
+            .count();
         if let Some(cluster) = &self.cluster {
             use SubscriptionKind::{Channel, Pattern, ShardChannel};
             count += cluster.remote_count(Channel, name) + cluster.remote_count(ShardChannel, name);
@@ -269,10 +283,19 @@ impl Channels {
         let _ = self.delivered.subscribe().wait_for(|delivered| *delivered >= record).await;
     }
 
-    fn receivers(
+    pub(super) fn disconnect_subscribers_of(&self, task: &Weak<NotificationTask>) {
+        for (_, subscription) in self.registry.lock().all() {
+            if subscription.notifications.get().map(Arc::as_ptr) == Some(task.as_ptr()) {
+                subscription.mailbox.fail();
+            }
+        }
+    }
+
+    /// Returns the subscriptions that match a channel and whose tokens may read `key`.
+    pub(super) fn receivers(
         &self,
         name: &[u8],
-        channel: &Channel,
+        key: &Key,
         deadline: Option<&Deadline>,
     ) -> Result<Vec<Arc<Subscription>>, CommandError> {
         let mut registry = self.registry.lock();
@@ -287,10 +310,7 @@ impl Channels {
         let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
         let by_name = [registry.channels.get(name), registry.shard_channels.get(name)];
         let all = by_name.into_iter().flatten().chain(by_pattern).flat_map(HashMap::values);
-        Ok(all
-            .filter(|subscription| subscription.caller.may_read(channel.permission_key()))
-            .cloned()
-            .collect())
+        Ok(all.filter(|subscription| subscription.caller.may_read(key)).cloned().collect())
     }
 
     /// Delivers messages until no subscribers remain or the change feed fails with a non-retryable
@@ -315,7 +335,16 @@ impl Channels {
             let can_continue = match page {
                 Ok(Some(page)) => {
                     for (channel, entry) in Channel::messages(&page.events) {
-                        self.deliver(&channel, entry, round).await;
+                        let name = Bytes::from(escape::to_bytes(channel.name()));
+                        let receivers = self
+                            .receivers(&name, channel.permission_key(), None)
+                            .unwrap_or_default();
+                        self.deliver(
+                            receivers,
+                            (name, entry.value.as_deref().unwrap_or_default()),
+                            round,
+                        )
+                        .await;
                     }
                     // Let the connections send these messages before the next delivery round checks
                     // their mailbox size limits.
@@ -338,12 +367,12 @@ impl Channels {
         }
     }
 
-    async fn deliver(&self, channel: &Channel, entry: &Entry, round: u64) {
-        let (name, payload) = (
-            Bytes::from(escape::to_bytes(channel.name())),
-            entry.value.as_deref().unwrap_or_default(),
-        );
-        let receivers = self.receivers(&name, channel, None).unwrap_or_default();
+    pub(super) async fn deliver(
+        &self,
+        receivers: Vec<Arc<Subscription>>,
+        (name, payload): (Bytes, &[u8]),
+        round: u64,
+    ) {
         if receivers.is_empty() {
             return;
         }

@@ -13,6 +13,8 @@ pub(crate) const FIND_SCRIPT: u8 = 3;
 pub(crate) const FLUSH_SCRIPTS: u8 = 4;
 /// A `ClientFilter` in JSON. The response has the lines of `CLIENT LIST`.
 pub(crate) const LIST_CLIENTS: u8 = 5;
+/// The new value of `notify-keyspace-events`.
+pub(crate) const EVENT_FLAGS: u8 = 6;
 
 pub(crate) fn encode(kind: u8, payload: &[u8]) -> Bytes {
     [&[kind], payload].concat().into()

@@ -18,13 +18,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_service::Service;
 use kvstore_types::{ChangeEvent, CollectionKind, Key};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
-use crate::limits::{BLOCKED_RETRY_INTERVAL, WATCH_LINGER, WOKEN_ATTEMPTS_MAX};
+use crate::limits::{
+    BLOCKED_RETRY_INTERVAL, WATCH_LINGER, WOKEN_ATTEMPTS_MAX, WOKEN_CONSUMERS_MAX,
+};
 
 /// How long one read of the change feed waits for changes.
 const FEED_WAIT: Duration = Duration::from_secs(1);
@@ -39,6 +42,8 @@ struct WaitTable {
     /// The clients that wait for each key to hold a kind of collection, in order of arrival.
     queues: HashMap<(Key, CollectionKind), BTreeMap<u64, Arc<WakeSignal>>>,
     last_id: u64,
+    /// The number of queued clients that read as members of a consumer group.
+    consumers: usize,
     /// The number of clients that have found nothing and are still waiting.
     blocked: usize,
     last_blocked: Option<Instant>,
@@ -50,6 +55,8 @@ struct WaitTable {
 #[derive(Default)]
 struct WakeSignal {
     is_set: AtomicBool,
+    /// The consumer group whose entries the client competes for.
+    group: Option<Bytes>,
     /// Present while the client waits to be woken.
     sleeper: Mutex<Option<oneshot::Sender<WakeTurn>>>,
 }
@@ -83,9 +90,12 @@ impl WaitQueues {
         self: &Arc<Self>,
         keys: impl Iterator<Item = Key>,
         kind: CollectionKind,
+        group: Option<Bytes>,
     ) -> QueuedClient<'_> {
-        let (keys, signal): (Vec<_>, _) = (keys.map(|key| (key, kind)).collect(), Arc::default());
+        let keys: Vec<_> = keys.map(|key| (key, kind)).collect();
+        let signal = Arc::new(WakeSignal { group, ..WakeSignal::default() });
         let mut table = self.table.lock();
+        table.consumers += usize::from(signal.group.is_some());
         table.last_id += 1;
         let id = table.last_id;
         for key in &keys {
@@ -125,6 +135,12 @@ impl WaitQueues {
     }
 
     async fn wake_for(&self, service: &Service, events: Vec<ChangeEvent>) {
+        // A consumer must also learn that its stream has been deleted or overwritten.
+        if let Some(table) = Some(self.table.lock()).filter(|table| table.consumers > 0) {
+            let keys: foldhash::HashSet<_> = events.iter().map(ChangeEvent::key).collect();
+            keys.into_iter()
+                .for_each(|key| table.wake_consumers(&(key.clone(), CollectionKind::Stream)));
+        }
         let changed = events.into_iter().filter_map(|event| match event {
             ChangeEvent::Put(entry) => {
                 Some((CollectionKind::of(entry.media_type.as_ref())?, entry.key))
@@ -143,26 +159,44 @@ impl WaitQueues {
 }
 
 impl WaitTable {
-    /// Wakes the `count` oldest clients of a key, or all readers of a stream. Returns the length of
-    /// the queue.
+    /// Wakes the `count` oldest clients of a key, or all readers of a stream that are not in a
+    /// group. Returns the length of the queue.
     fn wake(&self, key: &(Key, CollectionKind), count: usize) -> usize {
         let Some(queue) = self.queues.get(key) else { return 0 };
-        for signal in
-            queue.values().take(if key.1 == CollectionKind::Stream { usize::MAX } else { count })
-        {
-            signal.is_set.store(true, Ordering::SeqCst);
-            if let Some(sleeper) = signal.sleeper.lock().take() {
-                let (end, ended) = oneshot::channel();
-                let previous = self.last_turn.replace(Some(ended));
-                let _ = sleeper.send(WakeTurn { previous, _end: end });
+        let count = if key.1 == CollectionKind::Stream { usize::MAX } else { count };
+        queue
+            .values()
+            .filter(|signal| signal.group.is_none())
+            .take(count)
+            .for_each(|signal| self.signal(signal));
+        queue.len()
+    }
+
+    /// Wakes the oldest few clients of each consumer group.
+    fn wake_consumers(&self, key: &(Key, CollectionKind)) {
+        let mut seen: HashMap<&Bytes, usize> = HashMap::default();
+        for signal in self.queues.get(key).into_iter().flat_map(BTreeMap::values) {
+            let Some(group) = &signal.group else { continue };
+            if *seen.entry(group).and_modify(|count| *count += 1).or_default() < WOKEN_CONSUMERS_MAX
+            {
+                self.signal(signal);
             }
         }
-        queue.len()
+    }
+
+    fn signal(&self, signal: &WakeSignal) {
+        signal.is_set.store(true, Ordering::SeqCst);
+        if let Some(sleeper) = signal.sleeper.lock().take() {
+            let (end, ended) = oneshot::channel();
+            let previous = self.last_turn.replace(Some(ended));
+            let _ = sleeper.send(WakeTurn { previous, _end: end });
+        }
     }
 
     fn wake_oldest_of_all(&self) {
         for key in self.queues.keys() {
             self.wake(key, 1);
+            self.wake_consumers(key);
         }
     }
 
@@ -220,10 +254,13 @@ impl Drop for QueuedClient<'_> {
             queue.remove(&self.id);
             if queue.is_empty() {
                 table.queues.remove(key);
+            } else if passes_on && self.signal.group.is_some() {
+                table.wake_consumers(key);
             } else if passes_on && key.1 != CollectionKind::Stream {
                 table.wake(key, 1);
             }
         }
+        table.consumers -= usize::from(self.signal.group.is_some());
         if self.is_blocked {
             (table.blocked, table.last_blocked) = (table.blocked - 1, Some(Instant::now()));
         }

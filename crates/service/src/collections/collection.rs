@@ -296,6 +296,9 @@ impl Collection {
         if self.kind != CollectionKind::SortedSet {
             self.head.last_key = self.head.last_key.max(element.sort_key);
         }
+        if let Some(groups) = &mut self.head.groups {
+            groups.counters.entries_added = groups.counters.entries_added.saturating_add(1);
+        }
         let inline_bytes = match &self.head.body {
             HeadBody::Inline(elements) if range.is_empty() => elements.text().len(),
             _ => 0,
@@ -333,6 +336,9 @@ impl Collection {
         // A large tree is left to the garbage collector.
         if length <= INLINE_ELEMENTS_MAX as u64 {
             self.edit(view, range, None)?;
+            if self.head.groups.is_some() {
+                return Ok(());
+            }
             view.write_part(&tree.owner_key(), None, None)?;
         }
         (self.head.body, self.is_changed) = (CollectionHead::EMPTY.body, true);
@@ -354,6 +360,9 @@ impl Collection {
         if !self.exists && !view.supports_collections() {
             return Err(ServiceError::from(RejectionReason::UpgradeIncomplete).into());
         }
+        if self.head.groups.is_some() {
+            self.make_paged(view)?;
+        }
         let mut bytes = self.head.encode(self.kind);
         // A collection with a single element, such as a job's result, has a higher inline limit so
         // that it does not need a tree.
@@ -374,7 +383,7 @@ impl Collection {
     /// # Errors
     /// See [`ViewError`].
     pub fn transfer_to(&self, view: &mut TransactionView, to: &Key) -> Result<(), ViewError> {
-        self.head.paged().map_or(Ok(()), |paged| set_owner(view, paged.tree, to))
+        self.head.trees().try_for_each(|tree| set_owner(view, tree, to))
     }
 
     pub(super) fn paged<'a>(
@@ -430,9 +439,7 @@ impl Collection {
     fn make_paged(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
         let HeadBody::Inline(elements) = &mut self.head.body else { return Ok(()) };
         let elements = std::mem::take(elements);
-        let tree = TreeId::random()
-            .map_err(|error| ServiceError::from(RejectionReason::StoreFailed.caused_by(error)))?;
-        set_owner(view, tree, &self.key)?;
+        let tree = new_tree(view, &self.key)?;
         self.head.body = HeadBody::Paged(PagedHead { tree, length: 0, bytes: 0, last_part: 0 });
         view.new_trees.insert(tree.0);
         self.pages.take();
@@ -446,6 +453,12 @@ impl Collection {
         let problem = format!("the head of {:?} has an invalid element", self.key);
         ServiceError::from(StoreError::Corrupt(problem)).into()
     }
+}
+
+pub(super) fn new_tree(view: &mut TransactionView, owner: &Key) -> Result<TreeId, ViewError> {
+    let tree = TreeId::random()
+        .map_err(|error| ServiceError::from(RejectionReason::StoreFailed.caused_by(error)))?;
+    set_owner(view, tree, owner).map(|()| tree)
 }
 
 fn set_owner(view: &mut TransactionView, tree: TreeId, key: &Key) -> Result<(), ViewError> {

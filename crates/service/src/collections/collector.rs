@@ -195,7 +195,7 @@ impl Service {
 fn may_name(tree: TreeId, media_type: Option<&MediaType>, bytes: &[u8]) -> bool {
     CollectionKind::of(media_type).is_some_and(|kind| {
         match CollectionHead::decode(kind, &bytes.to_vec().into()) {
-            Ok(head) => head.paged().is_some_and(|paged| paged.tree == tree),
+            Ok(head) => head.trees().any(|named| named == tree),
             Err(_) => true,
         }
     })

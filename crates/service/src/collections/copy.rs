@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use kvstore_types::{Key, limits::TRANSACTION_ITEMS_MAX};
 
-use super::{collection::Collection, element::has_members};
+use super::{collection::Collection, element::has_members, group_records::GroupCursor};
 use crate::{
     Permission, TransactionView, ViewError,
     limits::{TRIM_COPIED_BYTES_MAX, TRIMMED_IN_PLACE_MAX},
@@ -35,21 +35,29 @@ impl Collection {
                 }
             }
         }
-        (self.head, self.is_changed) = (self.copy(view, self.key.clone(), kept)?.head, true);
+        (self.head.body, self.is_changed) =
+            (self.copy(view, self.key.clone(), kept)?.head.body, true);
         self.pages.take();
         Ok(true)
     }
 
-    /// Stores a copy of the elements and the expiry under the key `to`.
+    /// Stores a copy of the elements, the consumer groups and the expiry under the key `to`.
     ///
     /// # Errors
     /// See [`ViewError`].
-    pub fn copy_to(&self, view: &mut TransactionView, to: Key) -> Result<(), ViewError> {
+    pub fn copy_to(mut self, view: &mut TransactionView, to: Key) -> Result<(), ViewError> {
         view.caller().check_key(Permission::Write, &to)?;
         if has_members(self.kind) && self.len() > TRANSACTION_ITEMS_MAX as u64 {
             return Err(ViewError::TooManyKeys);
         }
-        self.copy(view, to, std::slice::from_ref(&(0..self.len())))?.save(view)
+        let mut copy = self.copy(view, to, std::slice::from_ref(&(0..self.len())))?;
+        let mut cursor = self.head.groups.map(|_| GroupCursor::START);
+        while let Some(from) = cursor {
+            let records;
+            (records, cursor) = self.groups(view).export(from, usize::MAX)?;
+            copy.groups(view).import(&records)?;
+        }
+        copy.save(view)
     }
 
     fn copy(

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kvstore_storage::Reservation;
 use kvstore_types::{
-    CollectionKind, Expiry, IdempotencyKey, Key, Projection, RequestHash, Ttl,
+    CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, Projection, RequestHash, Ttl,
     limits::{ELEMENTS_MAX, IDEMPOTENCY_KEPT_SECONDS},
 };
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 use super::{
     collection::Collection,
     element::{Element, format_stream_id, has_members, parse_stream_id},
+    group_records::GroupCursor,
     part_keys::{hash, idempotency_record_key},
     prefetch::MemberUse,
 };
@@ -42,6 +43,10 @@ pub struct ElementsPage {
     pub elements: Box<RawValue>,
     /// The cursor for the next page, if there are more elements.
     pub next: Option<String>,
+    /// The cursor of the first page of a stream's consumer groups, if it has had any.
+    pub groups_cursor: Option<String>,
+    /// Such a page has these records instead of elements.
+    pub groups: Vec<GroupRecord>,
     /// The memory for the large elements.
     _reservations: Vec<Reservation>,
 }
@@ -59,6 +64,8 @@ pub struct AppendElements {
     pub replace: bool,
     /// An ID to which a stream's last ID is raised afterward.
     pub last_id: Option<String>,
+    /// The consumer groups to add to a stream afterward.
+    pub groups: Vec<GroupRecord>,
     pub expiry: Expiry,
     /// The idempotency key that identifies retries, and the hash of the request.
     pub idempotency: Option<(IdempotencyKey, RequestHash)>,
@@ -87,6 +94,8 @@ pub(super) struct AppendStep {
     at_front: bool,
     replace: bool,
     last_id: Option<String>,
+    #[serde(default)]
+    pub(super) groups: Vec<GroupRecord>,
     /// `None` keeps the expiry, and 0 clears it.
     ttl_code: Option<u64>,
     idempotency: Option<(String, [u8; 32])>,
@@ -94,13 +103,13 @@ pub(super) struct AppendStep {
 
 impl From<AppendElements> for AppendStep {
     fn from(append: AppendElements) -> Self {
-        let AppendElements { kind, elements, at_front, replace, last_id, .. } = append;
+        let AppendElements { kind, elements, at_front, replace, last_id, groups, .. } = append;
         let ttl_code = match append.expiry {
             Expiry::Keep => None,
             Expiry::Set(ttl) => Some(ttl.map_or(0, Ttl::code)),
         };
         let idempotency = append.idempotency.map(|(key, hash)| (key.as_str().into(), hash.0));
-        Self { kind, elements, at_front, replace, last_id, ttl_code, idempotency }
+        Self { kind, elements, at_front, replace, last_id, groups, ttl_code, idempotency }
     }
 }
 
@@ -125,6 +134,9 @@ pub(super) fn read_page(
         let (sort_key, skipped) = cursor.strip_prefix(direction)?.split_once('-')?;
         Some((u128::from_str_radix(sort_key, 16).ok()?, u64::from_str_radix(skipped, 16).ok()?))
     };
+    if let Some(cursor) = cursor.and_then(GroupCursor::parse) {
+        return read_groups(view, key, cursor, limit);
+    }
     let Some((sort_key, skipped)) = cursor.map_or(Some((0, 0)), parse) else {
         return Ok(ElementsOutcome::BadCursor);
     };
@@ -179,11 +191,38 @@ pub(super) fn read_page(
     Ok(ElementsOutcome::Page(ElementsPage {
         kind,
         revision: view.stored_entry(key).map_or(0, |entry| entry.header.revision.0),
+        groups_cursor: collection.head.groups.map(|_| GroupCursor::START.to_string()),
+        groups: Vec::new(),
         length,
         last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
         elements: elements.ok_or_else(|| view.inconsistent_parts(key))?,
         next: next.map(|skipped| format!("{direction}{last_key:x}-{skipped:x}")),
         _reservations: reservations,
+    }))
+}
+
+fn read_groups(
+    view: &mut TransactionView,
+    key: &Key,
+    cursor: GroupCursor,
+    limit: usize,
+) -> Result<ElementsOutcome, ViewError> {
+    let mut stream = match Collection::open(view, key.clone(), CollectionKind::Stream) {
+        Ok(stream) if stream.head.groups.is_some() => stream,
+        Ok(_) | Err(ViewError::WrongType) => return Ok(ElementsOutcome::BadCursor),
+        Err(error) => return Err(error),
+    };
+    let (groups, next) = stream.groups(view).export(cursor, limit)?;
+    Ok(ElementsOutcome::Page(ElementsPage {
+        kind: CollectionKind::Stream,
+        revision: view.stored_entry(key).map_or(0, |entry| entry.header.revision.0),
+        length: stream.len(),
+        last_id: Some(format_stream_id(stream.last_id())),
+        elements: RawValue::from_string("[]".into()).unwrap_or_default(),
+        next: next.map(|cursor| cursor.to_string()),
+        groups_cursor: None,
+        groups,
+        _reservations: Vec::new(),
     }))
 }
 
@@ -266,6 +305,7 @@ impl AppendStep {
                 })?;
             collection.set_last_id(collection.last_id().max(id));
         }
+        collection.groups(view).import(&self.groups)?;
         if let Some(code) = self.ttl_code {
             collection.ttl =
                 Some(code).filter(|code| *code > 0).and_then(|c| Ttl::from_code(c).ok());

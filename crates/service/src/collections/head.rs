@@ -3,6 +3,10 @@
 //! An inline head is `{"length":2,"elements":["a","b"]}`, and a client may store one. A paged head
 //! starts with `{"tree":"` and is only ever written by the server. The head of a stream also has
 //! `last_id`.
+//!
+//! A stream that has had a consumer group is always paged. Its head has `groups`, and `parts` in
+//! place of `last_part`. A version without consumer groups cannot decode that head, so it neither
+//! rewrites it without the groups nor collects its trees.
 
 use std::{collections::HashSet, io::Write as _};
 
@@ -25,6 +29,25 @@ pub(super) struct CollectionHead {
     pub(super) body: HeadBody,
     /// The highest stream ID or insertion counter that has been used.
     pub(super) last_key: u128,
+    pub(super) groups: Option<GroupsHead>,
+}
+
+/// Names the parts that hold a stream's consumer groups. They have a separate tree ID, because a
+/// trim can replace the tree of the entries.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct GroupsHead {
+    pub(super) tree: TreeId,
+    pub(super) count: u64,
+    pub(super) last_part: u64,
+    pub(super) counters: StreamCounters,
+}
+
+/// The statistics from which the lag of a consumer group is computed.
+#[derive(Debug, Clone, Copy)]
+pub struct StreamCounters {
+    pub entries_added: u64,
+    /// The highest ID that was deleted other than by a trim.
+    pub max_deleted_id: u128,
 }
 
 #[derive(Debug, Clone)]
@@ -57,10 +80,13 @@ struct PagedJson<'a> {
     tree: &'a str,
     length: u64,
     bytes: u64,
+    #[serde(alias = "parts")]
     last_part: u64,
     #[serde(default)]
     last_member: u64,
     last_id: Option<&'a str>,
+    /// The number of groups, their tree, its last part, and the two counters.
+    groups: Option<(u64, &'a str, u64, u64, &'a str)>,
 }
 
 /// The amount of data in a collection, which does not depend on how it is stored.
@@ -68,6 +94,8 @@ pub(crate) struct CollectionSize {
     pub(crate) length: u64,
     pub(crate) bytes: u64,
     pub(crate) is_paged: bool,
+    /// The last ID of a stream that has consumer groups.
+    pub(crate) grouped_last_id: Option<u128>,
 }
 
 impl CollectionSize {
@@ -79,7 +107,12 @@ impl CollectionSize {
                 .sum::<Option<_>>()?,
             HeadBody::Paged(paged) => paged.bytes,
         };
-        Some(Self { length: head.len(), bytes, is_paged: head.paged().is_some() })
+        Some(Self {
+            length: head.len(),
+            bytes,
+            is_paged: head.paged().is_some(),
+            grouped_last_id: head.groups.map(|_| head.last_key),
+        })
     }
 }
 
@@ -125,7 +158,7 @@ pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<()
 
 impl CollectionHead {
     pub(super) const EMPTY: Self =
-        Self { body: HeadBody::Inline(InlineElements::EMPTY), last_key: 0 };
+        Self { body: HeadBody::Inline(InlineElements::EMPTY), last_key: 0, groups: None };
 
     pub(super) fn decode(kind: CollectionKind, bytes: &Bytes) -> Result<Self, String> {
         if bytes.starts_with(PAGED_START.as_bytes()) {
@@ -133,7 +166,15 @@ impl CollectionHead {
             let head: PagedJson<'_> = serde_json::from_str(json).map_err(|e| e.to_string())?;
             let PagedJson { length, bytes, last_part, .. } = head;
             let tree = TreeId::parse(head.tree).ok_or("its tree ID is invalid")?;
+            let groups = head.groups.map(|(count, tree, last_part, entries_added, deleted)| {
+                let counters = StreamCounters {
+                    entries_added,
+                    max_deleted_id: parse_stream_id(deleted.as_bytes(), 0)?,
+                };
+                Some(GroupsHead { tree: TreeId::parse(tree)?, count, last_part, counters })
+            });
             return Ok(Self {
+                groups: groups.map(|groups| groups.ok_or("its groups are invalid")).transpose()?,
                 body: HeadBody::Paged(PagedHead { tree, length, bytes, last_part }),
                 last_key: last_id(kind, head.last_id)?.max(head.last_member.into()),
             });
@@ -142,7 +183,11 @@ impl CollectionHead {
             return Ok(head);
         }
         let (elements, last_key) = parse_inline(kind, bytes)?;
-        Ok(Self { body: HeadBody::Inline(InlineElements::new(kind, &elements)), last_key })
+        Ok(Self {
+            body: HeadBody::Inline(InlineElements::new(kind, &elements)),
+            last_key,
+            groups: None,
+        })
     }
 
     /// Opens an inline head without decoding its elements, if it has the layout of [`Self::encode`].
@@ -160,11 +205,15 @@ impl CollectionHead {
             (_, b"}") => 0,
             _ => return None,
         };
-        (elements.len() == length).then_some(Self { body: HeadBody::Inline(elements), last_key })
+        (elements.len() == length).then_some(Self {
+            body: HeadBody::Inline(elements),
+            last_key,
+            groups: None,
+        })
     }
 
     pub(super) fn encode(&self, kind: CollectionKind) -> Bytes {
-        let mut out = Vec::with_capacity(160);
+        let mut out = Vec::with_capacity(if self.groups.is_some() { 256 } else { 160 });
         // Writing to memory cannot fail.
         match &self.body {
             HeadBody::Inline(elements) => {
@@ -174,9 +223,10 @@ impl CollectionHead {
                 out.push(b']');
             }
             HeadBody::Paged(PagedHead { tree, length, bytes, last_part }) => {
+                let parts = if self.groups.is_some() { "parts" } else { "last_part" };
                 let _ = write!(
                     out,
-                    "{PAGED_START}{}\",\"length\":{length},\"bytes\":{bytes},\"last_part\":{last_part}",
+                    "{PAGED_START}{}\",\"length\":{length},\"bytes\":{bytes},\"{parts}\":{last_part}",
                     tree.as_str()
                 );
                 if matches!(kind, CollectionKind::Set | CollectionKind::Hash) {
@@ -187,6 +237,11 @@ impl CollectionHead {
         if kind == CollectionKind::Stream {
             let _ = write!(out, ",\"last_id\":\"{}\"", format_stream_id(self.last_key));
         }
+        if let Some(GroupsHead { tree, count, last_part, counters }) = &self.groups {
+            let (tree, added, deleted) =
+                (tree.as_str(), counters.entries_added, format_stream_id(counters.max_deleted_id));
+            let _ = write!(out, r#","groups":[{count},"{tree}",{last_part},{added},"{deleted}"]"#);
+        }
         out.push(b'}');
         out.into()
     }
@@ -196,6 +251,14 @@ impl CollectionHead {
             HeadBody::Inline(elements) => elements.len() as u64,
             HeadBody::Paged(paged) => paged.length,
         }
+    }
+
+    /// Returns the trees that belong to the collection.
+    pub(super) fn trees(&self) -> impl Iterator<Item = TreeId> {
+        self.paged()
+            .map(|paged| paged.tree)
+            .into_iter()
+            .chain(self.groups.map(|groups| groups.tree))
     }
 
     pub(super) const fn paged(&self) -> Option<&PagedHead> {

@@ -22,6 +22,9 @@ mod copy;
 mod documents;
 mod element;
 mod elements;
+mod group_records;
+mod group_tables;
+mod groups;
 mod head;
 mod inline;
 mod members;
@@ -42,6 +45,9 @@ pub use self::{
     collection::Collection,
     element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
     elements::{AppendElements, AppendOutcome, ElementsOutcome, ElementsPage},
+    group_tables::StreamGroups,
+    groups::{Consumer, ConsumerGroup, PendingEntry},
+    head::StreamCounters,
     members::MemberFilter,
     prefetch::MemberUse,
     settings::CollectionSettings,

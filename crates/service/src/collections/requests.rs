@@ -11,6 +11,7 @@ use kvstore_types::{CollectionKind, Consistency, ForwardId, Key, Projection, Rec
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
+use self::CollectionRequest::{Append, AppendWithGroups};
 use super::{
     elements::{AppendElements, AppendOutcome, AppendStep, ElementsOutcome, read_page},
     head::CollectionHead,
@@ -22,6 +23,8 @@ use crate::{Caller, Permission, Service, ServiceError, Session, TransactionView}
 enum CollectionRequest {
     /// Responds with an `AppendOutcome`.
     Append(AppendStep),
+    /// The same, under a name that keeps an earlier version from ignoring the groups.
+    AppendWithGroups(AppendStep),
 }
 
 impl Session<'_> {
@@ -64,7 +67,8 @@ impl Session<'_> {
         let key = append.key.clone();
         self.caller.check_key(Permission::Write, &key)?;
         self.caller.check_key(Permission::Read, &key)?;
-        let request = Arc::new(CollectionRequest::Append(append.into()));
+        let variant = if append.groups.is_empty() { Append } else { AppendWithGroups };
+        let request = Arc::new(variant(append.into()));
         if !self.is_follower()
             && let Some(outcome) = self.run_locally(key.clone(), Arc::clone(&request), None).await?
         {
@@ -103,15 +107,17 @@ impl Service {
         request: Arc<CollectionRequest>,
         id: Option<ForwardId>,
     ) -> Result<Option<AppendOutcome>, ServiceError> {
-        let CollectionRequest::Append(append) = &*request;
-        let (caller, steps) =
-            (Arc::clone(Caller::unrestricted()), 1 + append.elements.get().len() / 64);
+        let (Append(append) | AppendWithGroups(append)) = &*request;
+        let (caller, steps) = (
+            Arc::clone(Caller::unrestricted()),
+            1 + append.groups.len() + append.elements.get().len() / 64,
+        );
         let (store, was_follower) = (Arc::clone(&self.store), self.is_follower());
         self.transact_on_key((caller, key.clone()), steps, move |view| {
             if store.is_follower() && !was_follower {
                 return Ok(None);
             }
-            let CollectionRequest::Append(append) = &*request;
+            let (Append(append) | AppendWithGroups(append)) = &*request;
             let outcome = append.run(view, &key)?;
             view.attach_receipt(id, || {
                 encode(&outcome).map_or(Receipt::TooLarge, Receipt::Response)

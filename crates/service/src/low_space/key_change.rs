@@ -41,6 +41,8 @@ pub(super) struct KeyContents {
     pub(super) length: u64,
     pub(super) kind: Option<CollectionKind>,
     pub(super) is_hash: bool,
+    /// The last ID of a stream that has consumer groups.
+    grouped_last_id: Option<u128>,
     /// Whether this is a set or a sorted set that fits in one entry.
     pub(super) is_small_set: bool,
 }
@@ -50,7 +52,12 @@ impl KeyContents {
     fn new(item: &Item, media_type: Option<&MediaType>, value_len: u64, value: &[u8]) -> Self {
         let kind = CollectionKind::of(media_type);
         let size = kind.and_then(|kind| CollectionSize::of_head(kind, value));
-        let size = size.unwrap_or(CollectionSize { length: 1, bytes: value_len, is_paged: false });
+        let size = size.unwrap_or(CollectionSize {
+            length: 1,
+            bytes: value_len,
+            is_paged: false,
+            grouped_last_id: None,
+        });
         // A hash has the size of its JSON object, so converting it does not count as growth.
         let separators = if kind == Some(CollectionKind::Hash) { 2 } else { size.length };
         Self {
@@ -59,6 +66,7 @@ impl KeyContents {
                 + size.bytes
                 + separators,
             length: size.length,
+            grouped_last_id: size.grouped_last_id,
             kind,
             // A small hash is stored as a JSON object.
             is_hash: kind.map_or(value.starts_with(b"{"), |kind| kind == CollectionKind::Hash),
@@ -125,6 +133,12 @@ impl KeyChange {
                 _ => KeyContents::new(item, None, before.bytes, &[]),
             },
         };
+        // Deliveries and acknowledgments change only the groups of a stream.
+        if after.grouped_last_id.is_some()
+            && (after.grouped_last_id, after.bytes) == (before.grouped_last_id, before.bytes)
+        {
+            return Ok(Comparison::Unchanged);
+        }
         Ok(Comparison::Changed(Self {
             key: item.key.clone(),
             before,

@@ -156,17 +156,22 @@ impl<'a> CollectionReader<'a> {
         mut replace: bool,
     ) -> anyhow::Result<CollectionLines> {
         let (mut lines, mut rest) = (Vec::new(), page.elements.as_slice());
-        let is_last_page = page.next_cursor.is_none();
+        let is_last_page = page.next_cursor.is_none() || !page.groups.is_empty();
         loop {
             let (elements, after) = rest.split_at(elements_in_next_line(rest));
             rest = after;
-            // Only the last line has `last_id`. On an earlier line, it would make the server reject
-            // the IDs in the lines that follow.
+            // Before the last entry, `last_id` would make the server reject the IDs that follow.
             let last_id = page.last_id.clone().filter(|_| is_last_page && rest.is_empty());
             let replace = std::mem::take(&mut replace);
             let line = AppendLine {
                 key: self.key.as_str().to_owned(),
-                append: AppendField { kind: page.kind, replace, last_id, elements },
+                append: AppendField {
+                    kind: page.kind,
+                    replace,
+                    last_id,
+                    elements,
+                    groups: page.groups.clone(),
+                },
                 expires_at: expires_at.clone(),
             };
             let start = lines.len();
@@ -184,9 +189,14 @@ impl<'a> CollectionReader<'a> {
                 break;
             }
         }
-        let ElementsResponse { kind, revision, next_cursor, .. } = page;
-        self.attempt = next_cursor.map(|cursor| ReadAttempt { kind, revision, expires_at, cursor });
-        Ok(CollectionLines { lines, end: is_last_page.then_some(true) })
+        let ElementsResponse { kind, revision, next_cursor, groups_cursor, .. } = page;
+        self.attempt = next_cursor.or(groups_cursor).map(|cursor| ReadAttempt {
+            kind,
+            revision,
+            expires_at,
+            cursor,
+        });
+        Ok(CollectionLines { lines, end: self.attempt.is_none().then_some(true) })
     }
 }
 

@@ -3,7 +3,7 @@
 
 use anyhow::Context;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use kvstore_types::{CollectionKind, Key, MediaType, escape, redis_names};
+use kvstore_types::{CollectionKind, GroupRecord, Key, MediaType, escape, redis_names};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -69,13 +69,17 @@ impl RedisCommandWriter {
             let kind = CollectionKind::Hash;
             write_collection(
                 &name,
-                AppendField { kind, replace: true, last_id: None, elements },
+                AppendField { kind, replace: true, last_id: None, elements, groups: Vec::new() },
                 out,
             );
         } else if let Some(kind) = CollectionKind::of(media_type.as_ref()) {
             let InlineCollection { elements, last_id } =
                 serde_json::from_slice(&value).context(INVALID_ENTRY)?;
-            write_collection(&name, AppendField { kind, replace: true, last_id, elements }, out);
+            write_collection(
+                &name,
+                AppendField { kind, replace: true, last_id, elements, groups: Vec::new() },
+                out,
+            );
         } else {
             write_command(&[b"SET", &name, &value], out);
         }
@@ -111,7 +115,7 @@ fn hash_element((name, value): (String, &RawValue)) -> ExportedElement {
 }
 
 fn write_collection(name: &[u8], append: AppendField<Vec<ExportedElement>>, out: &mut Vec<u8>) {
-    let AppendField { kind, replace, last_id, elements } = append;
+    let AppendField { kind, replace, last_id, elements, groups } = append;
     if replace {
         write_command(&[b"DEL", name], out);
     }
@@ -139,6 +143,7 @@ fn write_collection(name: &[u8], append: AppendField<Vec<ExportedElement>>, out:
         write_command(&arguments.collect::<Vec<_>>(), out);
     }
     let Some(last_id) = last_id else { return };
+    groups.iter().for_each(|record| write_group_record(name, &last_id, record, out));
     match elements.last() {
         Some(ExportedElement::Several(entry)) if entry.first() == Some(&last_id) => return,
         // Adding an entry and trimming it at once creates an empty stream.
@@ -146,6 +151,33 @@ fn write_collection(name: &[u8], append: AppendField<Vec<ExportedElement>>, out:
         _ => {}
     }
     write_command(&[b"XSETID", name, last_id.as_bytes()], out);
+}
+
+fn write_group_record(key: &[u8], last_id: &str, record: &GroupRecord, out: &mut Vec<u8>) {
+    let (command, names, rest) = match record {
+        GroupRecord::Stream { entries_added: added, max_deleted_entry_id: deleted } => {
+            ("XSETID", vec![], format!("{last_id} ENTRIESADDED {added} MAXDELETEDID {deleted}"))
+        }
+        GroupRecord::Group { name, last_delivered_id: id, entries_read } => (
+            "XGROUP CREATE",
+            vec![name],
+            format!("{id} ENTRIESREAD {}", entries_read.map_or(-1, i128::from)),
+        ),
+        GroupRecord::Consumer { group, name, .. } => {
+            ("XGROUP CREATECONSUMER", vec![group, name], String::new())
+        }
+        GroupRecord::Pending { group, consumer, id, delivery_time: time, deliveries } => (
+            "XCLAIM",
+            vec![group, consumer],
+            format!("0 {id} TIME {time} RETRYCOUNT {deliveries} FORCE JUSTID"),
+        ),
+        _ => return,
+    };
+    let names = Vec::from_iter(names.into_iter().map(|name| escape::to_bytes(name)));
+    let words = |text| str::split_whitespace(text).map(str::as_bytes);
+    let arguments =
+        words(command).chain([key]).chain(names.iter().map(Vec::as_slice)).chain(words(&rest));
+    write_command(&Vec::from_iter(arguments), out);
 }
 
 fn write_expiry(name: &[u8], expires_at: Option<&str>, out: &mut Vec<u8>) -> anyhow::Result<()> {

@@ -63,6 +63,7 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
     let mut request =
         request(&key, append.kind, vec![append.elements], expires_at.as_deref(), now)?;
     (request.options.replace, request.options.last_id) = (append.replace, append.last_id);
+    request.options.groups = append.groups;
     Ok(request)
 }
 

@@ -56,6 +56,12 @@ pub(crate) struct CollectionPage {
     #[schema(required = false, nullable = false)]
     last_id: Option<String>,
     elements: Vec<CollectionElement>,
+    /// If a stream has had consumer groups, the cursor of the first page of those groups.
+    #[schema(required = false, nullable = false)]
+    groups_cursor: Option<String>,
+    /// A page of consumer groups has these records instead of elements.
+    #[schema(required = false, nullable = false)]
+    groups: Option<Vec<GroupRecord>>,
     /// The cursor of the next page, or null on the last page.
     #[schema(required = true)]
     next_cursor: Option<String>,
@@ -78,6 +84,9 @@ pub(crate) struct AppendBody {
     /// Raises the last ID of a stream to this ID after the elements have been added.
     #[schema(required = false, nullable = false)]
     last_id: Option<String>,
+    /// The consumer groups, consumers and pending entries to create or update in a stream.
+    #[schema(required = false, nullable = false, max_items = 10_000)]
+    groups: Option<Vec<GroupRecord>>,
     /// The new TTL in seconds, or null to remove the expiry. If this is omitted or `keep`, the
     /// expiry is unchanged.
     #[schema(required = false)]
@@ -94,4 +103,15 @@ pub(crate) struct AppendedLength {
     r#type: CollectionType,
     /// The number of elements in the collection after the append.
     length: u64,
+}
+
+/// One piece of the state of a stream's consumer groups. A group precedes its consumers and its
+/// pending entries. Times are Unix timestamps in milliseconds.
+#[derive(Serialize, ToSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum GroupRecord {
+    Stream { entries_added: u64, max_deleted_entry_id: String },
+    Group { name: String, last_delivered_id: String, entries_read: Option<u64> },
+    Consumer { group: String, name: String, seen_time: u64, active_time: Option<u64> },
+    Pending { group: String, consumer: String, id: String, delivery_time: u64, deliveries: u64 },
 }

@@ -9,7 +9,7 @@ import { KINDS } from "./heads.js";
 /** @typedef {{place: string, json: string, expiresAt: number | undefined}} Append */
 
 const LINE_FIELDS = ["key", "append", "expires_at"];
-const APPEND_FIELDS = ["type", "replace", "last_id", "elements"];
+const APPEND_FIELDS = ["type", "replace", "last_id", "elements", "groups"];
 /** The server's limit for one request. */
 const ELEMENTS_MAX = 10_000;
 /** The default limit for a request body, less room for the other fields. An import of a longer line would fail halfway. */
@@ -33,10 +33,11 @@ export async function exportLines({ key, expiresAt }, charsMax) {
   // An empty stream needs a line for its last ID.
   const pages = contents.pages.length ? contents.pages : ["[]"];
   const expiry = expiresAt ? `,"expires_at":${JSON.stringify(expiresAt)}` : "";
+  const groupLines = contents.groups.map((groups) => `{"key":${JSON.stringify(key)},"append":{"type":"stream","elements":[],"groups":${groups}}${expiry}}\n`);
   return pages.map((elements, at) => {
     const options = { type: contents.kind, replace: at === 0 || undefined, last_id: at === pages.length - 1 ? contents.lastId : undefined };
     return `{"key":${JSON.stringify(key)},"append":${JSON.stringify(options).slice(0, -1)},"elements":${elements}}${expiry}}\n`;
-  });
+  }).concat(groupLines);
 }
 
 /**

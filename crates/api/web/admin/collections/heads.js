@@ -6,7 +6,7 @@ import { counted } from "../words.js";
 
 /** @typedef {"list" | "set" | "zset" | "stream" | "hash"} Kind */
 /** @typedef {string | string[]} Element */
-/** @typedef {{kind: Kind, length: number, isPaged: boolean, bytes?: number, lastId?: string}} Head */
+/** @typedef {{kind: Kind, length: number, isPaged: boolean, bytes?: number, lastId?: string, groups?: number}} Head */
 
 /** @type {Record<Kind, {name: string, one: string, many: string}>} */
 export const KINDS = {
@@ -41,8 +41,8 @@ export function parseHead(type, value) {
   const kind = kindOf(type);
   if (!kind) return null;
   try {
-    const { length, elements, bytes, last_id: lastId } = JSON.parse(typeof value === "string" ? value : new TextDecoder().decode(value));
-    return Number.isInteger(length) ? { kind, length, isPaged: !Array.isArray(elements), bytes, lastId } : null;
+    const { length, elements, bytes, last_id: lastId, groups } = JSON.parse(typeof value === "string" ? value : new TextDecoder().decode(value));
+    return Number.isInteger(length) ? { kind, length, isPaged: !Array.isArray(elements), bytes, lastId, groups: groups?.[0] } : null;
   } catch {
     // An earlier version accepted any value with these media types.
     return null;

@@ -240,6 +240,40 @@ fn database_pattern_and_prefix_select_and_rename_keys() {
 }
 
 #[test]
+fn consumer_groups_and_counters_survive_imports_and_exports() {
+    const STATE: &str = "PFCOUNT sparse; PFCOUNT dense; XINFO GROUPS jobs; XPENDING jobs a; \
+        XINFO GROUPS empty";
+    let mut source = RealRedis::start();
+    source.wire.eval(
+        "for i = 1, 2500 do redis.call('XADD', 'jobs', i, 'f', i) \
+         redis.call('PFADD', 'dense', i, -i) redis.call('PFADD', 'sparse', i % 300) end",
+    );
+    source.wire.query(
+        "XGROUP CREATE jobs a 0; XGROUP CREATE jobs b $; XGROUP CREATE empty c $ MKSTREAM; \
+         XREADGROUP GROUP a ann COUNT 1500 STREAMS jobs >; XGROUP CREATECONSUMER jobs b cy; \
+         XREADGROUP GROUP a bob COUNT 7 STREAMS jobs >; XACK jobs a 2",
+    );
+    let (url, path) = (source.url(), source.save());
+    let expected = source.wire.query(STATE);
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    let mut check = |arguments: &[&str], input: &[u8]| {
+        wire.query("FLUSHALL");
+        import(&server, arguments, input, 0);
+        assert_eq!(wire.query(STATE), expected, "{arguments:?}");
+    };
+    check(&["--from-redis", &url], b"");
+    check(&[&path], b"");
+    check(&["-"], &server.client(&["export"], b"").stdout);
+
+    source.wire.query("FLUSHALL");
+    let commands = server.client(&["export", "--format", "resp"], b"").stdout;
+    source.wire.send(&[&commands[..], b"ECHO end\r\n"].concat()).expect("sent");
+    while source.wire.next() != "end" {}
+    assert_eq!(source.wire.query(STATE), expected);
+}
+
+#[test]
 fn import_reports_everything_that_it_cannot_copy_exactly() {
     let mut source = RealRedis::start();
     let long = "q".repeat(300);
@@ -260,8 +294,6 @@ fn import_reports_everything_that_it_cannot_copy_exactly() {
             "the key \"db1:a\" would become a key of database 1",
             "the key \"\" in database 1 must have a name",
             "(key \"big\")",
-            "no PFCOUNT: \"visitors\"",
-            "does not support them: \"events\"",
             "shortened in listings: \"qqq",
         ] {
             assert!(stderr.contains(warning), "{warning} is missing from {stderr}");

@@ -12,6 +12,7 @@ use redis::{Cmd, Value, cmd, pipe};
 use super::{
     connection::{RedisConnection, parse_reply},
     elements::format_id,
+    groups::copy_groups,
     visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor, StreamEntryId},
     writer::RedisWriter,
 };
@@ -243,8 +244,9 @@ impl CollectionCopy<'_, '_> {
         let mut info: HashMap<String, Value> = info.unwrap_or_default();
         let last_id = parse_reply::<String>(info.remove("last-generated-id"));
         trailer.last_id = last_id.ok().and_then(|id| parse_id(&id));
-        trailer.has_consumer_groups =
-            parse_reply(info.remove("groups")).is_ok_and(|groups: u64| groups > 0);
+        if parse_reply(info.remove("groups")).is_ok_and(|groups: u64| groups > 0) {
+            copy_groups(self.connection, self.writer, &self.key.name, info)?;
+        }
         Ok(())
     }
 }

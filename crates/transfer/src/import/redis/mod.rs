@@ -6,6 +6,7 @@ mod collections;
 mod compatibility;
 mod connection;
 mod elements;
+mod groups;
 mod json_dumps;
 mod rdb;
 mod server;
@@ -93,6 +94,10 @@ impl RedisVisitor for IgnoredKeys {
     }
 
     fn element(&mut self, _: RedisElement) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn group_record(&mut self, _: kvstore_types::GroupRecord) -> anyhow::Result<()> {
         Ok(())
     }
 

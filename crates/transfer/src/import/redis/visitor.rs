@@ -1,7 +1,7 @@
 //! The interface through which a Redis server or a dump file passes its keys to an import.
 //! Collections arrive one element at a time, so their size does not affect memory use.
 
-use kvstore_types::CollectionKind;
+use kvstore_types::{CollectionKind, GroupRecord};
 
 /// A key of a Redis database.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,6 @@ pub(super) enum RedisElement {
 pub(super) struct CollectionTrailer {
     /// The highest ID that a stream has ever had.
     pub(super) last_id: Option<StreamEntryId>,
-    pub(super) has_consumer_groups: bool,
     /// Whether any field of a hash has its own expiry time.
     pub(super) has_field_ttls: bool,
 }
@@ -47,6 +46,9 @@ pub(super) trait RedisVisitor {
 
     /// Adds an element. The elements of lists and streams must arrive in order.
     fn element(&mut self, element: RedisElement) -> anyhow::Result<()>;
+
+    /// Adds part of a stream's consumer groups, after all of its entries.
+    fn group_record(&mut self, record: GroupRecord) -> anyhow::Result<()>;
 
     fn end(&mut self, trailer: CollectionTrailer) -> anyhow::Result<()>;
 

@@ -8,7 +8,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kvstore_client::AppendOptions;
 use kvstore_storage::{Clock, SystemClock};
 use kvstore_types::{
-    CollectionKind, Expiry, Key, Timestamp, Ttl, glob,
+    CollectionKind, Expiry, GroupRecord, Key, Timestamp, Ttl, glob,
     limits::{REDIS_DATABASES, REDIS_NAME_BYTES_MAX},
     redis_names,
 };
@@ -32,12 +32,8 @@ use crate::{
 
 const NAME_SHORTENED: &str =
     "had a long name, which still works for Redis clients but is shortened in listings";
-const GROUPS_DROPPED: &str =
-    "had consumer groups, which were dropped because kvstore does not support them";
 const FIELD_TTLS_DROPPED: &str =
     "had fields with their own TTLs, which were dropped, so these fields no longer expire";
-const HYPERLOGLOG_UNUSABLE: &str =
-    "held a HyperLogLog, which was copied as a string because kvstore has no PFCOUNT";
 
 /// Which keys to import, and how to name them.
 #[derive(Debug, Clone, Default)]
@@ -64,6 +60,7 @@ struct OpenCollection {
     /// The elements that have not been sent, and their total size.
     elements: Vec<RedisElement>,
     bytes: usize,
+    groups: Vec<GroupRecord>,
     last_id: StreamEntryId,
     /// Whether the next append replaces the key.
     replaces: bool,
@@ -207,6 +204,7 @@ impl<'a> RedisWriter<'a> {
 impl OpenCollection {
     fn fits_in_one_entry(&self) -> bool {
         !self.has_sent
+            && self.groups.is_empty()
             && match self.kind {
                 CollectionKind::Hash => self.bytes <= REDIS_INLINE_HASH_BYTES_MAX,
                 _ => {
@@ -227,6 +225,7 @@ impl OpenCollection {
         (self.bytes, self.has_sent) = (0, true);
         let mut options = AppendOptions::default();
         options.replace = std::mem::take(&mut self.replaces);
+        options.groups = std::mem::take(&mut self.groups);
         options.last_id = last_id.map(format_id);
         options.expiry = Expiry::Set(self.target.expiry);
         let (key, kind) = (self.target.key.clone(), self.kind);
@@ -239,9 +238,6 @@ impl OpenCollection {
 impl RedisVisitor for RedisWriter<'_> {
     fn string(&mut self, key: &RedisKey, value: &[u8]) -> anyhow::Result<()> {
         let Some(target) = self.target(key)? else { return Ok(()) };
-        if let [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..] = value {
-            self.batcher.report_data_loss(HYPERLOGLOG_UNUSABLE, &target.key);
-        }
         // Control characters take six bytes each in JSON, so base64 is smaller for binary data.
         let text = str::from_utf8(value).ok().filter(|_| memchr::memchr(0, value).is_none());
         self.push_item(target, |json| match text {
@@ -256,6 +252,7 @@ impl RedisVisitor for RedisWriter<'_> {
             kind,
             elements: Vec::new(),
             bytes: 0,
+            groups: Vec::new(),
             last_id: (0, 0),
             replaces: true,
             has_sent: false,
@@ -278,14 +275,19 @@ impl RedisVisitor for RedisWriter<'_> {
         Ok(())
     }
 
+    fn group_record(&mut self, record: GroupRecord) -> anyhow::Result<()> {
+        let Some(collection) = &mut self.collection else { return Ok(()) };
+        if collection.groups.len() >= IMPORT_BATCH_ITEMS_MAX {
+            collection.append(None, self.batcher)?;
+        }
+        collection.groups.push(record);
+        Ok(())
+    }
+
     fn end(&mut self, trailer: CollectionTrailer) -> anyhow::Result<()> {
         let Some(mut collection) = self.collection.take() else { return Ok(()) };
-        let losses = [
-            (trailer.has_consumer_groups, GROUPS_DROPPED),
-            (trailer.has_field_ttls, FIELD_TTLS_DROPPED),
-        ];
-        for (_, loss) in losses.into_iter().filter(|(is_lost, _)| *is_lost) {
-            self.batcher.report_data_loss(loss, &collection.target.key);
+        if trailer.has_field_ttls {
+            self.batcher.report_data_loss(FIELD_TTLS_DROPPED, &collection.target.key);
         }
         let last_id = (collection.kind == CollectionKind::Stream)
             .then(|| collection.last_id.max(trailer.last_id.unwrap_or_default()));

@@ -1,9 +1,13 @@
-//! Reads a stream from an RDB file. Each revision of the stream format adds data that an import
-//! skips: counters (2), consumer activity (3), idempotent producers (4) and released entries (5).
+//! Reads a stream from an RDB file. Each revision of the stream format adds data: counters (2),
+//! consumer activity (3), idempotent producers (4) and released entries (5). Producers are skipped.
+
+use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
+use kvstore_types::{GroupRecord, escape};
 
 use super::{
+    super::elements::format_id,
     super::visitor::{CollectionTrailer, RedisElement, RedisVisitor, StreamEntryId},
     packed::{PackedFormat, PackedString},
     reader::{RdbReader, corrupt},
@@ -13,7 +17,6 @@ use crate::limits::IMPORT_LINE_BYTES_MAX;
 const FLAG_DELETED: i64 = 1;
 const FLAG_SHARED_FIELDS: i64 = 2;
 const ID_BYTES: u64 = 16;
-const TIME_BYTES: u64 = 8;
 
 pub(super) fn read_stream(
     reader: &mut RdbReader<'_>,
@@ -24,16 +27,22 @@ pub(super) fn read_stream(
     reader.repeat(|reader| read_node(reader, &mut previous, visitor))?;
     let _length = reader.number()?;
     let last_id = Some((reader.number()?, reader.number()?));
+    let mut counters = None;
     if revision >= 2 {
-        // The first ID, the highest deleted ID and the number of entries ever added.
-        reader.skip_numbers(5)?;
+        // The first ID.
+        reader.skip_numbers(2)?;
+        let max_deleted_entry_id = format_id((reader.number()?, reader.number()?));
+        counters =
+            Some(GroupRecord::Stream { entries_added: reader.number()?, max_deleted_entry_id });
     }
-    let groups = reader.number()?;
-    (0..groups).try_for_each(|_| skip_group(reader, revision))?;
+    reader.repeat(|reader| {
+        counters.take().map_or(Ok(()), |counters| visitor.group_record(counters))?;
+        read_group(reader, revision, visitor)
+    })?;
     if revision >= 4 {
         skip_producers(reader)?;
     }
-    Ok(CollectionTrailer { last_id, has_consumer_groups: groups > 0, has_field_ttls: false })
+    Ok(CollectionTrailer { last_id, has_field_ttls: false })
 }
 
 /// Reads a base ID and a listpack of entries whose IDs are relative to the base ID.
@@ -86,23 +95,59 @@ fn read_node(
     Ok(())
 }
 
-fn skip_group(reader: &mut RdbReader<'_>, revision: u8) -> Result<()> {
-    let skip_ids = |reader: &mut RdbReader<'_>| reader.repeat(|reader| reader.skip(ID_BYTES));
-    // The name, the last delivered ID and the number of entries read.
-    reader.skip_string()?;
-    reader.skip_numbers(if revision >= 2 { 3 } else { 2 })?;
-    // The pending entries, each with its delivery time and delivery count.
-    reader.repeat(|reader| {
-        reader.skip(ID_BYTES + TIME_BYTES)?;
-        reader.skip_numbers(1)
+fn read_group(
+    reader: &mut RdbReader<'_>,
+    revision: u8,
+    visitor: &mut dyn RedisVisitor,
+) -> Result<()> {
+    let id = |reader: &mut RdbReader<'_>| {
+        anyhow::Ok((u64::from_be_bytes(reader.array()?), u64::from_be_bytes(reader.array()?)))
+    };
+    let time = |reader: &mut RdbReader<'_>| reader.array().map(u64::from_le_bytes);
+    // Redis stores -1 for an unknown value.
+    let known = |number| Some(number).filter(|number| *number != u64::MAX);
+    let group = escape::to_text(&reader.string()?).into_owned();
+    let last_delivered_id = format_id((reader.number()?, reader.number()?));
+    let entries_read = if revision >= 2 { known(reader.number()?) } else { None };
+    visitor.group_record(GroupRecord::Group {
+        name: group.clone(),
+        last_delivered_id,
+        entries_read,
     })?;
-    // The consumers, each with its name, its activity times and its pending entries.
+    // The file names the owners only after all pending entries. An entry that was released has no
+    // owner, so it goes to a consumer with an empty name, from which it can be claimed.
+    let (mut pending, mut consumers) = (BTreeMap::new(), Vec::new());
     reader.repeat(|reader| {
-        reader.skip_string()?;
-        reader.skip(if revision >= 3 { 2 * TIME_BYTES } else { TIME_BYTES })?;
-        skip_ids(reader)
+        pending.insert(id(reader)?, (usize::MAX, time(reader)?, reader.number()?));
+        Ok(())
     })?;
-    if revision >= 5 { skip_ids(reader) } else { Ok(()) }
+    reader.repeat(|reader| {
+        let (name, seen_time) = (escape::to_text(&reader.string()?).into_owned(), time(reader)?);
+        let active_time = known(if revision >= 3 { time(reader)? } else { seen_time });
+        reader.repeat(|reader| {
+            pending.entry(id(reader)?).and_modify(|(owner, ..)| *owner = consumers.len());
+            Ok(())
+        })?;
+        consumers.push(name.clone());
+        visitor.group_record(GroupRecord::Consumer {
+            group: group.clone(),
+            name,
+            seen_time,
+            active_time,
+        })
+    })?;
+    for (id, (owner, delivery_time, deliveries)) in pending {
+        let (group, consumer, id) =
+            (group.clone(), consumers.get(owner).cloned().unwrap_or_default(), format_id(id));
+        visitor.group_record(GroupRecord::Pending {
+            group,
+            consumer,
+            id,
+            delivery_time,
+            deliveries,
+        })?;
+    }
+    if revision >= 5 { reader.repeat(|reader| reader.skip(ID_BYTES)) } else { Ok(()) }
 }
 
 /// Skips two settings, the recent message IDs of each producer, and two counters.

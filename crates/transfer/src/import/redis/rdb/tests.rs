@@ -57,13 +57,19 @@ impl RedisVisitor for DescribingVisitor {
         Ok(())
     }
 
+    fn group_record(&mut self, record: kvstore_types::GroupRecord) -> Result<()> {
+        if let kvstore_types::GroupRecord::Pending { group, id, .. } = record {
+            self.collection.as_mut().unwrap().2.push(format!("+pending={group}/{id}"));
+        }
+        Ok(())
+    }
+
     fn end(&mut self, trailer: CollectionTrailer) -> Result<()> {
         let (key, kind, mut elements) = self.collection.take().unwrap();
         if !matches!(kind, CollectionKind::List | CollectionKind::Stream) {
             elements.sort();
         }
         elements.extend(trailer.last_id.map(|id| format!("+last={}-{}", id.0, id.1)));
-        elements.extend(trailer.has_consumer_groups.then(|| "+groups".to_owned()));
         elements.extend(trailer.has_field_ttls.then(|| "+ttls".to_owned()));
         self.add(&key, format!("{kind:?} {}", elements.join(" ")))
     }
@@ -136,7 +142,7 @@ const STREAMS: &[(&str, &str)] = &[
     (
         "0/stream",
         "Stream 1-5:a,1,b,2 2-0:a,3,b,4 2-1:c,5 18446744073709551615-0:a,6 \
-         +last=18446744073709551615-1 +groups",
+         +pending=group/1-5 +pending=group/2-0 +last=18446744073709551615-1",
     ),
     ("0/stream:empty", "Stream +last=7-7"),
 ];

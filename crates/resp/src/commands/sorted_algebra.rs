@@ -1,0 +1,196 @@
+//! Unions, intersections and differences of sorted sets. The members of a plain set have the score 1.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use kvstore_service::{Collection, Element, ViewError, parse_score, score_key};
+use kvstore_types::CollectionKind::{Set, SortedSet};
+
+use super::{
+    collections::{detached, open, parse_at_least, store},
+    sorted_sets::score_of,
+};
+use crate::{
+    error::{CommandError, SYNTAX},
+    handler::{
+        arguments::{keyword, parse_integer, split},
+        command::{CommandContext, CommandResult},
+    },
+    protocol::reply::Reply,
+};
+
+/// The approximate memory that a member of the result needs in addition to its name.
+const MEMBER_BYTES: usize = 160;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SetOperator {
+    Union,
+    Inter,
+    Diff,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SetOutput {
+    Members,
+    Store,
+    Card,
+}
+
+struct Operand {
+    set: Collection,
+    has_scores: bool,
+    weight: f64,
+}
+
+struct Combination {
+    operator: SetOperator,
+    output: SetOutput,
+    operands: Vec<Operand>,
+    aggregate: fn(f64, f64) -> f64,
+    with_scores: bool,
+    /// The count at which to stop, or 0.
+    limit: u64,
+}
+
+pub(super) fn combine(
+    context: &mut CommandContext<'_>,
+    name: &str,
+    (operator, output): (SetOperator, SetOutput),
+    arguments: &[Bytes],
+) -> CommandResult {
+    let (destination, arguments) =
+        arguments.split_at_checked((output == SetOutput::Store).into()).ok_or(SYNTAX)?;
+    let ([count], rest) = split(arguments)?;
+    let count @ 1.. = parse_integer(count)? else {
+        return Err(format!("ERR at least 1 input key is needed for '{name}' command").into());
+    };
+    let (names, options) = rest.split_at_checked(count.unsigned_abs() as usize).ok_or(SYNTAX)?;
+    let operands =
+        names.iter().map(|name| Operand::open(context, name)).collect::<Result<_, _>>()?;
+    let mut combination =
+        Combination { operator, output, operands, aggregate: sum, with_scores: false, limit: 0 };
+    combination.parse_options(options)?;
+    let (count, scores) = combination.compute(context)?;
+    let mut sorted =
+        Vec::from_iter(scores.into_iter().map(|(member, score)| (score_key(score), member)));
+    sorted.sort_unstable();
+    let sorted = sorted.into_iter();
+    Ok(match destination {
+        [name] => store(
+            context,
+            (name, SortedSet),
+            sorted.map(|(key, member)| Element::new(key, member)),
+        )?,
+        _ if output == SetOutput::Card => count.into(),
+        _ if combination.with_scores => Reply::Pairs(
+            sorted
+                .flat_map(|(key, member)| [Reply::Bulk(member), Reply::Double(score_of(key))])
+                .collect(),
+        ),
+        _ => Reply::Array(sorted.map(|(_, member)| Reply::Bulk(member)).collect()),
+    })
+}
+
+impl Operand {
+    fn open(context: &mut CommandContext<'_>, name: &[u8]) -> Result<Self, CommandError> {
+        let (set, has_scores) = match Collection::open(context.view, context.key(name)?, SortedSet)
+        {
+            Err(ViewError::WrongType) => (open(context, name, Set)?, false),
+            set => (set?, true),
+        };
+        // An inline set keeps the position of each member.
+        context.charge(size_of::<Self>() + set.len().min(128) as usize * size_of::<usize>())?;
+        Ok(Self { set, has_scores, weight: 1.0 })
+    }
+
+    fn score(&self, sort_key: u128) -> f64 {
+        self.weight * if self.has_scores { score_of(sort_key) } else { 1.0 }
+    }
+}
+
+impl Combination {
+    fn parse_options(&mut self, mut options: &[Bytes]) -> Result<(), CommandError> {
+        let is_weighted = self.operator != SetOperator::Diff && self.output != SetOutput::Card;
+        while let Some((option, rest)) = options.split_first() {
+            options = match (keyword(option).as_str(), rest) {
+                ("weights", _) if is_weighted => {
+                    let (weights, rest) =
+                        rest.split_at_checked(self.operands.len()).ok_or(SYNTAX)?;
+                    for (operand, weight) in self.operands.iter_mut().zip(weights) {
+                        operand.weight = parse_score(weight)
+                            .ok_or(CommandError::text("ERR weight value is not a float"))?;
+                    }
+                    rest
+                }
+                ("aggregate", [function, rest @ ..]) if is_weighted => {
+                    self.aggregate = match keyword(function).as_str() {
+                        "sum" => sum,
+                        "min" => f64::min,
+                        "max" => f64::max,
+                        _ => return Err(SYNTAX),
+                    };
+                    rest
+                }
+                ("withscores", _) if self.output == SetOutput::Members => {
+                    self.with_scores = true;
+                    rest
+                }
+                ("limit", [limit, rest @ ..]) if self.output == SetOutput::Card => {
+                    self.limit = parse_at_least(limit, 0, "ERR LIMIT can't be negative")?;
+                    rest
+                }
+                _ => return Err(SYNTAX),
+            };
+        }
+        Ok(())
+    }
+
+    /// Returns the count for `SetOutput::Card`, or else the members with their scores.
+    fn compute(
+        &mut self,
+        context: &mut CommandContext<'_>,
+    ) -> Result<(u64, HashMap<Bytes, f64>), CommandError> {
+        // Redis also sorts the operands of a union, and the order affects the rounding of sums.
+        if self.operator != SetOperator::Diff {
+            self.operands.sort_by_key(|operand| operand.set.len());
+        }
+        let (sources, filters) = self.operands.split_at(if self.operator == SetOperator::Union {
+            self.operands.len()
+        } else {
+            1
+        });
+        let (mut count, mut scores) = (0, HashMap::new());
+        for source in sources {
+            source.set.visit(context.view, 0..source.set.len(), false, |view, element| {
+                context.deadline.check()?;
+                let mut score = sum(0.0, source.score(element.sort_key));
+                for other in filters {
+                    match (self.operator, other.set.sort_key_of(view, &element.payload)?) {
+                        (SetOperator::Inter, Some(key)) => {
+                            score = (self.aggregate)(score, other.score(key))
+                        }
+                        (SetOperator::Diff, None) => {}
+                        _ => return Ok(true),
+                    }
+                }
+                count += 1;
+                if let Some(total) = scores.get_mut(&element.payload) {
+                    *total = (self.aggregate)(*total, score);
+                } else if self.output != SetOutput::Card {
+                    context
+                        .state
+                        .meter
+                        .add(&context.node.reply_budget, MEMBER_BYTES + element.payload.len())?;
+                    scores.insert(detached(element.payload), score);
+                }
+                Ok::<_, CommandError>(count != self.limit)
+            })?;
+        }
+        Ok((count, scores))
+    }
+}
+
+/// As in Redis, a result that is not a number counts as 0.
+fn sum(a: f64, b: f64) -> f64 {
+    if (a + b).is_nan() { 0.0 } else { a + b }
+}

@@ -1,0 +1,97 @@
+//! Derives keyspace notifications from the change feed. The task that does so runs only while a
+//! subscription needs it.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kvstore_service::{Service, ServiceError, Watcher};
+use kvstore_types::{ChangeEvent, CollectionKind};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    data::databases::DatabaseNumber,
+    limits::BLOCKED_RETRY_INTERVAL,
+    node::channels::{Channels, NotificationTask},
+};
+
+const FEED_WAIT: Duration = Duration::from_secs(1);
+
+/// Returns whether a channel or pattern asks for notifications. The pattern `*` does not.
+pub(crate) fn is_notification_topic(name: &[u8]) -> bool {
+    name.starts_with(b"__key")
+}
+
+impl Channels {
+    /// Returns the running task or a new one. Every change after this call is reported.
+    pub(crate) async fn start_notifications(
+        self: &Arc<Self>,
+        service: &Service,
+    ) -> Result<Arc<NotificationTask>, ServiceError> {
+        let watcher = service.watch_headers().await?;
+        let mut current = self.notification_task.lock();
+        Ok(current.upgrade().unwrap_or_else(|| {
+            let task =
+                Arc::new(AbortOnDropHandle::new(tokio::spawn(Arc::clone(self).notify(watcher))));
+            *current = Arc::downgrade(&task);
+            task
+        }))
+    }
+
+    async fn notify(self: Arc<Self>, mut watcher: Watcher) {
+        // The rounds must differ from those of published messages.
+        for round in 1 << 63.. {
+            match watcher.next(FEED_WAIT).await {
+                Ok(Some(page)) => {
+                    for event in
+                        page.events.iter().filter(|event| !event.key().is_of_access_document())
+                    {
+                        self.notify_of(event, round).await;
+                    }
+                    tokio::task::yield_now().await;
+                }
+                Err(error) if error.is_retryable() => {
+                    tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await
+                }
+                Ok(None) | Err(_) => break,
+            }
+        }
+        // Events have been missed. The task is aborted once its last subscriber is disconnected.
+        let failed = std::mem::take(&mut *self.notification_task.lock());
+        loop {
+            self.disconnect_subscribers_of(&failed);
+            tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn notify_of(&self, event: &ChangeEvent, round: u64) {
+        let (name, classes) = match event {
+            ChangeEvent::Deleted { .. } => ("del", "g"),
+            ChangeEvent::Expired { .. } => ("expired", "x"),
+            ChangeEvent::Put(entry) => match CollectionKind::of(entry.media_type.as_ref()) {
+                Some(CollectionKind::List) => ("set", "l"),
+                Some(CollectionKind::Set) => ("set", "s"),
+                Some(CollectionKind::SortedSet) => ("set", "z"),
+                Some(CollectionKind::Stream) => ("set", "t"),
+                Some(_) => ("set", "h"),
+                // Without the value, a small hash looks like any other JSON value.
+                None if entry.media_type.is_some() => ("set", "$h"),
+                None => ("set", "$"),
+            },
+        };
+        let (flags, key) = (*self.event_flags.lock(), event.key());
+        let database = DatabaseNumber::containing(key.as_str());
+        let (key_name, name) = (&database.name(key)[..], name.as_bytes());
+        for (flag, kind, subject, payload) in
+            [("K", "space", key_name, name), ("E", "event", name, key_name)]
+        {
+            if flags.has_any(flag) && flags.has_any(classes) {
+                let channel = Bytes::from(
+                    [format!("__key{kind}@{}__:", database.number()).as_bytes(), subject].concat(),
+                );
+                let mut receivers = self.receivers(&channel, key, None).unwrap_or_default();
+                receivers.retain(|subscription| subscription.notifications.get().is_some());
+                self.deliver(receivers, (channel, payload), round).await;
+            }
+        }
+    }
+}

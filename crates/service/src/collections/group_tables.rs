@@ -1,0 +1,241 @@
+//! The storage for consumer groups: records, which are parts that are named by a hash, and sorted
+//! tables, which are counted trees. The root page of a table is stored inside a record, so a short
+//! list of pending entries needs no further part.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kvstore_types::{
+    DecodeError,
+    encoding::{Reader as _, Writer as _},
+};
+
+use super::{
+    collection::{Collection, new_tree},
+    head::{GroupsHead, StreamCounters},
+    page::{ChildRef, TreePage},
+    tree::{CountedTree, PageStore, ROOT_PAGE},
+};
+use crate::{TransactionView, ViewError, limits::PREFETCHED_PARTS_MAX};
+
+const KEY_BYTES: usize = 16;
+/// A page must fit a few cells, even if a test asks for tiny pages.
+const PAGE_BYTES_MIN: usize = 160;
+
+/// The consumer groups of a stream. After a change, the stream must be saved.
+pub struct StreamGroups<'a> {
+    pub(super) stream: &'a mut Collection,
+    pub(super) view: &'a mut TransactionView,
+}
+
+/// Maps 128-bit keys to short values.
+#[derive(Debug, Default)]
+pub(super) struct SortedTable {
+    pub(super) length: u64,
+    root: Bytes,
+    /// The pages of the last path from the root, which have been validated.
+    recent: Vec<(ChildRef, TreePage)>,
+}
+
+impl SortedTable {
+    /// Appends the table, which must be the last field of its record.
+    pub(super) fn encode(&self, mut record: Vec<u8>) -> Bytes {
+        record.reserve_exact(self.root.len() + 10);
+        record.put_varint(self.length);
+        record.extend_from_slice(&self.root);
+        record.into()
+    }
+
+    pub(super) fn decode(record: &Bytes, mut rest: &[u8]) -> Result<Self, DecodeError> {
+        Ok(Self { length: rest.take_varint()?, root: record.slice_ref(rest), recent: Vec::new() })
+    }
+}
+
+impl Collection {
+    pub const fn groups<'a>(&'a mut self, view: &'a mut TransactionView) -> StreamGroups<'a> {
+        StreamGroups { stream: self, view }
+    }
+
+    #[must_use]
+    pub fn group_count(&self) -> u64 {
+        self.head.groups.map_or(0, |groups| groups.count)
+    }
+
+    /// Returns the counters of a stream. They ignore what was removed before its first group was
+    /// created, because earlier versions must be able to read a stream without groups.
+    #[must_use]
+    pub fn counters(&self) -> StreamCounters {
+        let initial = StreamCounters { entries_added: self.len(), max_deleted_id: 0 };
+        self.head.groups.map_or(initial, |groups| groups.counters)
+    }
+
+    pub const fn set_counters(&mut self, counters: StreamCounters) {
+        if let Some(groups) = &mut self.head.groups {
+            (groups.counters, self.is_changed) = (counters, true);
+        }
+    }
+}
+
+impl<'a> StreamGroups<'a> {
+    /// Returns the groups' part of the head for a change, and creates it if necessary.
+    pub(super) fn head(&mut self) -> Result<&mut GroupsHead, ViewError> {
+        let head = match self.stream.head.groups {
+            Some(head) => head,
+            None => GroupsHead {
+                tree: new_tree(self.view, &self.stream.key)?,
+                count: 0,
+                last_part: 0,
+                counters: self.stream.counters(),
+            },
+        };
+        self.stream.is_changed = true;
+        Ok(self.stream.head.groups.insert(head))
+    }
+
+    pub(super) fn read_record<T>(
+        &mut self,
+        id: u128,
+        decode: impl FnOnce(&Bytes) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, ViewError> {
+        let Some(head) = self.stream.head.groups else { return Ok(None) };
+        let record = self.view.read_part(&head.tree.index_key(id))?;
+        record.as_ref().map(decode).transpose().map_err(|_| self.inconsistency())
+    }
+
+    pub(super) fn write_record(
+        &mut self,
+        id: u128,
+        record: Option<Bytes>,
+    ) -> Result<(), ViewError> {
+        let key = self.head()?.tree.index_key(id);
+        self.view.write_part(&key, record, None)
+    }
+
+    pub(super) fn table<'t>(&'t mut self, table: &'t mut SortedTable) -> OpenTable<'t, 'a> {
+        OpenTable { groups: self, table }
+    }
+
+    pub(super) fn inconsistency(&self) -> ViewError {
+        self.view.inconsistent_parts(&self.stream.key)
+    }
+}
+
+pub(super) struct OpenTable<'t, 'a> {
+    groups: &'t mut StreamGroups<'a>,
+    table: &'t mut SortedTable,
+}
+
+impl OpenTable<'_, '_> {
+    /// Returns up to `count` rows whose keys are at least `key`.
+    pub(super) fn rows_from(
+        &mut self,
+        key: u128,
+        count: u64,
+    ) -> Result<Vec<(u128, Bytes)>, ViewError> {
+        let start = self.tree().rank_of(self, &key.to_be_bytes())?;
+        self.rows(start..start.saturating_add(count))
+    }
+
+    pub(super) fn rows(&mut self, ranks: Range<u64>) -> Result<Vec<(u128, Bytes)>, ViewError> {
+        let (mut ranks, mut rows) = (ranks.start..ranks.end.min(self.table.length), Vec::new());
+        while !ranks.is_empty() {
+            for cell in self.tree().cells(self, ranks.clone(), false, PREFETCHED_PARTS_MAX)? {
+                let key = cell.first_chunk().ok_or_else(|| self.inconsistency())?;
+                rows.push((u128::from_be_bytes(*key), cell.slice(KEY_BYTES..)));
+                ranks.start += 1;
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Stores or removes a row, and returns its previous value.
+    pub(super) fn set(
+        &mut self,
+        key: u128,
+        value: Option<&[u8]>,
+    ) -> Result<Option<Bytes>, ViewError> {
+        let rank = self.tree().rank_of(self, &key.to_be_bytes())?;
+        let previous = self.rows(rank..rank + 1)?.pop().filter(|(found, _)| *found == key);
+        if previous.is_some() || value.is_some() {
+            let cell = value.map(|value| [&key.to_be_bytes()[..], value].concat());
+            self.splice(rank..rank + u64::from(previous.is_some()), cell.as_deref())?;
+        }
+        Ok(previous.map(|(_, value)| value))
+    }
+
+    pub(super) fn clear(&mut self) -> Result<(), ViewError> {
+        self.splice(0..self.table.length, None)
+    }
+
+    fn splice(&mut self, ranks: Range<u64>, cell: Option<&[u8]>) -> Result<(), ViewError> {
+        self.groups.head()?;
+        let mut tree = self.tree();
+        tree.splice(self, ranks, cell)?;
+        self.table.length = tree.length;
+        Ok(())
+    }
+
+    fn tree(&self) -> CountedTree {
+        let page_bytes = self.groups.view.collections().page_bytes.max(PAGE_BYTES_MIN);
+        CountedTree { key_bytes: KEY_BYTES, page_bytes, length: self.table.length }
+    }
+}
+
+impl PageStore for OpenTable<'_, '_> {
+    type Error = ViewError;
+
+    fn read(&mut self, page: u64) -> Result<Option<Bytes>, ViewError> {
+        match self.groups.stream.head.groups {
+            Some(head) if page != ROOT_PAGE => {
+                self.groups.view.read_part(&head.tree.part_key(page))
+            }
+            _ => Ok(Some(self.table.root.clone())),
+        }
+    }
+
+    fn load_page(
+        &mut self,
+        child: ChildRef,
+        key_bytes: usize,
+    ) -> Result<Option<TreePage>, ViewError> {
+        if let Some((_, page)) = self.table.recent.iter().find(|(recent, _)| *recent == child) {
+            return Ok(Some(page.clone()));
+        }
+        let page = self
+            .read(child.page)?
+            .and_then(|bytes| TreePage::decode(bytes, key_bytes, child.count));
+        if let Some(page) = &page {
+            self.table.recent.retain(|(_, recent)| recent.level() != page.level());
+            self.table.recent.push((child, page.clone()));
+        }
+        Ok(page)
+    }
+
+    fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), ViewError> {
+        self.table.recent.retain(|(recent, _)| recent.page != page);
+        if page == ROOT_PAGE {
+            self.table.root = bytes.unwrap_or_default();
+            return Ok(());
+        }
+        let key = self.groups.head()?.tree.part_key(page);
+        self.groups.view.write_part(&key, bytes, None)
+    }
+
+    fn allocate(&mut self) -> u64 {
+        // `splice` has created the head.
+        self.groups.stream.head.groups.as_mut().map_or(ROOT_PAGE, |head| {
+            head.last_part += 1;
+            head.last_part
+        })
+    }
+
+    fn prefetch(&mut self, pages: impl Iterator<Item = u64>) {
+        if let Some(head) = self.groups.stream.head.groups {
+            self.groups.view.prefetch_parts(pages.map(|page| head.tree.part_key(page)));
+        }
+    }
+
+    fn inconsistency(&self) -> ViewError {
+        self.groups.inconsistency()
+    }
+}
