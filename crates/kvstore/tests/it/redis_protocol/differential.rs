@@ -56,7 +56,8 @@ fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
         ) => ours == theirs || (ours.parse(), theirs.parse()) == (Ok(i64::MAX), Ok(i64::MIN)),
         // Accept any member, because the choice is random. The `%sample` script in
         // `collection_templates.rs` checks that the returned members belong to the set.
-        ("SRANDMEMBER", WireReply::Bulk(_), WireReply::Bulk(_)) => true,
+        ("SRANDMEMBER" | "ZRANDMEMBER" | "HRANDFIELD", WireReply::Bulk(_), WireReply::Bulk(_))
+        | ("ZRANDMEMBER", WireReply::Line(',', _), WireReply::Line(',', _)) => true,
         (_, WireReply::List(our_kind, ours), WireReply::List(their_kind, theirs)) => {
             let (mut ours, mut theirs) = (ours.clone(), theirs.clone());
             if matches!(
@@ -71,11 +72,31 @@ fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
                 ours.as_chunks_mut::<2>().0.sort();
                 theirs.as_chunks_mut::<2>().0.sort();
             }
+            if matches!(name, "XPENDING" | "XINFO") {
+                mask_stream_details(&mut ours);
+                mask_stream_details(&mut theirs);
+            }
             our_kind == their_kind
                 && ours.len() == theirs.len()
                 && ours.iter().zip(&theirs).all(|(a, b)| is_same(name, a, b))
         }
         _ => ours == theirs,
+    }
+}
+
+/// Hides times and the sizes of Redis's data structures.
+fn mask_stream_details(items: &mut [WireReply]) {
+    // A pending entry ends with a time and its number of deliveries.
+    if let [WireReply::Bulk(_), .., WireReply::Line(':', time), WireReply::Line(':', _)] = items {
+        time.clear();
+    }
+    for [name, value] in items.as_chunks_mut::<2>().0 {
+        let name = name.to_string();
+        if ["idle", "inactive", "-time", "radix-"].iter().any(|part| name.contains(part))
+            && let WireReply::Line(':', number) = value
+        {
+            number.retain(|character| character == '-');
+        }
     }
 }
 
@@ -201,6 +222,14 @@ fn random_commands_match_redis_in_resp3() {
     compare(port(&server), "3", CommandMix::Everything, 2, 50_000);
 }
 
+#[test]
+fn random_commands_on_groups_and_small_families_match_redis() {
+    for (version, seed, pages) in [("2", 7, &SMALL_PAGES[..]), ("3", 8, &[])] {
+        let (server, _dir) = start(&[pages, &["--collect-every-ms", "200"]].concat());
+        compare(port(&server), version, CommandMix::Families, seed, 15_000);
+    }
+}
+
 /// Sends random collection commands to this server and to Redis, and compares the replies.
 /// `commands` is their total number. Half of them use RESP2 and half use RESP3.
 fn compare_collections(mix: CommandMix, first_seed: u64, commands: usize) {
@@ -255,6 +284,7 @@ const FIXED_PIPELINES: &[&str] = &[
     "SADD s a , ],[ :; SISMEMBER s ,; SREM s ,; SISMEMBER s ,; SADD s \" \\; SMISMEMBER s a \" \\ \
      ,; ZADD z 1 [ 2 , 3 ],[ 4 1; ZMSCORE z 1 2 , ],[; HSET h a , : b; HSET h a long; HMGET h , \
      : a b; HSET h : \"; HGETALL h",
+    "WAIT 0 0; WAIT x 0; WAIT 0 -1; SET a 1; PFADD a x; PFCOUNT a; PFADD p a b c; GET p",
     "MULTI; SET r 1; RANDOMKEY; FLUSHDB; RANDOMKEY; DBSIZE; EXEC",
     "HELLO 4; HELLO x; HELLO 3 SETNAME; HELLO 3 AUTH nobody x; AUTH x; AUTH default x; AUTH a b \
      c; CLUSTER NODES",
@@ -330,6 +360,8 @@ const SCRIPTS: &[&str] = &[
      pcall(cjson.decode, '[[]]') or 0, cjson.encode({1 / 0}), cjson.encode_max_depth()} \
      cjson.encode_max_depth(1000) cjson.decode_max_depth(1000) \
      cjson.encode_invalid_numbers(false) return all",
+    "return {struct.pack('>I2<i4sc2d', 258, -2, 'ab', 'xyz', 1.5), struct.size('!4bi'), \
+     struct.unpack('Bc0>h', '\\2ab\\255\\254')}",
     "return nothing",
     "error('mine')",
     "return redis.call()",

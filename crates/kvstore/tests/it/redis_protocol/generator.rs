@@ -14,6 +14,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::{
     collection_templates::{self, ADDITIONS, EDITS, READS, REMOVALS, member},
+    family_templates::{self, GROUPS, SMALL_FAMILIES},
     wire::{CommandArgs, split_command},
 };
 
@@ -51,6 +52,8 @@ pub(super) enum CommandMix {
     LargeCollections,
     /// Commands on smaller collections, each of which is read completely after every write.
     CheckedCollections,
+    /// Mostly the commands of `family_templates.rs`.
+    Families,
 }
 
 pub(super) struct CommandGenerator {
@@ -125,7 +128,7 @@ impl CommandGenerator {
     /// Returns the size of the pool from which generated commands choose collection members.
     const fn members(&self) -> usize {
         match self.mix {
-            CommandMix::Everything => 24,
+            CommandMix::Everything | CommandMix::Families => 24,
             CommandMix::LargeCollections => 600,
             CommandMix::CheckedCollections => 80,
         }
@@ -145,7 +148,9 @@ impl CommandGenerator {
         {
             return command;
         }
-        let name = if self.random.random_ratio(1, 5) { "EVAL_RO" } else { "EVAL" };
+        // Only Redis treats `PFCOUNT` as a write, because it caches the result.
+        let is_count = command.first().is_some_and(|name| name == b"PFCOUNT");
+        let name = if self.random.random_ratio(1, 5) && !is_count { "EVAL_RO" } else { "EVAL" };
         // The first argument is usually a key, which the script declares half of the time.
         let keys: CommandArgs =
             command.get(1).filter(|_| self.random.random()).cloned().into_iter().collect();
@@ -156,6 +161,10 @@ impl CommandGenerator {
     fn command(&mut self) -> CommandArgs {
         if self.mix == CommandMix::Everything && self.random.random_ratio(3, 4) {
             return self.fill_one_of(TEMPLATES);
+        }
+        if self.mix == CommandMix::Families && self.random.random_ratio(7, 8) {
+            let templates = self.pick(&[GROUPS, SMALL_FAMILIES]);
+            return self.fill_one_of(templates);
         }
         // Phases without large removals let the collections grow.
         let is_growing = (self.steps / (self.members() * 3)).is_multiple_of(2);
@@ -236,7 +245,8 @@ impl CommandGenerator {
     }
 
     fn expand_for_collections(&mut self, word: &str) -> CommandArgs {
-        if let Some((usual, rare)) = collection_templates::choices(word) {
+        let choices = collection_templates::choices(word);
+        if let Some((usual, rare)) = choices.or_else(|| family_templates::choices(word)) {
             let choices = if self.random.random_ratio(1, 12) { rare } else { usual };
             return self.fill_one_of(choices);
         }

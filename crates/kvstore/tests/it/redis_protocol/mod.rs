@@ -13,6 +13,7 @@ mod disk_space;
 mod durability;
 mod exact_imports;
 mod extremes;
+mod family_templates;
 mod flush;
 mod generator;
 mod hashes;

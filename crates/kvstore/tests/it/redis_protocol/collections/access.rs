@@ -13,7 +13,7 @@ use super::fixtures::{
 use crate::{
     redis_protocol::{
         access::{authenticate, run_token_command},
-        wire::{LISTEN, RespClient, assert_starts_with, port},
+        wire::{LISTEN, RespClient, assert_starts_with, port, start},
     },
     support::{
         backend::{Backend, test_each_backend},
@@ -22,6 +22,33 @@ use crate::{
 };
 
 const ROOT_TOKEN: &str = "first-secret";
+
+#[test]
+fn notifications_and_combined_sets_respect_prefixes() {
+    let (server, _dir) = start(&["--token", ROOT_TOKEN]);
+    let create = ["token", "create", "a", "--rights", "read,write", "--prefix", "a:"];
+    let token = server.client(&[&create[..], &["--token", ROOT_TOKEN]].concat(), b"");
+    let [mut root, mut limited] = [ROOT_TOKEN, expect_exit(&token, 0).trim()].map(|token| {
+        let mut wire = RespClient::connect(&server);
+        succeed(&mut wire, &format!("AUTH {token}"));
+        wire
+    });
+    for command in [
+        "ZUNIONSTORE a:1 1 b:1",
+        "SUNIONSTORE b:1 a:1",
+        "BITOP NOT a:1 b:1",
+        "PFMERGE a:1 b:1",
+        "XGROUP CREATE b:1 g 0 MKSTREAM",
+        "XREADGROUP GROUP g c STREAMS b:1 >",
+        "CONFIG SET notify-keyspace-events Ex",
+    ] {
+        assert_starts_with(&limited.query(command), "-NOPERM");
+    }
+    succeed(&mut limited, "SUBSCRIBE __keyevent@0__:set");
+    succeed(&mut root, "SET b:1 secret");
+    succeed(&mut root, "SET a:1 v");
+    assert_eq!(limited.next(), "[message __keyevent@0__:set a:1]");
+}
 
 test_each_backend!(parts_are_hidden_from_all_commands);
 

@@ -7,6 +7,8 @@ mod blocking;
 mod collector;
 mod fixtures;
 mod full_disk;
+mod group_faults;
+mod groups;
 mod hash_encoding;
 mod limits;
 mod model;

@@ -34,7 +34,7 @@ pub(super) fn on_a_cluster(scenarios: &[fn(&[&ServerProcess])]) {
     }
 }
 
-fn on_postgres(scenarios: &[fn(&[&ServerProcess])]) {
+pub(super) fn on_postgres(scenarios: &[fn(&[&ServerProcess])]) {
     let database = TestDatabase::create();
     let nodes = [(); 2].map(|()| database.start_node(&flags("200")));
     for scenario in scenarios {
@@ -72,6 +72,7 @@ fn postgres_nodes_share_a_queue() {
 fn every_node_matches_redis(nodes: &[&ServerProcess]) {
     let last = nodes.last().expect("a node");
     compare(port(last), "3", CommandMix::CheckedCollections, 30, 250);
+    compare(port(last), "2", CommandMix::Families, 31, 600);
     create_all(&mut RespClient::connect(last), "all:");
     nodes.iter().for_each(|node| assert_all_intact(&mut RespClient::connect(node), "all:"));
 }
