@@ -78,6 +78,7 @@ bench-postgres: build deps-system ## Measure the change feed, expiry and large b
 
 bench-queues: build deps-system ## Compare job queues with Redis, and large collections with small ones
 	python3 -B scripts/bench/queues.py $(BIN)/kvstore
+	python3 -B scripts/bench/groups.py $(BIN)/kvstore
 
 bench-capped: tools ## Measure 16 million entries under a memory cap of 1 GiB
 	$(BIN)/kvstore-bench large
