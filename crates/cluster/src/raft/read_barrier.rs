@@ -102,6 +102,10 @@ impl<E: Replica> LocalMember<E> {
     /// time, and the result includes that entry.
     pub(crate) async fn read_index(&self) -> Option<u64> {
         let (writer, committed) = self.confirm_leadership().await?;
+        // A follower can acknowledge a write before this node has applied it and seen its TTL. The
+        // wait is bounded, so that a stalled engine here does not stop the followers' reads.
+        let mut applied = self.state.applied();
+        let _ = timeout(POLL_INTERVAL, applied.wait_for(|applied| *applied >= committed)).await;
         if writer.time.now() < self.state.next_expiry() {
             return Some(committed);
         }
