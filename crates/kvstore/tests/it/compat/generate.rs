@@ -15,6 +15,7 @@ use super::{
     entries::{exported, to_lines},
     exchange::send,
     fixture_path,
+    groups::write_groups,
     requests::{idempotent_requests, send_all},
     tarball,
 };
@@ -336,4 +337,15 @@ fn generate_collection_fixtures() {
     write_collections(&server);
     server.stop();
     dump_database(&postgres, &url, &set);
+}
+
+#[test]
+#[ignore = "writes fixtures to the source tree"]
+fn generate_group_fixture() {
+    let set = fixture_path("stored").join(format!("groups-{DATA_FORMAT}"));
+    fs::create_dir(&set).expect("the data set does not exist yet");
+    let dir = TempDir::new().expect("a directory");
+    let data = dir.path().join("killed");
+    write_groups(&ServerProcess::start(&data, &REDIS));
+    pack_data(&data, &set.join("killed.tar.zst"));
 }

@@ -19,6 +19,7 @@ mod entries;
 pub(crate) mod exchange;
 mod frozen_clock_server;
 mod generate;
+mod groups;
 mod recording;
 mod requests;
 mod stored;
