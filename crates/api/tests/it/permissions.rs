@@ -331,6 +331,11 @@ async fn access_cases_cover_every_authenticated_operation() {
     let server = start().await;
     let document = server.get("/kv-store/schema/").await.json();
     for (path, methods) in document["paths"].as_object().unwrap() {
+        // The Redis executor checks each command, and this crate does not include it. The binary's
+        // test `over_http::permissions_and_rate_limits_apply` covers these routes.
+        if path.starts_with("/kv-store/v1/redis/") {
+            continue;
+        }
         for (method, openapi_operation) in methods
             .as_object()
             .unwrap()

@@ -162,7 +162,8 @@ fn read_only_transactions_see_one_snapshot(servers: &[ServerProcess]) {
     });
 }
 
-fn messages_reach_all_nodes(servers: &[ServerProcess]) {
+/// `counted` is the number of subscribers that `PUBLISH` reports.
+fn messages_reach_all_nodes(servers: &[ServerProcess], counted: usize) {
     eventually("no subscriber is left", || {
         servers
             .iter()
@@ -173,7 +174,10 @@ fn messages_reach_all_nodes(servers: &[ServerProcess]) {
         assert_eq!(subscriber.query("SUBSCRIBE news"), "[subscribe news :1]")
     });
     for (node, server) in servers.iter().enumerate() {
-        assert_eq!(RespClient::connect(server).query(&format!("PUBLISH news {node}")), ":1");
+        assert_eq!(
+            RespClient::connect(server).query(&format!("PUBLISH news {node}")),
+            format!(":{counted}")
+        );
         subscribers
             .iter_mut()
             .for_each(|subscriber| assert_eq!(subscriber.next(), format!("[message news {node}]")));
@@ -186,7 +190,7 @@ fn every_cluster_node_serves_commands_and_reports_leader_loss() {
     let mut servers: Vec<ServerProcess> =
         (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
     retry_on_election(&servers, || nodes_share_keys(&servers));
-    retry_on_election(&servers, || messages_reach_all_nodes(&servers));
+    retry_on_election(&servers, || messages_reach_all_nodes(&servers, 3));
     for (server, seed) in servers.iter().zip(10..) {
         retry_on_election(&servers, || {
             compare(port(server), "2", CommandMix::Everything, seed, 500)
@@ -195,8 +199,10 @@ fn every_cluster_node_serves_commands_and_reports_leader_loss() {
 
     servers.truncate(1);
     let mut wire = RespClient::connect(servers.first().expect("one"));
+    // A node without a quorum keeps only the connections in this mode.
+    assert_eq!(wire.query("READONLY"), "+OK");
     eventually("writes are rejected", || wire.query("SET k 1").starts_with("-CLUSTERDOWN"));
-    assert_eq!(wire.query("READONLY; GET absent; PING"), "+OK; nil; +PONG");
+    assert_eq!(wire.query("GET absent; PING"), "nil; +PONG");
     assert_starts_with(
         &wire.query("GET absent; MULTI; GET absent; EXEC"),
         "nil; +OK; +QUEUED; -CLUSTERDOWN",
@@ -246,6 +252,6 @@ fn every_postgres_node_serves_commands() {
     nodes_share_keys(&servers);
     pipelined_commands_do_not_conflict(&servers);
     read_only_transactions_see_one_snapshot(&servers);
-    messages_reach_all_nodes(&servers);
+    messages_reach_all_nodes(&servers, 1);
     compare(port(&servers[0]), "2", CommandMix::Everything, 20, 2_000);
 }

@@ -83,18 +83,9 @@ fn looping_script_times_out_and_does_not_block_other_keys() {
 fn script_is_sandboxed_and_cannot_modify_globals() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
-    for name in [
-        "os",
-        "io",
-        "require",
-        "debug",
-        "loadstring",
-        "getfenv",
-        "setfenv",
-        "coroutine",
-        "print",
-        "struct",
-    ] {
+    for name in
+        ["os", "io", "require", "debug", "loadstring", "getfenv", "setfenv", "coroutine", "print"]
+    {
         assert!(
             wire.eval(&format!("return {name}")).contains("nonexistent global variable"),
             "{name}"

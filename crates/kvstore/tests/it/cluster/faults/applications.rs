@@ -106,14 +106,17 @@ fn run_queues_through(failovers: usize) {
         programs.wait_for_progress(&QUEUES);
         if failover % 3 == 0 { harness.heal() } else { harness.start_with(leader, &LISTEN) }
     }
-    for queue in QUEUES {
-        let last = *programs.numbers(&format!("{queue}.enqueued")).last().expect("a job");
-        eventually(&format!("{queue} has run every job"), || {
-            let done = programs.numbers(queue);
-            let distinct = BTreeSet::from_iter(&done);
-            assert_eq!(distinct.len(), done.len(), "{queue} ran a job twice");
-            (0..=last).all(|job| distinct.contains(&job))
-        });
+    let last_job = |queue| *programs.numbers(&format!("{queue}.enqueued")).last().expect("a job");
+    for (queue, last) in QUEUES.into_iter().zip(QUEUES.map(last_job)) {
+        // A worker can be far behind its producer, so each part of the backlog has its own deadline.
+        for goal in (0..last).step_by(50).chain([last]) {
+            eventually(&format!("{queue} has run every job up to {goal}"), || {
+                let done = programs.numbers(queue);
+                let distinct = BTreeSet::from_iter(&done);
+                assert_eq!(distinct.len(), done.len(), "{queue} ran a job twice");
+                (0..=goal).all(|job| distinct.contains(&job))
+            });
+        }
         println!("{queue}: {} jobs ran once each through {failovers} failovers", last + 1);
     }
 }

@@ -112,7 +112,7 @@ fn tokens_stay_valid_during_a_long_election() {
     nodes[leader].signal(rustix::process::Signal::STOP);
     let mut late = RespClient::connect(&nodes[follower]);
     client.send(b"INCR n\r\n").expect("sent");
-    // Without an election, the cached tokens would have expired by now.
+    #[expect(clippy::disallowed_methods, reason = "the election must outlast the token cache")]
     std::thread::sleep(std::time::Duration::from_millis(4_200));
     assert_eq!(late.query(&format!("AUTH {}", token.trim())), "+OK");
     assert_eq!([client.next(), client.query("GET n")], [":2", "2"]);

@@ -102,6 +102,7 @@ fn run(size: usize, messages: usize, faults: usize) {
             let mut node = nodes.get(index).expect("a node").write().expect("a node");
             if size > 1 && fault % 4 == 0 {
                 node.signal(Signal::STOP);
+                #[expect(clippy::disallowed_methods, reason = "this is the length of the fault")]
                 thread::sleep(Duration::from_secs(3));
                 node.signal(Signal::CONT);
             } else {

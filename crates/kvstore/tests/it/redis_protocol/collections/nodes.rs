@@ -58,7 +58,7 @@ fn cluster_nodes_share_busy_keys() {
     on_a_cluster(&[
         jobs_are_delivered_exactly_once,
         scripts_with_undeclared_keys_never_fail,
-        follower_runs_a_script_that_only_it_has_loaded,
+        nodes_share_their_scripts,
         follower_keeps_the_state_of_its_connection,
         script_on_a_follower_continues_its_scan,
     ]);
@@ -165,26 +165,19 @@ fn scripts_with_undeclared_keys_never_fail(nodes: &[&ServerProcess]) {
     }
 }
 
-fn follower_runs_a_script_that_only_it_has_loaded(nodes: &[&ServerProcess]) {
+fn nodes_share_their_scripts(nodes: &[&ServerProcess]) {
     let [mut leader, mut follower] =
         [nodes.first(), nodes.last()].map(|node| RespClient::connect(node.expect("a node")));
-    let sha = follower.query("SCRIPT LOAD return(redis.call('RPUSH',KEYS[1],1))");
-    for length in [1, 3] {
-        assert_eq!(leader.query(&format!("SCRIPT FLUSH; SCRIPT EXISTS {sha}")), "+OK; [:0]");
-        assert_eq!(follower.query(&format!("EVALSHA {sha} 1 list")), format!(":{length}"));
-        assert_eq!(leader.query("SCRIPT FLUSH"), "+OK");
-        assert_eq!(
-            follower.query(&format!("MULTI; EVALSHA {sha} 1 list; EXEC")),
-            format!("+OK; +QUEUED; [:{}]", length + 1)
-        );
-    }
+    let script = "return(redis.call('INCR',KEYS[1]))";
+    let sha = follower.query(&format!("SCRIPT LOAD {script}"));
+    let run = format!("EVALSHA {sha} 1 n");
+    assert_eq!(leader.query(&run), ":1");
+    assert_eq!(follower.query(&format!("{run}; MULTI; {run}; EXEC")), ":2; +OK; +QUEUED; [:3]");
+    assert_eq!(leader.query("SCRIPT FLUSH"), "+OK");
+    assert_starts_with(&follower.query(&run), "-NOSCRIPT");
     // The leader executes an `EVAL` that is sent to a follower, but the follower must cache the
-    // script too, so that `EVALSHA` then works there. `SCRIPT LOAD` only obtains the hash here.
-    let sha = leader.query("SCRIPT LOAD return(redis.call('INCR',KEYS[1]))");
-    assert_eq!(
-        follower.query(&format!("EVAL return(redis.call('INCR',KEYS[1])) 1 n; EVALSHA {sha} 1 n")),
-        ":1; :2"
-    );
+    // script too, so that `EVALSHA` then works there.
+    assert_eq!(follower.query(&format!("EVAL {script} 1 n; {run}")), ":4; :5");
     assert_starts_with(&follower.query(&format!("EVALSHA {} 1 n", "0".repeat(40))), "-NOSCRIPT");
 }
 
