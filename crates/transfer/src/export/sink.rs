@@ -249,8 +249,9 @@ impl ExportSink {
     fn defer(&mut self, key: Key) -> Result<(), UnresumableError> {
         if matches!(*self.format, ExportEntryFormat::Csv(_)) {
             return Err(UnresumableError(format!(
-                "the key {key:?} holds a collection that is too large for CSV; use --format \
-                 ndjson, or exclude the key with --prefix, --start or --end"
+                "the key {key:?} holds a collection that is too large for CSV or has had \
+                 consumer groups; use --format ndjson, or exclude the key with --prefix, \
+                 --start or --end"
             )));
         }
         self.unsaved_keys.push(key);
