@@ -85,11 +85,10 @@ impl ConnectionCloser {
         finish: impl Fn(&mut P),
     ) -> CloseReason<P::Output> {
         let state = &permit.state;
-        let (mut drain, mut abort) =
-            (pin!(self.drain.token.cancelled()), pin!(self.abort.token.cancelled()));
+        // An abort always follows a drain, so an idle connection needs no memory to wait for one.
+        let (mut drain, mut abort) = (pin!(self.drain.token.cancelled()), None);
         let mut close_requested = pin!(state.notify_close.notified());
         let mut is_waker_registered = false;
-        let mut is_closing = false;
         let reason = poll_fn(|cx| {
             // Poll the protocol first, so that a connection with a pending request is not evicted
             // as idle.
@@ -101,23 +100,23 @@ impl ConnectionCloser {
             }
             is_waker_registered = true;
             state.task.get_or_init(|| cx.waker().clone());
-            if abort.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(CloseReason::Aborted);
-            }
             while close_requested.as_mut().poll(cx).is_ready() {
                 if permit.confirm_eviction() {
                     return Poll::Ready(CloseReason::Evicted);
                 }
                 close_requested.set(state.notify_close.notified());
             }
-            if !is_closing && drain.as_mut().poll(cx).is_ready() {
-                is_closing = true;
+            if abort.is_none() && drain.as_mut().poll(cx).is_ready() {
+                abort = Some(Box::pin(self.abort.token.cancelled()));
                 finish(protocol);
                 if let Poll::Ready(result) = Pin::new(&mut *protocol).poll(cx) {
                     return Poll::Ready(CloseReason::Protocol(result));
                 }
             }
-            if is_closing && tracker.can_close_immediately() {
+            let Some(abort) = &mut abort else { return Poll::Pending };
+            if abort.as_mut().poll(cx).is_ready() {
+                Poll::Ready(CloseReason::Aborted)
+            } else if tracker.can_close_immediately() {
                 Poll::Ready(CloseReason::Evicted)
             } else {
                 Poll::Pending
