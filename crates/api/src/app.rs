@@ -13,8 +13,8 @@ use axum_core::extract::Request;
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body::Body as _;
-use kvstore_service::{Budget, Caller, RejectionReason, ResourceDemand, Service};
-use kvstore_types::limits::HEADERS_MAX;
+use kvstore_service::{Budget, Caller, RejectionReason, ResourceDemand, Service, Session};
+use kvstore_types::{Key, limits::HEADERS_MAX};
 use tower::{Layer, ServiceExt};
 use tower_http::cors::CorsLayer;
 
@@ -27,6 +27,7 @@ use crate::{
     request_id::{self, X_REQUEST_ID},
     request_log::{self, RequestLogEntry},
     response::Response,
+    slow_requests,
     state::ApiState,
     urls::{self, NoRoute},
     views,
@@ -37,8 +38,8 @@ use crate::{
 pub struct HttpApp {
     api: Arc<ApiState>,
     cors: Option<CorsLayer>,
-    /// The client's address, for the request log.
-    peer: Option<SocketAddr>,
+    /// The client's address, for the logs.
+    pub(crate) peer: Option<SocketAddr>,
 }
 
 impl HttpApp {
@@ -141,6 +142,17 @@ impl RequestTrace {
         api.metrics.record_response(self.operation, status, self.started.elapsed());
     }
 
+    pub(crate) fn log_if_slow(
+        &self,
+        session: &Session<'_>,
+        peer: Option<SocketAddr>,
+        key: impl FnOnce() -> Option<Key>,
+    ) {
+        session.log_if_slow(self.started.elapsed(), || {
+            slow_requests::describe(self.operation, key().as_ref(), peer, session.caller().name())
+        });
+    }
+
     /// Converts the result into a response, records its metrics, and logs it.
     pub(crate) fn finish(self, api: &ApiState, result: Result<Response, ApiProblem>) -> Response {
         let mut response = match result {
@@ -238,8 +250,14 @@ async fn check_and_dispatch(
             }
         }
     })?;
-    let mut response =
-        views::call(&api.with_session(session, &caller, peer), operation, request).await?;
+    let (context, uri) =
+        (api.with_session(session.with_client(peer), &caller, peer), request.uri().clone());
+    let result = views::call(&context, operation, request).await;
+    // Redis commands are logged under their own names.
+    if operation.can_be_shed() && !uri.path().starts_with(REDIS) {
+        trace.log_if_slow(&context.session, peer, || slow_requests::key_of(operation, &uri));
+    }
+    let mut response = result?;
     if let Some(signed_url) = signed_url {
         signed_url.add_headers(&mut response);
     }

@@ -28,6 +28,7 @@ mod response;
 mod serializers;
 mod serve;
 mod signed_url;
+mod slow_requests;
 mod state;
 mod static_files;
 mod urls;

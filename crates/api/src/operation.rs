@@ -71,6 +71,8 @@ macro_rules! with_operations {
             SnapshotArchive snapshot_archive NeverShed [POST "/kv-store/v1/archive/snapshot/"]                  [BadQuery, NotSupported]
             StartCompaction start_compaction NeverShed [POST "/kv-store/v1/compaction/"]                        [BadQuery, NotSupported]
             ReadCompaction read_compaction NeverShed [GET "/kv-store/v1/compaction/", HEAD "/kv-store/v1/compaction/"] [BadQuery, NotSupported]
+            ReadUsage    read_usage    Read      [GET "/kv-store/v1/usage/", HEAD "/kv-store/v1/usage/"]     []
+            ReadSlowLog  read_slow_log NeverShed [GET "/kv-store/v1/slowlog/", HEAD "/kv-store/v1/slowlog/"] [BadQuery]
             Changes      changes       NeverShed    [GET "/kv-store/v1/changes/", HEAD "/kv-store/v1/changes/"] [BadQuery, ChangesPurged, NotSupported, Unavailable]
             Health       health        Probe     [GET "/kv-store/v1/health/", HEAD "/kv-store/v1/health/"]   [BadQuery]
             ReadMembers  read_members  NeverShed    [GET "/kv-store/v1/cluster/members/", HEAD "/kv-store/v1/cluster/members/"] [BadQuery, NotSupported]

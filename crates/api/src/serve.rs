@@ -32,7 +32,6 @@ use crate::{
     },
     peer_upgrade::PeerUpgrade,
     problem::ApiProblem,
-    request_log,
 };
 
 /// The response to a plain HTTP request on a TLS port.
@@ -138,9 +137,7 @@ impl ListenerProtocol for HttpProtocol {
         allowed_requests: AllowedRequests,
         closer: &ConnectionCloser,
     ) {
-        let app = &self
-            .app
-            .with_peer(request_log::is_enabled().then(|| stream.peer_addr().ok()).flatten());
+        let app = &self.app.with_peer(stream.peer_addr().ok());
         let tracker = Arc::new(RequestTracker::new(&permit));
         let mut buffers = self.buffers.empty_reservation();
         let mut io = GuardedIo::new(stream, Arc::clone(&tracker), self.timeouts, move |bytes| {

@@ -25,7 +25,9 @@ mod read_value;
 mod redis;
 mod restore;
 mod schema;
+mod slow_log;
 mod tokens;
+mod usage;
 
 use axum_core::extract::Request;
 
@@ -33,7 +35,7 @@ pub(crate) use self::{
     access::*, archive::*, backup::*, batch::*, changes::*, compaction::*, delete_range::*,
     delete_value::*, elements::*, health::*, index::*, links::*, members::*, metrics::*, pages::*,
     patch_value::*, probes::*, put_value::*, read_many::*, read_range::*, read_value::*, redis::*,
-    restore::*, schema::*, tokens::*,
+    restore::*, schema::*, slow_log::*, tokens::*, usage::*,
 };
 use crate::{
     operation::{Operation, with_operations},

@@ -121,6 +121,16 @@ impl ServerAddress {
         url
     }
 
+    pub(crate) fn usage(&self, query: &[(&str, String)]) -> String {
+        let mut url = self.resource_url("usage", "");
+        push_query(&mut url, '?', query);
+        url
+    }
+
+    pub(crate) fn slow_log(&self) -> String {
+        self.resource_url("slowlog", "")
+    }
+
     pub(crate) fn batch(&self) -> String {
         format!("{}/kv-store/v1/kv/batch/", self.0)
     }

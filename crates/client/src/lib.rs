@@ -36,7 +36,9 @@ mod redis;
 mod restore;
 mod retries;
 mod send;
+mod slow_log;
 mod tokens;
+mod usage;
 
 pub use address::AddressError;
 pub use backup::BackupStream;
@@ -61,7 +63,9 @@ pub use raw_pages::{PageEntry, PageValue, RawEntries, RawPage, RawValues};
 pub use reqwest::Upgraded;
 pub use restore::RestoreResponse;
 pub use retries::{Backoff, Retries};
+pub use slow_log::{SlowLog, SlowLogEntry};
 pub use tokens::{Access, Grant, NewToken, Token};
+pub use usage::{FolderUsage, KeyUsage, UsagePage, UsageTotals};
 
 /// The former name of [`BatchResponse`].
 #[deprecated(note = "renamed to `BatchResponse`")]

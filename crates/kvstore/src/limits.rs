@@ -24,3 +24,8 @@ pub(crate) const OTHER_NODES_MAX: usize = 64;
 pub(crate) const OTHER_NODE_PROBE_INTERVAL_MS: u64 = 2_000;
 /// The timeout for a readiness check of another node.
 pub(crate) const OTHER_NODE_PROBE_TIMEOUT_MS: u64 = 1_000;
+
+/// The TTL of a collection that `kvstore undo` has not finished copying. Each write renews it.
+pub(crate) const UNDO_TEMPORARY_KEY_SECONDS: u64 = 3_600;
+/// The number of requests that `kvstore expire --prefix` has in flight.
+pub(crate) const EXPIRE_REQUESTS_MAX: usize = 32;

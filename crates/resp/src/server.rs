@@ -8,8 +8,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::COMMAND_TABLE,
-    connection::metrics::CommandMetrics,
-    node::state::{RespNode, RespSettings},
+    node::{
+        metrics::CommandMetrics,
+        state::{RespNode, RespSettings},
+    },
 };
 
 /// Runs Redis commands on one node. Cloning it is cheap.
@@ -17,17 +19,14 @@ use crate::{
 #[non_exhaustive]
 pub struct RespServer {
     pub(crate) node: Arc<RespNode>,
-    pub(crate) metrics: Arc<CommandMetrics>,
 }
 
 impl RespServer {
     /// Creates the server. `port` is 0 if the Redis port is off.
     #[must_use]
     pub fn new(service: Service, settings: RespSettings, port: u16) -> Self {
-        Self {
-            node: Arc::new(RespNode::new(service, settings, port)),
-            metrics: Arc::new(CommandMetrics::new(&COMMAND_TABLE)),
-        }
+        let metrics = CommandMetrics::new(COMMAND_TABLE.specs.iter().map(|spec| spec.name));
+        Self { node: Arc::new(RespNode::new(service, settings, port, metrics)) }
     }
 
     /// Serves the other cluster nodes in the background until `shutdown` is canceled.

@@ -168,7 +168,10 @@ impl Caller {
     }
 
     /// Checks that the caller has a permission, regardless of key prefixes.
-    pub(crate) fn check(&self, permission: Permission) -> Result<(), ServiceError> {
+    ///
+    /// # Errors
+    /// Fails if the permission is missing or the token has been revoked.
+    pub fn check(&self, permission: Permission) -> Result<(), ServiceError> {
         if self.is_revoked() {
             // The token was revoked while the request was in flight.
             return Err(ServiceError::TokenRevoked);

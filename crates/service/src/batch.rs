@@ -7,7 +7,10 @@ use kvstore_types::{
     PatchError, Revision, Value, WriteBatch,
 };
 
-use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
+use crate::{
+    DeletionAudit, Permission, ServiceError, Session, limits::AUDITED_DELETES_MIN,
+    service::BatchWriteOutcome,
+};
 
 /// The outcome of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,6 +83,11 @@ impl Session<'_> {
         let batch = Arc::new(batch);
         Ok(match self.write_with_patches(&batch).await? {
             BatchWriteOutcome::Applied(Applied { revision, items, values, replayed, .. }) => {
+                let deleted = items.iter().filter(|item| item.kind == Kind::Deleted).count();
+                if deleted >= AUDITED_DELETES_MIN && !replayed {
+                    DeletionAudit::new(self.caller, self.client, "batch", None)
+                        .add_batch(&batch, &items, revision);
+                }
                 let mut patched = values.into_iter().peekable();
                 let outcomes = batch.items().iter().zip(&items).enumerate();
                 let items = outcomes.map(|(index, (item, outcome))| {

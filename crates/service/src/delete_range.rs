@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use kvstore_storage::ReservedRead;
 use kvstore_types::{
-    Consistency, Item, Key, KeyRange, Kind, Mutation, Projection, RangeQuery, WriteBatch,
+    Consistency, Item, Key, KeyRange, Mutation, Projection, RangeQuery, WriteBatch,
 };
 
-use crate::{Permission, ServiceError, Session, read_page::read_page, service::BatchWriteOutcome};
+use crate::{
+    DeletionAudit, Permission, ServiceError, Session, read_page::read_page,
+    service::BatchWriteOutcome,
+};
 
 /// The result of deleting one batch of a range.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,24 +35,31 @@ impl Session<'_> {
         let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
         let ReservedRead { value: page, reservation: _reservation } =
             read_page(&*self.store, &query, Consistency::Linearizable).await?;
-        let items: Vec<_> = page
-            .entries
-            .into_iter()
-            .map(|entry| Item { key: entry.key, mutation: Mutation::Delete, condition: None })
-            .collect();
-        let deleted = match WriteBatch::new(items, None) {
-            Ok(batch) => match self.write(&Arc::new(batch)).await? {
-                BatchWriteOutcome::Applied(applied) => {
-                    applied.items.iter().filter(|item| item.kind == Kind::Deleted).count()
-                }
-                BatchWriteOutcome::Unchanged
-                | BatchWriteOutcome::ConditionFailed(_)
-                | BatchWriteOutcome::PatchConflict(_) => 0,
-            },
-            // The page was empty.
-            Err(_) => 0,
+        let mut audit =
+            DeletionAudit::new(self.caller, self.client, "delete_range", Some(&query.range));
+        self.delete_keys(page.entries.into_iter().map(|entry| entry.key).collect(), &mut audit)
+            .await?;
+        Ok(DeletedRange { deleted: audit.deleted(), next: page.next })
+    }
+
+    /// Deletes at most one batch of keys, and adds those that existed to `audit`.
+    ///
+    /// # Errors
+    /// Fails if a permission is missing or the store fails.
+    pub async fn delete_keys(
+        &self,
+        keys: Vec<Key>,
+        audit: &mut DeletionAudit,
+    ) -> Result<(), ServiceError> {
+        keys.iter().try_for_each(|key| self.caller.check_key(Permission::Write, key))?;
+        let items =
+            keys.into_iter().map(|key| Item { key, mutation: Mutation::Delete, condition: None });
+        let Ok(batch) = WriteBatch::last_of_each(items.collect()).map(Arc::new) else {
+            return Ok(());
         };
-        tracing::info!(by = self.caller.name(), deleted, "deleted a range of keys");
-        Ok(DeletedRange { deleted, next: page.next })
+        if let BatchWriteOutcome::Applied(applied) = self.write(&batch).await? {
+            audit.add_batch(&batch, &applied.items, applied.revision);
+        }
+        Ok(())
     }
 }

@@ -17,6 +17,7 @@ mod collections;
 mod compaction;
 mod delete_range;
 mod delete_value;
+mod deletion_audit;
 mod error;
 mod forwarding;
 mod grant;
@@ -45,9 +46,11 @@ mod scheduled_backups;
 mod service;
 mod session;
 mod signed_urls;
+mod slow_log;
 mod tokens;
 mod transact;
 mod uploads;
+mod usage;
 
 pub use access::Caller;
 pub use access_document::{TokenRecord, TokenSpec, count_tokens};
@@ -64,6 +67,7 @@ pub use collections::{
 };
 pub use delete_range::DeletedRange;
 pub use delete_value::{DeleteOutcome, DeleteValue};
+pub use deletion_audit::DeletionAudit;
 pub use error::ServiceError;
 pub use grant::PermissionGrant;
 pub use health::NodeHealth;
@@ -72,6 +76,7 @@ pub use kvstore_storage::{
     ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection, RejectionClass,
     RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreState, StoreStatus,
 };
+pub use limits::{SLOW_LOG_ENTRIES_MAX, SLOW_LOG_MS_DEFAULT, USAGE_RANKED_KEYS_MAX};
 pub use messages::Channel;
 pub use nodes::{NodeProbeState, OtherNodes};
 pub use patch_value::{PatchOutcome, PatchValue};
@@ -87,9 +92,11 @@ pub use rejections::PendingRejection;
 pub use scheduled_backups::BackupSchedule;
 pub use service::{Service, ServiceLimits};
 pub use session::{ResourceDemand, Session, SessionPauseGuard};
+pub use slow_log::{SlowLog, SlowLogEntry, SlowRequest};
 pub use tokens::{AuthenticationFailure, TokenCache};
 pub use transact::{
     ReadPool, ReadRequirement, TransactionManager, TransactionSpec, TransactionValue,
     TransactionView, ViewError,
 };
 pub use uploads::Upload;
+pub use usage::{KeyUsage, UsagePage, UsageTotals};

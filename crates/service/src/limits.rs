@@ -142,3 +142,14 @@ pub(crate) const BACKUP_ON_FULL_DISK_SECONDS_MAX: u32 = 5;
 pub(crate) const GROUP_NAME_BYTES_MAX: usize = 1 << 10;
 /// The maximum number of records in one page of a stream's consumer groups.
 pub(crate) const GROUP_RECORDS_MAX: usize = 1_000;
+
+/// The number of requests that the slow log keeps.
+pub const SLOW_LOG_ENTRIES_MAX: usize = 128;
+/// The slow log's threshold. It is higher than Redis's, because a write waits for the disk.
+pub const SLOW_LOG_MS_DEFAULT: u32 = 100;
+/// The number of largest keys, and of longest collections, that a usage page names.
+pub const USAGE_RANKED_KEYS_MAX: usize = 10;
+/// The number of collections whose heads a usage scan holds at a time.
+pub(crate) const USAGE_HEADS_PER_READ: usize = 200;
+/// A batch that deletes this many keys gets an audit line.
+pub(crate) const AUDITED_DELETES_MIN: usize = 100;

@@ -12,7 +12,9 @@ use kvstore_types::{
 };
 
 use crate::{
-    Permission, ServiceError, Session, collections::is_hash_head, limits::PREVIEWS_READ_BYTES_MAX,
+    Permission, ServiceError, Session,
+    collections::{CollectionSize, is_hash_head},
+    limits::PREVIEWS_READ_BYTES_MAX,
 };
 
 /// A page whose entries contain previews instead of their full values.
@@ -80,6 +82,11 @@ impl Session<'_> {
                 }
                 found => found,
             };
+            if let Some(size) =
+                found.as_ref().and_then(CollectionSize::of_entry).filter(|size| size.is_paged)
+            {
+                entry.header.value_len = entry.header.value_len.max(size.bytes);
+            }
             let Some(value) = found.and_then(|found| found.value) else { continue };
             let preview = value.get(..bytes).unwrap_or(&value);
             preview_bytes += preview.len() as u64;

@@ -1,7 +1,10 @@
 //! Defines `Service`, which holds the state that all operations share, such as the store, the
 //! limits and the memory budget.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use kvstore_storage::{
     ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, Store,
@@ -16,7 +19,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    CollectionSettings, OtherNodes, ServiceError, TokenCache,
+    Caller, CollectionSettings, OtherNodes, Permission, ServiceError, SlowLog, SlowRequest,
+    TokenCache,
     backup_limiter::BackupLimiter,
     backup_tracker::BackupTracker,
     collections::check_inline_head,
@@ -71,6 +75,7 @@ pub struct Service {
     pub(crate) stopping: CancellationToken,
     pub(crate) collections: CollectionSettings,
     pub(crate) transactions: Arc<TransactionState>,
+    slow_log: Arc<SlowLog>,
     low_space: Arc<LowSpacePolicy>,
     pub(crate) last_compaction: Arc<Mutex<Option<watch::Receiver<CompactionProgress>>>>,
 }
@@ -97,6 +102,7 @@ impl Service {
             stopping: CancellationToken::new(),
             collections: CollectionSettings::default(),
             transactions: Arc::default(),
+            slow_log: Arc::default(),
             low_space: Arc::default(),
             last_compaction: Arc::default(),
         }
@@ -118,6 +124,36 @@ impl Service {
     #[must_use]
     pub fn with_collection_settings(self, collections: CollectionSettings) -> Self {
         Self { collections, ..self }
+    }
+
+    /// Sets the duration from which a request is slow.
+    #[must_use]
+    pub fn with_slow_log_ms(self, millis: u32) -> Self {
+        self.slow_log.set_threshold_micros(u64::from(millis) * 1_000);
+        self
+    }
+
+    #[must_use]
+    #[inline]
+    pub fn slow_log_threshold_micros(&self) -> u64 {
+        self.slow_log.threshold_micros()
+    }
+
+    /// Returns the slow log.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator, because the log names the keys of all tokens.
+    pub fn slow_log(&self, caller: &Caller) -> Result<&SlowLog, ServiceError> {
+        caller.check(Permission::Admin).map(|()| &*self.slow_log)
+    }
+
+    /// Adds a request to the slow log if it took long enough.
+    #[inline]
+    pub fn log_if_slow(&self, elapsed: Duration, describe: impl FnOnce() -> SlowRequest) {
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        if micros >= self.slow_log_threshold_micros() {
+            self.slow_log.add(self.now(), micros, describe());
+        }
     }
 
     /// Sets the clock that determines when tokens and signed URLs expire.

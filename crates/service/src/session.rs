@@ -5,6 +5,7 @@
 //! reserve memory, apply the rate limit, and count the request.
 
 use std::{
+    net::SocketAddr,
     ops::Deref,
     sync::atomic::{AtomicIsize, Ordering},
 };
@@ -58,6 +59,8 @@ pub enum ResourceDemand {
 pub struct Session<'a> {
     service: &'a Service,
     pub(crate) caller: &'a Caller,
+    /// The client's address, for audit lines.
+    pub(crate) client: Option<SocketAddr>,
     /// The load counter that includes this session.
     counter: &'a AtomicIsize,
     _memory: Option<Reservation>,
@@ -102,7 +105,7 @@ impl Service {
             ResourceDemand::Control => (&self.load.exempt, usize::MAX, 0),
         };
         let before = counter.fetch_add(1, Ordering::Relaxed);
-        let mut session = Session { service: self, caller, counter, _memory: None };
+        let mut session = Session { service: self, caller, client: None, counter, _memory: None };
         if usize::try_from(before).unwrap_or(0) >= requests_max {
             return Err(RejectionReason::TooManyRequests.into());
         }
@@ -115,6 +118,13 @@ impl Service {
 }
 
 impl Session<'_> {
+    /// Sets the address that audit lines name.
+    #[must_use]
+    pub const fn with_client(mut self, client: Option<SocketAddr>) -> Self {
+        self.client = client;
+        self
+    }
+
     /// Reserves additional memory until the returned reservation is dropped.
     ///
     /// # Errors

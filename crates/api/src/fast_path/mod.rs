@@ -264,7 +264,9 @@ impl<'a> FastPath<'a> {
         let read = async {
             Ok(session.read_value(&key, Projection::Full, Consistency::Linearizable).await)
         };
-        match catch_panic(read).await {
+        let result = catch_panic(read).await;
+        trace.log_if_slow(&session, self.app.peer, || Some(key.clone()));
+        match result {
             Ok(Ok(ReadValueResult { entry: Some(entry), .. }))
                 if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 =>
             {
@@ -291,7 +293,10 @@ impl<'a> FastPath<'a> {
         let trace = RequestTrace::unlogged(Operation::PutValue);
         let put =
             PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key: None };
-        match catch_panic(async { session.put_value(put).await.map_err(ApiProblem::from) }).await {
+        let result =
+            catch_panic(async { session.put_value(put).await.map_err(ApiProblem::from) }).await;
+        trace.log_if_slow(&session, self.app.peer, || Some(key.clone()));
+        match result {
             Ok(PutOutcome::Stored { entry, created, replayed: false }) => {
                 self.responses.push_entry(&entry, Some((&key, created)));
                 trace.record_metrics(

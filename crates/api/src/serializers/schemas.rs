@@ -46,7 +46,8 @@ pub(crate) struct ListedEntry {
     /// The value, in the same format as in `Entry`.
     #[schema(example = "Ada", required = false)]
     value: Option<serde_json::Value>,
-    /// The size of the entire value in bytes. Present if `preview` was requested.
+    /// The size of the entire value in bytes, or of the elements of a large collection.
+    /// Present if `preview` was requested.
     #[schema(required = false, nullable = false)]
     size: Option<u64>,
     /// The start of the value, either as text that ends at a character boundary or as base64.

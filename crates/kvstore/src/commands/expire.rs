@@ -1,21 +1,49 @@
-//! `kvstore expire`: sets or removes the TTL of a key.
+//! `kvstore expire`: sets or removes the TTL of a key, or of all keys with a prefix.
 
+use std::io::{self, Write};
+
+use anyhow::ensure;
 use clap::Args;
-use kvstore_client::Entry;
-use kvstore_types::{Edit, Expiry};
+use futures_util::{StreamExt as _, stream};
+use kvstore_client::{Client, Entry, PageQuery, PatchOptions};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
+use kvstore_types::{Condition, Edit, Expiry};
 
 use super::{patch::PatchArgs, put::parse_ttl};
-use crate::{exit::Exit, terminal::output};
+use crate::{
+    client_args::server::explain,
+    exit::Exit,
+    limits::EXPIRE_REQUESTS_MAX,
+    terminal::{
+        confirm::confirm,
+        output::{self, counted},
+        progress::{ProgressMode, TerminalProgress},
+    },
+};
 
-/// Set or remove the TTL of a key without changing its value
+/// Set or remove the TTL of a key, or of all keys with a prefix, without changing any value
 #[derive(Debug, Args)]
+#[command(allow_missing_positional = true)]
 pub(super) struct ExpireCommand {
     /// Key to change
-    key: String,
+    #[arg(required_unless_present = "prefix")]
+    key: Option<String>,
 
     /// New TTL, such as 90 (seconds), 5m, 12h or 30d, or `never` to remove the expiration
     #[arg(value_name = "DURATION", value_parser = parse_expiry)]
     ttl: Expiry,
+
+    /// Change all keys with this prefix, after showing their number and asking for confirmation
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["key", "if_match", "idempotency_key"])]
+    prefix: Option<String>,
+
+    /// Change only those keys of the prefix that have no TTL
+    #[arg(long, conflicts_with = "key")]
+    if_no_ttl: bool,
+
+    /// Change a prefix without asking for confirmation
+    #[arg(long, short, conflicts_with = "key")]
+    yes: bool,
 
     #[command(flatten)]
     request: PatchArgs,
@@ -23,7 +51,8 @@ pub(super) struct ExpireCommand {
 
 impl ExpireCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let entry = self.request.send(&self.key, &Edit::Keep, self.ttl).await?;
+        let Some(key) = &self.key else { return self.expire_prefix().await };
+        let entry = self.request.send(key, &Edit::Keep, self.ttl).await?;
         if self.request.output_args.is_json() {
             output::print_json_line(&Entry { value: None, ..entry })?;
         } else if let Some(time) = &entry.expires_at {
@@ -32,6 +61,88 @@ impl ExpireCommand {
             output::print_message(&format!("{:?} does not expire", entry.key))?;
         }
         Ok(Exit::Ok)
+    }
+
+    async fn expire_prefix(&self) -> anyhow::Result<Exit> {
+        let argument = self.prefix.as_deref().unwrap_or_default();
+        let (client, prefix) = (self.request.server.client()?, self.request.syntax.text(argument)?);
+        ensure!(
+            !prefix.is_empty(),
+            "--prefix must not be empty, because that would change every key"
+        );
+        let query =
+            PageQuery { prefix: Some(prefix.clone()), keys_only: true, ..PageQuery::default() };
+        let (mut pages, mut total) = (client.pages(&query), 0);
+        while let Some(page) = pages.next_page().await.map_err(explain)? {
+            total += page.iter().filter(|entry| self.selects(entry)).count() as u64;
+        }
+        let action = format!(
+            "change the TTL of {} with the prefix {prefix:?}",
+            counted(total, "key", "keys")
+        );
+        let no_terminal = format!(
+            "this would {action}, but there is no terminal to ask for confirmation; add --yes to proceed"
+        );
+        if total > 0 && !self.yes && !confirm(&format!("{action}?"), &no_terminal)? {
+            writeln!(io::stdout(), "nothing changed")?;
+            return Ok(Exit::Ok);
+        }
+        let (changed, skipped) = self.change_all(&client, &query, total).await?;
+        if self.request.output_args.is_json() {
+            output::print_json_line(
+                &serde_json::json!({"prefix": prefix, "changed": changed, "skipped": skipped}),
+            )?;
+            return Ok(Exit::Ok);
+        }
+        writeln!(io::stdout(), "changed the TTL of {}", counted(changed, "key", "keys"))?;
+        if skipped > 0 {
+            let keys = counted(skipped, "key", "keys");
+            writeln!(io::stdout(), "skipped {keys} that other clients wrote in the meantime")?;
+        } else if changed == 0 {
+            self.request.syntax.explain_no_match(argument)?;
+        }
+        Ok(Exit::Ok)
+    }
+
+    const fn selects(&self, entry: &Entry) -> bool {
+        !self.if_no_ttl || entry.expires_at.is_none()
+    }
+
+    /// Returns the numbers of changed and skipped keys. Each key gets its own request, because a
+    /// batch would fail as a whole whenever one of its keys is deleted.
+    async fn change_all(
+        &self,
+        client: &Client,
+        query: &PageQuery,
+        total: u64,
+    ) -> anyhow::Result<(u64, u64)> {
+        let (mut pages, mut done, mut skipped) =
+            (client.pages(query), ProgressAmount::default(), 0);
+        let mut progress = TerminalProgress::start(
+            ProgressMode::Auto,
+            ProgressUnit::Entries,
+            ProgressTotal::Items(total),
+            done,
+        );
+        while let Some(page) = pages.next_page().await.map_err(explain)? {
+            let requests = page.iter().filter(|entry| self.selects(entry)).map(async |entry| {
+                let condition = self.if_no_ttl.then_some(Condition::Revision(entry.revision));
+                let options = PatchOptions { condition, idempotency: None };
+                client.patch(&entry.key, &Edit::Keep, self.ttl, &options).await
+            });
+            let mut results = stream::iter(requests).buffer_unordered(EXPIRE_REQUESTS_MAX);
+            while let Some(result) = results.next().await {
+                match result {
+                    Ok(_) => done.entries += 1,
+                    Err(error) if error.status() == Some(404) => {}
+                    Err(error) if error.status() == Some(412) => skipped += 1,
+                    Err(error) => return Err(explain(error)),
+                }
+                progress.update(done);
+            }
+        }
+        progress.end(done);
+        Ok((done.entries, skipped))
     }
 }
 

@@ -30,8 +30,11 @@ mod put;
 mod redis;
 mod restore;
 mod serve;
+mod slow_log;
 mod token;
 mod transfer_frontend;
+mod undo;
+mod usage;
 mod version;
 mod watch;
 mod wrong_directory;
@@ -84,8 +87,13 @@ enum CliSubcommand {
     Export(export::ExportCommand),
     #[command(after_help = exit::HEALTH_HELP)]
     Health(health::HealthCommand),
+    #[command(after_help = exit::REQUEST_HELP)]
+    Usage(usage::UsageCommand),
+    #[command(after_help = exit::REQUEST_HELP)]
+    Slowlog(slow_log::SlowLogCommand),
     Backup(backup::BackupCommand),
     Restore(restore::RestoreCommand),
+    Undo(undo::UndoCommand),
     Check(check::CheckCommand),
     #[command(after_help = exit::REQUEST_HELP)]
     Compact(compact::CompactCommand),
@@ -170,6 +178,9 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
         CliSubcommand::Bench(subcommand) => block_on_multi_thread(subcommand.run()),
         CliSubcommand::Backup(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Restore(subcommand) => subcommand.run(),
+        CliSubcommand::Undo(subcommand) => block_on_multi_thread(subcommand.run()),
+        CliSubcommand::Usage(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Slowlog(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Doctor(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Compact(subcommand) => block_on(subcommand.run()),
         CliSubcommand::Check(subcommand) => subcommand.run(),

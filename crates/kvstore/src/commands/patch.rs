@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub(super) struct PatchArgs {
     #[command(flatten)]
-    syntax: KeySyntaxArgs,
+    pub(super) syntax: KeySyntaxArgs,
 
     #[command(flatten)]
     conditions: WriteConditionArgs,
@@ -27,7 +27,7 @@ pub(super) struct PatchArgs {
     pub(super) output_args: OutputArgs,
 
     #[command(flatten)]
-    server: ServerArgs,
+    pub(super) server: ServerArgs,
 }
 
 impl PatchArgs {

@@ -230,46 +230,18 @@ impl RestoreCommand {
             }
             downloaded => downloaded.map_err(FatalError::from)?,
         };
+        warn_about_point(self.at, &downloaded)?;
         let kvstore_archive::ArchiveRestoreOutcome {
             sink,
             history,
             point,
-            missing,
             files,
             records,
             bytes,
-            avoided_errors,
+            ..
         } = downloaded;
         let restored = sink.finish(&point, self.token_policy()).map_err(FatalError::from)?;
-        for error in avoided_errors {
-            warn(&format!(
-                "{error}; the restore did not need that object, and no data is missing"
-            ))?;
-        }
-        for missing in missing {
-            warn(&format!(
-                "the restored store does not contain {missing}; to restore that history instead, \
-                 use --history"
-            ))?;
-        }
         let (revision, time) = (point.position.revision, format_time(point.position.stamp));
-        match self.at {
-            Some(PointInTime::Time(at))
-                if point.abandoned.is_none() && at > point.position.stamp =>
-            {
-                warn(&format!(
-                    "the archive ends at {time}, before --at; if the store was written after \
-                     that, those writes are missing"
-                ))?;
-            }
-            Some(PointInTime::Revision(at)) if at != revision => {
-                warn(&format!(
-                    "revision {at} is not a restorable point, so the closest earlier revision was \
-                     restored"
-                ))?;
-            }
-            _ => {}
-        }
         let description = format!(
             "revision {revision} of {time} ({files} files and {records} records of log, {})",
             HumanBytes(bytes)
@@ -388,7 +360,58 @@ pub(super) async fn download(
     restored.map_or_else(|error| error.downcast().map(Err), |restored| Ok(Ok(restored)))
 }
 
-fn warn(message: &str) -> io::Result<()> {
+/// Warns if a download met damage, or ended at another point than `at`.
+pub(super) fn warn_about_point<S>(
+    at: Option<PointInTime>,
+    outcome: &kvstore_archive::ArchiveRestoreOutcome<S>,
+) -> io::Result<()> {
+    let kvstore_archive::ArchiveRestoreOutcome { point, missing, avoided_errors, .. } = outcome;
+    for error in avoided_errors {
+        warn(&format!("{error}; the restore did not need that object, and no data is missing"))?;
+    }
+    for missing in missing {
+        warn(&format!(
+            "the restored store does not contain {missing}; to restore that history instead, \
+                 use --history"
+        ))?;
+    }
+    let (revision, time) = (point.position.revision, format_time(point.position.stamp));
+    match at {
+        Some(PointInTime::Time(at)) if point.abandoned.is_none() && at > point.position.stamp => {
+            warn(&format!(
+                "the archive ends at {time}, before --at; if the store was written after \
+                     that, those writes are missing"
+            ))?;
+        }
+        Some(PointInTime::Revision(at)) if at != revision => {
+            warn(&format!(
+                "revision {at} is not a restorable point, so the closest earlier revision was \
+                     restored"
+            ))?;
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Creates a private directory for a copy of a store.
+pub(super) fn temporary_directory(
+    prefix: &str,
+    parent: Option<&Path>,
+) -> Result<tempfile::TempDir, FatalError> {
+    keep_files_private();
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(prefix);
+    let created = parent.map_or_else(|| builder.tempdir(), |parent| builder.tempdir_in(parent));
+    created.map_err(|error| {
+        FatalError::new(
+            Exit::DataDir,
+            format!("cannot create a directory: {error}; set --temp-dir"),
+        )
+    })
+}
+
+pub(super) fn warn(message: &str) -> io::Result<()> {
     writeln!(io::stderr(), "warning: {}", escape_for_terminal(message))
 }
 

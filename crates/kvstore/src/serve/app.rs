@@ -144,6 +144,7 @@ async fn serve_store(
         ..ServiceLimits::default()
     };
     let mut service = Service::new(Arc::clone(&store), budget, limits)
+        .with_slow_log_ms(settings.slow_log_ms)
         .with_collection_settings(collection_settings(settings))
         .with_other_nodes(nodes::spawn_probes(settings.other_nodes()?));
     if let Some(archiver) = &archiver {
@@ -175,7 +176,7 @@ async fn serve_store(
     };
     let redis_address = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let address = listener.local_addr().context("failed to get the listener's address")?;
-    let redis = redis_listener::server(settings, &service, redis_address);
+    let redis = redis_listener::server(settings, &service, redis_address, &serve_options);
     let options = ApiOptions {
         redis_commands: Some(Arc::new(redis.clone())),
         peer_handler,

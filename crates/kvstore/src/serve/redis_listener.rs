@@ -16,9 +16,11 @@ pub(crate) fn server(
     settings: &ServerSettings,
     service: &Service,
     address: Option<SocketAddr>,
+    http: &ServeOptions,
 ) -> RespServer {
     let settings = RespSettings {
         protects_db0: settings.redis_protect_db0,
+        connections_max: http.connections.max(),
         #[cfg(feature = "mutants")]
         reads_before_sync: settings.mutant.as_deref() == Some("read-before-sync"),
     };

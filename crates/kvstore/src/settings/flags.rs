@@ -360,6 +360,10 @@ pub(crate) struct ServerSettings {
     #[arg(long, env = "KVSTORE_DRAIN_MS", value_name = "MS", default_value_t = limits::DRAIN_MS_MAX_DEFAULT, help_heading = GENERAL)]
     pub(crate) drain_ms: u64,
 
+    /// Duration from which a request enters the slow log, in milliseconds
+    #[arg(long, env = "KVSTORE_SLOW_LOG_MS", value_name = "MS", default_value_t = kvstore_service::SLOW_LOG_MS_DEFAULT, help_heading = GENERAL)]
+    pub(crate) slow_log_ms: u32,
+
     /// Root token, which enables authentication and has all permissions
     ///
     /// Clients send it as a bearer token. Prefer the environment variable, because other local

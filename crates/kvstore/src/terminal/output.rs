@@ -55,6 +55,16 @@ pub(crate) fn stdout_is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
+/// Prints a table without wrapping its cells, so that each row is one line.
+pub(crate) fn print_rows<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> io::Result<()> {
+    let mut table = table(&header);
+    table.set_content_arrangement(ContentArrangement::Disabled).add_rows(rows);
+    writeln!(io::stdout(), "{}", table.trim_fmt())
+}
+
 /// Creates a table that fits the terminal width and has only one rule, below the header.
 pub(crate) fn table(header: &[&str]) -> Table {
     const STYLE: TableStyle =

@@ -2,10 +2,7 @@
 
 mod json_replies;
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Instant,
-};
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -17,7 +14,7 @@ use kvstore_service::{
 use self::json_replies::JsonReplies;
 use crate::{
     commands::COMMAND_TABLE,
-    connection::{monitor_lines::monitor_writer, state::RespRequest},
+    connection::{monitor_lines::monitor_writer, slow_groups, state::RespRequest},
     error::CommandError,
     execution::{
         executor::Executor,
@@ -44,6 +41,7 @@ impl RedisCommandRunner for RespServer {
             // Each request has its own ID, because a client's share of the scan cursors is small.
             let mut client = ClientSettings::new(rand::random(), batch.peer, Instant::now());
             client.may_flush_db0 = session.check(Permission::Admin).is_ok();
+            client.user = caller.name().into();
             let requests = requests_of(&batch);
             let mut run = BatchRun {
                 server: self,
@@ -54,12 +52,11 @@ impl RedisCommandRunner for RespServer {
                 unanswered: &requests,
                 replies: JsonReplies::new(&self.node.reply_budget, &batch),
             };
-            self.node.stats.commands.fetch_add(requests.len() as u64, Ordering::Relaxed);
             match run.run_all().await {
                 Ok(()) => Ok(run.replies.finish()),
                 Err(error) => {
                     for request in run.unanswered {
-                        request.count_reply(&self.node, &self.metrics, &Reply::Error(Bytes::new()));
+                        request.count_reply(&self.node, &Reply::Error(Bytes::new()));
                     }
                     Err(failure(error))
                 }
@@ -150,7 +147,18 @@ impl BatchRun<'_> {
         let Some(first) = self.unanswered.first().filter(|_| !operations.is_empty()) else {
             return Ok(());
         };
-        let (RespServer { node, metrics }, started) = (self.server, Instant::now());
+        let count = operations.iter().flat_map(Operation::calls).count();
+        let (node, started) = (&self.server.node, Instant::now());
+        let requests = self.unanswered.get(..count).unwrap_or_default();
+        let result = self.run_group(operations).await;
+        let elapsed = started.elapsed();
+        node.metrics.record_duration(first.table_index, elapsed);
+        node.service.log_if_slow(elapsed, || slow_groups::describe("http", requests, &self.client));
+        result
+    }
+
+    async fn run_group(&mut self, operations: Vec<Operation>) -> Result<(), CommandError> {
+        let node = &self.server.node;
         if node.monitors.is_active() {
             let mut show = monitor_writer(node, self.client.peer, self.client.database);
             for (request, call) in
@@ -178,7 +186,6 @@ impl BatchRun<'_> {
             tokio::task::consume_budget().await;
         }
         self.client = Arc::clone(&executor.client);
-        metrics.record_duration(first.table_index, started.elapsed());
         Ok(())
     }
 
@@ -192,7 +199,7 @@ impl BatchRun<'_> {
             (Err(error), RedisBatchMode::Pipeline) => error.into_reply(),
             (result, _) => result?,
         };
-        request.count_reply(&self.server.node, &self.server.metrics, &reply);
+        request.count_reply(&self.server.node, &reply);
         self.unanswered = rest;
         let Err(mut error) = self.replies.push(reply) else { return Ok(()) };
         if request.spec.is_some_and(CommandSpec::may_write) {

@@ -1,10 +1,10 @@
 //! Connection commands: `HELLO`, `AUTH`, `SELECT`, `CLIENT`, `READONLY` and `READWRITE`.
 
 use bytes::Bytes;
-use kvstore_service::{AuthenticationFailure, Permission};
+use kvstore_service::AuthenticationFailure;
 use kvstore_types::Consistency;
 
-use super::info::REDIS_VERSION;
+use super::{info::REDIS_VERSION, other_clients};
 use crate::{
     data::databases::DatabaseNumber,
     error::{CommandError, SYNTAX, display_bytes},
@@ -14,10 +14,7 @@ use crate::{
         subcommands::Subcommands,
     },
     limits::PATTERN_BYTES_MAX,
-    node::{
-        client::{ClientFilter, ReplyMode},
-        peer_message,
-    },
+    node::client::ReplyMode,
     protocol::{
         numbers::integer,
         reply::{Reply, RespVersion},
@@ -30,6 +27,8 @@ pub(super) const CLIENT: Subcommands = Subcommands {
         ("id", 2),
         ("info", 2),
         ("list", -2),
+        ("kill", -3),
+        ("unblock", -3),
         ("getname", 2),
         ("setname", 3),
         ("setinfo", 4),
@@ -181,7 +180,11 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     match (keyword(subcommand).as_str(), arguments) {
         ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
         ("info", []) => return Ok(Reply::text(client.info_line())),
-        ("list", filter) => return list(context, filter),
+        ("list", filter) => return other_clients::list(context, filter),
+        ("kill", [_, ..]) => return other_clients::kill(context, arguments),
+        ("unblock", [id] | [id, _]) => {
+            return other_clients::unblock(context, id, arguments.get(1));
+        }
         ("getname", []) => {
             return Ok((!client.name.is_empty())
                 .then(|| Bytes::from(client.name.to_string()))
@@ -214,38 +217,4 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         _ => return CLIENT.other(subcommand, arguments.len()),
     }
     Ok(Reply::OK)
-}
-
-/// Lists the connections that use the caller's token, or all connections if the caller is an
-/// administrator.
-fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> CommandResult {
-    let sees_all = context.view.caller().has(Permission::Admin);
-    let mut filter = ClientFilter {
-        user: (!sees_all).then(|| context.client.user.clone()),
-        ..ClientFilter::default()
-    };
-    match (options.first().map(|option| keyword(option)).as_deref(), options) {
-        (None, _) => {}
-        (Some("type"), [_, kind]) => match keyword(kind).as_str() {
-            "normal" => filter.is_subscriber = Some(false),
-            "pubsub" => filter.is_subscriber = Some(true),
-            "master" | "replica" | "slave" => return Ok(Reply::text(String::new())),
-            _ => return Err(format!("ERR Unknown client type '{}'", display_bytes(kind)).into()),
-        },
-        (Some("id"), [_, ids @ ..]) if !ids.is_empty() => {
-            let ids: Option<_> = ids.iter().map(|id| integer(id)).collect();
-            filter.ids = Some(ids.ok_or(CommandError::text("ERR Invalid client ID"))?);
-        }
-        _ => return Err(SYNTAX),
-    }
-    let request = || {
-        peer_message::encode(
-            peer_message::LIST_CLIENTS,
-            &serde_json::to_vec(&filter).unwrap_or_default(),
-        )
-    };
-    let others = context.view.broadcast(request)?;
-    let mut lines = context.node.list_clients(&filter);
-    lines.extend(others.iter().map(|lines| String::from_utf8_lossy(lines)));
-    Ok(Reply::text(lines))
 }

@@ -59,7 +59,7 @@ fn requests_section(arguments: &[Bytes], sections: &[&str]) -> bool {
 
 pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let node = context.node;
-    let (uptime, [memory, peak]) = (node.started_at.elapsed().as_secs(), resident_bytes());
+    let uptime = node.started_at.elapsed().as_secs();
     let server = format!(
         "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\n\
          uptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
@@ -74,7 +74,7 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
          keyspace_hits:{}\nkeyspace_misses:{}\npubsub_channels:{}\n\
          pubsub_patterns:{}\npubsubshard_channels:{}\ntotal_error_replies:{}\n",
         node.stats.connections.load(Ordering::Relaxed),
-        node.stats.commands.load(Ordering::Relaxed),
+        node.metrics.total(),
         node.stats.rejected_connections.load(Ordering::Relaxed),
         node.stats.hits.load(Ordering::Relaxed),
         node.stats.misses.load(Ordering::Relaxed),
@@ -88,20 +88,13 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         (
             "Clients",
             format!(
-                "connected_clients:{}\nblocked_clients:{}\n",
+                "connected_clients:{}\nblocked_clients:{}\nmaxclients:{}\n",
                 node.clients.lock().len(),
-                node.waiters.blocked_clients()
+                node.waiters.blocked_clients(),
+                node.settings.connections_max
             ),
         ),
-        (
-            "Memory",
-            format!(
-                "used_memory:{memory}\nused_memory_human:{}M\nused_memory_peak:{peak}\nused_memory_peak_human:{}M\n\
-                 maxmemory:0\nmaxmemory_policy:noeviction\n",
-                memory >> 20,
-                peak >> 20
-            ),
-        ),
+        ("Memory", memory_section()),
         (
             "Persistence",
             "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n"
@@ -109,11 +102,15 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         ),
         ("Stats", stats),
         ("Replication", "role:master\nconnected_slaves:0\n".into()),
+        ("CPU", cpu_section()),
         ("Cluster", "cluster_enabled:0\n".into()),
     ];
     sections.retain(|(name, _)| {
         arguments.is_empty() || requests_section(arguments, &["all", "everything", "default", name])
     });
+    if requests_section(arguments, &["all", "everything", "commandstats"]) {
+        sections.push(("Commandstats", node.metrics.info_lines()));
+    }
     let counts: Option<Vec<KeyCount>> = match KeyCounts::from_arguments(arguments) {
         KeyCounts::Exact => Some(
             DatabaseNumber::all()
@@ -135,10 +132,33 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     Ok(Reply::text(sections.join("\n").replace('\n', "\r\n")))
 }
 
-/// Returns the current and the highest resident memory of the process.
-fn resident_bytes() -> [u64; 2] {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    ["VmRSS:", "VmHWM:"].map(|name| {
+fn memory_section() -> String {
+    let [memory, peak] = proc_bytes("/proc/self/status", ["VmRSS:", "VmHWM:"]);
+    let [system] = proc_bytes("/proc/meminfo", ["MemTotal:"]);
+    let sizes = [
+        ("used_memory", memory),
+        ("used_memory_rss", memory),
+        ("used_memory_peak", peak),
+        ("total_system_memory", system),
+    ];
+    let lines =
+        sizes.map(|(name, bytes)| format!("{name}:{bytes}\n{name}_human:{}M\n", bytes >> 20));
+    lines.concat() + "maxmemory:0\nmaxmemory_policy:noeviction\n"
+}
+
+fn cpu_section() -> String {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // The fields follow the program's name, and Linux reports these times in hundredths of a second.
+    let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
+    let line = |(mode, ticks): (&str, &str)| {
+        Some(format!("used_cpu_{mode}:{:.6}\n", ticks.parse::<f64>().ok()? / 100.0))
+    };
+    ["user", "sys"].into_iter().zip(times).filter_map(line).collect()
+}
+
+fn proc_bytes<const N: usize>(path: &str, names: [&str; N]) -> [u64; N] {
+    let status = std::fs::read_to_string(path).unwrap_or_default();
+    names.map(|name| {
         let kib = status.lines().find_map(|line| {
             line.strip_prefix(name)?.trim().strip_suffix(" kB")?.parse::<u64>().ok()
         });

@@ -14,11 +14,13 @@ mod hyperloglogs;
 mod info;
 mod keys;
 mod lists;
+mod other_clients;
 mod publish;
 mod scan;
 mod scripts;
 mod server;
 mod sets;
+mod slow_log;
 mod sorted_algebra;
 mod sorted_ranges;
 mod sorted_sets;
@@ -317,6 +319,7 @@ const SPECS: &[CommandSpec] = commands! {
     "info"         -1 Listing  None     Nothing [NodeLocal Status] info::info,
         is_slow: |arguments| KeyCounts::from_arguments(arguments) == KeyCounts::Exact;
     "monitor"       1 Mode     None     Nothing [] not_in_transaction, action: Action::Monitor;
+    "slowlog"      -2 Plain    None     Nothing [NodeLocal Status] slow_log::slowlog, subcommands: &slow_log::SLOWLOG;
     "memory"       -2 Read     Second   Header  [] info::memory, subcommands: &info::MEMORY;
     "command"      -1 Plain    None     Nothing [NodeLocal] server::command, subcommands: &server::COMMAND;
     "config"       -2 Session  None     Nothing [] server::config, subcommands: &server::CONFIG;

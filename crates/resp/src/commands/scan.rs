@@ -3,7 +3,7 @@
 //! the prefixes that the caller may access.
 
 use bytes::Bytes;
-use kvstore_service::{Permission, TransactionValue};
+use kvstore_service::{DeletionAudit, Permission, TransactionValue};
 use kvstore_types::{Key, Projection, limits::PAGE_ENTRIES_MAX};
 
 use super::values::type_name;
@@ -221,11 +221,19 @@ pub(super) fn flush(
     arguments: &[Bytes],
 ) -> CommandResult {
     let (selected, settings) = (context.client.database, context.node.settings);
+    let (name, mut audit) = (if is_all { "flushall" } else { "flushdb" }, None);
     for database in flushed_databases(is_all, arguments, selected, settings)? {
         let mut listing = KeyListing::for_flush(context.view.caller(), database)?;
         let mut keys = Vec::new();
         while collect_page(context, &mut listing, &mut keys)? {
-            keys.drain(..).try_for_each(|key| context.view.delete(&key))?;
+            // The line is written before the commit, whose revision cannot be lower than this one.
+            let revision = context.node.service.applied_revision().next();
+            for key in keys.drain(..) {
+                context.view.delete(&key)?;
+                let start =
+                    || DeletionAudit::new(context.view.caller(), context.client.peer, name, None);
+                audit.get_or_insert_with(start).add(&key, revision);
+            }
         }
     }
     Ok(Reply::OK)

@@ -53,6 +53,12 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("get", [_, ..]) => {
             patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect::<Vec<_>>()
         }
+        ("set", [name, micros]) if keyword(name) == "slowlog-log-slower-than" => {
+            let log = context.node.service.slow_log(context.view.caller())?;
+            // As in Redis, a negative threshold turns the log off.
+            log.set_threshold_micros(parse_integer(micros)?.cast_unsigned());
+            return Ok(Reply::OK);
+        }
         ("set", [_, _, ..]) => return set_config(context, patterns),
         _ => return CONFIG.other(subcommand, patterns.len()),
     };
@@ -60,6 +66,12 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         patterns.iter().map(|pattern| Glob::new(pattern)).collect::<Result<Vec<_>, _>>()?;
     let settings = [
         ("databases", DATABASES.to_string()),
+        ("maxclients", context.node.settings.connections_max.to_string()),
+        (
+            "slowlog-log-slower-than",
+            context.node.service.slow_log_threshold_micros().cast_signed().to_string(),
+        ),
+        ("slowlog-max-len", kvstore_service::SLOW_LOG_ENTRIES_MAX.to_string()),
         ("timeout", "0".into()),
         ("save", String::new()),
         ("appendonly", "yes".into()),

@@ -79,7 +79,9 @@ impl RespConnection<'_> {
         self.unsubscribe_all();
         (self.queue, self.watched, self.monitor) = (None, None, None);
         let ClientSettings { id, peer, connected_at, .. } = *self.client;
-        self.client = Arc::new(ClientSettings::new(id, peer, connected_at));
+        let activity = Arc::clone(&self.client.activity);
+        self.client =
+            Arc::new(ClientSettings { activity, ..ClientSettings::new(id, peer, connected_at) });
         self.register();
         Reply::status("RESET")
     }

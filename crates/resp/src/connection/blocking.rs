@@ -31,13 +31,18 @@ use crate::{
     },
     handler::{command::CommandCall, properties::KeyPositions},
     limits::{BLOCKED_RETRY_INTERVAL, DISCONNECT_CHECK_INTERVAL},
-    node::wait_queues::{QueuedClient, WakeTurn},
+    node::{
+        client_activity::Interruption,
+        wait_queues::{QueuedClient, WakeTurn},
+    },
     protocol::reply::Reply,
 };
 
 /// A blocking command can wait on this many keys without reserving memory. Each further key needs a
 /// reservation for its entry in the wait queue.
 const UNRESERVED_KEYS_MAX: usize = 8;
+
+const UNBLOCKED: CommandError = CommandError::text("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
 /// A blocking command with the kind of collection that it waits for.
 pub(crate) struct BlockingCall {
@@ -52,6 +57,7 @@ enum WaitEnd<'a> {
     TimedOut,
     Stopping,
     Revoked,
+    Unblocked,
 }
 
 impl BlockingCall {
@@ -113,6 +119,7 @@ impl RespConnection<'_> {
                 }
                 result => break result,
             };
+            self.client.activity.set_blocked(true);
             queued.block(&node.service, found_nothing);
             match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
                 WaitEnd::TryAgain(next, granted) => (turn, permit) = (next, granted),
@@ -126,6 +133,7 @@ impl RespConnection<'_> {
                 WaitEnd::TimedOut | WaitEnd::Stopping => {
                     break Ok(CommandResults::one(Ok(Reply::NullArray)));
                 }
+                WaitEnd::Unblocked => break Err(UNBLOCKED),
                 WaitEnd::Revoked => {
                     self.is_closing = true;
                     break Err(NO_AUTH);
@@ -133,6 +141,7 @@ impl RespConnection<'_> {
             }
         };
         drop(queued);
+        self.client.activity.set_blocked(false);
         let CommandResults { mut results, meter: _meter } =
             result.unwrap_or_else(|error| CommandResults::one(Err(error)));
         self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
@@ -237,12 +246,18 @@ impl RespConnection<'_> {
         let released = poll_fn(|_| {
             if self.node.outage.releases(&self.client) { Poll::Ready(()) } else { Poll::Pending }
         });
+        let unblocked = poll_fn(|_| match self.client.activity.unblocked() {
+            Some(Interruption::UnblockWithTimeout) => Poll::Ready(WaitEnd::TimedOut),
+            Some(_) => Poll::Ready(WaitEnd::Unblocked),
+            None => Poll::Pending,
+        });
         let end = tokio::select! {
             biased;
             error = self.socket.disconnected() => return Err(error),
             () = revocation.cancelled() => WaitEnd::Revoked,
             () = self.node.service.stopping().cancelled() => WaitEnd::Stopping,
             () = released => return Err(io::ErrorKind::ConnectionAborted.into()),
+            end = unblocked => end,
             () = timeout => WaitEnd::TimedOut,
             end = change => end,
         };

@@ -1,11 +1,7 @@
 //! Executes the commands that have arrived on a connection. Each group passes admission control
 //! once, and the replies are sent in command order.
 
-use std::{
-    io,
-    sync::{Arc, atomic::Ordering},
-    time::Instant,
-};
+use std::{io, sync::Arc, time::Instant};
 
 use kvstore_service::{Caller, Reservation, Session};
 
@@ -13,6 +9,7 @@ use crate::{
     connection::{
         blocking::BlockingCall,
         grouping::CommandGroup,
+        slow_groups,
         state::{RespConnection, RespRequest},
     },
     data::databases::DatabaseNumber,
@@ -23,7 +20,7 @@ use crate::{
     },
     handler::{
         command::{CommandCall, CommandResult},
-        properties::{CommandFlag, CommandKind, ConnectionAction},
+        properties::{CommandFlag, ConnectionAction},
     },
     node::client::ReplyMode,
     protocol::reply::Reply,
@@ -36,16 +33,24 @@ impl RespConnection<'_> {
     ) -> io::Result<()> {
         while let Some(first) = requests.first().filter(|_| !self.is_closing) {
             let started = Instant::now();
+            self.client.activity.start_command(first.name(), started);
             let group = self.execute_group(first, requests).await?;
-            // The time that a client chooses to wait is not latency.
-            if first.spec.is_none_or(|spec| spec.kind != CommandKind::Blocking) {
-                self.metrics.record_duration(
-                    group.first_use_of_store.unwrap_or(first.table_index),
-                    started.elapsed(),
-                );
+            let (done, rest) = requests.split_at_checked(group.len).unwrap_or((requests, &[]));
+            if let [_, .., last] = done {
+                self.client.activity.start_command(last.name(), started);
             }
-            self.node.stats.commands.fetch_add(group.len as u64, Ordering::Relaxed);
-            requests = requests.get(group.len..).unwrap_or_default();
+            // The time that a client chooses to wait is not latency.
+            if BlockingCall::parse(first).is_none() {
+                let (node, elapsed) = (self.node, started.elapsed());
+                node.metrics.record_duration(
+                    group.first_use_of_store.unwrap_or(first.table_index),
+                    elapsed,
+                );
+                node.service
+                    .log_if_slow(elapsed, || slow_groups::describe("redis", done, &self.client));
+            }
+            self.is_closing |= self.client.closes_after_reply;
+            requests = rest;
         }
         Ok(())
     }

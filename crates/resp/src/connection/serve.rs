@@ -59,7 +59,6 @@ impl RespServer {
             self.node.stats.connections.fetch_add(1, Ordering::Relaxed) + self.node.first_client_id;
         let connection = Box::new(RespConnection {
             node: &self.node,
-            metrics: &self.metrics,
             client: Arc::new(ClientSettings::new(id, stream.peer_addr().ok(), Instant::now())),
             socket: RespSocket::new(
                 stream,
@@ -98,12 +97,22 @@ impl ListenerProtocol for RespServer {
         let tracker = RequestTracker::new(&permit);
         let mut connection = self.connection(stream, &tracker);
         Either::Right(Box::pin(async move {
-            let CloseReason::Protocol(Ok(())) = closer
-                .drive(&permit, &tracker, &mut pin!(connection.serve(&tracker, closer)), |_| ())
-                .await
-            else {
-                return;
-            };
+            {
+                let activity = Arc::clone(&connection.client.activity);
+                let mut serving = pin!(connection.serve(&tracker, closer));
+                // `CLIENT KILL` must also end a connection that is stuck in a command or a reply.
+                let mut unless_killed = poll_fn(move |cx| {
+                    if activity.is_killed() {
+                        return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+                    }
+                    serving.as_mut().poll(cx)
+                });
+                let CloseReason::Protocol(Ok(())) =
+                    closer.drive(&permit, &tracker, &mut unless_killed, |_| ()).await
+                else {
+                    return;
+                };
+            }
             Box::pin(closer.reject(&mut connection.socket.stream, b"")).await;
         }))
     }
@@ -137,10 +146,8 @@ impl RespConnection<'_> {
         closer: &ConnectionCloser,
     ) -> impl Future<Output = io::Result<()>> + Send {
         async move {
-            if self.node.service.is_replicated() {
-                let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-                self.node.outage.tasks.lock().insert(self.client.id, task);
-            }
+            let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+            self.client.activity.set_task(task);
             let mut parser = RespParser::default();
             while !self.is_closing && !closer.is_draining() {
                 if self.socket.input.is_empty()

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kvstore_service::{Caller, CallerCache, Reservation};
 
 use crate::{
-    connection::{metrics::CommandMetrics, socket::RespSocket},
+    connection::socket::RespSocket,
     error::{CommandError, display_bytes},
     execution::operation::KeyRevisions,
     handler::{
@@ -65,6 +65,10 @@ impl<'a> RespRequest<'a> {
         Ok(spec)
     }
 
+    pub(crate) fn name(&self) -> &'static str {
+        self.spec.map_or("unknown", |spec| spec.name)
+    }
+
     pub(crate) fn action(&self) -> Option<ConnectionAction> {
         self.spec?.options.action
     }
@@ -86,9 +90,9 @@ impl<'a> RespRequest<'a> {
 
     /// Adds the command's reply to the metrics and to the counters of `INFO`.
     #[inline]
-    pub(crate) fn count_reply(&self, node: &RespNode, metrics: &CommandMetrics, reply: &Reply) {
+    pub(crate) fn count_reply(&self, node: &RespNode, reply: &Reply) {
         let has_failed = matches!(reply, Reply::Error(_));
-        metrics.count(self.table_index, has_failed, 1);
+        node.metrics.count(self.table_index, has_failed, 1);
         if has_failed {
             node.stats.errors.fetch_add(1, Ordering::Relaxed);
         }
@@ -182,7 +186,6 @@ pub(crate) struct Subscriptions {
 
 pub(crate) struct RespConnection<'a> {
     pub(crate) node: &'a Arc<RespNode>,
-    pub(crate) metrics: &'a CommandMetrics,
     pub(crate) socket: RespSocket,
     pub(crate) client: Arc<ClientSettings>,
     pub(crate) callers: CallerCache,
@@ -230,7 +233,7 @@ impl RespConnection<'_> {
         } else {
             None
         };
-        request.count_reply(self.node, self.metrics, &reply);
+        request.count_reply(self.node, &reply);
         if error.is_some() && self.has_token() {
             request.log_if_unsupported(self.node);
         }
@@ -246,7 +249,7 @@ impl RespConnection<'_> {
         requests
             .first()
             .into_iter()
-            .for_each(|first| self.metrics.count(first.table_index, false, requests.len()));
+            .for_each(|first| self.node.metrics.count(first.table_index, false, requests.len()));
         if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
             requests.iter().for_each(|request| self.log(request, None));
         }
@@ -259,7 +262,7 @@ impl RespConnection<'_> {
             target: "requests",
             peer = self.client.peer.map(tracing::field::display),
             token = Some(&*self.client.user).filter(|user| !user.is_empty()),
-            command = request.spec.map_or("unknown", |spec| spec.name),
+            command = request.name(),
             key = request.call().filter(|call| call.spec.kind != CommandKind::Script).and_then(|call| Some(tracing::field::debug(display_bytes(call.spec.key_names(&call.arguments).next()?).into_owned()))),
             error = error.map(|code| tracing::field::debug(display_bytes(code))),
             "answered"
@@ -282,6 +285,5 @@ impl Drop for RespConnection<'_> {
     fn drop(&mut self) {
         self.unsubscribe_all();
         self.node.clients.lock().remove(&self.client.id);
-        self.node.outage.tasks.lock().remove(&self.client.id);
     }
 }

@@ -2,20 +2,17 @@
 //! all keys returned by `KEYS`, which is how many frameworks clear their caches. Keys are deleted
 //! in unconditional batches, so keys that expire concurrently do not cause conflicts.
 
-use kvstore_service::{BatchItemOutcome, BatchOutcome, Caller, Permission, Session};
-use kvstore_types::{
-    Consistency, Item, Key, Mutation, Projection, WriteBatch, limits::BATCH_ITEMS_MAX,
-};
+use kvstore_service::{Caller, DeletionAudit, Permission, Session};
+use kvstore_types::{Consistency, KeyRange, Projection, limits::BATCH_ITEMS_MAX};
 
 use crate::{
     commands::flushed_databases,
-    data::{databases::DatabaseNumber, listing::KeyListing},
-    error::CommandError,
+    data::listing::KeyListing,
     handler::{
         command::{CommandCall, CommandResult},
         properties::CommandFlag,
     },
-    node::state::RespSettings,
+    node::{client::ClientSettings, state::RespSettings},
     protocol::reply::Reply,
 };
 
@@ -23,38 +20,26 @@ use crate::{
 pub(crate) async fn flush(
     session: &Session<'_>,
     caller: &Caller,
-    selected: DatabaseNumber,
+    client: &ClientSettings,
     settings: RespSettings,
     call: &CommandCall,
 ) -> CommandResult {
-    let mut deleted = 0;
-    for database in flushed_databases(
-        call.spec.has(CommandFlag::AllDatabases),
-        &call.arguments,
-        selected,
-        settings,
-    )? {
+    let is_all = call.spec.has(CommandFlag::AllDatabases);
+    let databases = flushed_databases(is_all, &call.arguments, client.database, settings)?;
+    let range = KeyRange::prefix(if is_all { "" } else { client.database.prefix() });
+    let mut audit = None;
+    for database in databases {
         let mut listing = KeyListing::for_flush(caller, database)?;
+        let audit = audit.get_or_insert_with(|| {
+            DeletionAudit::new(caller, client.peer, call.spec.name, Some(&range))
+        });
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
-            let page = session.read_range(&query, Consistency::Linearizable).await?;
-            deleted += delete_batch(
-                session,
-                page.page
-                    .entries
-                    .into_iter()
-                    .map(|entry| entry.key)
-                    .filter(|key| listing.includes(key)),
-            )
-            .await?;
-            listing.advance(page.page.next)?;
+            let read = session.read_range(&query, Consistency::Linearizable).await?;
+            let keys = read.page.entries.into_iter().map(|entry| entry.key);
+            session.delete_keys(keys.filter(|key| listing.includes(key)).collect(), audit).await?;
+            listing.advance(read.page.next)?;
         }
     }
-    tracing::info!(
-        by = caller.name(),
-        command = call.spec.name,
-        deleted,
-        "deleted a range of keys"
-    );
     Ok(Reply::OK)
 }
 
@@ -63,29 +48,18 @@ pub(crate) async fn flush(
 pub(crate) async fn delete_all(
     session: &Session<'_>,
     caller: &Caller,
-    database: DatabaseNumber,
+    client: &ClientSettings,
     call: &CommandCall,
 ) -> CommandResult {
-    let keys =
-        call.arguments.iter().map(|name| database.key(name)).collect::<Result<Vec<_>, _>>()?;
-    keys.iter().try_for_each(|key| caller.check_key(Permission::Write, key))?;
-    let mut deleted = 0;
-    for keys in keys.chunks(BATCH_ITEMS_MAX) {
-        deleted += delete_batch(session, keys.iter().cloned()).await?;
-    }
-    Ok(Reply::count(deleted))
-}
-
-/// Deletes one batch of keys and returns the number of keys that existed.
-async fn delete_batch(
-    session: &Session<'_>,
-    keys: impl Iterator<Item = Key>,
-) -> Result<usize, CommandError> {
-    let items = keys.map(|key| Item { key, mutation: Mutation::Delete, condition: None }).collect();
-    let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(0) };
-    let BatchOutcome::Committed { items, .. } = session.batch(batch).await? else { return Ok(0) };
-    Ok(items
+    let keys = call
+        .arguments
         .iter()
-        .filter(|item| matches!(item, BatchItemOutcome::Deleted { existed: true, .. }))
-        .count())
+        .map(|name| client.database.key(name))
+        .collect::<Result<Vec<_>, _>>()?;
+    keys.iter().try_for_each(|key| caller.check_key(Permission::Write, key))?;
+    let mut audit = DeletionAudit::new(caller, client.peer, call.spec.name, None);
+    for keys in keys.chunks(BATCH_ITEMS_MAX) {
+        session.delete_keys(keys.to_vec(), &mut audit).await?;
+    }
+    Ok(Reply::count(audit.deleted()))
 }

@@ -11,7 +11,8 @@ use crate::{
     node::{
         event_flags::EventFlags,
         peer_message::{
-            EVENT_FLAGS, FIND_SCRIPT, FLUSH_SCRIPTS, LIST_CLIENTS, LOAD_SCRIPT, SUBSCRIBERS,
+            EVENT_FLAGS, FIND_SCRIPT, FLUSH_SCRIPTS, INTERRUPT_CLIENTS, LIST_CLIENTS, LOAD_SCRIPT,
+            SUBSCRIBERS,
         },
         state::RespNode,
     },
@@ -25,10 +26,11 @@ impl RespNode {
             let node = Arc::clone(&self);
             async move { drop(response.send(node.handle_peer_message(body).await)) }
         };
+        let wake = || self.clients.lock().values().for_each(|client| client.activity.wake());
         tokio::select! {
             () = self.service.serve_forwarded(ForwardTopic::RedisNode, &shutdown, respond) => {}
             () = counts.announce(&self.service) => {}
-            () = self.outage.run(&self.service), if self.port != 0 => {}
+            () = self.outage.run(&self.service, wake), if self.port != 0 => {}
         }
     }
 
@@ -57,6 +59,10 @@ impl RespNode {
             FLUSH_SCRIPTS => self.scripts.lock().clear(),
             LIST_CLIENTS => {
                 return Some(self.list_clients(&serde_json::from_slice(&payload).ok()?).into());
+            }
+            INTERRUPT_CLIENTS => {
+                let (filter, how) = serde_json::from_slice(&payload).ok()?;
+                return Some(self.interrupt_clients(&filter, how).to_string().into());
             }
             _ => return None,
         }

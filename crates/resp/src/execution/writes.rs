@@ -100,14 +100,14 @@ impl Executor<'_> {
         call: &CommandCall,
         is_disconnected: DisconnectCheck<'_>,
     ) -> CommandResult {
-        let (session, caller, database) = (self.session, self.caller, self.client.database);
+        let (session, caller, client) = (self.session, self.caller, self.client.clone());
         if call.spec.has(CommandFlag::Deletes) {
-            return delete_all(session, caller, database, call).await;
+            return delete_all(session, caller, &client, call).await;
         }
         call.spec.check_flush(&self.client)?;
         self.while_connected(
             is_disconnected,
-            flush(session, caller, database, self.node.settings, call),
+            flush(session, caller, &client, self.node.settings, call),
         )
         .await
     }

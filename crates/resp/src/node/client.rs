@@ -1,10 +1,13 @@
 //! The per-connection settings that commands can change. This module does no I/O.
 
-use std::{collections::HashSet, net::SocketAddr, time::Instant};
+use std::{collections::HashSet, net::SocketAddr, sync::Arc, time::Instant};
 
 use kvstore_types::Consistency;
 
-use crate::{data::databases::DatabaseNumber, protocol::reply::RespVersion};
+use crate::{
+    data::databases::DatabaseNumber, node::client_activity::ClientActivity,
+    protocol::reply::RespVersion,
+};
 
 /// A connection's settings. They are copied on write, because `CLIENT LIST` shares them and a
 /// transaction may be retried.
@@ -13,6 +16,9 @@ pub(crate) struct ClientSettings {
     pub(crate) id: u64,
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) connected_at: Instant,
+    pub(crate) activity: Arc<ClientActivity>,
+    /// Set when `CLIENT KILL` selects its own connection.
+    pub(crate) closes_after_reply: bool,
     pub(crate) database: DatabaseNumber,
     pub(crate) version: RespVersion,
     pub(crate) consistency: Consistency,
@@ -35,6 +41,10 @@ pub(crate) struct ClientFilter {
     pub(crate) user: Option<Box<str>>,
     pub(crate) is_subscriber: Option<bool>,
     pub(crate) ids: Option<HashSet<i64>>,
+    pub(crate) except_id: Option<u64>,
+    pub(crate) address: Option<Box<str>>,
+    /// The user as `CLIENT LIST` shows it.
+    pub(crate) listed_user: Option<Box<str>>,
 }
 
 /// The mode set by `CLIENT REPLY`.
@@ -52,6 +62,8 @@ impl ClientSettings {
             id,
             peer,
             connected_at,
+            activity: Arc::default(),
+            closes_after_reply: false,
             database: DatabaseNumber::default(),
             version: RespVersion::default(),
             consistency: Consistency::default(),
@@ -81,15 +93,31 @@ impl ClientSettings {
     /// Returns this connection's line in the output of `CLIENT LIST`.
     pub(crate) fn info_line(&self) -> String {
         let Self { id, name, library, library_version, .. } = self;
+        let (command, active_at) =
+            self.activity.last_command().unwrap_or(("NULL", self.connected_at));
         format!(
-            "id={id} addr={} name={name} age={} flags={} db={} user={} resp={} lib-name={library} \
-             lib-ver={library_version}\n",
-            self.peer.map(|peer| peer.to_string()).unwrap_or_default(),
+            "id={id} addr={} name={name} age={} idle={} flags={} db={} cmd={command} user={} \
+             resp={} lib-name={library} lib-ver={library_version}\n",
+            self.address(),
             self.connected_at.elapsed().as_secs(),
-            if self.consistency == Consistency::Stale { "r" } else { "N" },
+            active_at.elapsed().as_secs(),
+            match (self.activity.is_blocked(), self.consistency) {
+                (true, Consistency::Stale) => "br",
+                (true, _) => "b",
+                (false, Consistency::Stale) => "r",
+                (false, _) => "N",
+            },
             self.database.number(),
-            if matches!(&*self.user, "" | "-") { "default" } else { &self.user },
+            self.listed_user(),
             self.version as u8,
         )
+    }
+
+    pub(crate) fn address(&self) -> String {
+        self.peer.map(|peer| peer.to_string()).unwrap_or_default()
+    }
+
+    pub(crate) fn listed_user(&self) -> &str {
+        if matches!(&*self.user, "" | "-") { "default" } else { &self.user }
     }
 }

@@ -2,10 +2,12 @@
 
 pub(crate) mod channels;
 pub(crate) mod client;
+pub(crate) mod client_activity;
 pub(crate) mod event_flags;
 pub(crate) mod keyspace;
 pub(crate) mod lru_cache;
 pub(crate) mod mailbox;
+pub(crate) mod metrics;
 pub(crate) mod monitors;
 pub(crate) mod notifications;
 pub(crate) mod outage;

@@ -1,15 +1,10 @@
 //! Releases the clients of a cluster node that cannot serve. A load balancer steers only new
 //! connections, but Redis connections last for days.
 
-use std::{
-    collections::HashMap,
-    sync::atomic::{AtomicBool, Ordering},
-    task::Waker,
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvstore_service::Service;
 use kvstore_types::Consistency;
-use parking_lot::Mutex;
 
 use crate::{
     limits::{OUTAGE_CHECK_INTERVAL, OUTAGE_CHECKS_MIN, OUTAGE_CONNECTION_TIME},
@@ -19,8 +14,6 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct OutageMonitor {
     is_out_of_service: AtomicBool,
-    /// The task of each connection. A future for each would enlarge every idle connection.
-    pub(crate) tasks: Mutex<HashMap<u64, Waker>>,
 }
 
 impl OutageMonitor {
@@ -32,7 +25,7 @@ impl OutageMonitor {
             && client.connected_at.elapsed() >= OUTAGE_CONNECTION_TIME
     }
 
-    pub(crate) async fn run(&self, service: &Service) {
+    pub(crate) async fn run(&self, service: &Service, wake_connections: impl Fn()) {
         let mut failures: u32 = 0;
         loop {
             tokio::time::sleep(OUTAGE_CHECK_INTERVAL).await;
@@ -45,7 +38,7 @@ impl OutageMonitor {
                 );
             }
             if failures >= OUTAGE_CHECKS_MIN {
-                self.tasks.lock().values().for_each(Waker::wake_by_ref);
+                wake_connections();
             }
         }
     }

@@ -15,6 +15,8 @@ pub(crate) const FLUSH_SCRIPTS: u8 = 4;
 pub(crate) const LIST_CLIENTS: u8 = 5;
 /// The new value of `notify-keyspace-events`.
 pub(crate) const EVENT_FLAGS: u8 = 6;
+/// A `ClientFilter` and an `Interruption` in JSON. The response is the number of affected clients.
+pub(crate) const INTERRUPT_CLIENTS: u8 = 7;
 
 pub(crate) fn encode(kind: u8, payload: &[u8]) -> Bytes {
     [&[kind], payload].concat().into()

@@ -18,8 +18,10 @@ use crate::{
     node::{
         channels::Channels,
         client::{ClientFilter, ClientSettings},
+        client_activity::Interruption,
         keyspace::Keyspace,
         lru_cache::LruCache,
+        metrics::CommandMetrics,
         monitors::Monitors,
         outage::OutageMonitor,
         scan_cursors::ScanCursors,
@@ -33,6 +35,8 @@ use crate::{
 pub struct RespSettings {
     /// Whether to reject the commands that would flush database 0.
     pub protects_db0: bool,
+    /// The connection limit that `INFO` reports.
+    pub connections_max: usize,
     /// A deliberate bug that the fault tests must catch.
     #[cfg(feature = "mutants")]
     pub reads_before_sync: bool,
@@ -60,7 +64,6 @@ pub(crate) struct InfoStats {
     /// The total number of accepted connections.
     pub(crate) connections: AtomicU64,
     pub(crate) rejected_connections: AtomicU64,
-    pub(crate) commands: AtomicU64,
     pub(crate) errors: AtomicU64,
     /// The keys that `GET` and `MGET` have found and not found, outside transactions.
     pub(crate) hits: AtomicU64,
@@ -93,6 +96,7 @@ pub(crate) struct RespNode {
     /// writes even if clients do not read their replies.
     pub(crate) reply_budget: Budget,
     pub(crate) stats: InfoStats,
+    pub(crate) metrics: CommandMetrics,
     pub(crate) keyspace: Keyspace,
     pub(crate) unsupported: UnsupportedCommands,
     pub(crate) port: u16,
@@ -106,7 +110,12 @@ pub(crate) struct RespNode {
 }
 
 impl RespNode {
-    pub(crate) fn new(service: Service, settings: RespSettings, port: u16) -> Self {
+    pub(crate) fn new(
+        service: Service,
+        settings: RespSettings,
+        port: u16,
+        metrics: CommandMetrics,
+    ) -> Self {
         let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
         Self {
             transactions: TransactionManager::new(service.clone()),
@@ -120,6 +129,7 @@ impl RespNode {
             monitors: Monitors::default(),
             reply_budget,
             stats: InfoStats::default(),
+            metrics,
             keyspace: Keyspace::default(),
             anonymous_budget: Budget::new(service.budget().limit() / 8),
             service,
@@ -140,17 +150,28 @@ impl RespNode {
     }
 
     /// Returns this node's lines of `CLIENT LIST`.
-    pub(crate) fn list_clients(
-        &self,
-        ClientFilter { user, is_subscriber, ids }: &ClientFilter,
-    ) -> String {
+    pub(crate) fn list_clients(&self, filter: &ClientFilter) -> String {
+        self.find_clients(filter).iter().map(|client| client.info_line()).collect()
+    }
+
+    /// Returns the number of this node's connections that were affected.
+    pub(crate) fn interrupt_clients(&self, filter: &ClientFilter, how: Interruption) -> usize {
+        self.find_clients(filter).iter().filter(|client| client.activity.interrupt(how)).count()
+    }
+
+    pub(crate) fn find_clients(&self, filter: &ClientFilter) -> Vec<Arc<ClientSettings>> {
+        let ClientFilter { user, is_subscriber, ids, except_id, address, listed_user } = filter;
         let subscribers = self.channels.subscriber_ids();
         let clients = self.clients.lock();
-        let visible = clients.values().filter(|client| {
+        let found = clients.values().filter(|client| {
             user.as_ref().is_none_or(|user| client.user == *user)
                 && is_subscriber.is_none_or(|wanted| subscribers.contains(&client.id) == wanted)
                 && ids.as_ref().is_none_or(|ids| ids.contains(&client.id.cast_signed()))
+                && *except_id != Some(client.id)
+                && address.as_deref().is_none_or(|address| client.address() == address)
+                && listed_user.as_deref().is_none_or(|user| client.listed_user() == user)
+                && !client.activity.is_killed()
         });
-        visible.map(|client| client.info_line()).collect()
+        found.cloned().collect()
     }
 }

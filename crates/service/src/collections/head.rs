@@ -11,7 +11,7 @@
 use std::{collections::HashSet, io::Write as _};
 
 use bytes::Bytes;
-use kvstore_types::{CollectionKind, MediaType};
+use kvstore_types::{CollectionKind, Entry, MediaType};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -99,6 +99,10 @@ pub(crate) struct CollectionSize {
 }
 
 impl CollectionSize {
+    pub(crate) fn of_entry(entry: &Entry) -> Option<Self> {
+        Self::of_head(CollectionKind::of(entry.media_type.as_ref())?, entry.value.as_ref()?)
+    }
+
     pub(crate) fn of_head(kind: CollectionKind, head: &[u8]) -> Option<Self> {
         let head = CollectionHead::decode(kind, &Bytes::copy_from_slice(head)).ok()?;
         let bytes = match &head.body {

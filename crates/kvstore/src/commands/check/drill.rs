@@ -18,7 +18,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::report::{FindingPrinter, print_summary};
 use crate::{
-    commands::restore::download, error::FatalError, exit::Exit, resources::keep_files_private,
+    commands::restore::{download, temporary_directory},
+    error::FatalError,
+    exit::Exit,
     terminal::output,
 };
 
@@ -28,19 +30,10 @@ pub(super) async fn run(
     mut observer: FindingPrinter,
     started: Instant,
 ) -> anyhow::Result<Exit> {
-    keep_files_private();
     // The signals are caught so that an interrupted drill does not leave a copy of the data behind.
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let mut builder = tempfile::Builder::new();
-    builder.prefix("kvstore-drill-");
-    let temporary = parent.map_or_else(|| builder.tempdir(), |parent| builder.tempdir_in(parent));
-    let temporary = temporary.map_err(|error| {
-        FatalError::new(
-            Exit::DataDir,
-            format!("cannot create a directory: {error}; set --temp-dir"),
-        )
-    })?;
+    let temporary = temporary_directory("kvstore-drill-", parent)?;
     let downloaded = tokio::select! {
         downloaded = download(location, RestoreRequest::default(), temporary.path(), &mut observer.progress) => downloaded?,
         _ = interrupt.recv() => return Ok(Exit::Interrupted),

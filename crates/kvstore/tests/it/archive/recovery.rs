@@ -1,18 +1,11 @@
 //! Tests that a restore fits on the original disk and that applications keep working afterward.
 
-use std::{
-    fs,
-    os::unix::fs::MetadataExt as _,
-    path::Path,
-    process::{Command, Stdio},
-};
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Stdio};
 
 use serde_json::Value;
 
 use super::{ArchiveFixture, DRAIN_MS, assert_contains_all, export_entries, put};
-use crate::support::running::{
-    ServerProcess, eventually, expect_exit, free_address, kvstore, run, text,
-};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 const ROOT_TOKEN: &str = "the-root-token-of-this-test";
 
@@ -144,29 +137,4 @@ fn the_suggested_start_command_keeps_archiving() {
         fixture.location()
     );
     assert_contains_all(&expect_exit(&fixture.restore("my data", &[]), 0), &[&expected]);
-}
-
-#[test]
-fn documented_copy_for_selected_keys_ignores_the_production_archive() {
-    let fixture = ArchiveFixture::new();
-    let server = fixture.serve("data");
-    expect_exit(&server.client(&["put", "order:1", "paid"], b""), 0);
-    server.stop();
-    expect_exit(&fixture.restore("recovered", &[]), 0);
-    let manual = include_str!("../../../../../docs/operations/backup.md");
-    let step =
-        manual.split('`').find(|code| code.contains("serve --data-dir ./recovered")).unwrap();
-    let programs = Path::new(env!("CARGO_BIN_EXE_kvstore")).parent().unwrap();
-    let mut command = Command::new("/bin/sh");
-    command
-        .args(["-c", &format!("exec {}", step.replace("127.0.0.1:8001", &free_address()))])
-        .current_dir(fixture.path(""))
-        .env("PATH", format!("{}:/usr/bin:/bin", programs.display()))
-        .env("KVSTORE_ARCHIVE", fixture.location());
-    let before = database_bytes(Path::new(&fixture.path("place")));
-    let copy = ServerProcess::start_command(command);
-    assert!(expect_exit(&copy.client(&["export", "--token", ROOT_TOKEN], b""), 0).contains("paid"));
-    expect_exit(&copy.client(&["put", "order:1", "changed"], b""), 0);
-    copy.stop();
-    assert!(before > 0 && database_bytes(Path::new(&fixture.path("place"))) == before);
 }

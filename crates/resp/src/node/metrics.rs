@@ -1,11 +1,15 @@
-//! Prometheus metrics for commands. The metric handles are cached, so that a command does not need
-//! a lookup by name.
+//! Counts commands for Prometheus and `INFO commandstats`. The metric handles are cached, so that a
+//! command does not need a lookup by name.
 
-use std::{sync::OnceLock, time::Duration};
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use metrics::{Counter, Histogram, Unit, counter, describe_counter, describe_histogram, histogram};
-
-use crate::handler::command::CommandTable;
 
 /// The metric handles of one command. They are created lazily, because most commands are never
 /// used.
@@ -15,6 +19,9 @@ struct CommandMetricHandles {
     succeeded: OnceLock<Counter>,
     failed: OnceLock<Counter>,
     duration: OnceLock<Histogram>,
+    successes: AtomicU64,
+    failures: AtomicU64,
+    micros: AtomicU64,
 }
 
 /// The metric handles of each command, indexed like the command table. The last element is for
@@ -22,7 +29,7 @@ struct CommandMetricHandles {
 pub(crate) struct CommandMetrics(Vec<CommandMetricHandles>);
 
 impl CommandMetrics {
-    pub(crate) fn new(table: &CommandTable) -> Self {
+    pub(crate) fn new(names: impl Iterator<Item = &'static str>) -> Self {
         describe_counter!(
             "kvstore_redis_commands_total",
             "Completed Redis protocol commands. The `result` label is `ok` or `error`."
@@ -36,10 +43,7 @@ impl CommandMetrics {
              Blocking commands are not recorded."
         );
         Self(
-            table
-                .specs
-                .iter()
-                .map(|spec| spec.name)
+            names
                 .chain(["unknown"])
                 .map(|name| CommandMetricHandles { name, ..CommandMetricHandles::default() })
                 .collect(),
@@ -47,11 +51,14 @@ impl CommandMetrics {
     }
 
     pub(crate) fn count(&self, table_index: usize, has_failed: bool, commands: usize) {
-        let Some(CommandMetricHandles { name, succeeded, failed, .. }) = self.0.get(table_index)
+        let Some(CommandMetricHandles { name, succeeded, failed, successes, failures, .. }) =
+            self.0.get(table_index)
         else {
             return;
         };
-        let (handle, result) = if has_failed { (failed, "error") } else { (succeeded, "ok") };
+        let (handle, total, result) =
+            if has_failed { (failed, failures, "error") } else { (succeeded, successes, "ok") };
+        total.fetch_add(commands as u64, Ordering::Relaxed);
         handle
             .get_or_init(
                 || counter!("kvstore_redis_commands_total", "command" => *name, "result" => result),
@@ -60,11 +67,34 @@ impl CommandMetrics {
     }
 
     pub(crate) fn record_duration(&self, table_index: usize, elapsed: Duration) {
-        let Some(CommandMetricHandles { name, duration, .. }) = self.0.get(table_index) else {
+        let Some(CommandMetricHandles { name, duration, micros, .. }) = self.0.get(table_index)
+        else {
             return;
         };
         duration
             .get_or_init(|| histogram!("kvstore_redis_run_duration_seconds", "command" => *name))
             .record(elapsed.as_secs_f64());
+        micros.fetch_add(elapsed.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the number of completed commands.
+    pub(crate) fn total(&self) -> u64 {
+        let counts = self.0.iter().flat_map(|command| [&command.successes, &command.failures]);
+        counts.map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Returns the lines of `INFO commandstats`, which leave out unknown commands.
+    pub(crate) fn info_lines(&self) -> String {
+        let line = |CommandMetricHandles { name, successes, failures, micros, .. }: &_| {
+            let [successes, failures, micros] =
+                [successes, failures, micros].map(|count| count.load(Ordering::Relaxed));
+            let calls = Some(successes + failures).filter(|calls| *calls > 0)?;
+            Some(format!(
+                "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={:.2},rejected_calls=0,\
+                 failed_calls={failures}\n",
+                micros as f64 / calls as f64
+            ))
+        };
+        self.0.iter().take(self.0.len() - 1).filter_map(line).collect()
     }
 }

@@ -1,0 +1,40 @@
+//! Describes HTTP requests for the slow log.
+
+use std::net::SocketAddr;
+
+use http::Uri;
+use kvstore_service::SlowRequest;
+use kvstore_types::Key;
+
+use crate::{
+    operation::{ELEMENTS, KV, Operation},
+    request::{key, query::percent_decode},
+};
+
+pub(crate) fn describe(
+    operation: Operation,
+    key: Option<&Key>,
+    client: Option<SocketAddr>,
+    token: &str,
+) -> SlowRequest {
+    SlowRequest {
+        protocol: "http",
+        operation: operation.name(),
+        key: key.map(|key| key.as_str().into()),
+        client,
+        client_name: None,
+        token: token.into(),
+        commands: 1,
+    }
+}
+
+/// Returns the key or prefix that a URI names. Other query parameters may hold secrets.
+pub(crate) fn key_of(operation: Operation, uri: &Uri) -> Option<Key> {
+    let rest = [KV, ELEMENTS].iter().find_map(|prefix| uri.path().strip_prefix(prefix));
+    if let Some(rest) = rest.filter(|rest| !rest.is_empty() && operation != Operation::Batch) {
+        return key::from_path(rest).ok();
+    }
+    let mut parameters = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
+    let (_, text) = parameters.find(|(name, _)| ["key", "prefix", "start"].contains(name))?;
+    Key::from_bytes(&percent_decode(&text.replace('+', " ")).ok()?).ok()
+}

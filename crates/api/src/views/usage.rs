@@ -1,0 +1,123 @@
+//! `GET /usage/` reports the space that keys use, one page of keys per request.
+
+use axum_core::extract::Request;
+use http::StatusCode;
+use kvstore_service::UsageTotals;
+use serde::Serialize;
+
+use super::{read_range::key_parameter, tokens::json_response};
+use crate::{
+    problem::ApiProblem, request::query::Query, response::Response, state::RequestContext,
+};
+
+/// The space that one page of keys uses.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct UsagePage {
+    /// The number of keys, including those that are in no folder.
+    keys: u64,
+    /// The uncompressed size of the keys and their values or elements.
+    bytes: u64,
+    /// The number of keys that never expire.
+    keys_without_ttl: u64,
+    /// The folders in key order. The last one may continue on the next page.
+    folders: Vec<FolderUsage>,
+    /// The ten keys with the most bytes.
+    largest: Vec<KeyUsage>,
+    /// The ten collections with the most elements.
+    longest: Vec<KeyUsage>,
+    /// Whether more keys may follow.
+    has_more: bool,
+    /// The cursor of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next_cursor: Option<String>,
+}
+
+/// The part of a folder that is on this page.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct FolderUsage {
+    /// The prefix of the folder's keys, including the delimiter.
+    prefix: String,
+    /// The number of keys.
+    keys: u64,
+    /// The uncompressed size of the keys and their values or elements.
+    bytes: u64,
+    /// The number of keys that never expire.
+    keys_without_ttl: u64,
+}
+
+/// The size of one key.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct KeyUsage {
+    /// The key.
+    key: String,
+    /// `string`, `json`, `list`, `set`, `zset`, `stream` or `hash`. A small hash is `json`.
+    r#type: &'static str,
+    /// The uncompressed size of the key and its value or elements.
+    bytes: u64,
+    /// The number of elements of a collection.
+    length: Option<u64>,
+}
+
+impl From<kvstore_service::UsagePage> for UsagePage {
+    fn from(page: kvstore_service::UsagePage) -> Self {
+        let key = |usage: kvstore_service::KeyUsage| KeyUsage {
+            key: usage.key.as_str().into(),
+            r#type: usage.type_name,
+            bytes: usage.bytes,
+            length: usage.length,
+        };
+        let folder = |(prefix, UsageTotals { keys, bytes, keys_without_ttl, .. })| FolderUsage {
+            prefix,
+            keys,
+            bytes,
+            keys_without_ttl,
+        };
+        Self {
+            keys: page.totals.keys,
+            bytes: page.totals.bytes,
+            keys_without_ttl: page.totals.keys_without_ttl,
+            folders: page.folders.into_iter().map(folder).collect(),
+            largest: page.largest.into_iter().map(key).collect(),
+            longest: page.longest.into_iter().map(key).collect(),
+            has_more: page.next.is_some(),
+            next_cursor: page.next.map(|key| key.as_str().into()),
+        }
+    }
+}
+
+/// Measure the space that keys use
+///
+/// Measures up to 10,000 keys without reading large values. While `has_more` is true, send the request
+/// again with `next_cursor` as the cursor, and add up the results. Keys that the token may not read
+/// are left out.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/kv-store/v1/usage/",
+    tag = "operation",
+    params(
+        ("prefix" = Option<String>, Query, nullable = false, description = "Measure only keys that start with this prefix."),
+        ("delimiter" = Option<String>, Query, nullable = false, description = "The text that ends a folder's name. By default, both `:` and `/` do."),
+        ("cursor" = Option<String>, Query, nullable = false, max_length = 255, pattern = r"^[^\x00]*$", description = "The `next_cursor` from the previous response."),
+    ),
+    responses((status = 200, description = "The space that one page of keys uses", body = UsagePage, examples(
+        ("upload" = (summary = "A store with one key", value = json!({
+            "keys": 1, "bytes": 4104, "keys_without_ttl": 1,
+            "folders": [{ "prefix": "upload:", "keys": 1, "bytes": 4104, "keys_without_ttl": 1 }],
+            "largest": [{ "key": "upload:1", "type": "string", "bytes": 4104, "length": null }],
+            "longest": [], "has_more": false
+        }))),
+    ))),
+))]
+pub(crate) async fn read_usage(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, ApiProblem> {
+    let query = Query::parse(request.uri().query(), &["prefix", "delimiter", "cursor"])?;
+    let (prefix, cursor) =
+        (query.get("prefix").unwrap_or_default(), key_parameter(&query, "cursor")?);
+    let page = api.session.usage(prefix, query.non_empty("delimiter"), cursor).await?;
+    Ok(json_response(StatusCode::OK, &UsagePage::from(page)))
+}

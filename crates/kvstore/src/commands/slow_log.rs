@@ -1,0 +1,62 @@
+//! `kvstore slowlog`: lists a node's latest slow requests.
+
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+use clap::Args;
+use kvstore_transfer::escape;
+
+use crate::{
+    client_args::server::{ServerArgs, explain},
+    exit::Exit,
+    terminal::output::{self, OutputArgs},
+};
+
+/// List a node's latest slow requests of both protocols, newest first
+///
+/// The token needs the admin permission. The server's `--slow-log-ms` sets the threshold.
+#[derive(Debug, Args)]
+pub(super) struct SlowLogCommand {
+    #[command(flatten)]
+    output_args: OutputArgs,
+
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+impl SlowLogCommand {
+    pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let log = self.server.client()?.slow_log().await.map_err(explain)?;
+        if self.output_args.is_json() {
+            output::print_json_line(&log)?;
+        } else if log.entries.is_empty() {
+            let threshold = Duration::from_micros(log.threshold_micros);
+            writeln!(
+                io::stdout(),
+                "this node has logged no request that took {threshold:?} or longer"
+            )?;
+        } else {
+            let rows = log.entries.into_iter().map(|entry| {
+                let others =
+                    (entry.commands > 1).then(|| format!(" and {} more", entry.commands - 1));
+                [
+                    entry.time,
+                    format!("{:.1?}", Duration::from_micros(entry.duration_micros)),
+                    format!("{} {}{}", entry.protocol, entry.operation, others.unwrap_or_default()),
+                    entry.key.unwrap_or_default(),
+                    entry.client.unwrap_or_default(),
+                    entry.client_name.unwrap_or_default(),
+                    entry.token,
+                ]
+                .map(|cell| escape(cell.as_bytes()))
+            });
+            output::print_rows(
+                ["TIME", "DURATION", "OPERATION", "KEY", "CLIENT", "NAME", "TOKEN"],
+                rows,
+            )?;
+        }
+        Ok(Exit::Ok)
+    }
+}

@@ -1,0 +1,163 @@
+//! `kvstore usage`: adds up the server's usage pages, and keeps only the largest folders and keys.
+
+use std::{
+    cmp::Reverse,
+    io::{self, Write},
+    num::NonZeroUsize,
+};
+
+use clap::Args;
+use indicatif::{HumanBytes, HumanCount};
+use kvstore_client::{KeyUsage, UsagePage, UsageTotals};
+use kvstore_service::USAGE_RANKED_KEYS_MAX;
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit, escape};
+
+use super::key_args::KeySyntaxArgs;
+use crate::{
+    client_args::server::{ServerArgs, explain},
+    exit::Exit,
+    serve::shutdown::ShutdownSignals,
+    terminal::{
+        output::{self, OutputArgs},
+        progress::{ProgressMode, TerminalProgress},
+    },
+};
+
+/// Show which folders and keys use the most space
+///
+/// Sizes cover keys and their values or elements, before compression. Keys that the token may not
+/// read are left out. Ctrl-C stops the scan, prints the result so far and exits with 130.
+#[derive(Debug, Args)]
+pub(super) struct UsageCommand {
+    /// Measure only keys with this prefix, and show the folders inside it
+    #[arg(long, short, value_name = "PREFIX")]
+    prefix: Option<String>,
+
+    /// Text that ends a folder's name [default: both `:` and `/`]
+    #[arg(long, value_name = "TEXT")]
+    delimiter: Option<String>,
+
+    /// Number of folders to show
+    #[arg(long, value_name = "N", default_value = "20")]
+    limit: NonZeroUsize,
+
+    /// How to report progress on stderr
+    #[arg(long, value_name = "FORMAT", default_value = "auto")]
+    progress: ProgressMode,
+
+    #[command(flatten)]
+    syntax: KeySyntaxArgs,
+
+    #[command(flatten)]
+    output_args: OutputArgs,
+
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+impl UsageCommand {
+    pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let argument = self.prefix.as_deref().unwrap_or_default();
+        let (client, prefix) = (self.server.client()?, self.syntax.text(argument)?);
+        let (mut signals, mut sum, mut done) =
+            (ShutdownSignals::register()?, UsagePage::default(), ProgressAmount::default());
+        let mut progress = TerminalProgress::start(
+            self.progress,
+            ProgressUnit::Entries,
+            ProgressTotal::Unknown,
+            done,
+        );
+        let exit = loop {
+            let page = client.usage(&prefix, self.delimiter.as_deref(), sum.next_cursor.as_deref());
+            let page = tokio::select! {
+                page = page => page.map_err(explain)?,
+                _ = signals.next() => break Exit::Interrupted,
+            };
+            self.add(&mut sum, page);
+            (done.entries, done.bytes) = (sum.totals.keys, sum.totals.bytes);
+            progress.update(done);
+            if sum.next_cursor.is_none() {
+                break Exit::Ok;
+            }
+        };
+        progress.end(done);
+        keep_largest(&mut sum.folders, self.limit.get(), |folder| folder.totals.bytes);
+        if self.output_args.is_json() {
+            output::print_json_line(&sum)?;
+        } else {
+            print_report(&sum)?;
+        }
+        if matches!(exit, Exit::Interrupted) {
+            writeln!(io::stderr(), "warning: the scan was stopped, so the result is incomplete")?;
+        } else if sum.totals.keys == 0 {
+            self.syntax.explain_no_match(argument)?;
+        }
+        Ok(exit)
+    }
+
+    fn add(&self, sum: &mut UsagePage, page: UsagePage) {
+        sum.totals += page.totals;
+        sum.next_cursor = page.next_cursor;
+        for folder in page.folders {
+            match sum.folders.last_mut() {
+                Some(last) if last.prefix == folder.prefix => last.totals += folder.totals,
+                _ => {
+                    // The earlier folders are complete, because folders arrive in key order.
+                    if sum.folders.len() / 2 > self.limit.get() {
+                        keep_largest(&mut sum.folders, self.limit.get(), |folder| {
+                            folder.totals.bytes
+                        });
+                    }
+                    sum.folders.push(folder);
+                }
+            }
+        }
+        sum.largest.extend(page.largest);
+        keep_largest(&mut sum.largest, USAGE_RANKED_KEYS_MAX, |key| key.bytes);
+        sum.longest.extend(page.longest);
+        keep_largest(&mut sum.longest, USAGE_RANKED_KEYS_MAX, |key| key.length.unwrap_or(0));
+    }
+}
+
+fn keep_largest<T>(items: &mut Vec<T>, count: usize, measure: fn(&T) -> u64) {
+    items.sort_by_key(|item| Reverse(measure(item)));
+    items.truncate(count);
+}
+
+fn print_report(sum: &UsagePage) -> io::Result<()> {
+    let mut rest = sum.totals;
+    let mut folders: Vec<(&str, UsageTotals)> = Vec::new();
+    for folder in &sum.folders {
+        rest.keys -= folder.totals.keys;
+        rest.bytes -= folder.totals.bytes;
+        rest.keys_without_ttl -= folder.totals.keys_without_ttl;
+        folders.push((&folder.prefix, folder.totals));
+    }
+    folders.extend((rest.keys > 0 && !folders.is_empty()).then_some(("(other keys)", rest)));
+    let rows = folders.into_iter().chain([("(total)", sum.totals)]).map(|(name, totals)| {
+        [
+            escape(name.as_bytes()),
+            HumanBytes(totals.bytes).to_string(),
+            format!("{:.1}%", 100.0 * totals.bytes as f64 / sum.totals.bytes.max(1) as f64),
+            HumanCount(totals.keys).to_string(),
+            HumanCount(totals.keys_without_ttl).to_string(),
+        ]
+    });
+    output::print_rows(["FOLDER", "SIZE", "SHARE", "KEYS", "WITHOUT TTL"], rows)?;
+    let row = |key: &KeyUsage| {
+        let length = key.length.map(|length| HumanCount(length).to_string()).unwrap_or_default();
+        [
+            escape(key.key.as_bytes()),
+            key.type_name.clone(),
+            HumanBytes(key.bytes).to_string(),
+            length,
+        ]
+    };
+    for (title, keys) in [("LARGEST KEYS", &sum.largest), ("LONGEST COLLECTIONS", &sum.longest)] {
+        if !keys.is_empty() {
+            writeln!(io::stdout())?;
+            output::print_rows([title, "TYPE", "SIZE", "ELEMENTS"], keys.iter().map(row))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,196 @@
+//! Tests the tools that find large keys and slow clients, and those that act on them.
+
+use serde_json::{Value, json};
+
+use super::{
+    fixtures::{PAGED_LENGTH, add, block, create_all, element, flags, http, succeed},
+    nodes::{on_a_cluster, on_postgres},
+};
+use crate::{
+    redis_protocol::wire::{LISTEN, RespClient, assert_starts_with, encode, split_command, start},
+    support::running::{ServerProcess, eventually, expect_exit},
+};
+
+const ROOT: &str = "the-root-token-of-this-test";
+
+#[track_caller]
+pub(super) fn cli(server: &ServerProcess, line: &str, code: i32) -> String {
+    let output = server.client(&line.split(' ').collect::<Vec<_>>(), b"");
+    expect_exit(&output, code) + &*String::from_utf8_lossy(&output.stderr)
+}
+
+/// Runs a command, and returns the fields of its JSON output that `pointers` lists.
+#[track_caller]
+pub(super) fn fields(server: &ServerProcess, line: &str, pointers: &str) -> Value {
+    let output = server.client(&line.split(' ').chain(["-o", "json"]).collect::<Vec<_>>(), b"");
+    expect_exit(&output, 0);
+    let json: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    pointers.split(' ').map(|pointer| json.pointer(pointer).cloned()).collect()
+}
+
+#[test]
+fn tools_work_on_a_single_node() {
+    let (server, _dir) = start(&flags("200")[LISTEN.len()..]);
+    usage_counts_values_elements_and_ttls(&[&server]);
+    clients_are_unblocked_and_killed(&[&server]);
+}
+
+#[test]
+fn tools_work_on_cluster_nodes() {
+    on_a_cluster(&[usage_counts_values_elements_and_ttls, clients_are_unblocked_and_killed]);
+}
+
+#[test]
+fn tools_work_on_postgres_nodes() {
+    on_postgres(&[usage_counts_values_elements_and_ttls]);
+}
+
+fn usage_counts_values_elements_and_ttls(nodes: &[&ServerProcess]) {
+    let server = nodes.last().expect("a node");
+    let mut wire = RespClient::connect(server);
+    wire.fill((0..10_050).map(|number| format!("many:{number}:x")));
+    create_all(&mut wire, "c/");
+    succeed(&mut wire, &add("list", "c/list", PAGED_LENGTH..500));
+    succeed(&mut wire, "SETRANGE up:1 999999 x; SET up:2 x EX 90000; SET loose x");
+    let list_bytes = 500 * element(0).len();
+    assert_eq!(
+        fields(server, "usage", "/keys /folders/0 /folders/1/keys /largest/0/key /longest/0"),
+        json!([
+            10_058,
+            {"prefix": "up:", "keys": 2, "bytes": 1_000_009, "keys_without_ttl": 1},
+            10_050,
+            "up:1",
+            {"key": "c/list", "type": "list", "bytes": list_bytes + 6, "length": 500},
+        ])
+    );
+    assert_eq!(
+        fields(server, "usage --prefix many: --limit 1", "/keys /folders/0/prefix /folders/1"),
+        json!([10_050, "many:10000:", null])
+    );
+    assert!(cli(server, "usage", 0).contains("(other keys)"));
+    let listing = server.http_get("/kv-store/v1/kv/?prefix=c/list&preview=1");
+    assert!(listing.contains(&format!("\"size\":{list_bytes},")), "{listing}");
+
+    assert!(cli(server, "expire --prefix up: 1h", 2).contains("--yes"));
+    for (options, changed, without_ttl) in
+        [("up: --if-no-ttl 1h", 1, 10_056), ("c/ 1h", 5, 10_051), ("up: never", 2, 10_053)]
+    {
+        assert_eq!(
+            fields(server, &format!("expire -y --prefix {options}"), "/changed"),
+            json!([changed])
+        );
+        assert_eq!(fields(server, "usage", "/keys_without_ttl"), json!([without_ttl]));
+    }
+    assert_eq!(wire.query("LLEN c/list; HLEN c/hash"), format!(":500; :{PAGED_LENGTH}"));
+}
+
+fn clients_are_unblocked_and_killed(nodes: &[&ServerProcess]) {
+    let mut admin = RespClient::connect(nodes.first().expect("a node"));
+    let connect = || {
+        let mut wire = RespClient::connect(nodes.last().expect("a node"));
+        (wire.query("CLIENT ID").replace(':', ""), wire)
+    };
+    let ((id, mut worker), (own_id, mut observer)) = (connect(), connect());
+    assert_eq!(admin.query(&format!("CLIENT UNBLOCK {id}")), ":0");
+    let timed_out = worker.query("RESET; BLPOP jobs 0.01").replace("+RESET; ", "");
+    for (reason, reply) in [("TIMEOUT", &*timed_out), ("ERROR", "-UNBLOCKED")] {
+        worker = block(worker, &mut observer, "BLPOP jobs 0");
+        let line = admin.query(&format!("CLIENT LIST ID {id}"));
+        assert!(line.contains(" idle=") && line.contains(" flags=b db=0 cmd=blpop "), "{line}");
+        assert_eq!(admin.query(&format!("CLIENT UNBLOCK {id} {reason}")), ":1");
+        assert_starts_with(&worker.next(), reply);
+    }
+    worker = block(worker, &mut observer, "BLPOP jobs 0");
+    assert_eq!(admin.query(&format!("CLIENT KILL ID {id}; CLIENT KILL ID {id}")), ":1; :0");
+    assert_eq!(worker.read_to_end(), "");
+    assert_eq!(
+        admin.query("RPUSH jobs 1; LLEN jobs; CLIENT KILL nobody"),
+        ":1; :1; -ERR No such client"
+    );
+
+    let (id, mut deaf) = connect();
+    succeed(&mut deaf, "SETRANGE large 999999 x");
+    deaf.send(&encode(&vec![split_command("GET large"); 30])).expect("sent");
+    eventually("the replies have started", || deaf.has_reply());
+    assert_eq!(admin.query(&format!("CLIENT KILL ID {id}")), ":1");
+    let remaining = format!("connected_clients:{}\r", if nodes.len() == 1 { 2 } else { 1 });
+    eventually(&remaining, || observer.query("INFO clients").contains(&remaining));
+
+    assert_eq!(
+        observer.query(&format!("CLIENT KILL ID {own_id}; CLIENT KILL ID {own_id} SKIPME no")),
+        ":0; :1"
+    );
+    assert_eq!(observer.read_to_end(), "");
+}
+
+#[test]
+fn slow_log_is_bounded_and_covers_both_protocols_without_values() {
+    let (server, _dir) = start(&["--slow-log-ms", "0"]);
+    let newest =
+        || fields(&server, "slowlog", "/entries/0/protocol /entries/0/operation /entries/0/key");
+    http(&server, "PUT", "kv/a%20b/", r#"{"value":"secret"}"#);
+    assert_eq!(newest(), json!(["http", "put_value", "a b"]));
+    for (line, operation, key) in [
+        ("put k secret", "put_value", "k"),
+        ("list p", "read_range", "p"),
+        ("redis RPUSH l secret", "rpush", "l"),
+    ] {
+        cli(&server, line, 0);
+        assert_eq!(newest(), json!(["http", operation, key]));
+    }
+    let mut wire = RespClient::connect(&server);
+    for command in ["CLIENT SETNAME worker", "AUTH secret", "secret", "SELECT 2", "SET k secret"] {
+        wire.query(command);
+    }
+    let log = wire.query("SLOWLOG GET -1");
+    assert!(log.contains("[set db2:k (protocol=redis token=- commands=1)] 127.0.0.1:"), "{log}");
+    assert!(log.contains(" worker]") && !log.contains("secret"), "{log}");
+    (0..130).for_each(|_| drop(wire.query("PING")));
+    assert_eq!(
+        wire.query(
+            "SLOWLOG LEN; CONFIG SET slowlog-log-slower-than -1; SLOWLOG RESET; SLOWLOG LEN"
+        ),
+        ":128; +OK; +OK; :0"
+    );
+    let info = wire.query("INFO all");
+    for field in ["cmdstat_ping:calls=130,", "used_cpu_sys:", "maxclients:", "total_system_memory:"]
+    {
+        assert!(info.contains(field), "{info}");
+    }
+}
+
+#[test]
+fn token_sees_only_its_own_usage_and_needs_admin_for_the_rest() {
+    let (server, _dir) = start(&["--token", ROOT, "--slow-log-ms", "0"]);
+    let line = format!(
+        "token create app --rights read,write --prefix a: --prefix a:1 --prefix c: --prefix d: --token {ROOT}"
+    );
+    let output = server.client(&line.split(' ').collect::<Vec<_>>(), b"");
+    let token = str::from_utf8(&output.stdout).unwrap().trim();
+    let [mut root, mut app] = [ROOT, token].map(|token| {
+        let mut wire = RespClient::connect(&server);
+        succeed(&mut wire, &format!("AUTH {token}"));
+        wire
+    });
+    succeed(&mut root, "MSET a:1 x a:2 x b:1 x d:1 x");
+    assert_eq!(
+        fields(
+            &server,
+            &format!("usage --token {token}"),
+            "/keys /folders/0/prefix /folders/1/prefix"
+        ),
+        json!([3, "a:", "d:"])
+    );
+    for command in [
+        "SLOWLOG GET",
+        "CLIENT KILL TYPE normal",
+        "CLIENT UNBLOCK 1",
+        "CONFIG SET slowlog-log-slower-than 1",
+    ] {
+        assert_starts_with(&app.query(command), "-NOPERM");
+    }
+    let log = root.query("SLOWLOG GET -1");
+    assert!(log.contains("token=app") && !log.contains(token) && !log.contains(ROOT), "{log}");
+    assert_eq!(root.query("CLIENT KILL USER app"), ":1");
+    assert_eq!(app.read_to_end(), "");
+}

@@ -1,0 +1,158 @@
+//! Tests `kvstore undo` and the audit lines from which an operator takes its arguments.
+
+use std::{fs, process::Command};
+
+use serde_json::{Value, json};
+
+use super::{
+    fixtures::{PAGED_LENGTH, assert_all_intact, create_all, flags, http, succeed, with_workers},
+    on_call::{cli, fields},
+};
+use crate::{
+    archive::{ArchiveFixture, wait_until_archived},
+    redis_protocol::wire::RespClient,
+    support::running::{ServerProcess, eventually},
+};
+
+const COUNTS: &str = "/copied /kept /overwritten";
+
+fn serve(fixture: &ArchiveFixture) -> ServerProcess {
+    let archive = ["--archive", &fixture.location(), "--archive-every", "1"];
+    let server = ServerProcess::start(
+        fixture.path("data").as_ref(),
+        &[&flags("200")[..], &archive].concat(),
+    );
+    wait_until_archived(&server);
+    server
+}
+
+/// Returns the command that undoes the first deletion of a kind.
+fn undo_from_audit_line(server: &ServerProcess, fixture: &ArchiveFixture, kind: &str) -> String {
+    let marker = format!("\"command\":\"{kind}\"");
+    eventually(&marker, || server.log().contains(&marker));
+    let log = server.log();
+    let line: Value =
+        serde_json::from_str(log.lines().find(|line| line.contains(&marker)).expect("a line"))
+            .expect("JSON");
+    let [prefix, at, client] = ["prefix", "undo_at", "client"]
+        .map(|name| line.get(name).expect(name).to_string().replace('"', ""));
+    assert!(client.starts_with("127.0.0.1:"));
+    wait_until_archived(server);
+    format!("undo {} --prefix={prefix} --at {at}", fixture.location())
+}
+
+/// Returns the export of a prefix, without the fields that every write changes.
+fn contents(server: &ServerProcess, prefix: &str) -> Vec<Value> {
+    let output = server.client(&["export", "--prefix", prefix], b"").stdout;
+    let lines = serde_json::Deserializer::from_slice(&output).into_iter::<serde_json::Map<_, _>>();
+    let without_history = lines.map(|line| {
+        let mut line = line.expect("JSON");
+        line.retain(|name, _| {
+            !["version", "revision", "created_at", "updated_at"].contains(&&**name)
+        });
+        Value::Object(line)
+    });
+    without_history.collect()
+}
+
+#[test]
+fn deleted_prefix_returns_exactly_while_other_keys_are_written() {
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let mut wire = RespClient::connect(&server);
+    (0..10).for_each(|part| wire.fill((0..10_000).map(|number| format!("o:{part}:{number}"))));
+    create_all(&mut wire, "o:");
+    create_all(&mut wire, "o:binary-");
+    wire.call(&[b"RENAME", b"o:binary-list", b"o:\xff\0"]);
+    wire.call(&[b"SET", b"o:bytes", b"\xff\0", b"EX", b"9000"]);
+    succeed(
+        &mut wire,
+        "EXPIRE o:zset 9000; HSET o:small a 1; RPUSH o:short a; SET p old; \
+        XGROUP CREATE o:stream g 0; XREADGROUP GROUP g c COUNT 3 STREAMS o:stream >; \
+        XGROUP CREATE o:empty g 0 MKSTREAM",
+    );
+    wire.eval("for i = 1, 2500 do redis.call('XADD', 'o:long', i, 'f', i) end");
+    succeed(
+        &mut wire,
+        "XGROUP CREATE o:long g 0; XREADGROUP GROUP g c STREAMS o:long >; XDEL o:long 2500",
+    );
+    let before = contents(&server, "o:");
+    assert!(before.len() > 100_000);
+    cli(&server, "delete --prefix o: --yes", 0);
+    let undo = undo_from_audit_line(&server, &fixture, "delete_range");
+    assert_eq!(fields(&server, &format!("{undo} --dry-run"), COUNTS), json!([100_015, 0, 0]));
+    assert_eq!(wire.query("SET p 0; DBSIZE"), "+OK; :1");
+
+    let mut count = 0;
+    let increment = || {
+        count += 1;
+        assert_eq!(wire.query("INCR p"), format!(":{count}"));
+    };
+    with_workers([increment], || {
+        assert_eq!(fields(&server, &undo, COUNTS), json!([100_015, 0, 0]))
+    });
+    let after = contents(&server, "o:");
+    assert_eq!(after.iter().zip(&before).find(|(after, before)| after != before), None);
+    assert_eq!(after.len(), before.len());
+    assert_all_intact(&mut wire, "o:");
+    assert_eq!(wire.query("GET p; DBSIZE"), format!("{count}; :100016"));
+}
+
+#[test]
+fn existing_keys_are_kept_unless_they_are_overwritten() {
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let mut wire = RespClient::connect(&server);
+    create_all(&mut wire, "o:");
+    wire.fill((0..2_000).map(|number| format!("o:{number}")));
+    cli(&server, &format!("backup {}", fixture.path("backup")), 0);
+    succeed(&mut wire, "FLUSHALL; RPUSH o:list new");
+    let undo = format!("undo {} --prefix o:", fixture.path("backup"));
+    let mut created = 0;
+    let create = || {
+        succeed(&mut wire, &format!("SET o:{} new", created % 2_000));
+        created += 1;
+    };
+    with_workers([create], || drop(cli(&server, &undo, 0)));
+    (0..created.min(2_000)).for_each(|key| assert_eq!(wire.query(&format!("GET o:{key}")), "new"));
+    assert_eq!(wire.query("LLEN o:list; ZCARD o:zset"), format!(":1; :{PAGED_LENGTH}"));
+    assert_eq!(fields(&server, &undo, COUNTS), json!([0, 2_005, 0]));
+    assert_eq!(fields(&server, &format!("{undo} --overwrite"), COUNTS), json!([2_005, 0, 2_005]));
+    assert_all_intact(&mut wire, "o:");
+    assert!(cli(&server, &format!("{undo}*"), 1).contains("omit the *"));
+    assert!(cli(&server, &format!("{undo} --at 1"), 2).contains("single point in time"));
+}
+
+#[test]
+fn every_bulk_delete_can_be_undone_without_changing_the_archive() {
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let mut wire = RespClient::connect(&server);
+    let keys = |folder, count| (0..count).map(move |number| format!("{folder}:{number}"));
+    wire.fill(keys("batch", 100).chain(keys("del", 1_001)));
+    let items: Value = keys("batch", 100).map(|key| json!({"key": key, "delete": true})).collect();
+    http(&server, "POST", "kv/batch/", &json!({ "items": items }).to_string());
+    succeed(&mut wire, &format!("DEL {}", keys("del", 1_001).collect::<Vec<_>>().join(" ")));
+    succeed(&mut wire, "SELECT 2");
+    create_all(&mut wire, "");
+    succeed(&mut wire, "FLUSHDB; MSET x 1 y 2");
+    succeed(&mut wire, "MULTI; FLUSHALL; EXEC");
+    let undos = [("batch", 100), ("del", 1_001), ("flushdb", 5), ("flushall", 2)]
+        .map(|(kind, count)| (undo_from_audit_line(&server, &fixture, kind), count));
+    server.stop();
+
+    let files = || {
+        Command::new("find").args([&fixture.location(), "-printf", "%p %s %T@"]).output().unwrap()
+    };
+    let (before, temporary) = (files(), fixture.path("temporary"));
+    fs::create_dir(&temporary).unwrap();
+    let target = ServerProcess::start(fixture.path("target").as_ref(), &flags("200"));
+    for (undo, count) in undos {
+        assert_eq!(
+            fields(&target, &format!("{undo} --temp-dir {temporary}"), COUNTS),
+            json!([count, 0, 0]),
+            "{undo}"
+        );
+    }
+    assert_eq!((files(), fs::read_dir(temporary).unwrap().count()), (before, 0));
+}

@@ -1,0 +1,120 @@
+//! `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK`, which cover all nodes of a cluster.
+
+use bytes::Bytes;
+use kvstore_service::Permission;
+
+use crate::{
+    error::{CommandError, SYNTAX, display_bytes},
+    handler::{
+        arguments::{keyword, parse_integer},
+        command::{CommandContext, CommandResult},
+    },
+    node::{client::ClientFilter, client_activity::Interruption, peer_message},
+    protocol::{numbers::integer, reply::Reply},
+};
+
+/// Lists the connections that use the caller's token, or all connections if the caller is an
+/// administrator.
+pub(super) fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> CommandResult {
+    let sees_all = context.view.caller().has(Permission::Admin);
+    let mut filter = ClientFilter {
+        user: (!sees_all).then(|| context.client.user.clone()),
+        ..ClientFilter::default()
+    };
+    match (options.first().map(|option| keyword(option)).as_deref(), options) {
+        (None, _) => {}
+        (Some("type"), [_, kind]) => filter_by_type(&mut filter, kind)?,
+        (Some("id"), [_, ids @ ..]) if !ids.is_empty() => {
+            let ids: Option<_> = ids.iter().map(|id| integer(id)).collect();
+            filter.ids = Some(ids.ok_or(CommandError::text("ERR Invalid client ID"))?);
+        }
+        _ => return Err(SYNTAX),
+    }
+    let others = context.view.broadcast(|| message(peer_message::LIST_CLIENTS, &filter))?;
+    let mut lines = context.node.list_clients(&filter);
+    lines.extend(others.iter().map(|lines| String::from_utf8_lossy(lines)));
+    Ok(Reply::text(lines))
+}
+
+pub(super) fn kill(context: &mut CommandContext<'_>, options: &[Bytes]) -> CommandResult {
+    let text = |value: &Bytes| Some(String::from_utf8_lossy(value).into());
+    let (pairs, address) = options.as_chunks();
+    if !pairs.is_empty() && !address.is_empty() {
+        return Err(SYNTAX);
+    }
+    let mut filter =
+        ClientFilter { address: address.first().and_then(text), ..ClientFilter::default() };
+    let mut skips_caller = address.is_empty();
+    for [name, value] in pairs {
+        match (keyword(name).as_str(), keyword(value).as_str()) {
+            ("id", _) => {
+                let id = integer(value).filter(|id| *id > 0);
+                let id = id.ok_or(CommandError::text("ERR client-id should be greater than 0"))?;
+                filter.ids.get_or_insert_with(|| [id].into()).retain(|other| *other == id);
+            }
+            ("type", _) => filter_by_type(&mut filter, value)?,
+            ("addr", _) => filter.address = text(value),
+            ("user", _) => filter.listed_user = text(value),
+            ("skipme", answer @ ("yes" | "no")) => skips_caller = answer == "yes",
+            _ => return Err(SYNTAX),
+        }
+    }
+    // The caller's own connection must first send the reply.
+    let id = context.client.id;
+    let kills_caller =
+        !skips_caller && context.node.find_clients(&filter).iter().any(|client| client.id == id);
+    filter.except_id = Some(id);
+    let killed = interrupt(context, &filter, Interruption::Kill)? + usize::from(kills_caller);
+    context.settings_mut().closes_after_reply |= kills_caller;
+    match (address, killed) {
+        ([], _) => Ok(Reply::count(killed)),
+        (_, 0) => Err(CommandError::text("ERR No such client")),
+        _ => Ok(Reply::OK),
+    }
+}
+
+pub(super) fn unblock(
+    context: &mut CommandContext<'_>,
+    id: &Bytes,
+    reason: Option<&Bytes>,
+) -> CommandResult {
+    let interruption = match reason.map(|reason| keyword(reason)).as_deref() {
+        None | Some("timeout") => Interruption::UnblockWithTimeout,
+        Some("error") => Interruption::UnblockWithError,
+        _ => {
+            return Err(CommandError::text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
+        }
+    };
+    let filter = ClientFilter { ids: Some([parse_integer(id)?].into()), ..ClientFilter::default() };
+    interrupt(context, &filter, interruption).map(Reply::count)
+}
+
+fn interrupt(
+    context: &mut CommandContext<'_>,
+    filter: &ClientFilter,
+    interruption: Interruption,
+) -> Result<usize, CommandError> {
+    context.view.caller().check(Permission::Admin)?;
+    let request = || message(peer_message::INTERRUPT_CLIENTS, &(filter, interruption));
+    let others = context.view.broadcast(request)?;
+    let others = others.iter().filter_map(|count| serde_json::from_slice::<usize>(count).ok());
+    let clients = context.node.interrupt_clients(filter, interruption) + others.sum::<usize>();
+    if interruption == Interruption::Kill {
+        tracing::info!(by = context.view.caller().name(), clients, "killed Redis connections");
+    }
+    Ok(clients)
+}
+
+fn filter_by_type(filter: &mut ClientFilter, kind: &[u8]) -> Result<(), CommandError> {
+    match keyword(kind).as_str() {
+        "normal" => filter.is_subscriber = Some(false),
+        "pubsub" => filter.is_subscriber = Some(true),
+        "master" | "replica" | "slave" => filter.ids = Some([].into()),
+        _ => return Err(format!("ERR Unknown client type '{}'", display_bytes(kind)).into()),
+    }
+    Ok(())
+}
+
+fn message(kind: u8, payload: &impl serde::Serialize) -> Bytes {
+    peer_message::encode(kind, &serde_json::to_vec(payload).unwrap_or_default())
+}

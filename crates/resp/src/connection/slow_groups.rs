@@ -1,0 +1,40 @@
+//! Describes a group of commands for the slow log.
+
+use kvstore_service::SlowRequest;
+
+use crate::{
+    connection::state::RespRequest,
+    handler::properties::{CommandKind, KeyPositions},
+    node::client::ClientSettings,
+};
+
+/// The commands of a group are not timed separately, so the entry names the first one of the kind
+/// that is most likely to be slow.
+#[cold]
+pub(crate) fn describe(
+    protocol: &'static str,
+    requests: &[RespRequest<'_>],
+    client: &ClientSettings,
+) -> SlowRequest {
+    let suspect = requests.iter().min_by_key(|request| match request.valid_spec() {
+        Some(spec) if spec.kind == CommandKind::Script => 0,
+        Some(spec) if spec.keys != KeyPositions::None => {
+            1 + u8::from(spec.kind == CommandKind::Get)
+        }
+        Some(spec) if spec.uses_store() => 3,
+        _ => 4,
+    });
+    let key = suspect.and_then(RespRequest::call).and_then(|call| {
+        let name = call.spec.key_names(&call.arguments).next()?;
+        Some(client.database.key_text(name).ok()?.into_owned())
+    });
+    SlowRequest {
+        protocol,
+        operation: suspect.map_or("unknown", RespRequest::name),
+        key,
+        client: client.peer,
+        client_name: (!client.name.is_empty()).then(|| client.name.to_string()),
+        token: if client.user.is_empty() { "-" } else { &client.user }.into(),
+        commands: requests.len(),
+    }
+}

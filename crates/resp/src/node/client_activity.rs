@@ -1,0 +1,79 @@
+//! What a connection is doing, and the signals through which other connections interrupt it. The
+//! connection checks them whenever its task is woken, because a future for each signal would enlarge
+//! every idle connection.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    task::Waker,
+    time::Instant,
+};
+
+use parking_lot::Mutex;
+
+#[derive(Debug, Default)]
+pub(crate) struct ClientActivity {
+    is_killed: AtomicBool,
+    state: Mutex<ActivityState>,
+}
+
+#[derive(Debug, Default)]
+struct ActivityState {
+    task: Option<Waker>,
+    last_command: Option<(&'static str, Instant)>,
+    is_blocked: bool,
+    unblocked: Option<Interruption>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Interruption {
+    Kill,
+    UnblockWithTimeout,
+    UnblockWithError,
+}
+
+impl ClientActivity {
+    pub(crate) fn set_task(&self, task: Waker) {
+        self.state.lock().task = Some(task);
+    }
+
+    pub(crate) fn wake(&self) {
+        self.state.lock().task.iter().for_each(Waker::wake_by_ref);
+    }
+
+    pub(crate) fn start_command(&self, name: &'static str, now: Instant) {
+        self.state.lock().last_command = Some((name, now));
+    }
+
+    pub(crate) fn last_command(&self) -> Option<(&'static str, Instant)> {
+        self.state.lock().last_command
+    }
+
+    pub(crate) fn set_blocked(&self, is_blocked: bool) {
+        let mut state = self.state.lock();
+        (state.is_blocked, state.unblocked) = (is_blocked, state.unblocked.filter(|_| is_blocked));
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.state.lock().is_blocked
+    }
+
+    pub(crate) fn unblocked(&self) -> Option<Interruption> {
+        self.state.lock().unblocked
+    }
+
+    pub(crate) fn is_killed(&self) -> bool {
+        self.is_killed.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the interruption has an effect.
+    pub(crate) fn interrupt(&self, interruption: Interruption) -> bool {
+        let has_effect = if interruption == Interruption::Kill {
+            !self.is_killed.swap(true, Ordering::Relaxed)
+        } else {
+            let mut state = self.state.lock();
+            state.is_blocked && state.unblocked.replace(interruption).is_none()
+        };
+        self.wake();
+        has_effect
+    }
+}
