@@ -189,8 +189,8 @@ async fn find_target<'a>(
     {
         let (time, now) = (format_time(time), format_time(now));
         return Err(ArchiveError::Rejected(format!(
-            "{time} is in the future (the current time is {now}). Omit --at to restore the latest \
-             state"
+            "{time} is in the future (the current time is {now}). Choose an earlier time, or \
+             omit --at from `kvstore restore` to get the latest state"
         )));
     }
     let unix_time = request.at.and_then(|at| at.as_unix_time(now));
@@ -258,7 +258,10 @@ fn selection_error(
             format!("{at} is before the first snapshot in {location}")
         }
         SelectionError::AfterLastRevision => {
-            format!("{at} is after the last revision in {location}")
+            format!(
+                "{at} is after the last revision in {location}. If it was written just now, wait \
+                 for the next upload (--archive-every) and try again"
+            )
         }
         SelectionError::SkippedRevision => {
             format!("{at} was skipped by the store in {location}, so no write has that revision")

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use anyhow::ensure;
+use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use kvstore_client::{Client, Entry, PageQuery, PatchOptions};
@@ -21,28 +21,31 @@ use crate::{
     },
 };
 
+const USAGE: &str = "kvstore expire [OPTIONS] <KEY> <DURATION>
+       kvstore expire [OPTIONS] --prefix <PREFIX> <DURATION>";
+
 /// Set or remove the TTL of a key, or of all keys with a prefix, without changing any value
 #[derive(Debug, Args)]
-#[command(allow_missing_positional = true)]
+#[command(override_usage = USAGE)]
 pub(super) struct ExpireCommand {
     /// Key to change
     #[arg(required_unless_present = "prefix")]
     key: Option<String>,
 
     /// New TTL, such as 90 (seconds), 5m, 12h or 30d, or `never` to remove the expiration
-    #[arg(value_name = "DURATION", value_parser = parse_expiry)]
-    ttl: Expiry,
+    #[arg(value_name = "DURATION", value_parser = parse_expiry, required_unless_present = "prefix")]
+    ttl: Option<Expiry>,
 
     /// Change all keys with this prefix, after showing their number and asking for confirmation
-    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["key", "if_match", "idempotency_key"])]
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["ttl", "if_match", "idempotency_key"])]
     prefix: Option<String>,
 
     /// Change only those keys of the prefix that have no TTL
-    #[arg(long, conflicts_with = "key")]
+    #[arg(long, conflicts_with = "ttl")]
     if_no_ttl: bool,
 
     /// Change a prefix without asking for confirmation
-    #[arg(long, short, conflicts_with = "key")]
+    #[arg(long, short, conflicts_with = "ttl")]
     yes: bool,
 
     #[command(flatten)]
@@ -51,8 +54,15 @@ pub(super) struct ExpireCommand {
 
 impl ExpireCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let Some(key) = &self.key else { return self.expire_prefix().await };
-        let entry = self.request.send(key, &Edit::Keep, self.ttl).await?;
+        let (Some(key), Some(ttl)) = (&self.key, self.ttl) else {
+            // With `--prefix`, the first argument is the duration.
+            let text =
+                self.key.as_deref().context("the duration is missing; add one such as 1h")?;
+            let ttl = parse_expiry(text)
+                .map_err(|error| anyhow!("{text:?} is not a valid duration: {error}"))?;
+            return self.expire_prefix(ttl).await;
+        };
+        let entry = self.request.send(key, &Edit::Keep, ttl).await?;
         if self.request.output_args.is_json() {
             output::print_json_line(&Entry { value: None, ..entry })?;
         } else if let Some(time) = &entry.expires_at {
@@ -63,7 +73,7 @@ impl ExpireCommand {
         Ok(Exit::Ok)
     }
 
-    async fn expire_prefix(&self) -> anyhow::Result<Exit> {
+    async fn expire_prefix(&self, ttl: Expiry) -> anyhow::Result<Exit> {
         let argument = self.prefix.as_deref().unwrap_or_default();
         let (client, prefix) = (self.request.server.client()?, self.request.syntax.text(argument)?);
         ensure!(
@@ -87,7 +97,7 @@ impl ExpireCommand {
             writeln!(io::stdout(), "nothing changed")?;
             return Ok(Exit::Ok);
         }
-        let (changed, skipped) = self.change_all(&client, &query, total).await?;
+        let (changed, skipped) = self.change_all(&client, &query, ttl, total).await?;
         if self.request.output_args.is_json() {
             output::print_json_line(
                 &serde_json::json!({"prefix": prefix, "changed": changed, "skipped": skipped}),
@@ -114,6 +124,7 @@ impl ExpireCommand {
         &self,
         client: &Client,
         query: &PageQuery,
+        ttl: Expiry,
         total: u64,
     ) -> anyhow::Result<(u64, u64)> {
         let (mut pages, mut done, mut skipped) =
@@ -128,7 +139,7 @@ impl ExpireCommand {
             let requests = page.iter().filter(|entry| self.selects(entry)).map(async |entry| {
                 let condition = self.if_no_ttl.then_some(Condition::Revision(entry.revision));
                 let options = PatchOptions { condition, idempotency: None };
-                client.patch(&entry.key, &Edit::Keep, self.ttl, &options).await
+                client.patch(&entry.key, &Edit::Keep, ttl, &options).await
             });
             let mut results = stream::iter(requests).buffer_unordered(EXPIRE_REQUESTS_MAX);
             while let Some(result) = results.next().await {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use kvstore_transfer::escape;
+use kvstore_transfer::{escape, show_binary};
 
 use crate::{
     client_args::server::{ServerArgs, explain},
@@ -50,7 +50,7 @@ impl SlowLogCommand {
                     entry.client_name.unwrap_or_default(),
                     entry.token,
                 ]
-                .map(|cell| escape(cell.as_bytes()))
+                .map(|cell| show_binary(escape(cell.as_bytes())))
             });
             output::print_rows(
                 ["TIME", "DURATION", "OPERATION", "KEY", "CLIENT", "NAME", "TOKEN"],

@@ -23,6 +23,7 @@ use kvstore_storage::{BackupDir, SystemClock};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use kvstore_types::Consistency;
 use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::copy::{CopyCounts, PrefixCopy};
 use super::{
@@ -109,6 +110,7 @@ impl UndoCommand {
         client.pages(&probe).next_page().await.map_err(explain)?;
 
         let mut signals = ShutdownSignals::register()?;
+        let mut hangup = signal(SignalKind::hangup())?;
         let temporary = temporary_directory("kvstore-undo-", self.temp_dir.as_deref())?;
         let work = async {
             let restored = self.restore(temporary.path()).await?;
@@ -117,6 +119,7 @@ impl UndoCommand {
         };
         tokio::select! {
             exit = work => exit,
+            _ = hangup.recv() => Ok(Exit::Interrupted),
             _ = signals.next() => {
                 warn("the copy is incomplete; run the command again to finish it")?;
                 Ok(Exit::Interrupted)
@@ -165,6 +168,16 @@ impl UndoCommand {
                 let outcome = download(&location, wanted, into, &mut progress)
                     .await?
                     .map_err(FatalError::from)?;
+                let end = outcome.point.position;
+                // Stale values would be hard to repair, because a second run keeps existing keys.
+                ensure!(
+                    outcome.point.abandoned.is_some()
+                        || !matches!(self.at, Some(PointInTime::Time(at)) if at > end.stamp),
+                    "the archive ends at {}, before --at, so nothing was copied. Wait for the next \
+                     upload (--archive-every) and try again, or use --at {} to copy its last state",
+                    format_time(end.stamp),
+                    end.revision
+                );
                 warn_about_point(self.at, &outcome)?;
                 outcome.sink.finish(&outcome.point, TokenPolicy::Drop).map_err(FatalError::from)
             }

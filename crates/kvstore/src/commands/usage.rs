@@ -3,14 +3,13 @@
 use std::{
     cmp::Reverse,
     io::{self, Write},
-    num::NonZeroUsize,
 };
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use kvstore_client::{KeyUsage, UsagePage, UsageTotals};
 use kvstore_service::USAGE_RANKED_KEYS_MAX;
-use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit, escape};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit, escape, show_binary};
 
 use super::key_args::KeySyntaxArgs;
 use crate::{
@@ -39,7 +38,7 @@ pub(super) struct UsageCommand {
 
     /// Number of folders to show
     #[arg(long, value_name = "N", default_value = "20")]
-    limit: NonZeroUsize,
+    limit: usize,
 
     /// How to report progress on stderr
     #[arg(long, value_name = "FORMAT", default_value = "auto")]
@@ -81,7 +80,7 @@ impl UsageCommand {
             }
         };
         progress.end(done);
-        keep_largest(&mut sum.folders, self.limit.get(), |folder| folder.totals.bytes);
+        keep_largest(&mut sum.folders, self.limit, |folder| folder.totals.bytes);
         if self.output_args.is_json() {
             output::print_json_line(&sum)?;
         } else {
@@ -103,10 +102,8 @@ impl UsageCommand {
                 Some(last) if last.prefix == folder.prefix => last.totals += folder.totals,
                 _ => {
                     // The earlier folders are complete, because folders arrive in key order.
-                    if sum.folders.len() / 2 > self.limit.get() {
-                        keep_largest(&mut sum.folders, self.limit.get(), |folder| {
-                            folder.totals.bytes
-                        });
+                    if sum.folders.len() / 2 > self.limit {
+                        keep_largest(&mut sum.folders, self.limit, |folder| folder.totals.bytes);
                     }
                     sum.folders.push(folder);
                 }
@@ -136,7 +133,7 @@ fn print_report(sum: &UsagePage) -> io::Result<()> {
     folders.extend((rest.keys > 0 && !folders.is_empty()).then_some(("(other keys)", rest)));
     let rows = folders.into_iter().chain([("(total)", sum.totals)]).map(|(name, totals)| {
         [
-            escape(name.as_bytes()),
+            show_binary(escape(name.as_bytes())),
             HumanBytes(totals.bytes).to_string(),
             format!("{:.1}%", 100.0 * totals.bytes as f64 / sum.totals.bytes.max(1) as f64),
             HumanCount(totals.keys).to_string(),
@@ -147,7 +144,7 @@ fn print_report(sum: &UsagePage) -> io::Result<()> {
     let row = |key: &KeyUsage| {
         let length = key.length.map(|length| HumanCount(length).to_string()).unwrap_or_default();
         [
-            escape(key.key.as_bytes()),
+            show_binary(escape(key.key.as_bytes())),
             key.type_name.clone(),
             HumanBytes(key.bytes).to_string(),
             length,

@@ -100,7 +100,15 @@ fn interrupt(
     let others = others.iter().filter_map(|count| serde_json::from_slice::<usize>(count).ok());
     let clients = context.node.interrupt_clients(filter, interruption) + others.sum::<usize>();
     if interruption == Interruption::Kill {
-        tracing::info!(by = context.view.caller().name(), clients, "killed Redis connections");
+        tracing::info!(
+            by = context.view.caller().name(),
+            client = context.client.address(),
+            killed = clients,
+            id = filter.ids.iter().flatten().next(),
+            addr = filter.address.as_deref(),
+            user = filter.listed_user.as_deref(),
+            "killed Redis connections"
+        );
     }
     Ok(clients)
 }

@@ -49,10 +49,13 @@ pub(super) async fn copy_collection(
         let appended = target.append_elements(&temporary, page.kind, &page.elements, &options);
         let length = appended.await.map_err(explain)?.length;
         if cursor.is_none() {
-            ensure!(
-                length == page.length,
-                "{temporary:?} changed during the copy; delete it and run the command again"
-            );
+            if length != page.length {
+                target
+                    .delete_many(std::slice::from_ref(&temporary), None)
+                    .await
+                    .map_err(explain)?;
+                bail!("{temporary:?} changed during the copy; run the command again");
+            }
             break;
         }
     }

@@ -81,6 +81,7 @@ fn usage_counts_values_elements_and_ttls(nodes: &[&ServerProcess]) {
         );
         assert_eq!(fields(server, "usage", "/keys_without_ttl"), json!([without_ttl]));
     }
+    cli(server, "expire loose -o json 1h", 0);
     assert_eq!(wire.query("LLEN c/list; HLEN c/hash"), format!(":500; :{PAGED_LENGTH}"));
 }
 

@@ -2,6 +2,7 @@
 
 use std::{fs, process::Command};
 
+use kvstore_storage::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
 use super::{
@@ -147,6 +148,9 @@ fn every_bulk_delete_can_be_undone_without_changing_the_archive() {
     let (before, temporary) = (files(), fixture.path("temporary"));
     fs::create_dir(&temporary).unwrap();
     let target = ServerProcess::start(fixture.path("target").as_ref(), &flags("200"));
+    let now = kvstore_archive::format_time(SystemClock::default().wall());
+    let too_late = format!("undo {} --prefix= --at {now}", fixture.location());
+    assert!(cli(&target, &too_late, 2).contains("nothing was copied"));
     for (undo, count) in undos {
         assert_eq!(
             fields(&target, &format!("{undo} --temp-dir {temporary}"), COUNTS),
