@@ -7,21 +7,31 @@ tests:
   - name: a planned stop is silent, a refused write is not
     interval: 1m
     input_series:
-      - series: 'kvstore_requests_total{job="kvstore", instance="n1", operation="readyz", status="503"}'
+      - series: 'kvstore_refusals_total{job="kvstore", instance="n1", reason="shutting_down"}'
         values: 0+5x10
-      - series: 'kvstore_requests_total{job="kvstore", instance="n1", operation="metrics", status="503"}'
+      - series: 'kvstore_refusals_total{job="kvstore", instance="n1", reason="rate_limited"}'
         values: 0+1x10
-      - series: 'kvstore_requests_total{job="kvstore", instance="n1", operation="put_value", status="503"}'
+      - series: 'kvstore_refusals_total{job="kvstore", instance="n1", reason="disk_full"}'
         values: 0x5 1x4
+      - series: 'kvstore_refusals_total{job="kvstore", instance="n1", reason="no_majority"}'
+        values: 0x8 1x1
     alert_rule_test:
       - { eval_time: 4m, alertname: KvstoreRefusesRequests }
       - eval_time: 7m
         alertname: KvstoreRefusesRequests
         exp_alerts:
-          - exp_labels: { job: kvstore, instance: n1, operation: put_value, status: "503" }
+          - exp_labels: { job: kvstore, instance: n1, reason: disk_full }
             exp_annotations:
-              summary: "n1 is rejecting put_value with 503"
-              description: "Status 507 means that the disk is full. Status 503 means that the node is overloaded or cannot reach its storage."
+              summary: "n1 is rejecting requests because of disk_full"
+              description: "HTTP or Redis clients are receiving errors. docs/reference/errors.md lists the cause and the fix for each reason."
+      - { eval_time: 7m, alertname: KvstoreWriteOutcomeUnknown }
+      - eval_time: 10m
+        alertname: KvstoreWriteOutcomeUnknown
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1, reason: no_majority }
+            exp_annotations:
+              summary: "n1 may have unconfirmed writes because of no_majority"
+              description: "Writes that failed with status 504 or the Redis error UNKNOWN may or may not have been applied. The log shows the cause."
 
   - name: a short outage of the archive's storage is silent, a long one is not
     interval: 1m

@@ -30,17 +30,18 @@ groups:
           description: "The log and the health response show the job and its error."
 
       - alert: KvstoreWriteOutcomeUnknown
-        expr: increase(kvstore_requests_total{status="504"}[5m]) > 0
+        # Only these reasons can leave a write unconfirmed. The counter also includes reads that failed for them.
+        expr: increase(kvstore_refusals_total{reason=~"write_stalled|store_failed|database_unavailable|no_majority|leader_unreachable|unspecified"}[5m]) > 0
         annotations:
-          summary: "{{ $labels.instance }} timed out on {{ $labels.operation }}"
-          description: "The writes may or may not have been applied. The log shows the cause."
+          summary: "{{ $labels.instance }} may have unconfirmed writes because of {{ $labels.reason }}"
+          description: "Writes that failed with status 504 or the Redis error UNKNOWN may or may not have been applied. The log shows the cause."
 
       - alert: KvstoreRefusesRequests
-        # Probes are left out: a node answers them with 503 before each planned stop.
-        expr: increase(kvstore_requests_total{status=~"503|507", operation!~"readyz|health|leads|metrics"}[5m]) > 0
+        # A planned stop and a token's rate limit are not server problems.
+        expr: increase(kvstore_refusals_total{reason!~"shutting_down|rate_limited"}[5m]) > 0
         annotations:
-          summary: "{{ $labels.instance }} is rejecting {{ $labels.operation }} with {{ $labels.status }}"
-          description: "Status 507 means that the disk is full. Status 503 means that the node is overloaded or cannot reach its storage."
+          summary: "{{ $labels.instance }} is rejecting requests because of {{ $labels.reason }}"
+          description: "HTTP or Redis clients are receiving errors. docs/reference/errors.md lists the cause and the fix for each reason."
 
       - alert: KvstoreWritesStopped
         expr: kvstore_engine_write_stopped == 1

@@ -10,7 +10,10 @@ use kvstore_testkit::{PostgresOptions, PostgresServer, Prometheus, RedisServer};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{ServerProcess, eventually, expect_exit, run, text};
+use crate::{
+    redis_protocol::RespClient,
+    support::running::{ServerProcess, eventually, expect_exit, run, text},
+};
 
 /// Metric names that violate Prometheus naming conventions but are kept for compatibility. Each has
 /// a correctly named equivalent.
@@ -97,6 +100,8 @@ fn alerts_and_dashboard_use_only_exported_series() {
         &["--storage", "postgres"],
         &environment,
     );
+    // The Redis series appear after the first command.
+    expect_exit(&embedded.client(&["redis", "SET", "k", "v"], b""), 0);
     let prometheus = start_prometheus(&[&embedded, &cached]);
 
     let rules = || json(&prometheus.get("/api/v1/rules").expect("a response"));
@@ -161,24 +166,24 @@ fn lint(response: &str) {
 #[test]
 fn first_write_rejected_for_disk_space_fires_an_alert() {
     let dir = TempDir::new().expect("a directory");
-    let server =
-        ServerProcess::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
-    let prometheus = start_prometheus(&[&server]);
-    let rejected_series = "kvstore_requests_total{operation=\"put_value\",status=\"507\"}";
-    eventually("the series was seen at 0", || {
-        let found = json(&prometheus.query(rejected_series).expect("a response"));
-        found["data"]["result"][0]["value"][1] == "0"
+    let flags = ["--free-space-floor-mb", "1000000000", "--redis-listen", "127.0.0.1:0"];
+    let [http, redis] =
+        ["http", "redis"].map(|name| ServerProcess::start(&dir.path().join(name), &flags));
+    let prometheus = start_prometheus(&[&http, &redis]);
+    let matches_both = |query: &str| {
+        let found = json(&prometheus.query(query).expect("a response"));
+        found["data"]["result"].as_array().is_some_and(|found| found.len() == 2)
+    };
+    eventually("the series were seen at 0", || {
+        matches_both(r#"kvstore_refusals_total{reason="disk_full"} == 0"#)
     });
-    expect_exit(&server.client(&["put", "k", "v"], b""), 2);
-    eventually("the alert fires", || {
-        let alerts = json(&prometheus.get("/api/v1/alerts").expect("a response"));
-        let alerts = alerts["data"]["alerts"].as_array().cloned().unwrap_or_default();
-        alerts.iter().any(|alert| {
-            let labels = &alert["labels"];
-            labels["alertname"] == "KvstoreRefusesRequests"
-                && labels["status"] == "507"
-                && alert["state"] == "firing"
-        })
+    expect_exit(&http.client(&["put", "k", "v"], b""), 2);
+    assert!(RespClient::connect(&redis).query("SET k v").contains("OOM"));
+    eventually("the alert fires for both protocols", || {
+        matches_both(
+            r#"ALERTS{alertname="KvstoreRefusesRequests",alertstate="firing",reason="disk_full"}"#,
+        )
     });
-    server.stop();
+    http.stop();
+    redis.stop();
 }
