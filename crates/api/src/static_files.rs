@@ -45,7 +45,7 @@ macro_rules! web_asset {
     };
 }
 
-pub(crate) static ASSETS: [Asset; 77] = [
+pub(crate) static ASSETS: [Asset; 90] = [
     web_asset!("admin/access.js", JAVASCRIPT),
     web_asset!("admin/account.js", JAVASCRIPT),
     web_asset!("admin/admin.css", CSS),
@@ -76,6 +76,16 @@ pub(crate) static ASSETS: [Asset; 77] = [
     web_asset!("admin/menu.js", JAVASCRIPT),
     web_asset!("admin/new-key.js", JAVASCRIPT),
     web_asset!("admin/nodes.js", JAVASCRIPT),
+    web_asset!("admin/overview/charts.js", JAVASCRIPT),
+    web_asset!("admin/overview/console.js", JAVASCRIPT),
+    web_asset!("admin/overview/metrics.js", JAVASCRIPT),
+    web_asset!("admin/overview/overview.css", CSS),
+    web_asset!("admin/overview/page.js", JAVASCRIPT),
+    web_asset!("admin/overview/parts.js", JAVASCRIPT),
+    web_asset!("admin/overview/poll.js", JAVASCRIPT),
+    web_asset!("admin/overview/slow-log.js", JAVASCRIPT),
+    web_asset!("admin/overview/space.js", JAVASCRIPT),
+    web_asset!("admin/overview/usage.js", JAVASCRIPT),
     web_asset!("admin/place.js", JAVASCRIPT),
     asset("admin/preact.js", JAVASCRIPT, include_bytes!("../web/vendor/preact/preact.js")),
     web_asset!("admin/previews.js", JAVASCRIPT),
@@ -84,6 +94,7 @@ pub(crate) static ASSETS: [Asset; 77] = [
     web_asset!("admin/redis/escapes.js", JAVASCRIPT),
     web_asset!("admin/redis/patterns.js", JAVASCRIPT),
     web_asset!("admin/redis/separator.js", JAVASCRIPT),
+    web_asset!("admin/redis/syntax.js", JAVASCRIPT),
     web_asset!("admin/redis/value-types.js", JAVASCRIPT),
     web_asset!("admin/rows.js", JAVASCRIPT),
     web_asset!("admin/shared.js", JAVASCRIPT),
@@ -109,6 +120,8 @@ pub(crate) static ASSETS: [Asset; 77] = [
     web_asset!("admin/transfer/unknown-format.js", JAVASCRIPT),
     web_asset!("admin/tree.js", JAVASCRIPT),
     web_asset!("admin/unsaved.js", JAVASCRIPT),
+    asset("admin/uplot.css", CSS, include_bytes!("../web/vendor/uplot/uplot.css")),
+    asset("admin/uplot.js", JAVASCRIPT, include_bytes!("../web/vendor/uplot/uplot.js")),
     web_asset!("admin/value-actions.js", JAVASCRIPT),
     web_asset!("admin/value-facts.js", JAVASCRIPT),
     web_asset!("admin/value.js", JAVASCRIPT),
@@ -200,7 +213,14 @@ mod tests {
 
     #[test]
     fn every_web_file_is_served() {
-        for directory in ["", "admin/", "admin/collections/", "admin/redis/", "admin/transfer/"] {
+        for directory in [
+            "",
+            "admin/",
+            "admin/collections/",
+            "admin/overview/",
+            "admin/redis/",
+            "admin/transfer/",
+        ] {
             let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web").join(directory);
             let entries = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
             for entry in entries.filter(|entry| entry.file_type().unwrap().is_file()) {

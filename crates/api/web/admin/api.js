@@ -93,8 +93,11 @@ export const previews = (range, signal) => json({ limit: 200, ...range, preview:
 /** A page of folders. */
 export const folders = (range, signal) => json({ ...range, folders_only: true }, { signal });
 
-/** Counts a page of the keys below a prefix, up to the optional key `end`. */
-export const countPage = (prefix, cursor, end) => json({ prefix, cursor, end, count_only: true });
+/** Counts a page of the keys below a prefix. */
+const countPage = (prefix, cursor) => json({ prefix, cursor, count_only: true });
+
+/** Sums the keys and bytes of a page of keys. `range` can have a `prefix`, a `delimiter` and a `cursor`. */
+export const usagePage = async (range, signal) => (await call(`${V1}usage/?${query(range)}`, { signal })).json();
 
 /** Counts all keys below a prefix. */
 export async function count(prefix) {
@@ -205,6 +208,15 @@ const WAIT_SECONDS = 10;
 export const changes = async (prefix, cursor, signal) =>
   (await call(`${V1}changes/?${query({ prefix, cursor, wait: cursor && WAIT_SECONDS, keys_only: true })}`, { signal })).json();
 
+/** Runs Redis commands. Strings in the results are in base64, and integers that a number cannot represent are BigInts. */
+export async function redisPipeline(commands) {
+  const headers = { ...JSON_TYPE, "Upstash-Encoding": "base64" };
+  const text = await (await call(`${V1}redis/pipeline/`, { method: "POST", headers, body: JSON.stringify(commands) })).text();
+  return JSON.parse(text, (_, value, context) => (Number.isInteger(value) && !Number.isSafeInteger(value) && context ? BigInt(context.source) : value));
+}
+
+export const metrics = async (signal) => (await call(`${SERVER}/metrics`, { signal })).text();
+export const slowLog = async (signal) => (await call(`${V1}slowlog/`, { signal })).json();
 export const health = async () => (await send(`${V1}health/`, {})).json();
 /** The nodes of the cluster; the one that answers comes first. */
 export const nodes = async () => (await (await call(`${V1}cluster/members/`)).json()).members;

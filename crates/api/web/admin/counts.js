@@ -1,11 +1,10 @@
-// Key counts of the folders in view, kept in step with changes.
+// Key counts and sizes of the folders in view, kept in step with changes.
 //
 // The server counts a page of keys with each request. Folders take turns, so a small one never waits for a large one, and a count is
 // repeated only after a pause in proportion to its cost, so an open tab takes a small share of a busy server.
 
-import * as api from "./api.js";
 import { news } from "./feed.js";
-import { countPageOfDatabaseZero } from "./redis/databases.js";
+import { countPage } from "./redis/databases.js";
 import { Shared, useShared } from "./shared.js";
 import { useEffect, useMemo } from "./preact.js";
 
@@ -22,7 +21,7 @@ const KEYS_UNASKED = 2_000_000;
 const FOLDERS_KEPT = 5000;
 
 class Count {
-  /** `{total, state}`, where the state is "counting", "exact", or "stopped" at the limit; null before the first answer. */
+  /** `{total, bytes, state}`, where the state is "counting", "exact", or "stopped" at the limit; null before the first answer. */
   shown = new Shared(null);
   isStale = true;
   isBusy = false;
@@ -33,19 +32,19 @@ class Count {
 
   constructor(prefix, isDatabaseZero) {
     this.prefix = prefix;
-    this.countPage = isDatabaseZero ? countPageOfDatabaseZero : api.countPage;
+    this.isDatabaseZero = isDatabaseZero;
   }
 
   /** Counts one more page. The result of the pass before stays in view until this one has overtaken it. */
   async step() {
-    if (!this.pass) [this.pass, this.isStale] = [{ cursor: "", total: 0, costMs: 0 }, false];
+    if (!this.pass) [this.pass, this.isStale] = [{ cursor: "", total: 0, bytes: 0, costMs: 0 }, false];
     const { pass } = this;
     const began = performance.now();
-    const page = await this.countPage(this.prefix, pass.cursor);
+    const page = await countPage(this.prefix, pass.cursor, this.isDatabaseZero);
     if (pass !== this.pass) return;
-    Object.assign(pass, { cursor: page.next_cursor, total: pass.total + page.count, costMs: pass.costMs + performance.now() - began });
+    Object.assign(pass, { cursor: page.next_cursor, total: pass.total + page.keys, bytes: pass.bytes + page.bytes, costMs: pass.costMs + performance.now() - began });
     const state = !page.has_more ? "exact" : pass.total >= this.limit ? "stopped" : "counting";
-    if (state !== "counting" || pass.total > (this.shown.value?.total ?? -1)) this.shown.set({ total: pass.total, state });
+    if (state !== "counting" || pass.total > (this.shown.value?.total ?? -1)) this.shown.set({ total: pass.total, bytes: pass.bytes, state });
     if (state === "counting") return;
     this.pass = null;
     this.notBefore = performance.now() + Math.min(PAUSE_MS_MAX, Math.max(PAUSE_MS_MIN, PAUSE_PER_COST * pass.costMs));
@@ -86,10 +85,8 @@ document.addEventListener("visibilitychange", run);
 
 news.follow((changes) => {
   if (changes === null) counts.forEach((count) => count.restart());
-  // An update leaves the count as it is.
-  const counting = changes?.filter(({ type, version }) => type !== "put" || version === 1) ?? [];
   for (const count of watched.keys()) {
-    const change = counting.find(({ key }) => key.startsWith(count.prefix));
+    const change = changes?.find(({ key }) => key.startsWith(count.prefix));
     if (change?.isOwn) count.restart();
     else if (change) count.isStale = true;
   }
@@ -114,7 +111,7 @@ function watch(count, change) {
 
 const NO_COUNT = new Shared(null);
 
-/** How many keys begin with a prefix: `{total, state}`. Null until something is known, and for the prefix null. */
+/** How many keys begin with a prefix: `{total, bytes, state}`. Null until something is known, and for the prefix null. */
 export function useCount(prefix, isDatabaseZero) {
   const count = useMemo(() => prefix !== null && countOf(prefix, isDatabaseZero), [prefix, isDatabaseZero]);
   useEffect(() => {

@@ -10,6 +10,7 @@ import { Dialogs, Messages, open, takeUndo } from "./dialogs.js";
 import { reloadAll } from "./feed.js";
 import { Keys } from "./keys.js";
 import { Nodes } from "./nodes.js";
+import { Overview } from "./overview/page.js";
 import { go, link, place } from "./place.js";
 import { escapeName } from "./redis/escapes.js";
 import { useShared } from "./shared.js";
@@ -66,6 +67,7 @@ function Health({ health }) {
 function Page({ at, health, rights }) {
   const error = useShared(accessError);
   if (at.view === "nodes") return html`<${Nodes} cluster=${health?.cluster} />`;
+  if (rights && at.view === "overview") return html`<${Overview} key=${rights.name} health=${health} />`;
   if (rights) return at.view === "tokens" ? html`<${Tokens} key=${rights.name} />` : html`<${Keys} place=${at} rights=${rights} />`;
   return error && html`<p class="empty">${error.message} <button type="button" onClick=${loadAccess}>Try again</button></p>`;
 }
@@ -74,7 +76,7 @@ function App() {
   const at = useShared(place);
   const health = useHealth();
   const rights = useShared(access);
-  useEffect(() => { document.title = `${escapeName(at.key ?? (at.prefix || "Keys"))} · kvstore`; }, [at]);
+  useEffect(() => { document.title = `${escapeName(at.key ?? (at.prefix || (at.view === "overview" ? "Overview" : "Keys")))} · kvstore`; }, [at]);
   const start = link({ prefix: home(), isDatabaseZero: false });
   const current = (...views) => (views.includes(at.view) ? "page" : undefined);
   return html`
@@ -82,6 +84,7 @@ function App() {
       <a class="home" href=${start} aria-label="kvstore: all keys"><img src="../assets/icon.svg" alt="" width="22" height="22" /><span>kvstore</span></a>
       <nav>
         <a id="keys-link" href=${start} aria-current=${current("keys", "new")}>Keys</a>
+        <a id="overview-link" href=${link({ view: "overview" })} aria-current=${current("overview")}>Overview</a>
         <a id="nodes-link" href=${link({ view: "nodes" })} aria-current=${current("nodes")} hidden=${!health?.cluster.replication_enabled}>Nodes</a>
         <a id="tokens-link" href=${link({ view: "tokens" })} aria-current=${current("tokens")} hidden=${!rights?.token_required || !has("admin")}>Tokens</a>
         <a href="../docs/">API</a>

@@ -8,7 +8,7 @@ const NOWHERE = { prefix: "", isDatabaseZero: false, delimiter: null, search: ""
 const NAMES = { prefix: "p", delimiter: "d", search: "q", order: "o", key: "k" };
 /** The orders of the list, with their names. */
 export const ORDERS = { "": "A to Z", reverse: "Z to A", newest: "Newest first" };
-const VIEWS = ["new", "nodes", "tokens"];
+const VIEWS = ["new", "nodes", "overview", "tokens"];
 
 function read(hash) {
   const from = new URLSearchParams(hash.slice(1));
@@ -24,7 +24,7 @@ export const place = new Shared(read(location.hash));
 export function link(changes) {
   const stays = "prefix" in changes || "search" in changes || "delimiter" in changes ? { key: null, view: "keys" } : { view: "keys" };
   const to = { ...place.value, ...stays, ...("prefix" in changes && { search: "" }), ...changes };
-  if (["nodes", "tokens"].includes(to.view)) return `#${to.view}`;
+  if (["nodes", "overview", "tokens"].includes(to.view)) return `#${to.view}`;
   const query = new URLSearchParams(to.isDatabaseZero ? { db: 0 } : {});
   for (const [name, short] of Object.entries(NAMES)) if (to[name] !== NOWHERE[name]) query.set(short, to[name]);
   if (to.view === "new") query.set("new", "");

@@ -1,4 +1,4 @@
-// The lines of the list: a folder with its count and share, a key with its value's kind and beginning.
+// The lines of the list: a folder with its count, size and share, a key with its value's kind and beginning.
 
 import { useCount } from "./counts.js";
 import { attempt } from "./dialogs.js";
@@ -32,10 +32,15 @@ const Row = ({ at, kind, isCurrent, children }) =>
   html`<div role="row" class=${`row ${kind}`} aria-rowindex=${at + 2} aria-current=${isCurrent ? "true" : undefined}
     style=${{ top: `calc(${at} * var(--row))` }}>${children}</div>`;
 
-/** A folder's part of all keys of the folder around it, once both are counted. */
+/** A folder's part of the bytes of the folder around it, once both are counted. */
 function Share({ count, whole }) {
   if (count?.state !== "exact" || whole?.state !== "exact" || !whole.total) return null;
-  const percent = Math.min(100, (100 * count.total) / whole.total);
+  return html`<${Meter} part=${count.bytes} whole=${whole.bytes} />`;
+}
+
+/** Shows a share as a bar and a percentage. */
+export function Meter({ part, whole }) {
+  const percent = whole ? Math.min(100, (100 * part) / whole) : 0;
   const rounded = percent > 0 && percent < 1 ? "<1" : percent > 99 && percent < 100 ? ">99" : Math.round(percent);
   return html`<span class="meter" aria-hidden="true"><span style=${{ width: `${percent}%` }}></span></span><span class="percent">${rounded}%</span>`;
 }
@@ -45,7 +50,8 @@ export function Folder({ at, name, model, tabIndex, whole }) {
   return html`<${Row} at=${at} kind="folder">
     <span role="cell" class="sign"><${Icon} name="folder" /></span>
     <span role="cell" class="name"><a href=${link({ prefix: name })} title=${escapeName(name)} tabIndex=${tabIndex}><${Name} name=${name} ...${model} /></a></span>
-    <span role="cell" class="amount"><span class="count">${keyCount(count)}</span><${Share} count=${count} whole=${whole} /></span>
+    <span role="cell" class="amount"><span class="count">${keyCount(count)}</span>
+      <span class="folder-size">${count && `${size(count.bytes)}${count.state === "exact" ? "" : "+"}`}</span><${Share} count=${count} whole=${whole} /></span>
   <//>`;
 }
 

@@ -8,12 +8,21 @@ import { KINDS } from "./heads.js";
 
 /** @import { Element, Kind } from "./heads.js" */
 /** @import { Page } from "./contents.js" */
-/** @typedef {{cursor: string | null, start: number}} Position */
+/** @typedef {{cursor: string | null, start: number, reverse: boolean}} Position */
 /** @typedef {{title: string, style?: string, cell: (strings: string[], index: number) => unknown}} Column */
 
 const PAGE_ELEMENTS = 100;
 /** @type {Position} */
-const FIRST = { cursor: null, start: 0 };
+const FIRST = { cursor: null, start: 0, reverse: false };
+
+/** @type {Record<Kind, [forward: string, reverse: string]>} */
+const DIRECTIONS = {
+  list: ["Head first", "Tail first"],
+  set: ["From the start", "From the end"],
+  zset: ["Lowest first", "Highest first"],
+  stream: ["Oldest first", "Newest first"],
+  hash: ["From the start", "From the end"],
+};
 
 /**
  * @param {number} at
@@ -34,7 +43,7 @@ const COLUMNS = {
  * Reads the page at the last position of `trail`. Cursors only lead forward, so the trail keeps the positions of the earlier pages.
  * @param {string} key
  * @param {number} revision
- * @returns {{shown?: {page: Page, trail: Position[]}, error?: Error, go: (trail: Position[]) => void, retry: () => void}}
+ * @returns {{shown?: {page: Page, trail: Position[]}, error?: Error, wantsReverse: boolean, go: (trail: Position[]) => void, retry: () => void}}
  */
 function usePage(key, revision) {
   const [request, send] = useState({ trail: [FIRST], revision });
@@ -43,16 +52,16 @@ function usePage(key, revision) {
   useEffect(() => {
     const stop = new AbortController();
     const { trail } = request;
-    const { cursor } = trail.at(-1) ?? FIRST;
-    api.elementsPage(key, { cursor, limit: PAGE_ELEMENTS }, stop.signal).then((/** @type {Page} */ page) => {
+    const { cursor, reverse } = trail.at(-1) ?? FIRST;
+    api.elementsPage(key, { cursor, reverse, limit: PAGE_ELEMENTS }, stop.signal).then((/** @type {Page} */ page) => {
       if (stop.signal.aborted) return;
       // The collection has shrunk, and this page no longer exists.
-      if (cursor !== null && !page.elements.length) go([FIRST]);
+      if (cursor !== null && !page.elements.length) go(trail.slice(0, 1));
       else finish({ request, shown: { page, trail } });
     }, (error) => {
       if (stop.signal.aborted) return;
       // The server rejects a cursor if the key now contains another collection.
-      if (cursor !== null && error.status === 400) go([FIRST]);
+      if (cursor !== null && error.status === 400) go(trail.slice(0, 1));
       else finish({ request, error });
     });
     return () => stop.abort();
@@ -61,19 +70,19 @@ function usePage(key, revision) {
   useEffect(() => {
     if (result.request === request && request.revision !== revision) go(request.trail);
   }, [result, revision]);
-  return { shown: result.shown, error: result.error, go, retry: () => go(request.trail) };
+  return { shown: result.shown, error: result.error, wantsReverse: request.trail[0].reverse, go, retry: () => go(request.trail) };
 }
 
 /**
- * @param {{kind: Kind, elements: Element[], start: number}} properties
+ * @param {{kind: Kind, elements: Element[], start: number, step: number}} properties
  * @returns {unknown}
  */
-function Table({ kind, elements, start }) {
+function Table({ kind, elements, start, step }) {
   const columns = COLUMNS[kind];
   const rows = elements.map((element, at) => {
     const strings = typeof element === "string" ? [element] : element;
-    return html`<tr key=${kind === "list" ? start + at : strings[0]}>
-      ${columns.map(({ style, cell }) => html`<td class=${style}>${cell(strings, start + at)}</td>`)}
+    return html`<tr key=${kind === "list" ? start + step * at : strings[0]}>
+      ${columns.map(({ style, cell }) => html`<td class=${style}>${cell(strings, start + step * at)}</td>`)}
     </tr>`;
   });
   return html`<table id="elements" class="elements" data-kind=${kind} aria-labelledby="value-title">
@@ -87,7 +96,7 @@ function Table({ kind, elements, start }) {
  * @returns {unknown}
  */
 export function Elements({ name, revision }) {
-  const { shown, error, go, retry } = usePage(name, revision);
+  const { shown, error, wantsReverse, go, retry } = usePage(name, revision);
   const top = useRef(/** @type {HTMLElement | null} */ (null));
   if (error) return html`<p class="empty">${error.message} <button type="button" onClick=${retry}>Try again</button></p>`;
   if (!shown) return html`<p class="empty quiet slow">Loading…</p>`;
@@ -101,15 +110,20 @@ export function Elements({ name, revision }) {
     go(to);
     top.current?.closest(".value")?.scrollTo(0, 0);
   };
+  const [{ reverse }] = trail;
+  const changeDirection = (/** @type {{target: HTMLSelectElement}} */ { target }) => turn([{ ...FIRST, reverse: target.value === "reverse" }])();
   const isFirst = trail.length === 1;
   return html`
     <div class="pager" ref=${top}>
       <span class="quiet" id="elements-range">${range}</span>
+      <select id="direction" aria-label="Order of the elements" value=${wantsReverse ? "reverse" : "forward"} onChange=${changeDirection}>
+        <option value="forward">${DIRECTIONS[kind][0]}</option><option value="reverse">${DIRECTIONS[kind][1]}</option>
+      </select>
       ${!(isFirst && next === null) && html`<nav aria-label="Pages">
-        <button type="button" id="first-page" disabled=${isFirst} onClick=${turn([FIRST])}>First</button>
+        <button type="button" id="first-page" disabled=${isFirst} onClick=${turn(trail.slice(0, 1))}>First</button>
         <button type="button" id="previous-page" disabled=${isFirst} onClick=${turn(trail.slice(0, -1))}>Previous</button>
-        <button type="button" id="next-page" disabled=${next === null} onClick=${turn([...trail, { cursor: next, start: start + elements.length }])}>Next</button>
+        <button type="button" id="next-page" disabled=${next === null} onClick=${turn([...trail, { cursor: next, start: start + elements.length, reverse }])}>Next</button>
       </nav>`}
     </div>
-    <${Table} kind=${kind} elements=${elements} start=${start} />`;
+    <${Table} kind=${kind} elements=${elements} start=${reverse ? length - 1 - start : start} step=${reverse ? -1 : 1} />`;
 }

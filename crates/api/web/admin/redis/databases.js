@@ -6,7 +6,7 @@ import { may } from "../access.js";
 import * as api from "../api.js";
 
 /** @typedef {{results: {key: string}[], prefixes?: string[], next_cursor?: string | null}} KeyPage */
-/** @typedef {{count: number, has_more: boolean, next_cursor?: string | null}} CountPage */
+/** @typedef {{keys: number, bytes: number, has_more: boolean, next_cursor?: string | null}} CountPage */
 
 const LAST_CHARACTER = "\u{10FFFF}";
 
@@ -65,14 +65,20 @@ export function onlyDatabaseZero({ results, prefixes, next_cursor: cursor }, isR
 }
 
 /**
- * Counts a page of the keys in database 0. A page ends where the next other database begins.
+ * Counts a page of the keys under a prefix, and sums their bytes.
  * @param {string} prefix
  * @param {string} cursor
+ * @param {boolean} isDatabaseZero Omits the keys of the other databases.
  * @returns {Promise<CountPage>}
  */
-export async function countPageOfDatabaseZero(prefix, cursor) {
-  const other = PREFIXES.find((one) => one.startsWith(prefix) && one > cursor);
-  // The end of a range is inclusive, and "9" is the character before the colon.
-  const page = await api.countPage(prefix, cursor, other?.replace(":", `9${LAST_CHARACTER}`));
-  return page.has_more || !other ? page : { count: page.count, has_more: true, next_cursor: other + LAST_CHARACTER };
+export async function countPage(prefix, cursor, isDatabaseZero) {
+  // A delimiter that keys rarely contain keeps thousands of unneeded folders out of the response.
+  if (!isDatabaseZero || !spansDatabases(prefix)) return api.usagePage({ prefix, cursor, delimiter: LAST_CHARACTER });
+  /** @type {import("../overview/usage.js").Usage} */
+  const page = await api.usagePage({ prefix, cursor, delimiter: ":" });
+  for (const other of page.folders.filter((folder) => databaseOf(folder.prefix))) {
+    page.keys -= other.keys;
+    page.bytes -= other.bytes;
+  }
+  return { ...page, next_cursor: onlyDatabaseZero({ results: [], next_cursor: page.next_cursor }, false).next_cursor };
 }

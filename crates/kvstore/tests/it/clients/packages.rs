@@ -95,7 +95,7 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
         (cd "$CLIENTS/../crates/kvstore/tests/upstash" && oxlint --deny-warnings --no-ignore .)
         (cd "$CLIENTS/../scripts/bench" && oxlint --deny-warnings --no-ignore .)
         tsc --noEmit --strict --module node16 --target es2022 --typeRoots none types.mts types.cts
-        (cd "$CLIENTS/../crates/api/web" && oxlint --deny-warnings admin/collections admin/redis types && tsc --project types)
+        (cd "$CLIENTS/../crates/api/web" && oxlint --deny-warnings admin/collections admin/overview admin/redis types && tsc --project types)
         node --no-experimental-require-module -e 'require("@kvstore/client").KvStore.name, require("@kvstore/client/react").useLive.name'
         node --test --test-name-pattern 'through a proxy' client/test/outages.test.js"#,
     );

@@ -12,7 +12,7 @@ use crate::{
     web::browser::run_example,
 };
 
-const ROOT_TOKEN: &str = "s3cret";
+pub(super) const ROOT_TOKEN: &str = "s3cret";
 
 fn log_in(browser: &Browser, token: &str) {
     browser.paste_into("#token", token);
@@ -20,7 +20,12 @@ fn log_in(browser: &Browser, token: &str) {
 }
 
 /// Opens the page in a new tab and logs in with a new token that has these grants.
-fn open_as(browser: &Browser, server: &ServerProcess, name: &str, grants: &serde_json::Value) {
+pub(super) fn open_as(
+    browser: &Browser,
+    server: &ServerProcess,
+    name: &str,
+    grants: &serde_json::Value,
+) {
     browser.open_tab(&format!("{}/kv-store/admin/", server.url));
     let request = json!({
         "method": "POST", "headers": { "Authorization": format!("Bearer {ROOT_TOKEN}"), "Content-Type": "application/json" },

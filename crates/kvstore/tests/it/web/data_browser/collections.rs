@@ -75,6 +75,12 @@ fn collections_are_shown_in_pages_and_update_live() {
     wait_for_row(&browser, "jobs", "list 151 elements");
     browser.click("#previous-page");
     wait_for(&browser, "1–100 of 151");
+    browser.click("#direction option[value=reverse]");
+    wait_for_cells(&browser, &["150", "late"]);
+    browser.click("#next-page");
+    wait_for_cells(&browser, &["0", "job 0"]);
+    browser.click("#first-page");
+    wait_for_cells(&browser, &["150", "late"]);
 
     click_row(&browser, "tags");
     wait_for_cells(&browser, &["<img src=x>"]);
@@ -102,6 +108,8 @@ fn actions_keep_all_elements_of_a_paged_collection_or_say_that_they_cannot() {
     open(&browser, &server);
     browser.run(HOLD_TIMERS);
     browser.run(KEEP_DOWNLOADS);
+    // The size is that of the elements, because the head has only about 100 bytes.
+    wait_for_row(&browser, "long", " KiB");
     click_row(&browser, "long");
     browser.click("#key-menu summary");
     browser.click("#rename");

@@ -4,6 +4,7 @@
 mod access;
 mod collections;
 mod list;
+mod overview;
 mod redis_data;
 pub(crate) mod transfer;
 mod undo;

@@ -1,0 +1,85 @@
+// @ts-check
+// Computes rates and latencies from consecutive responses of `/metrics`.
+
+import { POLL_MS } from "./poll.js";
+
+/** @typedef {Map<string, number>} Samples The keys are series, including their labels. */
+/** @typedef {"http" | "redis" | "httpLatency" | "redisLatency" | "rejected" | "redisErrors"} Measure */
+/** @typedef {{time: number, reasons?: string[], isOtherProcess?: boolean} & Partial<Record<Measure, number | null>>} Point */
+/** @typedef {{samples: Samples, points: Point[]}} History */
+
+const KEPT_SECONDS = 600;
+/** After a longer pause, as in a hidden tab, the charts show a gap instead of an average. */
+const GAP_SECONDS = (10 * POLL_MS) / 1000;
+/** Probes and the monitoring requests of this page are not application traffic. */
+const MONITORING = /operation="(?:head_)?(?:metrics|health|livez|readyz|leads|asset|read_usage|read_slow_log)"/u;
+/** A watcher waits on purpose, so its requests would hide the latency of all others. */
+const WAITING = /operation="(?:head_)?changes"/u;
+
+/**
+ * @param {string} text
+ * @returns {Samples}
+ */
+const parse = (text) => new Map(Array.from(text.matchAll(/^(\w.*) (\S+)$/gmu), ([, series, value]) => [series, Number(value)]));
+
+/**
+ * Estimates the 99th percentile as Prometheus does, by interpolating within a bucket. Returns null if there were no requests.
+ * @param {[string, number][]} buckets
+ * @returns {number | null}
+ */
+function percentile99(buckets) {
+  /** @type {Map<number, number>} */
+  const counts = new Map();
+  for (const [series, count] of buckets) {
+    const bound = Number(/\ble="([\d.]+)"/u.exec(series)?.[1] ?? Infinity);
+    counts.set(bound, (counts.get(bound) ?? 0) + count);
+  }
+  const rank = 0.99 * (counts.get(Infinity) ?? 0);
+  if (!rank) return null;
+  let [lower, below] = [0, 0];
+  for (const [bound, count] of [...counts].sort(([one], [other]) => one - other).slice(0, -1)) {
+    if (count >= rank) return lower + ((bound - lower) * (rank - below)) / (count - below);
+    [lower, below] = [bound, count];
+  }
+  return lower;
+}
+
+/**
+ * @param {Samples} before
+ * @param {Samples} after
+ * @param {number} seconds
+ * @returns {Omit<Point, "time">}
+ */
+function measure(before, after, seconds) {
+  const hasDecreased = [...before].some(([series, value]) => series.startsWith("kvstore_requests_total{") && (after.get(series) ?? 0) < value);
+  if (hasDecreased || before.get("process_start_time_seconds") !== after.get("process_start_time_seconds")) return { isOtherProcess: true };
+  /** @type {(name: string) => [string, number][]} */
+  const increases = (name) => [...after].filter(([series]) => series.startsWith(`kvstore_${name}{`) && !MONITORING.test(series))
+    .map(([series, value]) => [series, value - (before.get(series) ?? 0)]);
+  const rate = (/** @type {[string, number][]} */ all) => all.reduce((sum, [, count]) => sum + count, 0) / seconds;
+  const commands = increases("redis_commands_total");
+  const rejections = increases("refusals_total").filter(([, count]) => count > 0);
+  return {
+    http: rate(increases("requests_total")),
+    redis: rate(commands),
+    httpLatency: percentile99(increases("request_duration_seconds_bucket").filter(([series]) => !WAITING.test(series))),
+    redisLatency: percentile99(increases("redis_run_duration_seconds_bucket")),
+    rejected: rate(rejections),
+    redisErrors: rate(commands.filter(([series]) => series.includes('result="error"'))),
+    reasons: rejections.map(([series]) => /reason="(\w+)"/u.exec(series)?.[1] ?? series),
+  };
+}
+
+/**
+ * Adds a response of `/metrics` to the history.
+ * @param {History | undefined} history
+ * @param {string} text
+ * @param {number} time Unix time in seconds.
+ * @returns {History}
+ */
+export function record(history, text, time) {
+  const samples = parse(text);
+  const points = history?.points.filter((point) => point.time > time - KEPT_SECONDS && point.time < time) ?? [];
+  const seconds = time - (points.at(-1)?.time ?? -Infinity);
+  return { samples, points: [...points, { time, ...(history && seconds < GAP_SECONDS && measure(history.samples, samples, seconds)) }] };
+}

@@ -1,0 +1,151 @@
+//! Tests the Overview page and its Redis console.
+
+use serde_json::json;
+
+use super::{
+    access::{ROOT_TOKEN, open_as},
+    assert_no_errors_or_external_requests, import, keys, wait_for,
+};
+use crate::{
+    redis_protocol::RespClient,
+    support::{
+        chromium::Browser,
+        running::{ServerProcess, eventually, expect_exit},
+    },
+};
+
+const MARKUP: &str = "<img>";
+
+fn open_overview(server: &ServerProcess) -> Browser {
+    let browser = Browser::start();
+    browser.open(&format!("{}/kv-store/admin/#overview", server.url));
+    browser
+}
+
+#[track_caller]
+fn wait_in(browser: &Browser, selector: &str, text: &str) {
+    let shown = format!("document.querySelector({selector:?})?.innerText.replace(/\\s+/g, ' ')");
+    browser.wait(&format!("{text} in {selector}"), &format!("{shown}.includes({text:?})"));
+}
+
+fn submit(browser: &Browser, line: &str) {
+    browser.paste_into("#command", line);
+    browser.click("#run");
+}
+
+#[track_caller]
+fn wait_for_reply(browser: &Browser, reply: &str) {
+    wait_in(browser, ".transcript > :last-child", reply);
+}
+
+#[test]
+fn page_shows_space_growth_and_slow_clients_with_markup_as_text() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server =
+        ServerProcess::start(dir.path(), &["--redis-listen", "127.0.0.1:0", "--slow-log-ms", "0"]);
+    // This folder spans two pages of the scan.
+    import(&server, (0..10_001).map(|number| format!("users/{number}")));
+    let mut wire = RespClient::connect(&server);
+    let push = format!("RPUSH {MARKUP}:jobs job");
+    wire.query(&format!(
+        "CLIENT SETNAME {MARKUP}worker; HSET profile name Augusta-Ada-King-of-Lovelace; {push}"
+    ));
+    let browser = open_overview(&server);
+    wait_in(&browser, "#space tbody tr", "10,001 10,001");
+    wait_in(&browser, "#largest", "profile JSON");
+    wait_in(&browser, "#queues", &format!("{MARKUP}:jobs list 1"));
+    wire.query(&push);
+    wait_in(&browser, "#queues", "list 2 ");
+    eventually("the page shows the growth and the Redis rate", || {
+        wire.query(&push);
+        browser.run(
+            "return document.querySelector('.growing') !== null
+               && parseFloat(document.querySelector('#rates li + li strong').innerText) > 0",
+        ) == true
+    });
+    wait_in(&browser, "#slow-log", &format!("{MARKUP}:jobs {MARKUP}worker 127.0.0.1:"));
+    browser.screenshot("overview");
+    browser.click("#space tr + tr button");
+    wait_in(&browser, "#space", &format!("in 1 key under {MARKUP}:"));
+    assert_eq!(browser.run("return document.querySelectorAll('main img').length"), 0);
+    browser.resize(390, 800);
+    browser.wait(
+        "the page to fit on a phone screen",
+        "[...document.querySelectorAll('html, main')].every((one) => one.scrollWidth <= innerWidth)",
+    );
+
+    // Fixed samples check the arithmetic. Watchers must not affect the latency, and a restart must
+    // not appear as a negative rate.
+    let points = browser.run(
+        r#"return import('../assets/admin/overview/metrics.js').then(({ record }) => {
+          const text = (count) => [
+            `kvstore_requests_total{operation="batch",status="200"} ${count}`,
+            `kvstore_refusals_total{reason="disk_full"} ${count / 10}`,
+            ...[['batch', 1, 0], ['batch', 101, count], ['batch', '+Inf', count], ['changes', '+Inf', count]]
+              .map(([name, le, value]) => `kvstore_request_duration_seconds_bucket{operation="${name}",le="${le}"} ${value}`),
+          ].join('\n');
+          const { points } = [100, 200, 0].reduce((history, count, at) => record(history, text(count), 2 * at), undefined);
+          return points.slice(1).map((point) => [point.http, point.httpLatency, point.rejected, point.reasons]);
+        })"#,
+    );
+    assert_eq!(points, json!([[50, 100, 5, ["disk_full"]], [null, null, null, null]]));
+    assert_no_errors_or_external_requests(&browser, &server, "");
+    drop((browser, wire));
+    server.stop();
+}
+
+#[test]
+fn console_runs_commands_and_asks_before_a_flush() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start(dir.path(), &[]);
+    let browser = open_overview(&server);
+    for (line, reply) in [
+        ("INCRBY kept 9007199254740993", "(integer) 9007199254740993"),
+        ("select 2", "OK"),
+        (r#"RPUSH jobs '<img> a' "\xc3\xa4""#, "(integer) 2"),
+        ("LRANGE jobs 0 -1", r#"1) "<img> a" 2) "ä""#),
+        ("GET jobs", "(error) WRONGTYPE"),
+        ("DEL jobs \"open", "The quotes are unbalanced."),
+    ] {
+        submit(&browser, line);
+        wait_for_reply(&browser, reply);
+    }
+    for line in [" \"FlushAll\" async", "EVAL \"redis.call('flushdb')\" 0"] {
+        submit(&browser, line);
+        wait_for(&browser, "This page cannot undo a flush.");
+        browser.click("#ask [value=cancel]");
+        wait_for_reply(&browser, "(canceled)");
+    }
+    submit(&browser, "flushdb");
+    wait_for(&browser, "Delete all keys in database 2?");
+    assert_eq!(keys(&server), "db2:jobs\nkept\n");
+    browser.type_into("#answer", "flush");
+    browser.click("#ask-ok");
+    wait_for_reply(&browser, "OK");
+    assert_eq!(keys(&server), "kept\n");
+    assert_no_errors_or_external_requests(&browser, &server, "");
+    drop(browser);
+    server.stop();
+}
+
+#[test]
+fn limited_token_sees_its_own_keys_and_the_missing_permissions() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+    for key in ["team/plan", "private/plan"] {
+        expect_exit(&server.client(&["put", key, key, "--token", ROOT_TOKEN], b""), 0);
+    }
+    let browser = Browser::start();
+    open_as(&browser, &server, "reader", &json!([{ "rights": ["read"], "prefixes": ["team/"] }]));
+    wait_for(&browser, "team/plan");
+    browser.click("#overview-link");
+    wait_in(&browser, "#space", "in 1 key under team/");
+    wait_in(&browser, "#rates", "the metrics permission");
+    wait_in(&browser, "#slow-log", "the admin permission");
+    submit(&browser, "GET private/plan");
+    wait_for_reply(&browser, "(error) NOPERM");
+    // A request for the metrics or the slow log would have logged a 403.
+    assert_no_errors_or_external_requests(&browser, &server, "401");
+    drop(browser);
+    server.stop();
+}
