@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fetches Swagger UI, ReDoc and htm with Preact from npm, at the versions below, into crates/api/web/vendor. The build embeds what lies
+# Fetches Swagger UI, ReDoc, uPlot and htm with Preact from npm, at the versions below, into crates/api/web/vendor. The build embeds what lies
 # there and never runs npm. To take another version: change it here, run this, look at the diff and at the pages, run the browser tests.
 #
 # ReDoc stays on 2.x: the bundle of 3.0 sends telemetry and loads icons and a logo from other hosts.
@@ -8,6 +8,7 @@ cd "$(dirname "$0")/.."
 
 swagger_ui=5.35.0
 redoc=2.5.4
+uplot=1.6.32
 htm=3.1.1
 # Its licence alone: the code is in the bundle of htm.
 preact=10.11.3
@@ -67,12 +68,21 @@ take "$fetched/htm/preact/standalone.module.js" "$vendor/preact/preact.js"
 cp "$fetched/htm/LICENSE" "$vendor/preact/LICENSE"
 cp "$fetched/preact/LICENSE" "$vendor/preact/preact.LICENSE.txt"
 
+printf '== uplot %s\n' "$uplot"
+fetch uplot "$uplot"
+rm -rf "$vendor/uplot" && mkdir -p "$vendor/uplot"
+take "$fetched/uplot/dist/uPlot.iife.min.js" "$vendor/uplot/uplot.js"
+# The package has no minified module, so this line turns the minified script into one.
+printf 'export default uPlot;\n' >>"$vendor/uplot/uplot.js"
+take "$fetched/uplot/dist/uPlot.min.css" "$vendor/uplot/uplot.css"
+cp "$fetched/uplot/LICENSE" "$vendor/uplot/"
+
 cat >"$vendor/README.md" <<END
-This directory contains Swagger UI $swagger_ui (Apache-2.0), ReDoc $redoc (MIT), and
+This directory contains Swagger UI $swagger_ui (Apache-2.0), ReDoc $redoc (MIT), uPlot $uplot (MIT), and
 htm $htm (Apache-2.0) bundled with Preact (MIT). Do not edit these files, because
 \`scripts/refresh-web-vendor.sh\` downloads them from npm and overwrites them.
 
 The script omits source maps and unused builds. It also changes the references to source maps and
-the URL of ReDoc's logo.
+the URL of ReDoc's logo, and adds an export to uPlot.
 END
 du -sh "$vendor"

@@ -67,6 +67,7 @@ fn vendored_files_have_a_license_and_a_documented_version() {
         ("swagger_ui", "swagger-ui", "Swagger UI"),
         ("redoc", "redoc", "ReDoc"),
         ("htm", "preact", "htm"),
+        ("uplot", "uplot", "uPlot"),
     ] {
         let version = script
             .lines()
@@ -81,7 +82,7 @@ fn vendored_files_have_a_license_and_a_documented_version() {
     let dirs = std::fs::read_dir(&vendor)
         .expect("a directory")
         .filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir()));
-    assert_eq!(dirs.count(), 3, "there is a vendored directory that this test does not cover");
+    assert_eq!(dirs.count(), 4, "there is a vendored directory that this test does not cover");
     assert_no_violations(
         files(&vendor)
             .iter()
