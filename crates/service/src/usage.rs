@@ -118,12 +118,20 @@ impl Session<'_> {
 
 impl UsagePage {
     fn add(&mut self, entry: &Entry, size: Option<CollectionSize>, folder: Option<&str>) {
-        let value_bytes = size.as_ref().map_or(entry.header.value_len, |size| size.bytes);
         let media_type = entry.media_type.as_ref();
+        let kind = CollectionKind::of(media_type);
+        let value_bytes = size.as_ref().map_or(entry.header.value_len, |size| match kind {
+            Some(CollectionKind::SortedSet) => size.bytes + size.length * size_of::<f64>() as u64,
+            // The head of a hash also counts the JSON punctuation of each field.
+            Some(CollectionKind::Hash) => {
+                size.bytes.saturating_sub(size.length * r#""":"","#.len() as u64)
+            }
+            _ => size.bytes,
+        });
         let plain = if media_type.is_some_and(MediaType::is_json) { "json" } else { "string" };
         let usage = KeyUsage {
             key: entry.key.clone(),
-            type_name: CollectionKind::of(media_type).map_or(plain, CollectionKind::name),
+            type_name: kind.map_or(plain, CollectionKind::name),
             bytes: entry.key.as_bytes().len() as u64 + value_bytes,
             length: size.map(|size| size.length),
         };

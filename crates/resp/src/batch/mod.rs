@@ -148,12 +148,14 @@ impl BatchRun<'_> {
             return Ok(());
         };
         let count = operations.iter().flat_map(Operation::calls).count();
-        let (node, started) = (&self.server.node, Instant::now());
+        let (node, started, database) = (&self.server.node, Instant::now(), self.client.database);
         let requests = self.unanswered.get(..count).unwrap_or_default();
         let result = self.run_group(operations).await;
         let elapsed = started.elapsed();
         node.metrics.record_duration(first.table_index, elapsed);
-        node.service.log_if_slow(elapsed, || slow_groups::describe("http", requests, &self.client));
+        node.service.log_if_slow(elapsed, || {
+            slow_groups::describe("http", requests, &self.client, database)
+        });
         result
     }
 

@@ -32,7 +32,7 @@ impl RespConnection<'_> {
         mut requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
         while let Some(first) = requests.first().filter(|_| !self.is_closing) {
-            let started = Instant::now();
+            let (started, database) = (Instant::now(), self.client.database);
             self.client.activity.start_command(first.name(), started);
             let group = self.execute_group(first, requests).await?;
             let (done, rest) = requests.split_at_checked(group.len).unwrap_or((requests, &[]));
@@ -46,8 +46,9 @@ impl RespConnection<'_> {
                     group.first_use_of_store.unwrap_or(first.table_index),
                     elapsed,
                 );
-                node.service
-                    .log_if_slow(elapsed, || slow_groups::describe("redis", done, &self.client));
+                node.service.log_if_slow(elapsed, || {
+                    slow_groups::describe("redis", done, &self.client, database)
+                });
             }
             self.is_closing |= self.client.closes_after_reply;
             requests = rest;

@@ -4,6 +4,7 @@ use kvstore_service::SlowRequest;
 
 use crate::{
     connection::state::RespRequest,
+    data::databases::DatabaseNumber,
     handler::properties::{CommandKind, KeyPositions},
     node::client::ClientSettings,
 };
@@ -15,18 +16,23 @@ pub(crate) fn describe(
     protocol: &'static str,
     requests: &[RespRequest<'_>],
     client: &ClientSettings,
+    first_database: DatabaseNumber,
 ) -> SlowRequest {
-    let suspect = requests.iter().min_by_key(|request| match request.valid_spec() {
-        Some(spec) if spec.kind == CommandKind::Script => 0,
-        Some(spec) if spec.keys != KeyPositions::None => {
-            1 + u8::from(spec.kind == CommandKind::Get)
-        }
-        Some(spec) if spec.uses_store() => 3,
-        _ => 4,
-    });
+    let suspect =
+        requests.iter().enumerate().min_by_key(|(_, request)| match request.valid_spec() {
+            Some(spec) if spec.kind == CommandKind::Script => 0,
+            Some(spec) if spec.keys != KeyPositions::None => {
+                1 + u8::from(spec.kind == CommandKind::Get)
+            }
+            Some(spec) if spec.uses_store() => 3,
+            _ => 4,
+        });
+    let (index, suspect) = suspect.unzip();
+    let earlier = requests.iter().take(index.unwrap_or(0)).filter_map(RespRequest::call);
+    let database = earlier.fold(first_database, |database, call| call.database_after(database));
     let key = suspect.and_then(RespRequest::call).and_then(|call| {
         let name = call.spec.key_names(&call.arguments).next()?;
-        Some(client.database.key_text(name).ok()?.into_owned())
+        Some(database.key_text(name).ok()?.into_owned())
     });
     SlowRequest {
         protocol,

@@ -26,8 +26,7 @@ fn ten_thousand_idle_connections_take_under_2_kb_each() {
     let clients = RespClient::connect_to_port(port).query("INFO clients");
     let all = format!("connected_clients:{}\r", first.len() + idle.len() + 1);
     assert!(clients.contains(&all), "{clients}; is the hard limit of open files below 15,000?");
-    println!("{bytes_per_connection} bytes per connection");
-    assert!(bytes_per_connection < BYTES_MAX);
+    assert!(bytes_per_connection < BYTES_MAX, "{bytes_per_connection} bytes per connection");
     // Let the server close first, so that the client ports are freed immediately.
     server.stop();
 }

@@ -67,6 +67,12 @@ fn usage_counts_values_elements_and_ttls(nodes: &[&ServerProcess]) {
         fields(server, "usage --prefix many: --limit 1", "/keys /folders/0/prefix /folders/1"),
         json!([10_050, "many:10000:", null])
     );
+    for (key, element_bytes) in [("c/set", 24), ("c/zset", 24 + 8), ("c/hash", 2 * 24)] {
+        assert_eq!(
+            fields(server, &format!("usage -p {key}"), "/bytes"),
+            json!([key.len() + PAGED_LENGTH * element_bytes])
+        );
+    }
     assert!(cli(server, "usage", 0).contains("(other keys)"));
     let listing = server.http_get("/kv-store/v1/kv/?prefix=c/list&preview=1");
     assert!(listing.contains(&format!("\"size\":{list_bytes},")), "{listing}");
@@ -139,6 +145,8 @@ fn slow_log_is_bounded_and_covers_both_protocols_without_values() {
         cli(&server, line, 0);
         assert_eq!(newest(), json!(["http", operation, key]));
     }
+    http(&server, "POST", "redis/pipeline/", r#"[["SELECT",1],["INCR","n"],["SELECT",3]]"#);
+    assert_eq!(newest(), json!(["http", "incr", "db1:n"]));
     let mut wire = RespClient::connect(&server);
     for command in ["CLIENT SETNAME worker", "AUTH secret", "secret", "SELECT 2", "SET k secret"] {
         wire.query(command);
