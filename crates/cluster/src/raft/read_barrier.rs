@@ -106,7 +106,12 @@ impl<E: Replica> LocalMember<E> {
         // wait is bounded, so that a stalled engine here does not stop the followers' reads.
         let mut applied = self.state.applied();
         let _ = timeout(POLL_INTERVAL, applied.wait_for(|applied| *applied >= committed)).await;
-        if writer.time.now() < self.state.next_expiry() {
+        let mut now = writer.time.now();
+        // For the same reason, the clock can still be frozen for a group that is already visible.
+        if now <= self.engine.position().stamp {
+            now = now.max(writer.time.underlying_time());
+        }
+        if now < self.state.next_expiry() {
             return Some(committed);
         }
         // Reads compare expiration times with the timestamp of the last applied entry, so that all
