@@ -6,7 +6,7 @@ use utoipa::openapi::{
     path::Operation as OpenApiOperation,
 };
 
-use crate::operation::{ELEMENTS, REDIS, Route};
+use crate::operation::{ELEMENTS, Operation, REDIS, Route};
 
 /// The name, description and example of each response header.
 #[rustfmt::skip]
@@ -72,7 +72,7 @@ pub(super) fn add_to_operation(operation: &mut OpenApiOperation, route: &Route) 
 
 fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
     let is_problem = status >= 400;
-    let is_kv = route.operation.can_be_shed();
+    let is_kv = route.operation.can_be_shed() && route.operation != Operation::ReadUsage;
     let is_write = route.operation.is_write();
     // A DELETE returns 200 only for a range delete, which does not support idempotency keys.
     let is_range_delete = route.method == Method::DELETE && status == 200;
