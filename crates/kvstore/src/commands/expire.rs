@@ -24,7 +24,7 @@ use crate::{
 const USAGE: &str = "kvstore expire [OPTIONS] <KEY> <DURATION>
        kvstore expire [OPTIONS] --prefix <PREFIX> <DURATION>";
 
-/// Set or remove the TTL of a key, or of all keys with a prefix, without changing any value
+/// Set or remove the TTL of a key, or of all keys with a prefix
 #[derive(Debug, Args)]
 #[command(override_usage = USAGE)]
 pub(super) struct ExpireCommand {
