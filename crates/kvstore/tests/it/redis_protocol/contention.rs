@@ -56,7 +56,8 @@ fn pipelined_commands_all_succeed_despite_a_conflict_on_one_key() {
     });
 }
 
-/// Sends each command on a new connection, after the server has received the previous one.
+/// Sends each command on a new connection, after the server has received the previous one. The first
+/// command must be a script that keeps running.
 fn send_in_order<const N: usize>(
     server: &ServerProcess,
     commands: [CommandArgs; N],
@@ -70,12 +71,20 @@ fn send_in_order<const N: usize>(
             })
             .expect("the metric")
     };
+    let mut observer = RespClient::connect(server);
+    let mut cpu_seconds = || {
+        let info = observer.query("INFO cpu");
+        info.lines().filter_map(|line| line.split_once(':')?.1.parse::<f64>().ok()).sum::<f64>()
+    };
     let mut expected = in_flight();
     commands.map(|command| {
         let mut wire = RespClient::connect(server);
         wire.send(&encode(&[command])).expect("sent");
         expected += 1;
         eventually("the server has received the command", || in_flight() >= expected);
+        // A command is in flight before it asks for its locks, so the next one could overtake it.
+        let before = cpu_seconds();
+        eventually("the script keeps running", || cpu_seconds() > before + 0.05);
         wire
     })
 }

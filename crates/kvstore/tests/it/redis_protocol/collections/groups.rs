@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     redis_protocol::wire::{RespClient, SMALL_PAGES, assert_starts_with, start},
-    support::running::ServerProcess,
+    support::running::{ServerProcess, eventually},
 };
 
 const SCENARIOS: &[fn(&[&ServerProcess])] = &[
@@ -45,8 +45,12 @@ fn blocked_consumers_wake(nodes: &[&ServerProcess]) {
         block(client, &mut observer, &format!("XREADGROUP GROUP {who} BLOCK 0 STREAMS jobs >"))
     });
     succeed(&mut writer, "XADD jobs 1-1 f v");
+    // The consumers of one group compete for the entry.
+    eventually("a consumer gets the entry", || first.has_reply() || second.has_reply());
+    let (name, mut first, mut second) =
+        if first.has_reply() { ("ann", first, second) } else { ("bob", second, first) };
     assert_eq!([first.next(), other.next()], ["[[jobs [[1-1 [f v]]]]]"; 2]);
-    assert_eq!(writer.query("XPENDING jobs a"), "[:1 1-1 1-1 [[ann 1]]]");
+    assert_eq!(writer.query("XPENDING jobs a"), format!("[:1 1-1 1-1 [[{name} 1]]]"));
     succeed(&mut writer, "XGROUP DESTROY jobs a");
     assert_starts_with(&second.next(), "-NOGROUP");
 }
