@@ -360,7 +360,7 @@ pub(super) async fn download(
     restored.map_or_else(|error| error.downcast().map(Err), |restored| Ok(Ok(restored)))
 }
 
-/// Warns if a download met damage, or ended at another point than `at`.
+/// Warns if a download found corruption, or ended at another point than `at`.
 pub(super) fn warn_about_point<S>(
     at: Option<PointInTime>,
     outcome: &kvstore_archive::ArchiveRestoreOutcome<S>,

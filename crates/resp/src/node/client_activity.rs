@@ -1,4 +1,4 @@
-//! What a connection is doing, and the signals through which other connections interrupt it. The
+//! A connection's activity, and the signals through which other connections interrupt it. The
 //! connection checks them whenever its task is woken, because a future for each signal would enlarge
 //! every idle connection.
 
