@@ -436,6 +436,11 @@ impl<E: Replica> Store for ClusterStore<E> {
             Some(writer) => writer.stop().await,
             None => Ok(()),
         };
+        // A proposal cannot finish if the other nodes have stopped first. That is not a disk
+        // failure, and the next leader decides the proposal's outcome.
+        let awaits_quorum = !member.has_quorum_replied()
+            && member.log.raft_log.sync_delay() < member.timing.stall();
+        let finished = if awaits_quorum { Ok(()) } else { finished };
         member.record_log_ends(std::iter::empty());
         member.transfer_leadership().await;
         // Forwarded writes have completed, but their replies are still in flight. A node of an

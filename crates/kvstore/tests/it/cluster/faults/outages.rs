@@ -117,3 +117,15 @@ fn tokens_stay_valid_during_a_long_election() {
     assert_eq!(late.query(&format!("AUTH {}", token.trim())), "+OK");
     assert_eq!([client.next(), client.query("GET n")], [":2", "2"]);
 }
+
+#[test]
+fn leader_that_stops_last_exits_cleanly_despite_an_uncommitted_write() {
+    let mut harness = FaultHarness::with_redis();
+    let [leader, first, second] = harness.roles();
+    harness.stop(first);
+    harness.kill(second);
+    assert_eq!(harness.request(leader, "PUT", "uncommitted"), 504);
+    harness.stop(leader);
+    ALL.into_iter().for_each(|node| harness.start(node));
+    eventually("the data is back", || harness.has_key(leader, "first"));
+}
