@@ -28,12 +28,14 @@ const OPTION_ALLOW_THP: c_int = 43;
     unsafe_code,
     reason = "mimalloc options can only be set through its C API or environment variables"
 )]
-// SAFETY: The signatures match `mimalloc.h`. Both functions accept any argument, because mimalloc
+// SAFETY: The signatures match `mimalloc.h`. The functions accept any argument, because mimalloc
 // ignores unknown options.
 unsafe extern "C" {
     safe fn mi_option_set_default(option: c_int, value: c_long);
     #[cfg(test)]
     safe fn mi_option_get(option: c_int) -> c_long;
+    #[cfg(test)]
+    safe fn mi_good_size(size: usize) -> usize;
 }
 
 /// Configures the allocator to release freed memory quickly, unless `MIMALLOC_PURGE_DELAY`
@@ -49,6 +51,15 @@ pub(crate) fn configure() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// `.cargo/config.toml` disables large pages. With them, this would round up to a size class.
+    #[test]
+    fn large_blocks_do_not_share_pages() {
+        assert_eq!(
+            mi_good_size(260 << 10),
+            (260_usize << 10).next_multiple_of(rustix::param::page_size())
+        );
+    }
 
     /// Options are identified by number, and a different mimalloc version may renumber them.
     #[test]
