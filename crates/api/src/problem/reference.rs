@@ -139,7 +139,7 @@ const fn type_meaning(kind: ProblemKind) -> &'static str {
         }
         ProblemKind::HeadersTooLarge => {
             "The request has more than 64 headers, or its request line and headers exceed 32 \
-             KiB."
+             KiB. The response may have no body."
         }
         ProblemKind::Internal => {
             "The server hit a bug or could not read its data, and logged the cause with the \

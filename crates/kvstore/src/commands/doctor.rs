@@ -19,7 +19,7 @@ mod tls;
 use std::io::{self, Write};
 
 use clap::Args;
-use kvstore_transfer::escape;
+use kvstore_transfer::{counted, escape};
 use serde_json::json;
 
 use self::diagnosis::{Diagnosis, DiagnosisLevel};
@@ -65,7 +65,7 @@ impl DoctorCommand {
                 vec![Diagnosis::problem(
                     "settings",
                     format!("{error:#}"),
-                    "mend them; `kvstore config` shows where each comes from",
+                    "correct the settings; `kvstore config` shows the source of each one",
                 )]
             }
         };
@@ -77,7 +77,9 @@ impl DoctorCommand {
             )?;
         } else {
             output::print(diagnoses.iter().map(format_diagnosis).collect::<String>().as_bytes())?;
-            writeln!(io::stdout(), "{problems} problems, {warnings} warnings")?;
+            let problems = counted(problems as u64, "problem", "problems");
+            let warnings = counted(warnings as u64, "warning", "warnings");
+            writeln!(io::stdout(), "{problems}, {warnings}")?;
         }
         Ok(if problems == 0 { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
     }
@@ -119,11 +121,9 @@ async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -
 fn diagnose_settings(settings: &ServerSettings, unknown_variables: &[String]) -> Vec<Diagnosis> {
     let mut diagnoses = Vec::new();
     if !unknown_variables.is_empty() {
-        let detail = format!(
-            "these variables are no settings, and are ignored: {}",
-            unknown_variables.join(", ")
-        );
-        let advice = "look for a misspelt name; `kvstore serve --help` lists the settings";
+        let detail =
+            format!("these unknown variables are ignored: {}", unknown_variables.join(", "));
+        let advice = "check the spelling; `kvstore serve --help` lists the settings";
         diagnoses.push(Diagnosis::warning("settings", detail, advice));
     }
     for warning in settings.warnings() {

@@ -16,31 +16,22 @@ pub(super) fn diagnose(settings: &ServerSettings) -> Diagnosis {
             Diagnosis::warning(
                 CHECK,
                 detail,
-                "set KVSTORE_TOKEN to a random one, as `openssl rand -hex 32` gives",
+                "set KVSTORE_TOKEN to the output of `openssl rand -hex 32`",
             )
         }
-        Some(_) if is_local => {
-            Diagnosis::ok(CHECK, "only this machine can reach it, and it needs the token")
+        Some(_) if is_local => Diagnosis::ok(CHECK, "listening on loopback with authentication"),
+        Some(_) if settings.scheme() == "https" => {
+            Diagnosis::ok(CHECK, format!("listening on {address} with authentication and TLS"))
         }
-        Some(_) if settings.scheme() == "https" => Diagnosis::ok(
-            CHECK,
-            format!("other machines can reach {address}, with the token and over TLS"),
-        ),
         Some(_) => Diagnosis::warning(
             CHECK,
-            format!(
-                "other machines can reach {address}, with the token; what they send and get can \
-                 be read on the way"
-            ),
-            "where the network is not yours, give the server a certificate with --tls-cert, or \
-             put a proxy with TLS in front",
+            format!("listening on {address} with authentication, but traffic is not encrypted"),
+            "on an untrusted network, enable TLS with --tls-cert or use a TLS proxy",
         ),
-        None if is_local => {
-            Diagnosis::ok(CHECK, "only this machine can reach it, and every program on it may")
-        }
+        None if is_local => Diagnosis::ok(CHECK, "listening on loopback without authentication"),
         None => Diagnosis::warning(
             CHECK,
-            format!("whoever can reach {address} can read and write everything"),
+            format!("anyone who can reach {address} can read and write everything"),
             "set KVSTORE_TOKEN, unless the network is trusted",
         ),
     }

@@ -35,10 +35,9 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
             )
         }
         Ok(false) => {
-            let detail = format!(
-                "{location} does not list an object that was just written, or gives other bytes"
-            );
-            Diagnosis::problem(CHECK, detail, "choose storage that does, without a cache before it")
+            let detail =
+                format!("{location} did not list a new object, or returned different contents");
+            Diagnosis::problem(CHECK, detail, "use strongly consistent storage, without a cache")
         }
         Err(error) => problem(&message(&error), error_kind(&error)),
     })
@@ -90,10 +89,10 @@ async fn try_multipart_upload(store: &dyn ObjectStore, name: &Path) -> object_st
 fn problem(message: &str, kind: StorageErrorKind) -> Diagnosis {
     let (detail, advice) = message.split_once("; ").unwrap_or(match kind {
         StorageErrorKind::Misconfigured => {
-            (message, "correct --archive, or what the message names")
+            (message, "correct --archive or the setting in the message")
         }
         StorageErrorKind::Unreachable => {
-            (message, "look at the network and the storage, and at AWS_ENDPOINT_URL")
+            (message, "check the network, the storage service and AWS_ENDPOINT_URL")
         }
     });
     Diagnosis::problem(CHECK, detail, advice)

@@ -25,22 +25,22 @@ pub(super) fn diagnose(budget_mb: u64) -> Vec<Diagnosis> {
 
 fn evaluate_budget(budget: u64, limit: Option<MemoryLimit>) -> Diagnosis {
     let Some(MemoryLimit { bytes: limit, is_cgroup }) = limit else {
-        return Diagnosis::ok(MEMORY_CHECK, "how much this machine has can't be told here");
+        return Diagnosis::ok(MEMORY_CHECK, "the amount of system memory is unknown");
     };
-    let source = if is_cgroup { "this process may take (cgroup)" } else { "this machine has" };
+    let source = if is_cgroup { "the cgroup allows" } else { "this machine has" };
     let detail = format!(
         "the budget is {} of the {} that {source}",
         BinaryBytes(budget),
         BinaryBytes(limit)
     );
     let recommended_max = recommended_budget_max(limit);
-    let advice = format!("give --memory-mb at most {} here", (recommended_max >> 20).max(1));
+    let advice = format!("set --memory-mb to at most {}", (recommended_max >> 20).max(1));
     if budget > limit {
         Diagnosis::problem(MEMORY_CHECK, detail, advice)
     } else if budget > recommended_max {
         Diagnosis::warning(
             MEMORY_CHECK,
-            format!("{detail}, which leaves little for the rest"),
+            format!("{detail}, which leaves little for the system"),
             advice,
         )
     } else {
@@ -52,17 +52,16 @@ fn evaluate_swap(total: Option<u64>, free: Option<u64>) -> Option<Diagnosis> {
     let used = total?.saturating_sub(free?);
     Some(if used > SWAPPED_MAX {
         let detail = format!(
-            "{} are swapped out: this machine has less memory than its programs take",
+            "{} are swapped out, so this machine may be short of memory",
             BinaryBytes(used)
         );
         Diagnosis::warning(
             SWAP_CHECK,
             detail,
-            "give --memory-mb less, or the machine more: a cache that was swapped out is slower \
-             than none",
+            "lower --memory-mb or add memory, because swapping makes the cache slow",
         )
     } else {
-        Diagnosis::ok(SWAP_CHECK, "hardly anything is swapped out")
+        Diagnosis::ok(SWAP_CHECK, "little or no memory is swapped out")
     })
 }
 

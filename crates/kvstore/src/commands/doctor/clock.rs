@@ -21,40 +21,32 @@ pub(super) fn diagnose(last_write: Option<Timestamp>) -> Diagnosis {
 
 fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<i64>) -> Diagnosis {
     if !(EARLIEST_MICROS..LATEST_MICROS).contains(&now_micros) {
-        let detail = format!(
-            "it says that {} seconds have passed since 1970, which can't be",
-            now_micros / 1_000_000
-        );
+        let detail =
+            format!("the system clock has the implausible Unix time {}", now_micros / 1_000_000);
         return Diagnosis::problem(
             CHECK,
             detail,
-            "set it: stamps never go back, so a wrong one stays in the data",
+            "correct the clock first, because timestamps in the store never decrease",
         );
     }
     let behind = written_micros.map_or(0, |written| (written - now_micros) / 1_000_000);
     if behind > CLOCK_DOUBT_SECONDS.cast_signed() {
-        let detail = format!(
-            "it is {behind} seconds behind the last write to the store: it is wrong, or was wrong \
-             then"
-        );
+        let detail =
+            format!("the system clock is {behind} seconds behind the last write to the store");
         return Diagnosis::warning(
             CHECK,
             detail,
-            "set it right; until it has caught up, times to live last up to twice as long",
+            "check the clock; TTLs last up to twice as long until it catches up",
         );
     }
     match synchronized {
-        Some(true) => Diagnosis::ok(CHECK, "it is plausible, and is kept right over the network"),
+        Some(true) => Diagnosis::ok(CHECK, "the system clock is synchronized"),
         Some(false) => Diagnosis::warning(
             CHECK,
-            "it is plausible, and nothing keeps it right",
-            "switch on time synchronisation (`timedatectl set-ntp true`, or chrony): expiry \
-             follows this clock",
+            "the system clock is not synchronized",
+            "run `timedatectl set-ntp true` or chrony, because TTLs depend on this clock",
         ),
-        None => Diagnosis::ok(
-            CHECK,
-            "it is plausible; whether something keeps it right can't be told here",
-        ),
+        None => Diagnosis::ok(CHECK, "the time synchronization status is unknown"),
     }
 }
 

@@ -29,8 +29,8 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
         Err(error) => {
             return Diagnosis::problem(
                 CHECK,
-                format!("{path} can't be looked at: {error}"),
-                "choose another with --data-dir",
+                format!("cannot access {path}: {error}"),
+                "choose another directory with --data-dir",
             );
         }
     };
@@ -38,7 +38,7 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
         return Diagnosis::problem(
             CHECK,
             format!("{path} is not a directory"),
-            "choose another with --data-dir",
+            "choose another directory with --data-dir",
         );
     }
     if let Err(error) = writable(dir) {
@@ -48,12 +48,12 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
         return Diagnosis::problem(
             CHECK,
             detail,
-            format!("serve as user {owner}, or give it to {uid} with chown"),
+            format!("run the server as user {owner}, or chown the directory to {uid}"),
         );
     }
     match identify(dir) {
         Ok(identity) => {
-            Diagnosis::ok(CHECK, format!("{path} holds the store {identity} and can be written"))
+            Diagnosis::ok(CHECK, format!("{path} holds the store {identity} and is writable"))
         }
         Err(OpenError::InUse(_)) => {
             let holder = proc::holder_of_lock(&dir.join("LOCK"))
@@ -61,34 +61,35 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
             if is_serving {
                 Diagnosis::ok(CHECK, format!("{path} is in use by {holder}"))
             } else {
-                let detail =
-                    format!("{path} is in use by {holder}, and no kvstore answers at the address");
+                let detail = format!(
+                    "{path} is in use by {holder}, but no server responds at the listen address"
+                );
                 Diagnosis::problem(
                     CHECK,
                     detail,
-                    "stop it, or choose another directory with --data-dir",
+                    "stop that process, or choose another directory with --data-dir",
                 )
             }
         }
         Err(OpenError::NotPermitted { file, owner, user, remedy: advice }) => Diagnosis::problem(
             CHECK,
             format!(
-                "{} can't be used: it belongs to {owner}, and this runs as {user}",
+                "{} can't be used: it belongs to {owner}, but this command runs as {user}",
                 file.display()
             ),
             advice,
         ),
         Err(OpenError::NotADataDir(_)) if is_empty(dir) => {
-            Diagnosis::ok(CHECK, format!("{path} is empty and can be written"))
+            Diagnosis::ok(CHECK, format!("{path} is empty and is writable"))
         }
         Err(error @ OpenError::NotADataDir(_)) => {
-            Diagnosis::problem(CHECK, error.to_string(), "a store has a directory of its own")
+            Diagnosis::problem(CHECK, error.to_string(), "use a separate directory for the store")
         }
         Err(error @ OpenError::Newer { .. }) => {
-            Diagnosis::problem(CHECK, error.to_string(), "the version that wrote it can read it")
+            Diagnosis::problem(CHECK, error.to_string(), "use a newer kvstore")
         }
         Err(error) => {
-            Diagnosis::problem(CHECK, error.to_string(), "choose another with --data-dir")
+            Diagnosis::problem(CHECK, error.to_string(), "choose another directory with --data-dir")
         }
     }
 }
@@ -97,19 +98,20 @@ fn diagnose_missing(dir: &Path) -> Diagnosis {
     let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let parent = nearest_existing(&path);
     match writable(parent).and_then(|()| reject_pseudo_file_system(parent)) {
-        Ok(()) => {
-            Diagnosis::ok(CHECK, format!("{} is not there yet and can be made", path.display()))
-        }
+        Ok(()) => Diagnosis::ok(
+            CHECK,
+            format!("{} does not exist yet and can be created", path.display()),
+        ),
         Err(error) => {
             let detail = format!(
-                "{} is not there and can't be made in {}: {error}",
+                "{} does not exist and cannot be created in {}: {error}",
                 path.display(),
                 parent.display()
             );
             Diagnosis::problem(
                 CHECK,
                 detail,
-                "choose another with --data-dir, or make it as a user who may",
+                "create the directory yourself, or choose another with --data-dir",
             )
         }
     }
@@ -145,7 +147,7 @@ const PSEUDO_FILE_SYSTEMS: &[u64] = &[
 
 fn reject_pseudo_file_system(dir: &Path) -> io::Result<()> {
     if PSEUDO_FILE_SYSTEMS.contains(&(statfs(dir)?.f_type as u64 & 0xffff_ffff)) {
-        return Err(io::Error::other("it shows the kernel's own state, and keeps no files"));
+        return Err(io::Error::other("a pseudo file system cannot store files"));
     }
     Ok(())
 }

@@ -33,9 +33,8 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> Vec<Diagnosis> {
     match database::examine(settings).await {
         Ok((address, facts)) => evaluate(&address, &facts, settings),
         Err(error) => {
-            let advice = "see that it runs, and that host, port, role, password, database and \
-                sslmode are right, and that it is the primary; `psql` with the same URL tells \
-                more";
+            let advice = "check that PostgreSQL is running as the primary, and test the host, \
+                port, role, password, database and sslmode with `psql`";
             vec![Diagnosis::problem(DATABASE, format!("{error:#}"), advice)]
         }
     }
@@ -58,30 +57,30 @@ fn evaluate(address: &str, facts: &DatabaseFacts, settings: &ServerSettings) -> 
 
 fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
     let detail = format!(
-        "PostgreSQL {} at {address} takes the role {} and answers in {:.1?}",
+        "PostgreSQL {} at {address} accepts the role {} and responds in {:.1?}",
         facts.server_version, facts.role, facts.round_trip
     );
     if !["UTF8", "SQL_ASCII"].contains(&&*facts.server_encoding) {
         let detail = format!(
-            "{detail}; its encoding is {}, which has no form for many keys",
+            "{detail}; its encoding is {}, which cannot represent all keys",
             facts.server_encoding
         );
-        Diagnosis::problem(DATABASE, detail, "make a database with ENCODING 'UTF8'")
+        Diagnosis::problem(DATABASE, detail, "create a database with ENCODING 'UTF8'")
     } else if facts.is_read_only {
         let detail =
             format!("{detail}; it is read-only (default_transaction_read_only), so writes get 503");
         Diagnosis::warning(
             DATABASE,
             detail,
-            "make room on its disk, where that is the reason, or switch the setting off",
+            "free space if the database's disk is full, or turn the setting off",
         )
     } else if facts.server_version_number < SERVER_VERSION_MIN {
-        Diagnosis::warning(DATABASE, detail, "upgrade it: PostgreSQL before 14 gets no more fixes")
+        Diagnosis::warning(DATABASE, detail, "upgrade to PostgreSQL 14 or later for security fixes")
     } else if facts.round_trip > ROUND_TRIP_MAX {
         Diagnosis::warning(
             DATABASE,
             detail,
-            "each request waits for it at least once: bring the nodes nearer to it",
+            "move the nodes closer to the database, because each request waits for it",
         )
     } else {
         Diagnosis::ok(DATABASE, detail)
@@ -93,53 +92,53 @@ fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
     match &facts.schema {
         Err(error) => Diagnosis::problem(
             TABLES,
-            format!("their version can't be told: {error}"),
-            "give the role the rights on them",
+            format!("cannot read the schema version: {error}"),
+            "grant the role privileges on the tables",
         ),
         Ok(4..) if !facts.has_functions => Diagnosis::problem(
             TABLES,
-            "their functions are missing, which happens after `pg_dump -t`",
+            "the schema's functions are missing, which happens after `pg_dump -t`",
             "run `kvstore migrate`, which creates them again",
         ),
         Ok(found) if *found == supported && facts.revisions_behind > 0 => {
             let detail = format!(
-                "the sequence kv_revision is {} behind the entries: they were copied without it",
+                "the sequence kv_revision is {} behind the entries, which were copied without it",
                 facts.revisions_behind
             );
-            let advice = "nothing to do for this version, whose first write moves it on; earlier \
-                ones refuse writes until then";
+            let advice = "no action is needed, because this version's first write advances the \
+                sequence; earlier versions reject writes until then";
             Diagnosis::warning(TABLES, detail, advice)
         }
         Ok(found) if *found == supported => {
-            Diagnosis::ok(TABLES, format!("they have schema {found}, as this version needs"))
+            Diagnosis::ok(TABLES, format!("schema {found} is up to date"))
         }
         Ok(found) if *found > supported => Diagnosis::problem(
             TABLES,
-            format!("they have schema {found}, and this version knows up to {supported}"),
+            format!("found schema {found}, but this version supports up to {supported}"),
             "use a newer kvstore",
         ),
         Ok(found) => {
             let detail = match found {
-                0 => "there are none yet".to_owned(),
-                found => format!("they have schema {found}, and this version needs {supported}"),
+                0 => "the tables do not exist yet".to_owned(),
+                found => format!("found schema {found}, but this version needs {supported}"),
             };
             match (migrate, facts.may_create) {
                 (MigrateSetting::Check, _) => Diagnosis::problem(
                     TABLES,
                     detail,
-                    "run `kvstore migrate`: with --migrate check a start does not",
+                    "run `kvstore migrate`, because --migrate check disables migration at startup",
                 ),
                 (MigrateSetting::Run, false) => {
                     let advice = "let a role that may create tables run `kvstore migrate`, or \
                         grant CREATE on the schema";
                     Diagnosis::problem(
                         TABLES,
-                        format!("{detail}, and the role may create none"),
+                        format!("{detail}, and the role cannot create tables"),
                         advice,
                     )
                 }
                 (MigrateSetting::Run, true) => {
-                    Diagnosis::ok(TABLES, format!("{detail}; the next start makes them"))
+                    Diagnosis::ok(TABLES, format!("{detail}; the server migrates at startup"))
                 }
             }
         }
@@ -150,7 +149,7 @@ fn permissions(facts: &DatabaseFacts) -> Diagnosis {
     if facts.missing_privileges.is_empty() {
         return Diagnosis::ok(
             PERMISSIONS,
-            format!("the role {} has those that it needs", facts.role),
+            format!("the role {} has the required privileges", facts.role),
         );
     }
     let missing = facts.missing_privileges.join(", ");
@@ -158,7 +157,7 @@ fn permissions(facts: &DatabaseFacts) -> Diagnosis {
         PERMISSIONS,
         format!("the role {} lacks {missing}", facts.role),
         format!(
-            "GRANT them to it, or make it the owner of the tables: {}",
+            "GRANT these privileges, or make the role the owner of the tables: {}",
             facts.grant_statements()
         ),
     )
@@ -166,19 +165,18 @@ fn permissions(facts: &DatabaseFacts) -> Diagnosis {
 
 fn commits(facts: &DatabaseFacts) -> Diagnosis {
     if facts.fsync == "off" {
-        let advice = "set fsync = on: a crash of its machine can lose what was acknowledged, or \
-            everything";
+        let advice = "set fsync = on, or a power loss can lose writes and corrupt the database";
         return Diagnosis::warning(
             COMMITS,
-            "the server does not wait for its disk (fsync is off)",
+            "PostgreSQL does not sync commits to disk (fsync is off)",
             advice,
         );
     }
     if facts.full_page_writes == "off" {
-        let advice = "set full_page_writes = on, unless its file system never tears a page";
+        let advice = "set full_page_writes = on, unless the file system prevents torn pages";
         return Diagnosis::warning(
             COMMITS,
-            "a crash can leave pages that are torn (full_page_writes is off)",
+            "a crash can leave torn pages (full_page_writes is off)",
             advice,
         );
     }
@@ -193,7 +191,7 @@ fn commits(facts: &DatabaseFacts) -> Diagnosis {
             )
         }
         mode => {
-            Diagnosis::ok(COMMITS, format!("they wait for the disk (synchronous_commit is {mode})"))
+            Diagnosis::ok(COMMITS, format!("commits are durable (synchronous_commit is {mode})"))
         }
     }
 }
@@ -204,15 +202,15 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
     if let Some(limit) = facts.role_connections_max.filter(|limit| *limit < server_limit) {
         let (role, used) = (&facts.role, facts.role_connections_used);
         let detail = format!(
-            "this node takes up to {wanted} of the {limit} connections that the role {role} may \
+            "this node opens up to {wanted} of the {limit} connections that the role {role} may \
              have, of which {used} are used"
         );
         let raise = format!("raise the limit of the role (ALTER ROLE {role} CONNECTION LIMIT ...)");
         return evaluate_pool(wanted, limit, limit - used, detail, &raise);
     }
     let detail = format!(
-        "this node takes up to {wanted} of {} connections, of which {} are used and {} kept for \
-         superusers",
+        "this node opens up to {wanted} of {} connections, of which {} are used and {} reserved \
+         for superusers",
         facts.connections_max, facts.connections_used, facts.connections_reserved
     );
     evaluate_pool(
@@ -229,8 +227,8 @@ fn evaluate_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str
         Diagnosis::problem(POOL, detail, format!("lower --database-connections, or {raise}"))
     } else if wanted > free {
         let advice = format!(
-            "lower --database-connections, or {raise}, unless it is this node that uses them now; \
-             each node takes as many"
+            "lower --database-connections, or {raise}, unless this node holds those \
+             connections; each node has a separate pool"
         );
         Diagnosis::warning(POOL, detail, advice)
     } else {
@@ -253,13 +251,15 @@ fn snapshots(facts: &DatabaseFacts) -> Diagnosis {
 
 fn clock(skew: Duration) -> Diagnosis {
     if skew > CLOCK_SKEW_MAX {
-        let detail =
-            format!("it is {:.1} s apart from the clock of this machine", skew.as_secs_f64());
-        let advice = "switch on time synchronisation on both: stamps and expiry follow the \
-            database's clock, logs this machine's";
+        let detail = format!(
+            "the database's clock differs from this machine's by {:.1} s",
+            skew.as_secs_f64()
+        );
+        let advice = "synchronize both clocks; timestamps and TTLs use the database's clock, \
+            whereas logs use this machine's";
         return Diagnosis::warning(CLOCK, detail, advice);
     }
-    Diagnosis::ok(CLOCK, "it agrees with the clock of this machine")
+    Diagnosis::ok(CLOCK, "the database's clock matches this machine's")
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ fn diagnose_space(dir: &Path, threshold: u64) -> Diagnosis {
             return Diagnosis::warning(
                 SPACE,
                 format!("the free space can't be read: {error}"),
-                "look at it with df",
+                "check the disk with df",
             );
         }
     };
@@ -53,20 +53,19 @@ fn diagnose_space(dir: &Path, threshold: u64) -> Diagnosis {
     let (free_text, threshold_text) = (BinaryBytes(free), BinaryBytes(threshold));
     if free < threshold {
         let detail = format!(
-            "{free_text} are free, less than the floor of {threshold_text}: puts are refused"
+            "{free_text} are free, below the threshold of {threshold_text}, so new data is rejected"
         );
-        Diagnosis::problem(SPACE, detail, "make room on the disk, or move the data to a larger one")
+        Diagnosis::problem(SPACE, detail, "free disk space, or move the data to a larger disk")
     } else if free < threshold.saturating_mul(4) {
-        let detail = format!("{free_text} are free; below {threshold_text} puts are refused");
-        Diagnosis::warning(SPACE, detail, "make room soon: compaction needs some for itself")
+        let detail = format!("{free_text} are free; new data is rejected below {threshold_text}");
+        Diagnosis::warning(SPACE, detail, "free disk space soon, because compaction needs it")
     } else if disk.f_files > 0 && disk.f_favail < 10_000 {
-        let detail =
-            format!("{free_text} are free, but only {} more files can be made", disk.f_favail);
+        let detail = format!("{free_text} are free, but only {} inodes remain", disk.f_favail);
         Diagnosis::warning(SPACE, detail, "remove small files elsewhere on this file system")
     } else {
         Diagnosis::ok(
             SPACE,
-            format!("{free_text} are free; below {threshold_text} puts are refused"),
+            format!("{free_text} are free; new data is rejected below {threshold_text}"),
         )
     }
 }
@@ -88,8 +87,8 @@ fn diagnose_file_system(dir: &Path) -> Diagnosis {
         Err(error) => {
             return Diagnosis::warning(
                 FILE_SYSTEM,
-                format!("it can't be looked at: {error}"),
-                "look at it with df --output=fstype",
+                format!("cannot identify the file system: {error}"),
+                "check the disk with df --output=fstype",
             );
         }
     };
@@ -103,13 +102,12 @@ fn diagnose_file_system(dir: &Path) -> Diagnosis {
             Diagnosis::warning(
                 FILE_SYSTEM,
                 detail,
-                "mount it with `nodiscard`, and trim by a timer (systemctl enable fstrim.timer)",
+                "mount it with `nodiscard`, and trim periodically (systemctl enable fstrim.timer)",
             )
         }
         FileSystemClass::Local => Diagnosis::ok(FILE_SYSTEM, name),
         FileSystemClass::InMemory => {
-            let detail =
-                format!("{name} is memory: nothing in it outlives the machine's next start");
+            let detail = format!("{name} is stored in memory, so a reboot loses all data");
             Diagnosis::warning(FILE_SYSTEM, detail, "put the data on a disk, unless it may be lost")
         }
         FileSystemClass::NoHardLinks => {
@@ -122,11 +120,9 @@ fn diagnose_file_system(dir: &Path) -> Diagnosis {
             )
         }
         FileSystemClass::Remote => {
-            let detail = format!(
-                "{name} is not on a disk of this machine: whether a sync keeps its promise, and a \
-                 lock holds, is up to others"
-            );
-            Diagnosis::warning(FILE_SYSTEM, detail, "put the data on a disk of this machine")
+            let detail =
+                format!("{name} is not a local file system, so syncs and locks may be unreliable");
+            Diagnosis::warning(FILE_SYSTEM, detail, "put the data on a local disk")
         }
     }
 }
@@ -151,10 +147,7 @@ fn classify_file_system(kind: u64) -> (String, FileSystemClass) {
         0x00c3_6400 => ("ceph", FileSystemClass::Remote),
         0x0bd0_0bd0 => ("lustre", FileSystemClass::Remote),
         other => {
-            return (
-                format!("a file system of type {other:#x}, of which nothing is known here"),
-                FileSystemClass::Local,
-            );
+            return (format!("unknown file system type {other:#x}"), FileSystemClass::Local);
         }
     };
     (name.to_owned(), class)
@@ -164,14 +157,11 @@ fn diagnose_sync(dir: &Path) -> Diagnosis {
     match measure(dir) {
         Ok((median, slowest)) => evaluate_sync(median, slowest),
         Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {
-            Diagnosis::ok(
-                SYNC,
-                "it was not measured: this file system has no files without a name (O_TMPFILE)",
-            )
+            Diagnosis::ok(SYNC, "not measured, because this file system does not support O_TMPFILE")
         }
         Err(error) => {
-            let detail = format!("it can't be measured in {}: {error}", dir.display());
-            Diagnosis::warning(SYNC, detail, "run this as the user who serves")
+            let detail = format!("cannot measure the sync time in {}: {error}", dir.display());
+            Diagnosis::warning(SYNC, detail, "run this command as the server's user")
         }
     }
 }
@@ -183,16 +173,15 @@ fn evaluate_sync(median: Duration, slowest: Duration) -> Diagnosis {
         format_millis(slowest)
     );
     if median > SLOW_SYNC_THRESHOLD {
-        let advice = "each durable write takes at least that; a disk with a protected write cache \
-            is faster";
+        let advice = "each write waits for a sync, so use a disk with power-loss protection";
         return Diagnosis::warning(SYNC, detail, advice);
     }
     if median < IMPLAUSIBLY_FAST_SYNC {
-        let detail = format!("{detail}, which no disk can do");
+        let detail = format!("{detail}, which is implausibly fast");
         return Diagnosis::warning(
             SYNC,
             detail,
-            "make sure that it is not memory, and that no layer below drops syncs",
+            "check that this is not a RAM disk, and that no storage layer ignores syncs",
         );
     }
     Diagnosis::ok(SYNC, detail)

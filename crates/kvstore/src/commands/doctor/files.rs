@@ -17,8 +17,8 @@ fn evaluate(limit: Option<u64>, connections: u64) -> Diagnosis {
     match limit {
         Some(limit) if limit < needed => {
             let detail = format!(
-                "{limit} files can be open, and {connections} connections with as many tables as \
-                 {STORE_FILES} need {needed}"
+                "the open file limit is {limit}, but {connections} connections and {STORE_FILES} \
+                 data files need {needed}"
             );
             let advice = format!(
                 "raise the limit (`ulimit -Hn {needed}`, or LimitNOFILE={needed} in the unit), or \
@@ -28,9 +28,9 @@ fn evaluate(limit: Option<u64>, connections: u64) -> Diagnosis {
         }
         Some(limit) => Diagnosis::ok(
             CHECK,
-            format!("{limit} files can be open, enough for {connections} connections"),
+            format!("the open file limit of {limit} is enough for {connections} connections"),
         ),
-        None => Diagnosis::ok(CHECK, "any number of files can be open"),
+        None => Diagnosis::ok(CHECK, "there is no open file limit"),
     }
 }
 

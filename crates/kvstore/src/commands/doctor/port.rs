@@ -29,7 +29,7 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, bool) {
         ErrorKind::AddrNotAvailable => Diagnosis::problem(
             CHECK,
             format!("no network interface of this machine has the address {}", listen.ip()),
-            "choose another with --listen",
+            "choose another address with --listen",
         ),
         ErrorKind::PermissionDenied => {
             let detail = format!("this user may not listen on {listen}");
@@ -37,8 +37,8 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, bool) {
         }
         _ => Diagnosis::problem(
             CHECK,
-            format!("{listen} can't be listened on: {error}"),
-            "choose another with --listen",
+            format!("cannot listen on {listen}: {error}"),
+            "choose another address with --listen",
         ),
     };
     (diagnosis, false)
@@ -77,28 +77,27 @@ async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, bool) {
     let health = tokio::time::timeout(RESPONSE_TIMEOUT, health(settings)).await.ok();
     match health {
         Some(Ok(health)) if health.healthy => (
-            Diagnosis::ok(CHECK, format!("a kvstore that is well answers at {listen}{holder}")),
+            Diagnosis::ok(CHECK, format!("a healthy kvstore is running at {listen}{holder}")),
             true,
         ),
         Some(Ok(_)) => {
-            let detail =
-                format!("a kvstore answers at {listen}{holder}, and says that it is not well");
+            let detail = format!("an unhealthy kvstore is running at {listen}{holder}");
             (
                 Diagnosis::problem(
                     CHECK,
                     detail,
-                    "look into its log, and ask it with `kvstore health`",
+                    "check the server's log, and run `kvstore health`",
                 ),
                 true,
             )
         }
         Some(Err(_)) | None => {
-            let detail = format!("{listen} is taken by another program{holder}");
+            let detail = format!("{listen} is in use by another program{holder}");
             (
                 Diagnosis::problem(
                     CHECK,
                     detail,
-                    "stop it, or choose another address with --listen",
+                    "stop that process, or choose another address with --listen",
                 ),
                 false,
             )

@@ -17,8 +17,8 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
     Some(match kvstore_postgres::examine_redis(&cache).await {
         Ok(facts) => evaluate(&facts),
         Err(error) => {
-            let advice = "see that it runs, and that REDIS_URL is right; without it every read \
-                goes to the database";
+            let advice = "check REDIS_URL and that Redis is running; until then, every read goes \
+                to the database";
             Diagnosis::warning(CHECK, error.to_string(), advice)
         }
     })
@@ -34,7 +34,7 @@ fn evaluate(facts: &RedisFacts) -> Diagnosis {
         ),
     };
     let detail = format!(
-        "Redis {} may take {memory} ({}), and answers in {:.1?}",
+        "Redis {} may use {memory} ({}), and responds in {:.1?}",
         facts.version, facts.policy, facts.round_trip
     );
     let evicts = facts.memory_max > 0 && facts.policy != "noeviction";
@@ -43,22 +43,22 @@ fn evaluate(facts: &RedisFacts) -> Diagnosis {
         Diagnosis::warning(
             CHECK,
             format!("{detail}; it is a replica, so it is not used"),
-            "name the master in REDIS_URL",
+            "point REDIS_URL to the primary",
         )
     } else if facts.is_cluster {
         Diagnosis::warning(
             CHECK,
             format!("{detail}; it is in cluster mode, so it is not used"),
-            "name a Redis without cluster_enabled",
+            "use a Redis server without cluster_enabled",
         )
     } else if evicts {
         Diagnosis::warning(
             CHECK,
-            format!("{detail}; it may evict marks, so it is not used"),
+            format!("{detail}; it may evict invalidation markers, so it is not used"),
             "set maxmemory-policy to noeviction",
         )
     } else if major.is_some_and(|major| major < MAJOR_MIN) {
-        Diagnosis::warning(CHECK, detail, "upgrade it: Redis before 6 gets no more fixes")
+        Diagnosis::warning(CHECK, detail, "upgrade to Redis 6 or later for security fixes")
     } else {
         Diagnosis::ok(CHECK, detail)
     }

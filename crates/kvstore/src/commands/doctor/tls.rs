@@ -16,19 +16,21 @@ pub(super) fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
         Err(reason) => Diagnosis::problem(
             CHECK,
             reason,
-            "give a certificate with --tls-cert, and its key with --tls-key",
+            "specify a certificate with --tls-cert, and its key with --tls-key",
         ),
-        Ok(CertificateValidity::Expired) => {
-            Diagnosis::problem(CHECK, format!("the certificate {path} has expired"), "replace it")
-        }
+        Ok(CertificateValidity::Expired) => Diagnosis::problem(
+            CHECK,
+            format!("the certificate {path} has expired"),
+            "renew the certificate",
+        ),
         Ok(CertificateValidity::ExpiringSoon { days }) => Diagnosis::warning(
             CHECK,
-            format!("the certificate {path} ends in {days} days"),
-            "replace it",
+            format!("the certificate {path} expires in {days} days"),
+            "renew the certificate",
         ),
         Ok(CertificateValidity::Valid { days }) => Diagnosis::ok(
             CHECK,
-            format!("the certificate {path} fits its key, and is valid for {days} days"),
+            format!("the certificate {path} matches its key and is valid for {days} days"),
         ),
     })
 }

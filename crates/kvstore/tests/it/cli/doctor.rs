@@ -64,7 +64,7 @@ fn running_server_is_detected_and_is_not_a_problem() {
     let pid = server.pid().as_raw_nonzero().to_string();
     let (level, detail, _) = check_result(&output, 0, "port");
     assert!(
-        level == "ok" && detail.contains("a kvstore that is well") && detail.contains(&pid),
+        level == "ok" && detail.contains("a healthy kvstore") && detail.contains(&pid),
         "{detail}"
     );
     let (level, detail, _) = check_result(&output, 0, "data");
@@ -78,7 +78,7 @@ fn running_server_is_detected_and_is_not_a_problem() {
     let (level, detail, advice) =
         check_result(&doctor(&data, &["--listen", &free_address(), "-o", "json"]), 1, "data");
     assert!(
-        level == "problem" && detail.contains(&pid) && advice.contains("stop it"),
+        level == "problem" && detail.contains(&pid) && advice.contains("stop that process"),
         "{detail}: {advice}"
     );
     server.stop();
@@ -131,7 +131,7 @@ fn unusable_data_directory_is_reported_with_advice() {
     fs::write(foreign.join("thesis.tex"), "words").expect("a file");
     let (_, detail, advice) = check_data_dir(&foreign);
     assert!(
-        detail.contains("not a kvstore data directory") && advice.contains("directory of its own"),
+        detail.contains("not a kvstore data directory") && advice.contains("separate directory"),
         "{detail}: {advice}"
     );
     fs::write(foreign.join("IDENTITY"), "kvstore format 9\nid 00\n").expect("a file");
@@ -140,7 +140,7 @@ fn unusable_data_directory_is_reported_with_advice() {
     let (_, detail, _) = check_data_dir(&foreign.join("thesis.tex"));
     assert!(detail.contains("not a directory"), "{detail}");
     let (_, detail, _) = check_data_dir(Path::new("/dev/null/data"));
-    assert!(detail.contains("can't be made in /dev/null"), "{detail}");
+    assert!(detail.contains("cannot be created in /dev/null"), "{detail}");
     let empty = dir.path().join("empty");
     fs::create_dir(&empty).expect("a directory");
     let (level, detail, _) =
@@ -217,9 +217,9 @@ fn small_tmpfs_is_reported_as_both_full_and_volatile() {
     );
     let output = run(with_small_disk(&disk, &line, ""), b"");
     let (level, detail, _) = check_result(&output, 1, "space");
-    assert!(level == "problem" && detail.contains("puts are refused"), "{detail}");
+    assert!(level == "problem" && detail.contains("new data is rejected"), "{detail}");
     let (level, detail, _) = check_result(&output, 1, "filesystem");
-    assert!(level == "warning" && detail.starts_with("tmpfs is memory"), "{detail}");
+    assert!(level == "warning" && detail.starts_with("tmpfs is stored in memory"), "{detail}");
     assert_eq!(text(&output.stderr), "");
 }
 
@@ -231,7 +231,7 @@ fn data_directory_in_proc_cannot_be_created() {
     let (level, detail, advice) = check_result(&output, 1, "data");
     assert!(
         level == "problem"
-            && detail.contains("can't be made in /proc")
+            && detail.contains("cannot be created in /proc")
             && advice.contains("--data-dir"),
         "{detail}: {advice}"
     );

@@ -62,8 +62,8 @@ fn doctor_checks_the_database_and_redis() {
     let report = check_lines(&doctor(&url, &["--redis-url", &evicting.url()]), 0);
     // The level is not checked, because a busy machine can make the database respond too slowly for
     // "ok".
-    assert_has_check(&report, "database|", "takes the role postgres and answers in");
-    assert_has_check(&report, "tables|ok|", "there are none yet; the next start makes them");
+    assert_has_check(&report, "database|", "accepts the role postgres and responds in");
+    assert_has_check(&report, "tables|ok|", "do not exist yet; the server migrates at startup");
     assert_has_check(&report, "rights|ok|", "");
     // The test databases run with `fsync` disabled.
     assert_has_check(&report, "commits|warning|", "fsync = on");
@@ -82,7 +82,7 @@ fn doctor_checks_the_database_and_redis() {
         &doctor(&url, &["--redis-url", &unlimited.url(), "--database-connections", "100"]),
         1,
     );
-    assert_has_check(&report, "tables|ok|", "as this version needs");
+    assert_has_check(&report, "tables|ok|", "is up to date");
     assert_has_check(&report, "pool|problem|", "lower --database-connections");
     assert_has_check(&report, "redis|ok|Redis ", "any amount of memory");
 
@@ -122,7 +122,7 @@ fn unreachable_database_is_reported_with_advice() {
     let secret = "postgres://u:secret-word@127.0.0.1:1/d";
     let report = check_lines(&doctor(secret, &[]), 1);
     assert_has_check(&report, "database|problem|", "KVSTORE_DATABASE_URL");
-    assert_has_check(&report, "database|problem|", "`psql` with the same URL tells more");
+    assert_has_check(&report, "database|problem|", "sslmode with `psql`");
     assert!(!report.contains("secret-word"), "{report}");
     let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let report = check_lines(&doctor(&postgres.url("missing"), &["--postgres-db", "d"]), 1);

@@ -164,7 +164,7 @@ fn byte_order_mark_is_ignored_and_invalid_pem_files_are_explained() {
         (
             format!("\u{feff}{leaf}\u{feff}{ca_certificate}"),
             format!("\u{feff}{secret}"),
-            "fits its key",
+            "matches its key",
         ),
         (format!("{ca_certificate}{leaf}"), secret, "wrong order"),
         (
