@@ -9,7 +9,7 @@ if [ ! -x "$binary" ]; then
     mkdir -p "$2/tree"
     # The files get the current time, because Cargo would otherwise reuse another commit's build.
     git archive "$commit" | tar -x --touch -C "$2/tree"
-    CARGO_TARGET_DIR=$2/target make -C "$2/tree" build >&2
+    KVSTORE_COMMIT=${commit:0:8} CARGO_TARGET_DIR=$2/target make -C "$2/tree" build >&2
     cp "$2/target/release/kvstore" "$binary"
 fi
 echo "$binary"

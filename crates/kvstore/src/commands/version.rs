@@ -7,8 +7,7 @@ use kvstore_embedded::DATA_FORMAT;
 
 use crate::{exit::Exit, terminal::output::OutputArgs};
 
-/// The commit hash, if `KVSTORE_COMMIT` was set at build time. The build does not run Git, so that
-/// its result does not depend on the checkout.
+/// The commit hash, which `build.rs` sets for a build from a Git checkout.
 const COMMIT: Option<&str> = option_env!("KVSTORE_COMMIT");
 
 /// Print the version and the supported data formats
@@ -30,11 +29,7 @@ impl VersionCommand {
             return Ok(Exit::Ok);
         }
         writeln!(io::stdout(), "kvstore {version}")?;
-        writeln!(
-            io::stdout(),
-            "commit {}",
-            commit.unwrap_or("not told at build (KVSTORE_COMMIT)")
-        )?;
+        writeln!(io::stdout(), "commit {}", commit.unwrap_or("unknown"))?;
         writeln!(io::stdout(), "data directory format {DATA_FORMAT}, API v1")?;
         Ok(Exit::Ok)
     }

@@ -137,6 +137,14 @@ fn version_lists_the_supported_formats() {
 }
 
 #[test]
+fn version_shows_the_commit_if_the_source_is_a_git_checkout() {
+    let document = json(&expect_exit(&run(kvstore(&["version", "-o", "json"]), b""), 0));
+    let is_checkout = std::path::Path::new("../../.git").exists();
+    let is_known = is_checkout || std::env::var_os("KVSTORE_COMMIT").is_some();
+    assert_eq!(document["commit"].is_string(), is_known, "{document}");
+}
+
+#[test]
 fn completions_and_manual_pages_cover_every_subcommand() {
     let dir = TempDir::new().expect("a directory");
     let help = expect_exit(&run(kvstore(&["--help"]), b""), 0);

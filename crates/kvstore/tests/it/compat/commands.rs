@@ -50,9 +50,11 @@ struct RecordedCommand {
 }
 
 /// Removes the parts of `text` that vary between runs, including revisions, which depend on the
-/// number of earlier writes.
+/// number of earlier writes, and the commit of the build.
 fn comparable(text: &str) -> String {
-    let text = normalized(text);
+    let lines =
+        text.lines().map(|line| if line.starts_with("commit ") { "commit <id>" } else { line });
+    let text = normalized(&lines.collect::<Vec<_>>().join("\n"));
     let mut parts = text.split("revision");
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |before, part| {

@@ -33,6 +33,8 @@ pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &m
                     // `detail` is meant for people. Programs use `type`, `status` and the JSON
                     // pointers in `errors` (RFC 9457).
                     Some(Value::String(_)) if name == "detail" => {}
+                    // The commit depends on the build.
+                    Some(Value::String(_)) if path == "/commit" => {}
                     Some(Value::Number(_))
                         if recorded.is_number() && VARYING_FIELDS.contains(&&**name) => {}
                     Some(current) => diff_json(&path, recorded, current, found),

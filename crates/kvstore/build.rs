@@ -1,0 +1,29 @@
+//! Records the Git commit for `kvstore version`, unless `KVSTORE_COMMIT` provides it.
+
+use std::{env, path::Path, process::Command};
+
+fn main() {
+    println!("cargo::rerun-if-env-changed=KVSTORE_COMMIT");
+    if env::var_os("KVSTORE_COMMIT").is_some_and(|commit| !commit.is_empty()) {
+        return;
+    }
+    // An unpacked source archive may be inside an unrelated repository.
+    if !Path::new("../../.git").exists() {
+        return;
+    }
+    if let Some(commit) = git(&["rev-parse", "--short=8", "HEAD"]) {
+        println!("cargo::rustc-env=KVSTORE_COMMIT={commit}");
+    }
+    for name in ["HEAD", "logs/HEAD"] {
+        // A missing file would make Cargo run this script for every build.
+        let path = git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).exists());
+        if let Some(path) = path {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
