@@ -1,26 +1,26 @@
-/** A text, bytes, or anything that JSON has a form for. */
+/** A string, bytes, or any JSON-serializable value. */
 export type Value = string | number | boolean | null | object;
 
 /** `Uint8Array<ArrayBuffer>`, which a `Blob` takes, in a form that TypeScript before 5.7 reads too. */
 export type Bytes = ReturnType<Uint8Array["slice"]>;
 
-/** What each call takes. */
+/** Options that every call accepts. */
 export interface CallOptions {
   /** Cancels the call. */
   signal?: AbortSignal;
-  /** How long the call may take, its repeats included: 30,000 unless the store says otherwise. */
+  /** The time limit for the call, including retries. The default is 30,000, or the client's setting. */
   timeoutMs?: number;
-  /** Retries after transient errors, at most; a 429 uses none up. Without it, as many as the time allows. */
+  /** The maximum number of retries, not counting status 429. By default, only the timeout limits them. */
   retries?: number;
 }
 
-/** What must hold for a write to take effect; otherwise it throws `ConditionFailed`. One of them at most. */
+/** The precondition of a write, which throws `ConditionFailed` if it is not met. Set at most one field. */
 export interface Condition {
   /** The entry still has this revision. */
   ifRevision?: number;
   /** The key is absent. */
   ifAbsent?: true;
-  /** The key is there. */
+  /** The key exists. */
   ifPresent?: true;
 }
 
@@ -37,12 +37,12 @@ export class Entry<T = any> {
   readonly contentType?: string;
   /** 1 at creation, one more at each update. */
   readonly version: number;
-  /** The write that made this state. */
+  /** The revision of the last write to this key. */
   readonly revision: number;
   readonly createdAt: Date;
   readonly updatedAt: Date;
   readonly expiresAt?: Date;
-  /** The value as bytes, whether they are text or not; of a document, its JSON. */
+  /** Returns the value as bytes. A document is serialized as JSON. */
   bytes(): Bytes;
 }
 
@@ -58,7 +58,7 @@ export type BatchItem = { key: string } & Condition &
 
 export interface RangeOptions extends CallOptions {
   prefix?: string;
-  /** A part of the keys, wherever it stands in them. */
+  /** Selects the keys that contain this substring. */
   contains?: string;
   /** The first key. */
   start?: string;
@@ -71,7 +71,7 @@ export interface ListOptions extends RangeOptions {
   reverse?: boolean;
   /** Entries without their values. */
   keysOnly?: boolean;
-  /** How many entries at most. */
+  /** The maximum number of entries. */
   limit?: number;
 }
 
@@ -91,9 +91,9 @@ export interface Page<T = any> {
 
 export interface WatchOptions extends CallOptions {
   prefix?: string;
-  /** The place to go on from: the `cursor` of an earlier watch. Without it, the watch begins with now. */
+  /** The `cursor` of an earlier watch to resume. By default, the watch starts at the current revision. */
   cursor?: string;
-  /** Begin with the entries that are there. */
+  /** Sends the existing entries first. */
   initial?: boolean;
   /** Entries without their values. */
   keysOnly?: boolean;
@@ -102,22 +102,22 @@ export interface WatchOptions extends CallOptions {
 export type Change<T = any> =
   | { type: "put"; key: string; revision: number; entry: Entry<T> }
   | { type: "delete" | "expire"; key: string; revision: number; entry: null }
-  /** With `initial`: all entries were shown. What follows are changes. */
+  /** With `initial`, this follows the last existing entry. */
   | { type: "current" }
-  /** With `initial`: forget what was shown. The entries follow anew, since the changes after the cursor are not kept any more. */
+  /** With `initial`, this means that the cursor has expired. Discard your copy, because all entries are sent again. */
   | { type: "reset" };
 
 export interface Watch<T = any> extends AsyncIterable<Change<T>> {
-  /** The place after the latest change. Keep it once that is dealt with. */
+  /** The position after the latest change. Save it once you have processed that change. */
   readonly cursor?: string;
 }
 
 export interface LeaseOptions {
-  /** Seconds after which the lease ends if its holder dies: 30 without it. */
+  /** Seconds until the lease expires if its holder dies. The default is 30. */
   ttl?: number;
-  /** How long to wait for another holder: not at all without it. */
+  /** How long to wait for the lock. The default is 0. */
   waitMs?: number;
-  /** What others see under the key. */
+  /** The value to store under the lease's key. */
   value?: Value;
   /** Cancels the waiting. */
   signal?: AbortSignal;
@@ -125,45 +125,45 @@ export interface LeaseOptions {
 
 export interface Lease {
   readonly key: string;
-  /** Greater than that of each holder before: what the work writes to can refuse a smaller one. */
+  /** A fencing token that increases with each holder, so other systems can reject stale writes. */
   readonly token: number;
   /** Aborts when the lease is lost. */
   readonly signal: AbortSignal;
 }
 
 export interface QueueOptions {
-  /** What its keys begin with, before its name: `queue:` without it. */
+  /** The key prefix that precedes the queue's name. The default is `queue:`. */
   prefix?: string;
-  /** Runs of a job before it counts as failed: 5 without it. */
+  /** The number of attempts before a job counts as failed. The default is 5. */
   attempts?: number;
-  /** The pause before the second attempt: 1,000 without it. It doubles, up to an hour. */
+  /** The delay before the first retry, which then doubles up to an hour. The default is 1,000. */
   backoffMs?: number;
-  /** Seconds after which the job of a worker that died is free: 30 without it. */
+  /** Seconds until a dead worker's job is retried. The default is 30. */
   leaseTtl?: number;
 }
 
 export interface Job {
   /** The same at each attempt. */
   readonly id: string;
-  /** From 1. */
+  /** The attempt number, starting at 1. */
   readonly attempt: number;
   /** Aborts when the job's lease is lost: another worker may have it. */
   readonly signal: AbortSignal;
 }
 
 export interface WorkOptions {
-  /** Stops the worker, once the job that it has is done. */
+  /** Stops the worker after its current job. */
   signal?: AbortSignal;
   /** Return once no job is left, delayed ones included. */
   untilEmpty?: boolean;
-  /** Gets the errors of jobs, and without a job those of the store: `console.error` without it. */
+  /** Receives job errors, and store errors without a `job`. The default is `console.error`. */
   onError?: (error: unknown, job?: Job) => void;
 }
 
 export interface Queue<T = any> {
-  /** Adds a job, whose task is JSON. Gives its id. */
+  /** Adds a job with a JSON-serializable task, and returns the job's ID. */
   add(task: T, options?: CallOptions & { delayMs?: number }): Promise<string>;
-  /** A job as an item of a batch, to add it together with other writes. */
+  /** Returns a batch item that adds a job atomically with other writes. */
   item(task: T, options?: { delayMs?: number }): BatchItem;
   /** Runs one job after the other, each at least once. A job that throws is retried; no error ends the worker. */
   work(handle: (task: T, job: Job) => unknown, options?: WorkOptions): Promise<void>;
@@ -177,7 +177,7 @@ export interface Hit {
   readonly allowed: boolean;
   /** Further hits that would be allowed now. */
   readonly remaining: number;
-  /** Of a refused hit: when the next one is allowed. */
+  /** If the hit was rejected, the time until the next one is allowed. */
   readonly retryAfterMs: number;
 }
 
@@ -190,7 +190,7 @@ export type Right = "read" | "write" | "admin" | "metrics";
 
 export interface Grant {
   rights: readonly Right[];
-  /** What the keys begin with; none for all keys. */
+  /** The permitted key prefixes. Omit them to permit all keys. */
   prefixes?: readonly string[];
 }
 
@@ -212,7 +212,7 @@ export interface Access extends Omit<Token, "createdAt"> {
 
 export interface StoreOptions extends Omit<CallOptions, "signal"> {
   token?: string;
-  /** In place of the global `fetch`, as for an agent with a private authority. */
+  /** Replaces the global `fetch`, for example to trust a private CA. */
   fetch?: (url: string, init: any) => Promise<any>;
   /** Return every value that is not a JSON document as bytes, even if it is valid text. */
   asBytes?: boolean;
@@ -225,32 +225,32 @@ export class KvStore {
   static fromEnv(options?: StoreOptions): KvStore;
   /** Returns the value instead of the entry, or the default if the key is missing. */
   get<T = any>(key: string, options: CallOptions & { default: T }): Promise<T>;
-  /** The entry, or null. */
+  /** Returns the entry, or null if the key is missing. */
   get<T = any>(key: string, options?: CallOptions): Promise<Entry<T> | null>;
   /** Returns whether the key exists, without transferring its value. */
   exists(key: string, options?: CallOptions): Promise<boolean>;
-  /** The entries of up to 1,000 keys at one moment, in the order of the keys, null for those that are absent. */
+  /** Reads up to 1,000 keys atomically. Returns their entries in the requested order, with null for each missing key. */
   getMany<T = any>(keys: Iterable<string>, options?: CallOptions): Promise<(Entry<T> | null)[]>;
-  /** Stores a value. Without `ttl` an earlier expiry ends; `"keep"` keeps it. */
+  /** Stores a value. Omit `ttl` to clear the expiry, or pass `"keep"` to preserve it. */
   put<T extends Value>(
     key: string,
     value: T,
     options?: CallOptions & Condition & { ttl?: number | "keep"; contentType?: string },
   ): Promise<Entry<T extends Blob | ArrayBuffer | ArrayBufferView ? Bytes : T>>;
-  /** Stores any number of values, in batches that each have the call's time; not atomic. Gives their number. */
+  /** Stores values in batches and returns their number. The call is not atomic, and the timeout applies to each batch. */
   putMany(
     pairs: Iterable<readonly [string | number, Value]> | Record<string, Value>,
     options?: CallOptions & { prefix?: string; ttl?: number },
   ): Promise<number>;
-  /** Whether the key was there. */
+  /** Deletes a key and returns whether it existed. */
   delete(key: string, options?: CallOptions & Condition): Promise<boolean>;
-  /** Adds to a whole number; an absent key counts from 0. `initialTtl` is for the entry that this call makes. */
+  /** Adds to an integer. A missing key starts at 0, and `initialTtl` applies only if this call creates the key. */
   increment(key: string, by?: number, options?: WriteOptions & { initialTtl?: number }): Promise<Entry>;
-  /** Changes the members that are named, where null removes one. Null where the key is absent. */
+  /** Updates fields of a JSON object, and removes those that are set to null. Returns null if the key is missing. */
   merge<T = any>(key: string, members: object, options?: WriteOptions): Promise<Entry<T> | null>;
-  /** Lets an entry live so many seconds from now, or with null for ever. Null where the key is absent. */
+  /** Sets a key's TTL in seconds, or clears it if `ttl` is null. Returns null if the key is missing. */
   touch<T = any>(key: string, ttl: number | null, options?: CallOptions & Condition): Promise<Entry<T> | null>;
-  /** All or nothing. An entry for each item that leaves one, null for the others. */
+  /** Applies the items atomically. Returns each item's resulting entry, or null if it has none. */
   batch(items: Iterable<BatchItem>, options?: CallOptions): Promise<(Entry | null)[]>;
   /** The entries of a range, in the order of their keys. */
   list<T = any>(options?: ListOptions): AsyncGenerator<Entry<T>, void>;
@@ -258,72 +258,72 @@ export class KvStore {
   page<T = any>(options?: PageOptions): Promise<Page<T>>;
   /** The number of keys in a range. */
   count(options?: RangeOptions): Promise<number>;
-  /** Deletes the keys that begin with a prefix, 10,000 at a time. Gives their number, less those of an answer that was lost. */
+  /** Deletes all keys with a prefix, 10,000 at a time. Returns the number deleted, which may be too low after a retry. */
   deletePrefix(prefix: string, options?: CallOptions): Promise<number>;
   /** Runs a Redis command and returns its reply. It is not retried if its outcome is unknown. */
   redis<T = any>(command: readonly (string | number)[], options?: CallOptions): Promise<T>;
-  /** Calls `show` with all entries under a prefix, in the order of their keys, now and after each change. Gives a function that stops it. */
+  /** Calls `show` with all entries under a prefix in key order, now and after each change. Returns a function that stops it. */
   live<T = any>(
     prefix: string,
     show: (entries: Entry<T>[]) => void,
     options?: { keysOnly?: boolean; onError?: (error: KvError) => void },
   ): () => void;
-  /** Changes as they happen. It goes on after a restart of the server. */
+  /** Yields changes as they happen, and reconnects if the server restarts. */
   watch<T = any>(options?: WatchOptions): Watch<T>;
-  /** Runs `work` while this client alone holds the key. Throws `ConditionFailed` where another does, `LeaseLost` where it was lost. */
+  /** Runs `work` under a lock. Throws `ConditionFailed` if another client holds the lock, or `LeaseLost` if it is lost. */
   lease<T>(key: string, options: LeaseOptions, work: (lease: Lease) => T | Promise<T>): Promise<T>;
   /**
-   * The value of a key. Where it is absent one caller computes and stores it, and the others wait, up to `waitMs` (60,000).
+   * Returns a key's value. On a miss, one caller computes and stores it while the others wait for up to `waitMs` (60,000).
    * A miss returns the same as a hit, so `T` should be a JSON type. For example, a Date is returned as a string.
    */
   cached<T extends Value>(key: string, options: { ttl?: number; waitMs?: number; signal?: AbortSignal }, compute: () => T | Promise<T>): Promise<T>;
   /** A job queue with delays and retries. */
   queue<T = any>(name: string, options?: QueueOptions): Queue<T>;
-  /** A rate limiter that allows each visitor `limit` hits in any `windowMs`. Its keys begin with `prefix`: `limit:` without it. */
+  /** Returns a rate limiter that allows each visitor `limit` hits in any `windowMs`. The default key prefix is `limit:`. */
   limiter(name: string, options: { limit: number; windowMs: number; prefix?: string }): Limiter;
   /** A signed URL of a value, which needs no token for `ttl` seconds (3,600). A download is saved as `filename`. */
   link(key: string, options?: CallOptions & { ttl?: number; filename?: string }): Promise<string>;
   /** A signed URL of the change feed, for an `EventSource`. */
   changesLink(options?: WatchOptions & { ttl?: number }): Promise<string>;
-  /** Makes a token. `token` is its secret, which is shown this once. */
+  /** Creates a token. Only this call returns the secret, in the field `token`. */
   createToken(name: string, options: TokenOptions): Promise<Token & { readonly token: string }>;
   /** The tokens of the store, without their secrets. */
   tokens(options?: CallOptions): Promise<Token[]>;
-  /** Whether there was such a token. */
+  /** Revokes a token and returns whether it existed. */
   revokeToken(name: string, options?: CallOptions): Promise<boolean>;
-  /** The rights of this client's token. */
+  /** Returns the permissions of this client's token. */
   access(options?: CallOptions): Promise<Access>;
 }
 
 /** A call that failed. */
 export class KvError extends Error {
-  /** The HTTP status, where there was an answer. */
+  /** The HTTP status, if there was a response. */
   readonly status?: number;
   /** The kind of problem, such as `too-large`; `unreachable`, `timeout` and `bad-answer` are this client's. */
   readonly code?: string;
-  /** What the server says, in a sentence. */
+  /** The server's explanation. */
   readonly detail?: string;
-  /** Of a write: whether it may have taken effect. */
+  /** For a write, whether it may have been applied. */
   readonly outcome?: "not_applied" | "unknown";
   /** Whether the same call may succeed later. */
   readonly isRetryable?: boolean;
   /** Seconds that the server asked to wait. */
   readonly retryAfter?: number;
-  /** Of a 429, 503, 504 or 507: why, as docs/reference/errors.md lists it. */
+  /** For status 429, 503, 504 or 507, a reason code from docs/reference/errors.md. */
   readonly reason?: string;
-  /** Of `putMany`: the values that were stored before it. */
+  /** For `putMany`, the number of values that were stored before the error. */
   readonly stored?: number;
-  /** Single faults of a request, each with its place. */
+  /** Validation errors, each with a JSON pointer into the request. */
   readonly errors?: { pointer: string; detail: string }[];
-  /** By which the server's log can be searched. */
+  /** The request's ID in the server log. */
   readonly requestId?: string;
 }
 
 /** A condition did not hold. */
 export class ConditionFailed<T = any> extends KvError {
-  /** Of a batch: of the first item whose condition did not hold. */
+  /** The key whose precondition failed. For a batch, this is the first such key. */
   readonly key: string;
-  /** What is there, or null. Undefined where the token may write and not read. */
+  /** The current entry, or null. It is undefined if the token lacks the read permission. */
   readonly entry: Entry<T> | null;
 }
 

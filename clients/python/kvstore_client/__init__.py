@@ -1,4 +1,4 @@
-"""Client of kvstore, a persistent key-value store behind a REST API."""
+"""The Python client for kvstore, a persistent key-value store with a REST API."""
 
 from .access import Access, Grant, Token
 from .async_client import AsyncKvStore

@@ -1,4 +1,4 @@
-"""Tokens, signed links and a caller's own rights, as flows."""
+"""The operations on tokens, signed URLs and permissions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .values import Duration, time_of, wire_ttl
 
 @dataclass(frozen=True)
 class Grant:
-    """Rights, of `read`, `write`, `admin` and `metrics`, over the keys with these prefixes; without any, over all keys."""
+    """Permissions (`read`, `write`, `admin` or `metrics`) for key prefixes. A grant without prefixes covers all keys."""
 
     rights: Iterable[str]
     prefixes: Iterable[str] = ()
@@ -36,7 +36,7 @@ class Token:
 
 @dataclass(frozen=True)
 class Access:
-    """The rights of a client's token."""
+    """The permissions of a client's token."""
 
     name: str
     grants: list[Grant]

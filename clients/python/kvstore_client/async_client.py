@@ -1,4 +1,4 @@
-"""The client for asyncio. `client.py` has the same calls, and a test holds them alike."""
+"""The asyncio client. A test checks that it has the same methods as `client.py`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from .watch import AsyncWatch, Feed, LiveList
 
 
 class AsyncKvStore(BaseClient):
-    """A client of one server. Tasks and event loops can share it, and it can be forked and pickled; `async with` closes its connections."""
+    """An asyncio client that can be shared by tasks and event loops, forked and pickled. `async with` closes its connections."""
 
     @overload
     async def get(self, key: str) -> Entry[Any] | None: ...
@@ -40,7 +40,7 @@ class AsyncKvStore(BaseClient):
         return await self._run(calls.exists(self._options, key))
 
     async def get_many(self, keys: Iterable[str]) -> Entries:
-        """The entries of up to 1,000 keys at one moment, in the order of the keys, None for those that are absent."""
+        """Reads up to 1,000 keys atomically. Returns their entries in the requested order, with None for each missing key."""
         return await self._run(calls.get_many(self._options, keys))
 
     async def put(
@@ -54,33 +54,33 @@ class AsyncKvStore(BaseClient):
         if_absent: bool = False,
         if_present: bool = False,
     ) -> Entry[Any]:
-        """Stores a text, bytes or a JSON document. Without `ttl` (seconds) an earlier expiry ends; "keep" keeps it."""
+        """Stores a string, bytes or a JSON document. `ttl` is in seconds. Omit it to clear the expiry, or pass "keep" to preserve it."""
         condition = wire_condition(if_revision, if_absent, if_present)
         return await self._run(calls.put(self._options, key, value, ttl, content_type, condition))
 
     async def put_many(self, values: Any, *, prefix: str = "", ttl: Duration | None = None) -> int:
-        """Stores a mapping, pairs, or the rows of a DataFrame by its index, in batches; not atomic. Gives their number."""
+        """Stores a mapping, pairs, or DataFrame rows keyed by their index, and returns their number. The call is not atomic."""
         return await self._run(calls.put_many(self._options, values, prefix, ttl))
 
     async def delete(self, key: str, *, if_revision: int | None = None) -> bool:
-        """Whether the key was there."""
+        """Deletes a key and returns whether it existed."""
         return await self._run(calls.delete(self._options, key, wire_condition(if_revision, False, False)))
 
     async def increment(self, key: str, by: int = 1, *, ttl: Duration | None = None, initial_ttl: Duration | None = None) -> Entry[Any]:
-        """Adds to a whole number; an absent key counts from 0. `initial_ttl` is for the entry that this call makes."""
+        """Adds to an integer. A missing key starts at 0, and `initial_ttl` applies only if this call creates the key."""
         return await self._run(calls.increment(self._options, key, by, ttl, initial_ttl))
 
     async def merge(self, key: str, members: Value, *, ttl: Duration | None = None, if_revision: int | None = None) -> Entry[Any] | None:
-        """Changes the members that are named, where None removes one. None where the key is absent."""
+        """Updates fields of a JSON object, and removes those that are set to None. Returns None if the key is missing."""
         body = {"merge": members, **calls.given(ttl=wire_ttl(ttl))}
         return await self._run(calls.patch(self._options, key, body, wire_condition(if_revision, False, False)))
 
     async def touch(self, key: str, ttl: Duration | None, *, if_revision: int | None = None) -> Entry[Any] | None:
-        """Lets an entry live so many seconds from now, or with None for ever. None where the key is absent."""
+        """Sets a key's TTL in seconds, or clears it if `ttl` is None. Returns None if the key is missing."""
         return await self._run(calls.patch(self._options, key, {"ttl": wire_ttl(ttl)}, wire_condition(if_revision, False, False)))
 
     async def batch(self, items: Iterable[Mapping[str, Any]]) -> Entries:
-        """Puts, deletes, checks, increments and merges, all or nothing. An entry for each item that leaves one, None for the others."""
+        """Applies puts, deletes, checks, increments and merges atomically. Returns each item's resulting entry, or None if it has none."""
         return await self._run(calls.batch(self._options, items))
 
     async def list(
@@ -94,7 +94,7 @@ class AsyncKvStore(BaseClient):
         keys_only: bool = False,
         limit: int | None = None,
     ) -> AsyncIterator[Entry[Any]]:
-        """The entries of a range, from the key `start` to the key `end`, in the order of their keys."""
+        """Yields the entries of a range in key order. `start` and `end` are inclusive."""
         query = {"prefix": prefix, "contains": contains, "start": start, "end": end, "reverse": reverse, "keys_only": keys_only}
         pages = calls.Pages(self._options, query, limit)
         while not pages.is_done:
@@ -120,11 +120,11 @@ class AsyncKvStore(BaseClient):
     async def count(
         self, *, prefix: str | None = None, contains: str | None = None, start: str | None = None, end: str | None = None
     ) -> int:
-        """The number of keys in a range."""
+        """Returns the number of keys in a range."""
         return await self._run(calls.count(self._options, {"prefix": prefix, "contains": contains, "start": start, "end": end}))
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Deletes the keys that begin with a prefix, 10,000 at a time. Gives their number, less those of an answer that was lost."""
+        """Deletes all keys with a prefix, 10,000 at a time. Returns the number deleted, which may be too low after a retry."""
         return await self._run(calls.delete_prefix(self._options, prefix))
 
     async def redis(self, command: Iterable[str | float]) -> Any:
@@ -132,23 +132,23 @@ class AsyncKvStore(BaseClient):
         return await self._run(calls.redis(self._options, command))
 
     async def live(self, prefix: str, *, keys_only: bool = False) -> AsyncIterator[builtins.list[Entry[Any]]]:
-        """All entries under a prefix, in the order of their keys: now, and again after each change."""
+        """Yields all entries with a prefix in key order, first immediately and then after each change."""
         entries = LiveList(self._options, prefix, keys_only)
         while True:
             yield await self._run(entries.next())
 
     def watch(self, *, prefix: str | None = None, cursor: str | None = None, initial: bool = False, keys_only: bool = False) -> AsyncWatch:
-        """Changes as they happen, from now on, from a `cursor` on, or with `initial` from the entries on that are there.
+        """Yields changes as they happen, and reconnects if the server restarts.
 
-        It goes on after a restart of the server.
+        Pass `cursor` to resume an earlier watch, or `initial` to receive the existing entries first.
         """
         query = {"prefix": prefix, "initial": initial, "keys_only": keys_only}
         return AsyncWatch(self._run, Feed(self._options, query, cursor))
 
     def lease(self, key: str, *, ttl: Duration = 30, wait: Duration = 0, value: Value = "held") -> AsyncLease:
-        """A lock for an `async with` block, which is renewed until the block ends, and ends by itself `ttl` seconds after its holder died.
+        """Returns a lock for an `async with` block. It is renewed until the block ends, and expires after `ttl` seconds without renewal.
 
-        Where another has it: `ConditionFailed`, after `wait` seconds.
+        Entering the block raises `ConditionFailed` if another client still holds the lock after `wait` seconds.
         """
         return AsyncLease(self._run, self._options, key, ttl, wait, value)
 
@@ -161,7 +161,7 @@ class AsyncKvStore(BaseClient):
     async def cached(self, key: str, compute: Callable[[], Awaitable[Any]], *, ttl: Duration | None = None, wait: Duration = 60) -> Any: ...
 
     async def cached(self, key: str, compute: Callable[[], Awaitable[Any]], *, ttl: Duration | None = None, wait: Duration = 60) -> Any:
-        """The value of a key. Where it is absent one caller computes and stores it, and the others `wait`.
+        """Returns a key's value. On a miss, one caller computes and stores the value while the others wait for up to `wait` seconds.
 
         A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict.
         """
@@ -174,15 +174,15 @@ class AsyncKvStore(BaseClient):
         return entry.value
 
     def queue(self, name: str, *, attempts: int = 5, backoff: Duration = 1, lease_ttl: Duration = 30, prefix: str = "queue:") -> AsyncQueue:
-        """A job queue. The pause after a failed attempt doubles from `backoff`; the job of a worker that died is free after `lease_ttl`."""
+        """Returns a job queue. The retry delay starts at `backoff` and doubles. If a worker dies, its job is retried after `lease_ttl`."""
         return AsyncQueue(self._run, self._options, name, prefix, attempts, backoff, lease_ttl)
 
     def limiter(self, name: str, *, limit: int, window: Duration, prefix: str = "limit:") -> AsyncLimiter:
-        """A rate limiter that allows each visitor `limit` hits in any `window`."""
+        """Returns a rate limiter that allows each visitor `limit` hits in any `window`."""
         return AsyncLimiter(self._run, self._options, name, limit, window, prefix)
 
     async def link(self, key: str, *, ttl: Duration | None = None, filename: str | None = None) -> str:
-        """A signed URL of a value, which needs no token for `ttl` (an hour). A download is saved as `filename`."""
+        """Returns a signed URL for a value, valid for `ttl` (one hour by default). Browsers save the download as `filename`."""
         return await self._run(access.link(self._options, self._connections.base, calls.path_of(key), {"raw": True}, ttl, filename))
 
     async def changes_link(
@@ -194,7 +194,7 @@ class AsyncKvStore(BaseClient):
         keys_only: bool = False,
         ttl: Duration | None = None,
     ) -> str:
-        """A signed URL of the change feed, for an `EventSource`."""
+        """Returns a signed URL of the change feed, for an `EventSource`."""
         query = {"prefix": prefix, "cursor": cursor or None, "initial": initial, "keys_only": keys_only}
         return await self._run(access.link(self._options, self._connections.base, "changes/", query, ttl, None))
 
@@ -208,23 +208,23 @@ class AsyncKvStore(BaseClient):
         ttl: Duration | None = None,
         requests_per_second: int | None = None,
     ) -> Token:
-        """Makes a token with `rights` over `prefixes`, or with `grants`. Its secret, `token`, is shown this once."""
+        """Creates a token with `rights` for `prefixes`, or with `grants`. Only this call returns the secret, in the field `token`."""
         return await self._run(access.create_token(self._options, name, Grant(rights, prefixes), grants, ttl, requests_per_second))
 
     async def tokens(self) -> builtins.list[Token]:
-        """The tokens of the store, without their secrets."""
+        """Returns all tokens, without their secrets."""
         return await self._run(access.tokens(self._options))
 
     async def revoke_token(self, name: str) -> bool:
-        """Whether there was such a token."""
+        """Revokes a token and returns whether it existed."""
         return await self._run(access.revoke_token(self._options, name))
 
     async def access(self) -> Access:
-        """The rights of this client's token."""
+        """Returns the permissions of this client's token."""
         return await self._run(access.own_rights(self._options))
 
     async def close(self) -> None:
-        """Closes the connections of this event loop. `asyncio.run` does so at its end too."""
+        """Closes the connections of this event loop. They also close when `asyncio.run` returns."""
         await (await self._connections.async_pool()).aclose()
 
     async def __aenter__(self) -> AsyncKvStore:

@@ -1,4 +1,4 @@
-"""The settings of a client, the same for threads and for asyncio."""
+"""The settings that the synchronous and asyncio clients share."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class BaseClient:
         verify: Verify = True,
         as_bytes: bool = False,
     ) -> None:
-        """Transient errors are retried within `timeout`, and `retries` times at most. `verify` may name a PEM file of authorities.
+        """Transient errors are retried until `timeout`, at most `retries` times. `verify` can name a PEM file of CA certificates.
 
         With `as_bytes`, every value that is not a JSON document is returned as bytes.
         """

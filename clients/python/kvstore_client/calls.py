@@ -1,4 +1,4 @@
-"""The operations, as flows that any client can run."""
+"""The API operations, written as generators that both clients can run."""
 
 from __future__ import annotations
 
@@ -180,7 +180,7 @@ def batch(options: Options, items: Iterable[Mapping[str, Any]]) -> Flow[Entries]
 
 
 class Pages:
-    """The entries of a range, a page at a time, until `is_done`."""
+    """Reads a range page by page, until `is_done` is true."""
 
     def __init__(self, options: Options, query: Mapping[str, Any], limit: int | None) -> None:
         self.is_done = limit is not None and limit <= 0
@@ -219,7 +219,7 @@ def page(options: Options, query: Mapping[str, Any], limit: int, cursor: str | N
 
 @dataclass(frozen=True)
 class Held:
-    """A lease as its holder knows it: `revision` renews it, and until `until` nobody else can have it."""
+    """An acquired lease. Renewals are conditional on `revision`, and the lease is exclusive until the time `until`."""
 
     revision: int
     until: float
@@ -244,7 +244,7 @@ def acquire(options: Options, key: str, value: Value, ttl: int, wait: float) -> 
 
 
 def renew(options: Options, key: str, ttl: int, held: Held) -> Flow[Held]:
-    """Raises where the lease can't be held any more."""
+    """Renews the lease, or raises an error if it is lost."""
     # The server counts from when the request arrives, so the lease is given up before another can have it.
     sent = time.monotonic()
     entry = yield from patch(options, key, {"ttl": ttl}, wire_condition(held.revision, False, False))
@@ -253,7 +253,7 @@ def renew(options: Options, key: str, ttl: int, held: Held) -> Flow[Held]:
 
 
 def path_of(key: str) -> str:
-    """The path of a key. One that something on the way would rewrite travels in the query."""
+    """Returns the URL path of a key. If a proxy might normalize that path, the key is sent in the query instead."""
     check_key(key)
     if any(part in ("", ".", "..") for part in key.split("/")):
         return f"kv/?key={quote(key, safe='')}"
@@ -261,7 +261,7 @@ def path_of(key: str) -> str:
 
 
 def given(**members: Any) -> dict[str, Any]:
-    """Those that are not None."""
+    """Returns the arguments that are not None."""
     return {name: value for name, value in members.items() if value is not None}
 
 
@@ -275,7 +275,7 @@ def _headers(condition: Condition) -> dict[str, str]:
 
 
 def _total(options: Options, request: Request, member: str) -> Flow[int]:
-    """The sum of a member over all pages of a range."""
+    """Sums a response field over all pages of a range."""
     total = 0
     while True:
         page = yield from send(options, request)
@@ -295,7 +295,7 @@ def _write(options: Options, key: str, request: Request) -> Flow[Any]:
 
 
 def _entry_at(options: Options, key: str, wire: Any) -> Entry[Any] | None:
-    """An entry that must be about this key."""
+    """Parses an entry and checks that it has the expected key."""
     if wire is None:
         return None
     name = wire.get("key") if isinstance(wire, dict) else None
@@ -310,7 +310,7 @@ def _explain(options: Options, error: ConditionFailed, key: str) -> Flow[None]:
 
 
 def _present(options: Options, key: str, otherwise: Entry[Any] | None) -> Flow[Entry[Any] | None]:
-    """What is there now, or `otherwise` where the token may write and not read."""
+    """Returns the current entry, or `otherwise` if the token lacks the read permission."""
     try:
         return (yield from get(options, key))
     except KvError as error:

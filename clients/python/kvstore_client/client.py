@@ -1,4 +1,4 @@
-"""The client for threads. `async_client.py` has the same calls, and a test holds them alike."""
+"""The synchronous client. A test checks that it has the same methods as `async_client.py`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .watch import Feed, LiveList, Watch
 
 
 class KvStore(BaseClient):
-    """A client of one server. Threads can share it, and it can be forked and pickled; `with` closes its connections."""
+    """A synchronous client that can be shared by threads, forked and pickled. `with` closes its connections."""
 
     @overload
     def get(self, key: str) -> Entry[Any] | None: ...
@@ -39,7 +39,7 @@ class KvStore(BaseClient):
         return self._run(calls.exists(self._options, key))
 
     def get_many(self, keys: Iterable[str]) -> Entries:
-        """The entries of up to 1,000 keys at one moment, in the order of the keys, None for those that are absent."""
+        """Reads up to 1,000 keys atomically. Returns their entries in the requested order, with None for each missing key."""
         return self._run(calls.get_many(self._options, keys))
 
     def put(
@@ -53,33 +53,33 @@ class KvStore(BaseClient):
         if_absent: bool = False,
         if_present: bool = False,
     ) -> Entry[Any]:
-        """Stores a text, bytes or a JSON document. Without `ttl` (seconds) an earlier expiry ends; "keep" keeps it."""
+        """Stores a string, bytes or a JSON document. `ttl` is in seconds. Omit it to clear the expiry, or pass "keep" to preserve it."""
         condition = wire_condition(if_revision, if_absent, if_present)
         return self._run(calls.put(self._options, key, value, ttl, content_type, condition))
 
     def put_many(self, values: Any, *, prefix: str = "", ttl: Duration | None = None) -> int:
-        """Stores a mapping, pairs, or the rows of a DataFrame by its index, in batches; not atomic. Gives their number."""
+        """Stores a mapping, pairs, or DataFrame rows keyed by their index, and returns their number. The call is not atomic."""
         return self._run(calls.put_many(self._options, values, prefix, ttl))
 
     def delete(self, key: str, *, if_revision: int | None = None) -> bool:
-        """Whether the key was there."""
+        """Deletes a key and returns whether it existed."""
         return self._run(calls.delete(self._options, key, wire_condition(if_revision, False, False)))
 
     def increment(self, key: str, by: int = 1, *, ttl: Duration | None = None, initial_ttl: Duration | None = None) -> Entry[Any]:
-        """Adds to a whole number; an absent key counts from 0. `initial_ttl` is for the entry that this call makes."""
+        """Adds to an integer. A missing key starts at 0, and `initial_ttl` applies only if this call creates the key."""
         return self._run(calls.increment(self._options, key, by, ttl, initial_ttl))
 
     def merge(self, key: str, members: Value, *, ttl: Duration | None = None, if_revision: int | None = None) -> Entry[Any] | None:
-        """Changes the members that are named, where None removes one. None where the key is absent."""
+        """Updates fields of a JSON object, and removes those that are set to None. Returns None if the key is missing."""
         body = {"merge": members, **calls.given(ttl=wire_ttl(ttl))}
         return self._run(calls.patch(self._options, key, body, wire_condition(if_revision, False, False)))
 
     def touch(self, key: str, ttl: Duration | None, *, if_revision: int | None = None) -> Entry[Any] | None:
-        """Lets an entry live so many seconds from now, or with None for ever. None where the key is absent."""
+        """Sets a key's TTL in seconds, or clears it if `ttl` is None. Returns None if the key is missing."""
         return self._run(calls.patch(self._options, key, {"ttl": wire_ttl(ttl)}, wire_condition(if_revision, False, False)))
 
     def batch(self, items: Iterable[Mapping[str, Any]]) -> Entries:
-        """Puts, deletes, checks, increments and merges, all or nothing. An entry for each item that leaves one, None for the others."""
+        """Applies puts, deletes, checks, increments and merges atomically. Returns each item's resulting entry, or None if it has none."""
         return self._run(calls.batch(self._options, items))
 
     def list(
@@ -93,7 +93,7 @@ class KvStore(BaseClient):
         keys_only: bool = False,
         limit: int | None = None,
     ) -> Iterator[Entry[Any]]:
-        """The entries of a range, from the key `start` to the key `end`, in the order of their keys."""
+        """Yields the entries of a range in key order. `start` and `end` are inclusive."""
         query = {"prefix": prefix, "contains": contains, "start": start, "end": end, "reverse": reverse, "keys_only": keys_only}
         pages = calls.Pages(self._options, query, limit)
         while not pages.is_done:
@@ -116,11 +116,11 @@ class KvStore(BaseClient):
         return self._run(calls.page(self._options, query, limit, cursor))
 
     def count(self, *, prefix: str | None = None, contains: str | None = None, start: str | None = None, end: str | None = None) -> int:
-        """The number of keys in a range."""
+        """Returns the number of keys in a range."""
         return self._run(calls.count(self._options, {"prefix": prefix, "contains": contains, "start": start, "end": end}))
 
     def delete_prefix(self, prefix: str) -> int:
-        """Deletes the keys that begin with a prefix, 10,000 at a time. Gives their number, less those of an answer that was lost."""
+        """Deletes all keys with a prefix, 10,000 at a time. Returns the number deleted, which may be too low after a retry."""
         return self._run(calls.delete_prefix(self._options, prefix))
 
     def redis(self, command: Iterable[str | float]) -> Any:
@@ -128,23 +128,23 @@ class KvStore(BaseClient):
         return self._run(calls.redis(self._options, command))
 
     def live(self, prefix: str, *, keys_only: bool = False) -> Iterator[builtins.list[Entry[Any]]]:
-        """All entries under a prefix, in the order of their keys: now, and again after each change."""
+        """Yields all entries with a prefix in key order, first immediately and then after each change."""
         entries = LiveList(self._options, prefix, keys_only)
         while True:
             yield self._run(entries.next())
 
     def watch(self, *, prefix: str | None = None, cursor: str | None = None, initial: bool = False, keys_only: bool = False) -> Watch:
-        """Changes as they happen, from now on, from a `cursor` on, or with `initial` from the entries on that are there.
+        """Yields changes as they happen, and reconnects if the server restarts.
 
-        It goes on after a restart of the server.
+        Pass `cursor` to resume an earlier watch, or `initial` to receive the existing entries first.
         """
         query = {"prefix": prefix, "initial": initial, "keys_only": keys_only}
         return Watch(self._run, Feed(self._options, query, cursor))
 
     def lease(self, key: str, *, ttl: Duration = 30, wait: Duration = 0, value: Value = "held") -> Lease:
-        """A lock for a `with` block, which is renewed until the block ends, and ends by itself `ttl` seconds after its holder died.
+        """Returns a lock for a `with` block. It is renewed until the block ends, and expires after `ttl` seconds without renewal.
 
-        Where another has it: `ConditionFailed`, after `wait` seconds.
+        Entering the block raises `ConditionFailed` if another client still holds the lock after `wait` seconds.
         """
         return Lease(self._run, self._options, key, ttl, wait, value)
 
@@ -155,7 +155,7 @@ class KvStore(BaseClient):
     def cached(self, key: str, compute: Callable[[], Any], *, ttl: Duration | None = None, wait: Duration = 60) -> Any: ...
 
     def cached(self, key: str, compute: Callable[[], Any], *, ttl: Duration | None = None, wait: Duration = 60) -> Any:
-        """The value of a key. Where it is absent one caller computes and stores it, and the others `wait`.
+        """Returns a key's value. On a miss, one caller computes and stores the value while the others wait for up to `wait` seconds.
 
         A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict.
         """
@@ -168,15 +168,15 @@ class KvStore(BaseClient):
         return entry.value
 
     def queue(self, name: str, *, attempts: int = 5, backoff: Duration = 1, lease_ttl: Duration = 30, prefix: str = "queue:") -> Queue:
-        """A job queue. The pause after a failed attempt doubles from `backoff`; the job of a worker that died is free after `lease_ttl`."""
+        """Returns a job queue. The retry delay starts at `backoff` and doubles. If a worker dies, its job is retried after `lease_ttl`."""
         return Queue(self._run, self._options, name, prefix, attempts, backoff, lease_ttl)
 
     def limiter(self, name: str, *, limit: int, window: Duration, prefix: str = "limit:") -> Limiter:
-        """A rate limiter that allows each visitor `limit` hits in any `window`."""
+        """Returns a rate limiter that allows each visitor `limit` hits in any `window`."""
         return Limiter(self._run, self._options, name, limit, window, prefix)
 
     def link(self, key: str, *, ttl: Duration | None = None, filename: str | None = None) -> str:
-        """A signed URL of a value, which needs no token for `ttl` (an hour). A download is saved as `filename`."""
+        """Returns a signed URL for a value, valid for `ttl` (one hour by default). Browsers save the download as `filename`."""
         return self._run(access.link(self._options, self._connections.base, calls.path_of(key), {"raw": True}, ttl, filename))
 
     def changes_link(
@@ -188,7 +188,7 @@ class KvStore(BaseClient):
         keys_only: bool = False,
         ttl: Duration | None = None,
     ) -> str:
-        """A signed URL of the change feed, for an `EventSource`."""
+        """Returns a signed URL of the change feed, for an `EventSource`."""
         query = {"prefix": prefix, "cursor": cursor or None, "initial": initial, "keys_only": keys_only}
         return self._run(access.link(self._options, self._connections.base, "changes/", query, ttl, None))
 
@@ -202,19 +202,19 @@ class KvStore(BaseClient):
         ttl: Duration | None = None,
         requests_per_second: int | None = None,
     ) -> Token:
-        """Makes a token with `rights` over `prefixes`, or with `grants`. Its secret, `token`, is shown this once."""
+        """Creates a token with `rights` for `prefixes`, or with `grants`. Only this call returns the secret, in the field `token`."""
         return self._run(access.create_token(self._options, name, Grant(rights, prefixes), grants, ttl, requests_per_second))
 
     def tokens(self) -> builtins.list[Token]:
-        """The tokens of the store, without their secrets."""
+        """Returns all tokens, without their secrets."""
         return self._run(access.tokens(self._options))
 
     def revoke_token(self, name: str) -> bool:
-        """Whether there was such a token."""
+        """Revokes a token and returns whether it existed."""
         return self._run(access.revoke_token(self._options, name))
 
     def access(self) -> Access:
-        """The rights of this client's token."""
+        """Returns the permissions of this client's token."""
         return self._run(access.own_rights(self._options))
 
     def close(self) -> None:

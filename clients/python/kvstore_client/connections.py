@@ -1,6 +1,6 @@
-"""Connection pools, and the proxy and the authorities that they use. It knows no operation.
+"""Connection pools, with their proxy and CA certificates.
 
-A pool belongs to the process and the event loop that opened it: on a socket that two processes share, each reads the other's answers.
+Each process and event loop has its own pool, because two processes that shared a socket would read each other's responses.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Verify = Union[bool, str, "os.PathLike[str]", ssl.SSLContext]
 
 
 class Connections:
-    """Opens pools at their first use. A pickled copy has the settings alone."""
+    """Opens pools on first use. A pickled copy contains only the settings."""
 
     def __init__(self, base: str, token: str | None, verify: Verify) -> None:
         self.base = base
@@ -40,7 +40,7 @@ class Connections:
         return Connections, (self.base, self._token, self._verify)
 
     def pool(self) -> httpx.Client:
-        """That of this process."""
+        """Returns the pool of this process."""
         process = os.getpid()
         if process not in self._pools:
             transport = httpx.HTTPTransport(**self._route())
@@ -48,7 +48,7 @@ class Connections:
         return self._pools[process]
 
     async def async_pool(self) -> httpx.AsyncClient:
-        """That of this process and the running event loop."""
+        """Returns the pool of this process and the running event loop."""
         pools = await _LoopPools.running()
         if self not in pools:
             pools[self] = httpx.AsyncClient(headers=self._headers(), transport=httpx.AsyncHTTPTransport(**self._route()))
@@ -63,7 +63,7 @@ class Connections:
 
 
 class _LoopPools:
-    """The pools of one event loop. A loop has no hook for its end, but `asyncio.run` closes the generators that were begun in it."""
+    """The pools of one event loop. A loop has no shutdown hook, so this relies on `asyncio.run` closing its async generators."""
 
     _all: ClassVar[dict[tuple[int, asyncio.AbstractEventLoop], _LoopPools]] = {}
 
@@ -98,7 +98,7 @@ class _LoopPools:
 
 
 def proxy_for(base: str) -> str | None:
-    """The environment's proxy for this server. httpx would set up all of them, and fail at one that is not needed."""
+    """Returns the environment's proxy for this server. httpx would set up every proxy, and could fail on an unused one."""
     url = urlsplit(base)
     host = url.hostname or ""
     if _is_loopback(host):

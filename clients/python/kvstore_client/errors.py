@@ -1,4 +1,4 @@
-"""What a call raises."""
+"""The client's exceptions."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ if TYPE_CHECKING:
 
 
 class KvError(Exception):
-    """A call that failed.
+    """A failed call.
 
-    `status`, `code` and `detail` are the server's; `unreachable`, `timeout` and `bad-answer` are codes of this client. `outcome` says of a
-    write whether it may have taken effect: "not_applied" or "unknown".
+    `status`, `code` and `detail` come from the server, except for the codes `unreachable`, `timeout` and `bad-answer`. For a write,
+    `outcome` is "not_applied", or "unknown" if the write may have been applied.
     """
 
     def __init__(
@@ -49,11 +49,11 @@ class KvError(Exception):
 
 
 class ConditionFailed(KvError):
-    """A condition of a write did not hold. `entry` is what is there, or None; of a batch, for the first item that failed."""
+    """A precondition failed. `entry` is the current entry or None. For a batch, it describes the first item that failed."""
 
     key: str | None = None
     entry: Entry[Any] | None = None
 
 
 class LeaseLost(Exception):
-    """A lease ended before its work did: another holder may have it."""
+    """A lease was lost before its block finished, so another client may hold it."""

@@ -1,6 +1,6 @@
-"""One request until it is answered, refused or out of time, whatever sends it.
+"""Retries a request until it succeeds, fails or times out.
 
-A flow is a generator: it yields requests and pauses, and is given answers. So threads and asyncio share all that is decided.
+A flow is a generator that yields requests and delays, and receives responses. It performs no I/O, so both clients share it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SECONDS_MAX = 2_000_000
 
 @dataclass(frozen=True)
 class Options:
-    """How calls are made. `timeout` is in seconds, and `retries` follow transient errors; a 429 uses none up."""
+    """Call options. `timeout` is in seconds, and `retries` limits the retries after transient errors other than status 429."""
 
     timeout: float = 30
     retries: float = math.inf
@@ -71,7 +71,7 @@ def json_request(method: str, path: str, body: Mapping[str, Any] | list[Any], **
 
 
 def send(options: Options, request: Request) -> Flow[Any]:
-    """The answer, or None where it may be absent and is. Repeats of a write do nothing twice: they have its idempotency key."""
+    """Returns the response, or None for an allowed 404. Retries reuse the idempotency key, so a write is applied only once."""
     key = {"Idempotency-Key": uuid.uuid4().hex} if request.is_write and request.takes_idempotency_key else {}
     end = time.monotonic() + options.timeout
     is_unknown = False
@@ -96,13 +96,13 @@ def send(options: Options, request: Request) -> Flow[Any]:
 
 
 def backoff(attempt: int, error: KvError | None = None) -> float:
-    """The pause after a failed attempt, counted from 0. It comes on top of `Retry-After`, so that clients do not return together."""
+    """Returns the delay after a failed attempt, numbered from 0. It is added to `Retry-After` to spread out the clients' retries."""
     asked = min(error.retry_after, SECONDS_MAX) if error else 0
     return asked + min(FIRST_PAUSE * 2.0 ** min(attempt, 10), PAUSE_MAX) * random.uniform(0.5, 1)
 
 
 def target_of(path: str, query: Mapping[str, Any]) -> str:
-    """A path with its query, less the parameters that are None or False."""
+    """Returns a path with its query, omitting parameters that are None or False."""
     for value in query.values():
         check_whole(value)
     text = str(httpx.QueryParams({name: value for name, value in query.items() if value is not None and value is not False}))
@@ -135,7 +135,7 @@ def _unanswered(error: httpx.RequestError) -> KvError:
 
 
 def _is_untrusted(error: BaseException) -> bool:
-    """Whether a TLS handshake failed as it would each time: for the certificate, or since the server speaks plain HTTP."""
+    """Returns whether a TLS failure is permanent, because the certificate is untrusted or the server speaks plain HTTP."""
     return re.search("CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE", str(error)) is not None
 
 
@@ -172,7 +172,7 @@ def _refused(answer: httpx.Response, said: dict[str, Any]) -> KvError:
 
 
 def _retry_after(headers: httpx.Headers) -> float:
-    """Seconds. A date is compared with the server's own clock."""
+    """Returns `Retry-After` in seconds. A date is compared with the server's clock."""
     text = headers.get("Retry-After", "0")
     try:
         seconds = float(text)

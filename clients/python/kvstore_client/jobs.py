@@ -44,7 +44,7 @@ class _Attempt:
 
 
 class _Queue:
-    """All that both queues decide, as flows."""
+    """The logic that the synchronous and asyncio queues share."""
 
     def __init__(self, run: Run, options: Options, name: str, prefix: str, attempts: int, backoff: Duration, lease_ttl: Duration) -> None:
         self._run = run
@@ -58,7 +58,7 @@ class _Queue:
         self._patient = Options(timeout=self._lease_ttl, retries=math.inf)
 
     def item(self, task: Value, *, delay: Duration = 0) -> dict[str, Any]:
-        """A job as an item of a batch, to add it together with other writes."""
+        """Returns a batch item that adds a job atomically with other writes."""
         job = f"{next(_added) % 2**32:08x}{secrets.token_hex(12)}"
         return {"key": self._due_key(job, seconds_of(delay)), "value": {"task": task, "attempts": 0}}
 
@@ -81,7 +81,7 @@ class _Queue:
         return f"{self._prefix}active:{_id_of(key)}"
 
     def _scan(self) -> Flow[list[str] | None]:
-        """The first jobs that are due and have no lease; None where there is no job. Leases sort before jobs, so one range has both."""
+        """Returns the first due jobs without a lease, or None if the queue is empty. Leases sort first, so one range covers both."""
         start, now = f"{self._prefix}active:", self._due_key("~", 0)
         query = {"start": start, "end": f"{self._prefix}due:~", "keys_only": True}
         limit = FIRST_SCAN_KEYS
@@ -129,7 +129,7 @@ class Queue(_Queue):
     """A job queue for threads."""
 
     def add(self, task: Value, *, delay: Duration = 0) -> str:
-        """Adds a job, whose task is JSON. Gives its id."""
+        """Adds a job with a JSON-serializable task, and returns the job's ID."""
         return str(self._run(self._add(task, delay)))
 
     def length(self) -> int:
@@ -137,7 +137,7 @@ class Queue(_Queue):
         return int(self._run(self._length()))
 
     def failed(self) -> list[Entry[Any]]:
-        """The jobs that have used up their attempts, with `task`, `attempts` and `error`. They stay until they are deleted."""
+        """Yields the jobs that have no attempts left, with `task`, `attempts` and `error`. They remain until you delete them."""
         return list(self._run(self._failed()))
 
     def work(self, handle: Callable[[Any], object], *, stop: threading.Event | None = None, until_empty: bool = False) -> None:
@@ -180,7 +180,7 @@ class AsyncQueue(_Queue):
     """A job queue for asyncio."""
 
     async def add(self, task: Value, *, delay: Duration = 0) -> str:
-        """Adds a job, whose task is JSON. Gives its id."""
+        """Adds a job with a JSON-serializable task, and returns the job's ID."""
         return str(await self._run(self._add(task, delay)))
 
     async def length(self) -> int:
@@ -188,7 +188,7 @@ class AsyncQueue(_Queue):
         return int(await self._run(self._length()))
 
     async def failed(self) -> list[Entry[Any]]:
-        """The jobs that have used up their attempts, with `task`, `attempts` and `error`. They stay until they are deleted."""
+        """Yields the jobs that have no attempts left, with `task`, `attempts` and `error`. They remain until you delete them."""
         return list(await self._run(self._failed()))
 
     async def work(

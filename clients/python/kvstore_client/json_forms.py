@@ -1,4 +1,4 @@
-"""JSON forms of the types that `json` does not know. Pydantic, NumPy and pandas are recognized without importing them."""
+"""Serializes types that `json` does not support. Pydantic, NumPy and pandas are recognized without importing them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from uuid import UUID
 
 
 def to_json(document: Any) -> str:
-    """JSON, or a TypeError or ValueError where it has no form for the value. A lone surrogate becomes U+FFFD."""
+    """Serializes a value as JSON, or raises TypeError or ValueError. A lone surrogate becomes U+FFFD."""
     try:
         text = json.dumps(document, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_form)
     except ValueError as error:
@@ -27,7 +27,7 @@ def to_json(document: Any) -> str:
 
 
 def pairs_of(values: Any) -> Iterable[tuple[Any, Any]]:
-    """Names and values of a mapping, of pairs, or of a Series or DataFrame by its index."""
+    """Returns the names and values of a mapping, pairs, a Series or a DataFrame. The index supplies the names of the last two."""
     if _is(values, "pandas", "DataFrame"):
         return zip(_labels(values.index), _form(values))
     if _is(values, "pandas", "Series"):

@@ -1,4 +1,4 @@
-"""Locks that end by themselves when their holder dies: a key with a time to live, renewed while a block runs."""
+"""Locks that expire if their holder dies. Each is a key with a TTL that is renewed while a block runs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .values import Duration, Value, seconds_of, wire_condition, wire_ttl
 
 
 class _Lease:
-    """What both leases know. `token` is greater than that of each holder before: what the block writes to can refuse a smaller one."""
+    """The state of a lease. `token` is a fencing token that increases with each holder, so other systems can reject stale writes."""
 
     token: int
 
@@ -36,7 +36,7 @@ class _Lease:
         self._process = os.getpid()
 
     def _is_inherited(self) -> bool:
-        """Whether this is a child that was forked in the block. The parent renews the lease, and gives it back."""
+        """Returns whether this process was forked inside the block. Only the parent renews and releases the lease."""
         return self._process != os.getpid()
 
     def _until_renewal(self) -> float:
@@ -53,7 +53,7 @@ class _Lease:
 
 
 class Lease(_Lease):
-    """A lease for threads. A long block asks `check()` now and then; its end does so too."""
+    """A synchronous lease. Call `check()` periodically in a long block. Leaving the block also checks the lease."""
 
     def __enter__(self) -> Lease:
         self._begin(self._run(self._acquire))
@@ -74,7 +74,7 @@ class Lease(_Lease):
             pass  # It ends by itself.
 
     def check(self) -> None:
-        """Raises `LeaseLost` where it was lost."""
+        """Raises `LeaseLost` if the lease was lost."""
         if self._is_inherited():
             entry = self._run(calls.get(self._options, self.key))
             if entry is None or entry.created_at != self._held.created_at:
@@ -92,7 +92,7 @@ class Lease(_Lease):
 
 
 class AsyncLease(_Lease):
-    """A lease for asyncio. Where it is lost, the block is cancelled, and `LeaseLost` raised in its place."""
+    """An asyncio lease. If it is lost, the block is canceled and `LeaseLost` is raised."""
 
     async def __aenter__(self) -> AsyncLease:
         self._begin(await self._run(self._acquire))

@@ -1,4 +1,7 @@
-"""A sliding-window rate limiter, shared with the JavaScript client: a counter for each tenth of the window. The oldest counts in full."""
+"""A sliding-window rate limiter that is compatible with the JavaScript client.
+
+Each tenth of the window has a counter, and the oldest counter is included in full.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ SLICES = 10
 
 @dataclass(frozen=True)
 class Hit:
-    """The limiter's answer, true where the hit is allowed."""
+    """The limiter's decision, which is truthy if the hit is allowed."""
 
     allowed: bool
     #: Further hits that would be allowed now.
@@ -66,7 +69,7 @@ class Limiter(_Limiter):
     """A rate limiter for threads."""
 
     def hit(self, visitor: str | int | UUID) -> Hit:
-        """Counts a hit, unless it is refused."""
+        """Returns whether a hit is allowed, and counts it if so."""
         hit: Hit = self._run(self._hit(visitor))
         return hit
 
@@ -75,6 +78,6 @@ class AsyncLimiter(_Limiter):
     """A rate limiter for asyncio."""
 
     async def hit(self, visitor: str | int | UUID) -> Hit:
-        """Counts a hit, unless it is refused."""
+        """Returns whether a hit is allowed, and counts it if so."""
         hit: Hit = await self._run(self._hit(visitor))
         return hit

@@ -1,4 +1,4 @@
-"""Entries, values and conditions, between their forms in Python and on the wire."""
+"""Converts entries, values and conditions between Python and the wire format."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ JSON = "application/json"
 
 @dataclass(frozen=True)
 class Entry(Generic[T]):
-    """A key with its value, revision and times."""
+    """A key with its value, revision and timestamps."""
 
     key: str
     #: A str, bytes, or a JSON document; None also where only keys were asked for. Bytes that are text in UTF-8 come as a str: `bytes(entry)` has them.
@@ -43,7 +43,7 @@ class Entry(Generic[T]):
     content_type: str | None = None
 
     def __bytes__(self) -> bytes:
-        """The value as bytes, whether they are text or not; of a document, its JSON."""
+        """Returns the value as bytes. A document is serialized as JSON."""
         if isinstance(self.value, BYTES):
             return bytes(self.value)
         is_text = isinstance(self.value, str) and self.content_type != JSON
@@ -65,9 +65,9 @@ class Page(Generic[T]):
 
 @dataclass(frozen=True)
 class Change(Generic[T]):
-    """What happened to a key: `put`, `delete` or `expire`.
+    """A `put`, `delete` or `expire` event.
 
-    A watch with `initial` also tells `current`, once all entries were shown, and `reset`: forget what was shown, the entries follow anew.
+    With `initial`, a `current` event follows the existing entries. After `reset`, discard your copy, because all entries are resent.
     """
 
     type: str
@@ -105,13 +105,13 @@ def seconds_of(duration: Duration) -> float:
 
 
 def wire_ttl(ttl: Any) -> Any:
-    """A time to live in whole seconds, rounded up. None, "keep" and what the server refuses stay as they are."""
+    """Rounds a TTL up to whole seconds. None, "keep" and invalid values are passed on unchanged."""
     seconds = seconds_of(ttl)
     return math.ceil(seconds) if isinstance(seconds, float) and math.isfinite(seconds) else seconds
 
 
 def check_whole(key: object) -> None:
-    """Refuses a lone surrogate in a key: with U+FFFD in its place two keys could become one."""
+    """Rejects a lone surrogate in a key, because replacing it with U+FFFD could make two keys collide."""
     if isinstance(key, str) and not key.isascii() and any("\ud800" <= character <= "\udfff" for character in key):
         raise ValueError(f"{key!r} contains an unpaired surrogate or bytes that are not UTF-8")
 
@@ -128,7 +128,7 @@ def check_count(name: str, count: int) -> None:
 
 
 def name_of(name: Any) -> str:
-    """The end of a key, from a str, a whole number or a UUID."""
+    """Converts a string, an integer or a UUID to a key suffix."""
     if isinstance(name, UUID):
         return str(name)
     text: str = str(operator.index(name)) if hasattr(name, "__index__") else name
@@ -162,7 +162,7 @@ def wire_condition(if_revision: int | None, if_absent: bool, if_present: bool) -
 
 
 def wire_item(item: Mapping[str, Any]) -> dict[str, Any]:
-    """An item of a batch as it travels. The server refuses members that it does not know."""
+    """Converts a batch item to the wire format. The server rejects unknown fields."""
     wire = {name: value for name, value in item.items() if name not in ("if_revision", "if_absent", "if_present")}
     check_whole(wire.get("key"))
     wire.update({name: wire_ttl(wire[name]) for name in ("ttl", "initial_ttl") if name in wire})

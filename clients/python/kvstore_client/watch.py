@@ -1,4 +1,4 @@
-"""The change feed, by long polling: as changes one after the other, and as a live list."""
+"""Reads the change feed by long polling, as individual events or as a live list."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Feed:
         self._shown: dict[str, int] = {}
 
     def next(self) -> Flow[list[Change[Any]]]:
-        """The changes of the next page. `cursor` moves past them."""
+        """Returns the next page of changes, and advances `cursor`."""
         page = yield from self._page()
         self.cursor = page["next_cursor"]
         is_reset = bool(page.get("reset"))
@@ -88,7 +88,7 @@ class LiveList:
         self._is_current = False
 
     def next(self) -> Flow[list[Entry[Any]]]:
-        """All entries in the order of their keys, once they differ from those before."""
+        """Waits for a change, and then returns all entries in key order."""
         while True:
             changes = yield from self._feed.next()
             for change in changes:
@@ -125,7 +125,7 @@ class _Watch:
 
 
 class Watch(_Watch):
-    """Changes, one after the other."""
+    """An iterator over changes."""
 
     def __iter__(self) -> Iterator[Change[Any]]:
         while True:
@@ -133,7 +133,7 @@ class Watch(_Watch):
 
 
 class AsyncWatch(_Watch):
-    """Changes, one after the other."""
+    """An iterator over changes."""
 
     async def __aiter__(self) -> AsyncIterator[Change[Any]]:
         while True:
