@@ -1,10 +1,6 @@
-//! The Rust client for kvstore's REST API, used by the command line, tests and tools.
+//! The Rust client for kvstore's REST API.
 //!
-//! It depends on HTTP and the data model's types, but not on server internals. It reads no
-//! environment variables, and the only files that it reads are trusted certificates. Calls are
-//! retried when that is safe (see [`Retries`]), and every error reports whether a write may have
-//! been applied.
-
+#![doc = include_str!("../README.md")]
 #![warn(missing_docs)]
 
 mod address;
@@ -43,6 +39,7 @@ mod usage;
 pub use address::AddressError;
 pub use backup::BackupStream;
 pub use batch::{BatchItem, BatchResponse};
+pub use bytes::Bytes;
 pub use changes::{Change, Changes};
 pub use client::{Client, ClientOptions};
 pub use compaction::Compaction;
@@ -53,6 +50,11 @@ pub use entry::{Entry, RawEntry};
 pub use error::{ClientError, Problem, ValidationError, WriteOutcome};
 pub use health::{Health, Readiness};
 pub use import_line::{ImportLine, ImportLineError, Lines};
+pub use kvstore_types::{
+    self as types, CollectionKind, Condition, Edit, Expiry, GroupRecord, IdempotencyKey,
+    IdempotencyKeyError, Key, KeyError, MediaType, MediaTypeError, Revision, Timestamp, Ttl,
+    TtlError,
+};
 pub use members::{ClusterHealth, ClusterMember, MemberHealth};
 pub use pages::{PageQuery, Pages};
 pub use patch::{PatchOptions, PatchResponse};

@@ -29,3 +29,22 @@ fn former_names_work_in_imports_expressions_and_patterns() {
     let _: fn(kvstore_client::RestoreResponse) -> usize = |RestoreAnswer { count, .. }| count;
     let _ = (Client::move_lead, BackupStream::next_piece);
 }
+
+#[test]
+#[expect(deprecated, reason = "the former names must keep working")]
+fn former_names_of_the_data_model_work() {
+    use kvstore_types::{
+        MemberForm, Outcome, Text, Unfit, UnfitItem, WireEntry, WireMember,
+        backup::{Summing, Sums},
+        json_fault,
+    };
+
+    let Text(text) = Text("a".into());
+    let error = serde_json::from_str::<WireEntry<'_>>(&text).map(drop).expect_err("invalid JSON");
+    assert_eq!(json_fault(&error), "expected value");
+    let entry: WireEntry<'_> = serde_json::from_str(r#"{"key":"a"}"#).expect("an entry");
+    let [WireMember { name, .. }, ..] = WireEntry::MEMBERS;
+    assert_eq!(entry.members().map(|(name, _)| name).collect::<Vec<_>>(), [name]);
+    assert!(matches!(Outcome::Unfit(Vec::<UnfitItem>::new()), Outcome::PatchFailed(_)));
+    let _ = (Summing::default(), Sums::default(), None::<(MemberForm, Unfit)>);
+}

@@ -3,3 +3,4 @@
 mod generated;
 pub(crate) mod libraries;
 mod packages;
+mod rust_api;
