@@ -10,7 +10,7 @@ use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, print_line};
 use crate::{
     archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
-    mixed_pipelines, postgres, power_loss, queues, random, refill, stalled_sync, sync_order,
+    mixed_pipelines, postgres, power_loss, queues, random, refill, soak, stalled_sync, sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -76,6 +76,9 @@ enum TortureSubcommand {
     /// Run a cluster with one deliberate bug at a time, and check that every bug is detected.
     /// Requires a server built with the `mutants` feature.
     ClusterMutants(cluster::mutants::ClusterMutantsCommand),
+    /// Run an application on a cluster for an hour while nodes fail, and check that nothing is lost
+    /// and that latency and resource use stay level.
+    Soak(soak::SoakCommand),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -161,6 +164,7 @@ pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
         TortureSubcommand::ClusterMutants(options) => {
             summary.add("cluster mutants", cluster::mutants::run(&setup, options).await)
         }
+        TortureSubcommand::Soak(options) => summary.add("soak", soak::run(&setup, options).await),
         TortureSubcommand::Ha(options) => {
             summary.add("failover under Patroni", ha::run(&setup, options).await)
         }

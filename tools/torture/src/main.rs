@@ -18,6 +18,7 @@
 mod archive;
 mod cli;
 mod cluster;
+mod command;
 mod disk_pressure;
 mod feed;
 mod filler;
@@ -42,6 +43,7 @@ mod round;
 mod server;
 mod setup;
 mod shim;
+mod soak;
 mod stalled_sync;
 mod summary;
 mod sync_order;

@@ -1,15 +1,14 @@
 //! Acts as the operator. It runs `kvstore cluster` commands as the manual describes them, and
 //! retries any command that a fault interrupted.
 
-use std::process::Stdio;
-
 use anyhow::Context as _;
 use kvstore_client::ClusterMember;
-use kvstore_testkit::{WAIT_TIMEOUT, eventually};
+use kvstore_testkit::eventually;
 use tokio::process::Command;
 
 use super::deployment::ClusterDeployment;
 use super::node::ClusterNode;
+pub(super) use crate::command::run;
 
 /// A membership change.
 #[derive(Debug, Clone)]
@@ -32,31 +31,6 @@ pub(super) fn command(via: &ClusterNode, arguments: &[&str]) -> Command {
     let mut command = via.launch.command();
     command.arg("cluster").args(arguments).env("KVSTORE_URL", via.launch.url());
     command
-}
-
-/// Runs a command. If it fails, the error includes its output.
-pub(super) async fn run(mut command: Command) -> anyhow::Result<()> {
-    let arguments: Vec<_> = command
-        .as_std()
-        .get_args()
-        .map(|argument| argument.to_string_lossy().into_owned())
-        .collect();
-    let output = tokio::time::timeout(
-        WAIT_TIMEOUT * 2,
-        command.stdin(Stdio::null()).kill_on_drop(true).output(),
-    )
-    .await;
-    let output = output.with_context(|| format!("`{}` timed out", arguments.join(" ")))??;
-    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-        .trim()
-        .replace('\n', " | ");
-    anyhow::ensure!(
-        output.status.success(),
-        "`{}` failed with {}: {printed}",
-        arguments.join(" "),
-        output.status
-    );
-    Ok(())
 }
 
 /// Checks that the given node reports all members as healthy and caught up.
