@@ -2,8 +2,9 @@
 
 SHELL := /bin/bash
 export PATH := $(HOME)/.cargo/bin:$(PATH)
-RELEASE := cargo build --release --locked
+RELEASE := cargo build --release --locked --config .cargo/short-build.toml
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
+SHIPPED = $(dir $(BIN))$(shell PATH="$(PATH)" rustc --print host-tuple)/dist/kvstore
 # Runs the tests that scripts/tests/tiers.toml assigns to the current target. The runner needs
 # Python 3.11, so Debian's interpreter is preferred to any other on the PATH.
 RUN_TESTS = $(firstword $(wildcard /usr/bin/python3) python3) -Bu scripts/tests/run.py $@
@@ -11,7 +12,7 @@ RUN_TESTS = $(firstword $(wildcard /usr/bin/python3) python3) -Bu scripts/tests/
 SEED := $(shell echo $$RANDOM$$RANDOM)
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test deps-system build tools package run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -31,12 +32,25 @@ build: deps ## Build the server in release mode
 	$(RELEASE) -p kvstore
 
 tools: deps-system
-	$(RELEASE) -p kvstore -p kvstore-bench -p kvstore-torture
+	$(RELEASE) -p kvstore -p kvstore-torture
+
+# The soak test and the benchmarks measure the binary that the packages contain.
+shipped: deps-system
+	$(RELEASE) -p kvstore-bench -p kvstore-torture
+	@scripts/build-portable.sh
 
 package: ## Build a Debian package, a Linux tarball (glibc 2.28 or newer) and the clients in target/package
 	@scripts/install-deps.sh package
-	@scripts/package.sh "$$(scripts/build-portable.sh)" "$(dir $(BIN))package"
-	@scripts/package-clients.sh "$(dir $(BIN))package"
+	@scripts/release/build.sh
+
+release: ## Build the packages from a clean checkout, then install and test each of them
+	@changes=$$(git status --porcelain) && [ -z "$$changes" ] || { echo "A release needs a Git checkout without uncommitted changes." >&2; exit 1; }
+	@scripts/install-deps.sh system
+	@scripts/release/build.sh
+	@scripts/release/verify.sh
+
+soak: shipped ## Run an application on a cluster for an hour while nodes fail, and chart the run
+	$(BIN)/kvstore-torture soak --binary $(SHIPPED) --svg $(BIN)/soak.svg
 
 run: build ## Serve on http://127.0.0.1:8000 with the data in ./kvstore-data
 	exec $(BIN)/kvstore serve
@@ -62,29 +76,29 @@ docs: deps ## Build the API documentation
 reference: deps ## Regenerate docs/reference and crates/api/openapi.json from the source code
 	UPDATE_REFERENCE=1 cargo test --locked -p kvstore -p kvstore-api --lib --bins reference::
 
-bench: tools ## Measure the server against its peers on this machine
-	$(BIN)/kvstore-bench --svg $(BIN)/rates.svg
+bench: shipped ## Measure the server against its peers on this machine
+	$(BIN)/kvstore-bench --server $(SHIPPED) --svg $(BIN)/rates.svg
 
 # Valkey (valkey-server) and Kvrocks (kvrocks) are measured if they are on the PATH.
-bench-redis: tools ## Compare mixed traffic and single commands with Redis, Valkey and Kvrocks
-	python3 -B scripts/bench/traffic.py $(BIN)/kvstore
-	python3 -B scripts/bench/compare.py small $(BIN)/kvstore --output $(BIN)
+bench-redis: shipped ## Compare mixed traffic and single commands with Redis, Valkey and Kvrocks
+	python3 -B scripts/bench/traffic.py $(SHIPPED)
+	python3 -B scripts/bench/compare.py small $(SHIPPED) --output $(BIN)
 
-bench-large: build deps-system ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP
-	python3 -B scripts/bench/compare.py large $(BIN)/kvstore --output $(BIN)
+bench-large: shipped ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP
+	python3 -B scripts/bench/compare.py large $(SHIPPED) --output $(BIN)
 
-bench-postgres: build deps-system ## Measure the change feed, expiry and large batches on PostgreSQL
-	python3 -B scripts/bench/postgres_feed.py $(BIN)/kvstore
+bench-postgres: shipped ## Measure the change feed, expiry and large batches on PostgreSQL
+	python3 -B scripts/bench/postgres_feed.py $(SHIPPED)
 
-bench-queues: build deps-system ## Compare job queues with Redis, and large collections with small ones
-	python3 -B scripts/bench/queues.py $(BIN)/kvstore
-	python3 -B scripts/bench/groups.py $(BIN)/kvstore
+bench-queues: shipped ## Compare job queues with Redis, and large collections with small ones
+	python3 -B scripts/bench/queues.py $(SHIPPED)
+	python3 -B scripts/bench/groups.py $(SHIPPED)
 
-bench-capped: tools ## Measure 16 million entries under a memory cap of 1 GiB
-	$(BIN)/kvstore-bench large
+bench-capped: shipped ## Measure 16 million entries under a memory cap of 1 GiB
+	$(BIN)/kvstore-bench --server $(SHIPPED) large
 
-bench-archive: tools ## Measure a restore of 2 GB and 3.6 million writes, and throughput with archiving enabled
-	$(BIN)/kvstore-bench archive
+bench-archive: shipped ## Measure a restore of 2 GB and 3.6 million writes, and throughput with archiving enabled
+	$(BIN)/kvstore-bench --server $(SHIPPED) archive
 
 # The tool exits with 3 where a part could not run; make says "Error 3" then, and itself always exits with 2.
 torture: tools ## Test one node with 200 kill -9 cycles, power loss, disk faults, archive faults and 100,000 jobs

@@ -1,16 +1,19 @@
-# docker build -f packaging/Dockerfile -t kvstore .
+# docker build -f packaging/Dockerfile --build-arg KVSTORE_COMMIT=$(git rev-parse --short=8 HEAD) -t kvstore .
 # docker run -p 127.0.0.1:8000:8000 -e KVSTORE_TOKEN=change-me -v kvstore-data:/var/lib/kvstore kvstore
 # To serve the Redis protocol too, add: -p 127.0.0.1:6379:6379 -e KVSTORE_REDIS_LISTEN=6379
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
+ARG KVSTORE_COMMIT
 # The cache mounts keep what was compiled, RocksDB too, for the next build.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/root/.cache \
     --mount=type=cache,target=/target \
-    CARGO_TARGET_DIR=/target make build \
-    && install -D -m 0755 /target/release/kvstore /out/kvstore
+    scripts/install-deps.sh package && make deps \
+    && cargo build --profile dist --locked -p kvstore --target-dir /target \
+    && install -D -m 0755 /target/dist/kvstore /out/kvstore \
+    && python3 -B scripts/release/notices.py >/out/THIRD-PARTY-NOTICES
 
 FROM debian:bookworm-slim
 RUN apt-get update \
@@ -20,6 +23,7 @@ RUN apt-get update \
     && useradd --system --uid 10001 --gid kvstore --home-dir /var/lib/kvstore --shell /usr/sbin/nologin kvstore \
     && install -d -o kvstore -g kvstore -m 0700 /var/lib/kvstore
 COPY --from=build /out/kvstore /usr/local/bin/kvstore
+COPY --from=build /src/LICENSE /out/THIRD-PARTY-NOTICES /usr/share/doc/kvstore/
 USER kvstore
 WORKDIR /var/lib/kvstore
 VOLUME /var/lib/kvstore

@@ -25,13 +25,11 @@ rocksdb=$(scripts/build-rocksdb.sh "$glibc")
 host=$(rustc -vV | sed -n 's/^host: //p')
 # bindgen reads RocksDB's header with the clang of this system, which can't use the headers of zig. Those of the language suffice.
 headers="BINDGEN_EXTRA_CLANG_ARGS_$host=-ffreestanding -I$(clang -print-resource-dir)/include"
-KVSTORE_COMMIT=$(git rev-parse --short HEAD 2>/dev/null || true)
-export KVSTORE_COMMIT
 env "$headers" ROCKSDB_LIB_DIR="$rocksdb" PKG_CONFIG_PATH="$rocksdb" PKG_CONFIG_ALLOW_CROSS=1 \
-    cargo zigbuild --release --locked -p kvstore --target "$host.$glibc"
+    cargo zigbuild --profile dist --locked -p kvstore --target "$host.$glibc"
 
 # What the binary needs is looked up, not assumed.
-binary=$target/$host/release/kvstore
+binary=$target/$host/dist/kvstore
 newest=$(objdump -T "$binary" | grep -o 'GLIBC_[0-9.]*' | sort -uV | tail -n 1)
 if [ "$(printf '%s\n' "GLIBC_$glibc" "$newest" | sort -V | tail -n 1)" != "GLIBC_$glibc" ]; then
     printf '%s needs %s; the limit is GLIBC_%s\n' "$binary" "$newest" "$glibc" >&2

@@ -19,6 +19,7 @@ tree=$work/kvstore-$version
 mkdir -p "$tree/completions"
 cp "$binary" "$tree/kvstore"
 cp LICENSE packaging/kvstore.service packaging/kvstore.env packaging/kvstore.sysusers "$tree"
+python3 -B scripts/release/notices.py >"$tree/THIRD-PARTY-NOTICES"
 "$binary" man "$tree/man" >/dev/null
 "$binary" completions bash >"$tree/completions/kvstore"
 "$binary" completions zsh >"$tree/completions/_kvstore"
@@ -29,7 +30,7 @@ tar -C "$work" --owner 0 --group 0 -czf "$folder/kvstore-$version-linux-$(uname 
 cp -r packaging/debian "$tree"
 mv "$tree/kvstore.service" "$tree/kvstore.sysusers" "$tree/debian"
 # The documents keep their places to each other, so that links between them lead somewhere.
-cp --parents CHANGELOG.md docs/*.md docs/*/*.md packaging/README.md examples/nginx/*.conf examples/haproxy/haproxy.cfg "$tree"
+cp --parents CHANGELOG.md SECURITY.md docs/*.{md,svg} docs/*/*.md packaging/README.md examples/nginx/*.conf examples/haproxy/haproxy.cfg "$tree"
 for example in examples/prometheus examples/grafana; do
     if [ -d "$example" ]; then cp -r "$example" "$tree/examples"; fi
 done

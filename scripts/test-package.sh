@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the Debian package in a bare Debian that runs systemd, upgrades it and purges it, and looks after the service and its data.
-# Usage: scripts/test-package.sh BINARY
+# Usage: scripts/test-package.sh BINARY|PACKAGE.deb
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -28,11 +28,15 @@ trap finish EXIT
 
 # The packages are only used here.
 export DPKG_DEB_COMPRESSOR_TYPE=none
-strip -o "$work/kvstore" "$1"
-scripts/package.sh "$work/kvstore" "$work/new" 1.1 >/dev/null
+if [[ $1 == *.deb ]]; then
+    install -D -m 644 -t "$work/new" "$1"
+else
+    strip -o "$work/kvstore" "$1"
+    scripts/package.sh "$work/kvstore" "$work/new" >/dev/null
+fi
 # The previous version differs only in its number.
 dpkg-deb --raw-extract "$work"/new/*.deb "$work/tree"
-sed -i 's/^Version: .*/Version: 1.0/' "$work/tree/DEBIAN/control"
+sed -i 's/^Version: .*/Version: 0.0.1/' "$work/tree/DEBIAN/control"
 mkdir "$work/old"
 dpkg-deb --root-owner-group --build "$work/tree" "$work/old" >/dev/null
 
@@ -89,6 +93,7 @@ apt-get install -qq /packages/new/*.deb >/dev/null
 [ "$(main_process)" != "$old" ]
 grep -q ^KVSTORE_MEMORY_MB=256 "$settings"
 zcat /usr/share/man/man1/kvstore.1.gz >/dev/null
+for holder in LevelDB Roblox mimalloc preact tokio; do grep -q "$holder" /usr/share/doc/kvstore/THIRD-PARTY-NOTICES; done
 
 # Restarts by hand do not reach the limit, and each returns once requests are answered.
 for _ in $(seq 8); do

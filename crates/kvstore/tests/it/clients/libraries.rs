@@ -93,9 +93,9 @@ fn python_code_passes_lints_and_type_checks() {
         (cd ../../crates/kvstore/tests/job_queues; ruff check --no-cache --isolated . ../redis_programs ../upstash)
         mypy --cache-dir "$0/mypy" --python-executable "$0/../upstash-python/bin/python" ../../crates/kvstore/tests/upstash
         cd ../../scripts
-        ruff check --no-cache bench tests
-        ruff format --no-cache --check bench tests
-        mypy --cache-dir "$0/mypy" bench tests"#;
+        ruff check --no-cache bench release tests
+        ruff format --no-cache --check bench release tests
+        mypy --cache-dir "$0/mypy" bench release tests"#;
     let mut command = Command::new("bash");
     command
         .args(["-ec", &format!("PATH=$0/bin:$PATH\n{checks} >&2")])

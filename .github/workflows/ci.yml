@@ -1,0 +1,31 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      # The tests mount file systems and boot systemd.
+      options: --privileged --init
+    env:
+      CARGO_INCREMENTAL: 0
+      CARGO_PROFILE_DEV_CODEGEN_UNITS: 1
+    steps:
+      - uses: actions/checkout@v5
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20
+      - run: rustup component add clippy rustfmt
+      - run: make test
+      - run: make test-system
+        if: ${{ !cancelled() }}

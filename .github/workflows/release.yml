@@ -1,0 +1,30 @@
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  packages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      # The tests mount file systems and boot systemd.
+      options: --privileged --init
+    env:
+      CARGO_INCREMENTAL: 0
+      CARGO_PROFILE_DEV_CODEGEN_UNITS: 1
+    steps:
+      - uses: actions/checkout@v5
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages
+          path: target/package
+          if-no-files-found: error
