@@ -24,16 +24,15 @@ python3 -B scripts/release/notices.py >"$tree/THIRD-PARTY-NOTICES"
 "$binary" completions bash >"$tree/completions/kvstore"
 "$binary" completions zsh >"$tree/completions/_kvstore"
 "$binary" completions fish >"$tree/completions/kvstore.fish"
+# The manual keeps its layout, so that its relative links work.
+mkdir "$tree/doc"
+cp --parents ./*.md docs/*.{md,png,svg} docs/*/*.md {packaging,examples,clients/{js,python},crates/client}/README.md \
+    examples/*/*.{cfg,conf,json,md,yaml,yml} "$tree/doc"
 
 tar -C "$work" --owner 0 --group 0 -czf "$folder/kvstore-$version-linux-$(uname -m).tar.gz" "kvstore-$version"
 
 cp -r packaging/debian "$tree"
 mv "$tree/kvstore.service" "$tree/kvstore.sysusers" "$tree/debian"
-# The documents keep their places to each other, so that links between them lead somewhere.
-cp --parents CHANGELOG.md SECURITY.md docs/*.{md,svg} docs/*/*.md packaging/README.md examples/nginx/*.conf examples/haproxy/haproxy.cfg "$tree"
-for example in examples/prometheus examples/grafana; do
-    if [ -d "$example" ]; then cp -r "$example" "$tree/examples"; fi
-done
 maintainer=$(sed -n 's/^Maintainer: //p' packaging/debian/control)
 printf 'kvstore (%s) unstable; urgency=medium\n\n  * See CHANGELOG.md in this directory for the changes.\n\n -- %s  %s\n' \
     "$version" "$maintainer" "$(date -R)" >"$tree/debian/changelog"

@@ -22,6 +22,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20
       - run: make release
       - uses: actions/upload-artifact@v4
         with:

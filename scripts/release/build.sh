@@ -9,9 +9,10 @@ binary=$(scripts/build-portable.sh)
 rm -rf "$folder"
 scripts/package.sh "$binary" "$folder"
 scripts/package-clients.sh "$folder"
-# Cargo leaves its working files beside the crates, so it gets another directory.
-rm -rf "$target/crates/package"
+# Cargo would reuse an earlier build of a packaged crate with the same version.
+rm -rf "$target/crates"
 cargo package --locked --allow-dirty --target-dir "$target/crates" --package=kvstore-{text,tls,types,client}
 cp "$target"/crates/package/*.crate "$folder"
 cd "$folder"
+chmod 644 kvstore*
 sha256sum kvstore* >SHA256SUMS

@@ -79,6 +79,7 @@ def components() -> Iterator[tuple[str, list[str]]]:
             sys.exit(f"{directory} has no license file")
         yield f"{directory.name} (web pages)", texts
     yield "The Rust standard library (MIT OR Apache-2.0)", [read(ROOT / "LICENSE")]
+    yield "LLVM's C++ runtime (Apache-2.0 WITH LLVM-exception)", [read(ROOT / "LICENSE")]
 
 
 def main() -> None:

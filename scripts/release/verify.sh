@@ -15,9 +15,10 @@ trap 'echo "The release check failed at: $BASH_COMMAND" >&2' ERR
 # The caller's settings could point to a real server.
 unset "${!KVSTORE_@}" REPLICA_NODES
 
-echo "== checksums and changelog"
+echo "== checksums, changelog and tag"
 (cd "$folder" && sha256sum --check SHA256SUMS)
 grep -q "^## $version" CHANGELOG.md
+for tag in $(git tag --points-at HEAD "v*"); do [ "$tag" = "v$version" ]; done
 
 # Each file is selected by its version, so a package with another version fails.
 echo "== tarball"

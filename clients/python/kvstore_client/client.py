@@ -53,7 +53,10 @@ class KvStore(BaseClient):
         if_absent: bool = False,
         if_present: bool = False,
     ) -> Entry[Any]:
-        """Stores a string, bytes or a JSON document. `ttl` is in seconds. Omit it to clear the expiry, or pass "keep" to preserve it."""
+        """Stores a string, bytes or a JSON document. `ttl` is in seconds. Omit it to clear the expiry, or pass "keep" to preserve it.
+
+        Raises `ConditionFailed` if `if_revision`, `if_absent` or `if_present` is not met.
+        """
         condition = wire_condition(if_revision, if_absent, if_present)
         return self._run(calls.put(self._options, key, value, ttl, content_type, condition))
 
@@ -66,7 +69,7 @@ class KvStore(BaseClient):
         return self._run(calls.delete(self._options, key, wire_condition(if_revision, False, False)))
 
     def increment(self, key: str, by: int = 1, *, ttl: Duration | None = None, initial_ttl: Duration | None = None) -> Entry[Any]:
-        """Adds to an integer. A missing key starts at 0, and `initial_ttl` applies only if this call creates the key."""
+        """Adds to an integer and returns the entry. A missing key starts at 0, and `initial_ttl` applies only if this call creates the key."""
         return self._run(calls.increment(self._options, key, by, ttl, initial_ttl))
 
     def merge(self, key: str, members: Value, *, ttl: Duration | None = None, if_revision: int | None = None) -> Entry[Any] | None:
@@ -79,7 +82,10 @@ class KvStore(BaseClient):
         return self._run(calls.patch(self._options, key, {"ttl": wire_ttl(ttl)}, wire_condition(if_revision, False, False)))
 
     def batch(self, items: Iterable[Mapping[str, Any]]) -> Entries:
-        """Applies puts, deletes, checks, increments and merges atomically. Returns each item's resulting entry, or None if it has none."""
+        """Applies puts, deletes, checks, increments and merges atomically. Returns each item's resulting entry, or None if it has none.
+
+        Items are dicts, such as `{"key": "a", "value": 1}` or `{"key": "b", "delete": True}`.
+        """
         return self._run(calls.batch(self._options, items))
 
     def list(
@@ -124,7 +130,7 @@ class KvStore(BaseClient):
         return self._run(calls.delete_prefix(self._options, prefix))
 
     def redis(self, command: Iterable[str | float]) -> Any:
-        """Runs a Redis command and returns its reply. It is not retried if its outcome is unknown."""
+        """Runs a Redis command such as `["GET", "key"]`, and returns its reply. It is not retried if its outcome is unknown."""
         return self._run(calls.redis(self._options, command))
 
     def live(self, prefix: str, *, keys_only: bool = False) -> Iterator[builtins.list[Entry[Any]]]:
