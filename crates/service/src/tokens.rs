@@ -260,9 +260,14 @@ impl TokenCache {
     pub(crate) fn update_from_stale(&self, document: &AccessDocument, now: Timestamp) {
         let before = self.table.load_full();
         let is_first = before.valid_until.is_none() && !before.has_tokens;
-        if is_first && document.tokens.is_empty() {
+        // A node with a root token does not trust an empty document, because it may be about to
+        // receive the tokens from the cluster that it joins.
+        if is_first && document.tokens.is_empty() && !self.has_root() {
             self.update(document, now);
-        } else if before.is_unreadable || (!before.has_tokens && !document.tokens.is_empty()) {
+        } else if is_first
+            || before.is_unreadable
+            || (!before.has_tokens && !document.tokens.is_empty())
+        {
             let is_unconfirmed = is_first || before.is_unconfirmed;
             self.replace(
                 &before,

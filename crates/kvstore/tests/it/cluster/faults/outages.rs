@@ -119,6 +119,18 @@ fn tokens_stay_valid_during_a_long_election() {
 }
 
 #[test]
+fn empty_node_reports_a_token_as_unknown_only_after_it_has_joined() {
+    let layout = ClusterLayout::new(3);
+    let flags = [&LISTEN[..], &["--token", "first-secret"]].concat();
+    let node = layout.start_with(0, &ALL, &flags);
+    let authenticate = || RespClient::connect(&node).query("AUTH kvt_0");
+    let reply = authenticate();
+    assert!(reply.contains("tokens cannot be read"), "{reply}");
+    let _others = [1, 2].map(|node| layout.start_with(node, &ALL, &flags));
+    eventually("the token is rejected", || authenticate().starts_with("-WRONGPASS"));
+}
+
+#[test]
 fn leader_that_stops_last_exits_cleanly_despite_an_uncommitted_write() {
     let mut harness = FaultHarness::with_redis();
     let [leader, first, second] = harness.roles();
