@@ -81,7 +81,7 @@ bench: shipped ## Measure the server against its peers on this machine
 
 # Valkey (valkey-server) and Kvrocks (kvrocks) are measured if they are on the PATH.
 bench-redis: shipped ## Compare mixed traffic and single commands with Redis, Valkey and Kvrocks
-	python3 -B scripts/bench/traffic.py $(SHIPPED)
+	python3 -B scripts/bench/traffic.py $(SHIPPED) --replay $(BIN)/kvstore-replay
 	python3 -B scripts/bench/compare.py small $(SHIPPED) --output $(BIN)
 
 bench-large: shipped ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP

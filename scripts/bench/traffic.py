@@ -92,7 +92,8 @@ def initial_data(keys: int) -> Iterator[Command]:
 
 def rate(server: Server, load: Load, operations: str, arguments: argparse.Namespace) -> float:
     settings = [server.port, load.connections, load.in_flight, arguments.seconds]
-    command = [arguments.binary.resolve().with_name("kvstore-replay"), *map(str, settings)]
+    replay = arguments.replay or arguments.binary.resolve().with_name("kvstore-replay")
+    command = [replay, *map(str, settings)]
     with server.turn():
         count, seconds = subprocess.check_output(command, input=operations, text=True).split()
     return int(count) / float(seconds)
@@ -114,9 +115,8 @@ def measure(servers: list[Server], load: Load, arguments: argparse.Namespace) ->
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument(
-        "binary", type=Path, help="the kvstore binary, with kvstore-replay beside it"
-    )
+    parser.add_argument("binary", type=Path, help="the kvstore binary")
+    parser.add_argument("--replay", type=Path, help="kvstore-replay (default: beside the binary)")
     parser.add_argument("--earlier", type=Path, help="another kvstore binary to compare with")
     parser.add_argument("--keys", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=5)
