@@ -57,8 +57,8 @@ impl RedisType {
         match self {
             Self::SortedSet => elements
                 .sort_by_cached_key(|(member, score)| (score.parse::<i64>().ok(), member.clone())),
-            Self::Hash => elements.sort(),
-            Self::List | Self::Set | Self::Stream => {}
+            Self::Hash | Self::Set => elements.sort(),
+            Self::List | Self::Stream => {}
         }
     }
 
@@ -115,7 +115,8 @@ pub(super) async fn read(
         }
         ensure!(elements.len() == length, "it has {} of {length} elements", elements.len());
         check_member_index(connection, key, kind, &elements).await?;
-        if kind == RedisType::Hash {
+        // HSCAN and SSCAN return elements in no particular order.
+        if matches!(kind, RedisType::Hash | RedisType::Set) {
             kind.sort(&mut elements);
         }
         Ok(elements)
