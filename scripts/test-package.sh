@@ -40,6 +40,9 @@ sed -i 's/^Version: .*/Version: 0.0.1/' "$work/tree/DEBIAN/control"
 mkdir "$work/old"
 dpkg-deb --root-owner-group --build "$work/tree" "$work/old" >/dev/null
 
+# Commands in the container inherit this environment, and must not use the caller's server.
+unset "${!KVSTORE_@}"
+
 # What is written goes to memory, and the next run finds the same Debian.
 "${as_root[@]}" systemd-nspawn --quiet --register=no --keep-unit --private-network --volatile=overlay --console=pipe \
     --directory="$debian" --bind-ro="$work:/packages" --boot </dev/null >"$work/boot.log" 2>&1 &
