@@ -16,6 +16,9 @@ use crate::{boot_instant::BootInstant, redis_cache::limits::CACHE_ENTRY_SECONDS}
 pub(super) struct FenceLease {
     pub(super) fence: Fence,
     pub(super) requested_at: BootInstant,
+    /// Whether this node had joined the fence on the server that the reading came from. Until then,
+    /// the other nodes can reopen the fence with another instance without waiting for this lease.
+    pub(super) has_joined: bool,
 }
 
 impl FenceLease {
@@ -28,6 +31,7 @@ impl FenceLease {
         now: BootInstant,
     ) -> bool {
         self.fence.open
+            && self.has_joined
             && self.requested_at.until(now) <= times.lease
             && *self.fence.instance == *connection.instance
     }
@@ -78,24 +82,19 @@ impl LastLease {
     }
 
     /// Records a reading of the fence, unless a more recent one has been recorded concurrently.
-    pub(super) fn update(&self, fence: Fence, requested_at: BootInstant) {
-        let lease = Arc::new(FenceLease { fence, requested_at });
+    /// `joins` is true if the operation that returned the reading registered this node.
+    pub(super) fn update(&self, fence: &Fence, requested_at: BootInstant, joins: bool) {
+        let lease =
+            |has_joined| Arc::new(FenceLease { fence: fence.clone(), requested_at, has_joined });
         self.0.rcu(|last| match last {
+            Some(last) if last.fence.server == fence.server => {
+                let is_older = (last.fence.epoch, last.requested_at) > (fence.epoch, requested_at);
+                Some(if is_older { Arc::clone(last) } else { lease(joins || last.has_joined) })
+            }
             // Epochs of different server incarnations are not comparable, so compare the request
             // times instead.
-            Some(last)
-                if last.fence.server != lease.fence.server && last.requested_at > requested_at =>
-            {
-                Some(Arc::clone(last))
-            }
-            Some(last)
-                if last.fence.server == lease.fence.server
-                    && (last.fence.epoch, last.requested_at)
-                        > (lease.fence.epoch, requested_at) =>
-            {
-                Some(Arc::clone(last))
-            }
-            _ => Some(Arc::clone(&lease)),
+            Some(last) if last.requested_at > requested_at => Some(Arc::clone(last)),
+            _ => Some(lease(joins)),
         });
     }
 }

@@ -66,9 +66,9 @@
 //!
 //! A new incarnation of the database server may have an older fence record after a failover, or may
 //! be a copy with different data. Cached entries and fence operations from one incarnation are
-//! therefore invalid in another, and a node rejoins the fence before it writes. A write that was
-//! protected in one incarnation is never performed in another. A lease that was granted before a
-//! failover stays valid until it expires.
+//! therefore invalid in another, and a node rejoins the fence before it writes or serves a hit. A
+//! write that was protected in one incarnation is never performed in another. A lease that was
+//! granted before a failover stays valid until it expires.
 //!
 //! # Nodes without Redis and failed nodes
 //!

@@ -115,7 +115,7 @@ impl CacheCoordinator {
         }
         self.fencing.observe_fence(&fence, BootInstant::now());
         self.metrics.set_epoch(fence.epoch);
-        self.lease.update(fence.clone(), requested_at);
+        self.lease.update(&fence, requested_at, has_joined);
         Ok(fence)
     }
 
@@ -144,11 +144,10 @@ impl CacheCoordinator {
 
     /// Ensures that this node has joined the fence, and returns the latest lease.
     async fn ensure_joined(&self) -> Result<Arc<FenceLease>, StoreError> {
-        // Read the lease before checking the heartbeat, so that the lease cannot come from a server
-        // that this node has not joined.
         let fresh = || {
-            self.lease.get().filter(|_| {
-                self.since_heartbeat().is_some_and(|age| age <= self.times.heartbeat_age_max)
+            self.lease.get().filter(|lease| {
+                lease.has_joined
+                    && self.since_heartbeat().is_some_and(|age| age <= self.times.heartbeat_age_max)
             })
         };
         // Allow several attempts, because the first heartbeat to a new server does not count as
@@ -250,7 +249,8 @@ impl CacheCoordinator {
             return Ok(registered);
         }
         // A node that has not joined cannot rely on another node having closed the fence.
-        let joined_lease = self.lease.get().filter(|_| self.since_heartbeat().is_some());
+        let joined_lease =
+            self.lease.get().filter(|lease| lease.has_joined && self.since_heartbeat().is_some());
         if let Some(registered) = joined_lease.and_then(|lease| {
             self.fencing.register_if_closed(write, &lease.fence, BootInstant::now())
         }) {

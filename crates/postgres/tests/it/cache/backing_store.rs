@@ -35,9 +35,16 @@ pub(crate) struct MemoryBackingStore {
     pub(crate) block_writes: watch::Sender<bool>,
     /// While this is true, reads block after reading their result and before returning it.
     pub(crate) block_reads: watch::Sender<bool>,
+    /// While this is true, heartbeats to the standby block before they are applied.
+    pub(crate) block_rejoining: watch::Sender<bool>,
 }
 
+const PRIMARY: u64 = 1;
+const STANDBY: u64 = 2;
+
 struct FenceRecord {
+    server: u64,
+    fails_over_at_next_read: bool,
     epoch: u64,
     open: bool,
     instance: String,
@@ -49,6 +56,8 @@ impl MemoryBackingStore {
         let clock = Arc::new(ManualClock::at(START));
         let store = open_memory(clock.clone(), None).expect("a thread for the committer");
         let fence = FenceRecord {
+            server: PRIMARY,
+            fails_over_at_next_read: false,
             epoch: FIRST_EPOCH,
             open: false,
             instance: String::new(),
@@ -61,6 +70,7 @@ impl MemoryBackingStore {
             reads: AtomicUsize::new(0),
             block_writes: watch::Sender::new(false),
             block_reads: watch::Sender::new(false),
+            block_rejoining: watch::Sender::new(false),
         })
     }
 
@@ -71,6 +81,11 @@ impl MemoryBackingStore {
     pub(crate) fn epoch_and_is_open(&self) -> (u64, bool) {
         let fence = self.fence.lock();
         (fence.epoch, fence.open)
+    }
+
+    /// Makes the next read of the fence reach a standby that lacks the rows of all nodes.
+    pub(crate) fn fail_over(&self) {
+        self.fence.lock().fails_over_at_next_read = true;
     }
 
     pub(crate) fn nodes(&self) -> usize {
@@ -90,7 +105,12 @@ impl FenceRecord {
 
     fn apply(&mut self, node: NodeId, operation: &FenceOperation) {
         match operation {
-            FenceOperation::Read => {}
+            FenceOperation::Read => {
+                if std::mem::take(&mut self.fails_over_at_next_read) {
+                    self.server = STANDBY;
+                    self.nodes.clear();
+                }
+            }
             FenceOperation::Heartbeat { agreed } => self.heartbeat(node, agreed.clone()),
             FenceOperation::Close => {
                 self.epoch += 1;
@@ -120,6 +140,10 @@ impl FenceRecord {
 #[async_trait]
 impl BackingStore for MemoryBackingStore {
     async fn fence(&self, node: NodeId, operation: &FenceOperation) -> Result<Fence, StoreError> {
+        let is_standby = self.fence.lock().server == STANDBY;
+        if is_standby && matches!(operation, FenceOperation::Heartbeat { .. }) {
+            wait_for_gate(&self.block_rejoining).await;
+        }
         let mut fence = self.fence.lock();
         fence.apply(node, operation);
         let row = |(node, (heartbeats, agreed)): (&NodeId, &(u64, Option<FenceAgreement>))| {
@@ -127,7 +151,7 @@ impl BackingStore for MemoryBackingStore {
         };
         Ok(Fence {
             store: 7,
-            server: 1,
+            server: fence.server,
             epoch: fence.epoch,
             open: fence.open,
             instance: fence.instance.clone(),

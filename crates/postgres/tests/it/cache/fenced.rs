@@ -405,3 +405,23 @@ async fn crashed_node_is_removed_from_the_fence() {
     assert_eq!(one.warm(&backing_store, "k").await.as_deref(), Some("v"));
     assert_eq!(backing_store.nodes(), 1, "the other node should have been removed");
 }
+
+/// Until the node has rejoined, the others can move the fence to another Redis server without it.
+#[tokio::test]
+async fn node_serves_no_hits_until_it_rejoins_after_a_failover() {
+    let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
+    let node = CachedTestNode::start_and_wait(&backing_store, &redis.url()).await;
+    node.put("k", "v").await;
+    node.warm(&backing_store, "k").await;
+    backing_store.block_rejoining.send_replace(true);
+    backing_store.fail_over();
+    until("the node tries to rejoin", async || backing_store.block_rejoining.receiver_count() > 0)
+        .await;
+
+    let before = backing_store.reads();
+    assert_eq!(node.value("k").await.as_deref(), Some("v"));
+    assert_eq!(backing_store.reads(), before + 1, "the read should bypass the cache");
+
+    backing_store.block_rejoining.send_replace(false);
+    assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
+}

@@ -53,7 +53,11 @@ impl FenceModel {
                 if is_new_server {
                     self.observe_fence(state, index);
                 }
-                state.nodes[index].joined |= agreed.is_none() || !is_new_server;
+                // A node counts as joined from the reading that its heartbeat returns.
+                if !state.nodes[index].joined && (agreed.is_none() || !is_new_server) {
+                    state.nodes[index].joined = true;
+                    self.observe_fence(state, index);
+                }
             }
             FenceAction::OpenFence(index) => {
                 let agreement = state.nodes[index].agreed?;
@@ -107,7 +111,7 @@ impl FenceModel {
             }
         }
         node.observed = state.fence;
-        node.has_lease = true;
+        node.has_lease = node.joined || self.flaw == FenceFlaw::ReadsBeforeJoining;
     }
 
     pub(super) fn close(&self, state: &mut FenceModelState, index: usize) {

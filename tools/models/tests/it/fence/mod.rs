@@ -76,6 +76,7 @@ const FLAWS: &[(FenceFlaw, FenceInitialState, Standby, usize, u8, u8)] = &[
     ),
     (FenceFlaw::BypassesFence, FenceInitialState::WithNonCachingNode, Standby::None, 1, 2, 0),
     (FenceFlaw::WritesBeforeJoining, FenceInitialState::Open, Standby::Lagging, 1, 2, 2),
+    (FenceFlaw::ReadsBeforeJoining, FenceInitialState::Open, Standby::Lagging, 1, 2, 2),
 ];
 
 fn assert_no_stale_read(
@@ -110,6 +111,11 @@ fn no_stale_read_within_wider_bounds() {
     assert_no_stale_read(FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 2);
     assert_no_stale_read(FenceInitialState::Open, Standby::None, 1, 3, 2);
     assert_no_stale_read(FenceInitialState::Open, Standby::None, 2, 2, 2);
+}
+
+#[test]
+#[ignore = "explores 12 million states; run it with `make models`"]
+fn failover_with_a_second_fault_causes_no_stale_read() {
     assert_no_stale_read(FenceInitialState::OpenOrClosed, Standby::Lagging, 1, 2, 2);
 }
 

@@ -20,6 +20,7 @@ pub(super) enum FenceFlaw {
     KeepsStateFromPreviousServer,
     TrustsProtectionFromPreviousServer,
     WritesBeforeJoining,
+    ReadsBeforeJoining,
     BypassesFence,
 }
 
