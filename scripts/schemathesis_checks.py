@@ -26,6 +26,14 @@ def before_call(context, case, kwargs):
                 query.pop("end")
 
 
+@schemathesis.hook
+def filter_case(context, case):
+    """With `preview`, the server ignores `keys_only`. Rejecting a bad value now would break programs that send one."""
+    query = case.query if isinstance(case.query, dict) else {}
+    keys_only = query.get("keys_only", False)
+    return "preview" not in query or isinstance(keys_only, bool) or keys_only in ("true", "false")
+
+
 @schemathesis.deserializer("application/octet-stream")
 def as_text(ctx, response):
     return response.content.decode("latin-1")

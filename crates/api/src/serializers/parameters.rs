@@ -137,7 +137,7 @@ pub(crate) struct RangeOptions {
     /// Return keys in descending order.
     #[param(required = false, nullable = false)]
     reverse: Option<bool>,
-    /// Return entries without their values.
+    /// Return entries without their values. This parameter is ignored if you set `preview`.
     #[param(required = false, nullable = false)]
     keys_only: Option<bool>,
     /// Replace each value with its `size` and a `preview` of up to this many leading bytes. There
