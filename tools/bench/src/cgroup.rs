@@ -18,6 +18,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use tokio::task::JoinHandle;
 
 const ROOT: &str = "/sys/fs/cgroup";
+const MEMBERSHIPS: &str = "/proc/self/cgroup";
 const BLKIO_READS: &str = "blkio.throttle.read_iops_device";
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -174,12 +175,19 @@ impl IoController {
     }
 }
 
-/// Returns the cgroup version and the directory of a controller. `file` is a file that exists only
-/// in version 1.
+/// Returns the cgroup version and the directory in which to create a cgroup. `file` is a file that
+/// exists only in version 1.
+///
+/// In version 1, the directory is this process's own cgroup, so that the caller's limits also apply
+/// to the server. Version 2 allows no controllers below a cgroup that has processes, except at the
+/// root.
 fn find_controller(controller: &str, file: &str) -> Result<(CgroupVersion, PathBuf)> {
     let v1_dir = Path::new(ROOT).join(controller);
     if v1_dir.join(file).exists() {
-        return Ok((CgroupVersion::One, v1_dir));
+        let memberships = fs::read_to_string(MEMBERSHIPS)?;
+        let own_dir = own_cgroup(&memberships, controller).map(|path| v1_dir.join(path));
+        // A container sees the host's path, but has its own cgroup mounted as the root.
+        return Ok((CgroupVersion::One, own_dir.filter(|dir| dir.exists()).unwrap_or(v1_dir)));
     }
     let controllers =
         fs::read_to_string(Path::new(ROOT).join("cgroup.controllers")).unwrap_or_default();
@@ -190,6 +198,14 @@ fn find_controller(controller: &str, file: &str) -> Result<(CgroupVersion, PathB
         return Ok((CgroupVersion::Two, PathBuf::from(ROOT)));
     }
     bail!("no cgroup controller {controller} under {ROOT}")
+}
+
+/// Returns the relative path of this process's cgroup in a version 1 hierarchy.
+fn own_cgroup<'a>(memberships: &'a str, controller: &str) -> Option<&'a str> {
+    memberships.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        controllers.split(',').any(|name| name == controller).then_some(path)
+    })
 }
 
 fn create_cgroup_dir(parent: &Path, name: &str) -> Result<PathBuf> {
@@ -263,5 +279,13 @@ mod tests {
         assert_eq!(field(one, "oom_kill"), Some(3));
         assert_eq!(field("anon_thp 7\nanon 5\n", "anon"), Some(5));
         assert_eq!(field(one, "anon"), None);
+    }
+
+    #[test]
+    fn own_cgroup_is_found_for_each_controller() {
+        let memberships = "7:blkio:/\n4:cpu,memory:/jobs/build:1\n0::/other\n";
+        assert_eq!(own_cgroup(memberships, "memory"), Some("jobs/build:1"));
+        assert_eq!(own_cgroup(memberships, "blkio"), Some(""));
+        assert_eq!(own_cgroup(memberships, "io"), None);
     }
 }
