@@ -81,6 +81,8 @@ class Comparison:
         for server in self.servers:
             self.send(server, workloads.LARGE_LOAD, batches * 4 // 5)
         self.measure(workloads.LARGE_LOAD, batches // 5 // self.rounds)
+        # The servers are paused between their turns, so the load's compactions are still running.
+        self.measure(workloads.GET_AFTER_LOAD)
         disk = []
         for server in self.servers:
             wait_for_compaction(server)

@@ -57,6 +57,7 @@ SMALL = [
 
 MSET = "MSET" + f" key:{RANDOM} {LARGE_SET_VALUE}" * 100
 LARGE_LOAD = Workload("MSET of 100 keys", MSET, connections=8, keys_per_request=100)
+GET_AFTER_LOAD = Workload("GET directly after loading", f"GET key:{RANDOM}")
 PIPELINED_GET = Workload("GET, pipeline of 16", f"GET key:{RANDOM}", 16)
 LARGE_READS = [
     Workload("GET", f"GET key:{RANDOM}"),
