@@ -10,6 +10,8 @@ SHIPPED = $(dir $(BIN))$(shell PATH="$(PATH)" rustc --print host-tuple)/dist/kvs
 RUN_TESTS = $(firstword $(wildcard /usr/bin/python3) python3) -Bu scripts/tests/run.py $@
 # The seed of test-random and fuzz-api. Set it on the command line to repeat a run.
 SEED := $(shell echo $$RANDOM$$RANDOM)
+# Options for a benchmark, such as `make bench ARGS="--only put --seconds 5"`.
+ARGS :=
 
 .DEFAULT_GOAL := help
 .PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-queues test-redis test-spreadsheet models fuzz-api
@@ -36,7 +38,7 @@ tools: deps-system
 
 # The soak test and the benchmarks measure the binary that the packages contain.
 shipped: deps-system
-	$(RELEASE) -p kvstore-bench -p kvstore-torture
+	$(RELEASE) -p kvstore-bench
 	@scripts/build-portable.sh
 
 package: ## Build a Debian package, a Linux tarball (glibc 2.28 or newer) and the clients in target/package
@@ -50,6 +52,7 @@ release: ## Build the packages from a clean checkout, then install and test each
 	@scripts/release/verify.sh
 
 soak: shipped ## Run an application on a cluster for an hour while nodes fail, and chart the run
+	$(RELEASE) -p kvstore-torture
 	$(BIN)/kvstore-torture soak --binary $(SHIPPED) --svg $(BIN)/soak.svg
 
 run: build ## Serve on http://127.0.0.1:8000 with the data in ./kvstore-data
@@ -77,28 +80,28 @@ reference: deps ## Regenerate docs/reference and crates/api/openapi.json from th
 	UPDATE_REFERENCE=1 cargo test --locked -p kvstore -p kvstore-api --lib --bins reference::
 
 bench: shipped ## Measure the server against its peers on this machine
-	$(BIN)/kvstore-bench --server $(SHIPPED) --svg $(BIN)/rates.svg
+	$(BIN)/kvstore-bench --server $(SHIPPED) --svg $(BIN)/rates.svg $(ARGS)
 
 # Valkey (valkey-server) and Kvrocks (kvrocks) are measured if they are on the PATH.
 bench-redis: shipped ## Compare mixed traffic and single commands with Redis, Valkey and Kvrocks
-	python3 -B scripts/bench/traffic.py $(SHIPPED) --replay $(BIN)/kvstore-replay
-	python3 -B scripts/bench/compare.py small $(SHIPPED) --output $(BIN)
+	python3 -B scripts/bench/traffic.py $(SHIPPED) --replay $(BIN)/kvstore-replay $(ARGS)
+	python3 -B scripts/bench/compare.py small $(SHIPPED) --output $(BIN) $(ARGS)
 
 bench-large: shipped ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP
-	python3 -B scripts/bench/compare.py large $(SHIPPED) --output $(BIN)
+	python3 -B scripts/bench/compare.py large $(SHIPPED) --output $(BIN) $(ARGS)
 
 bench-postgres: shipped ## Measure the change feed, expiry and large batches on PostgreSQL
-	python3 -B scripts/bench/postgres_feed.py $(SHIPPED)
+	python3 -B scripts/bench/postgres_feed.py $(SHIPPED) $(ARGS)
 
 bench-queues: shipped ## Compare job queues with Redis, and large collections with small ones
-	python3 -B scripts/bench/queues.py $(SHIPPED)
+	python3 -B scripts/bench/queues.py $(SHIPPED) $(ARGS)
 	python3 -B scripts/bench/groups.py $(SHIPPED)
 
 bench-capped: shipped ## Measure 16 million entries under a memory cap of 1 GiB
-	$(BIN)/kvstore-bench --server $(SHIPPED) large
+	$(BIN)/kvstore-bench --server $(SHIPPED) large $(ARGS)
 
 bench-archive: shipped ## Measure a restore of 2 GB and 3.6 million writes, and throughput with archiving enabled
-	$(BIN)/kvstore-bench --server $(SHIPPED) archive
+	$(BIN)/kvstore-bench --server $(SHIPPED) archive $(ARGS)
 
 # The tool exits with 3 where a part could not run; make says "Error 3" then, and itself always exits with 2.
 torture: tools ## Test one node with 200 kill -9 cycles, power loss, disk faults, archive faults and 100,000 jobs
