@@ -1,4 +1,4 @@
-//! Measures the figures in `docs/benchmarks.md` for network latency, slow disks and leader
+//! Measures the figures in `docs/reliability.md` for network latency, slow disks and leader
 //! failures. These tests take minutes and depend on timing, so only `make test-cluster` runs them.
 
 #![expect(clippy::print_stdout, reason = "the tests print their measurements")]
