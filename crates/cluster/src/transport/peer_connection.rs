@@ -23,13 +23,13 @@ use std::{
 };
 
 use async_trait::async_trait;
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes};
 use kvstore_storage::Reservation;
 use parking_lot::Mutex;
 use tokio::{
     io::{
-        AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter, ReadHalf,
-        WriteHalf,
+        AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter,
+        ReadHalf, WriteHalf,
     },
     sync::{mpsc, oneshot},
     task::JoinSet,
@@ -226,14 +226,14 @@ impl PeerConnectionState {
     /// out.
     async fn receive(
         &self,
-        mut reader: ReadHalf<BoxStream>,
+        reader: ReadHalf<BoxStream>,
         peer: PeerIdentity,
         endpoint: &PeerEndpoint,
     ) -> io::Result<()> {
-        let mut buffer = BytesMut::with_capacity(64 << 10);
+        let mut reader = BufReader::with_capacity(64 << 10, reader);
         let mut calls = JoinSet::new();
         loop {
-            let mut header = read_bytes(&mut reader, &mut buffer, FRAME_HEADER_BYTES).await?;
+            let mut header = read_bytes(&mut reader, FRAME_HEADER_BYTES).await?;
             let (length, call, kind) =
                 (header.get_u32_le() as usize, header.get_u64_le(), header.get_u8());
             // The cluster may have enabled collections since the handshake.
@@ -242,11 +242,11 @@ impl PeerConnectionState {
                 return Err(io::ErrorKind::InvalidData.into());
             }
             if kind == KEEPALIVE {
-                if let Some(purpose) = read_bytes(&mut reader, &mut buffer, length).await?.first() {
+                if let Some(purpose) = read_bytes(&mut reader, length).await?.first() {
                     self.offered_purpose.get_or_init(|| *purpose);
                 }
             } else if call & REVERSE == self.direction {
-                let body = read_bytes(&mut reader, &mut buffer, length).await?;
+                let body = read_bytes(&mut reader, length).await?;
                 // The caller may have stopped waiting.
                 let _ = self
                     .pending
@@ -260,8 +260,7 @@ impl PeerConnectionState {
                 } else {
                     None
                 };
-                let (body, frames) =
-                    (read_bytes(&mut reader, &mut buffer, length).await?, self.frames.clone());
+                let (body, frames) = (read_bytes(&mut reader, length).await?, self.frames.clone());
                 calls.spawn(async move {
                     let _reservation = reservation;
                     let reply = if let Some(handler) = handler {
@@ -280,18 +279,16 @@ impl PeerConnectionState {
     }
 }
 
-async fn read_bytes(
-    reader: &mut ReadHalf<BoxStream>,
-    buffer: &mut BytesMut,
-    length: usize,
-) -> io::Result<Bytes> {
-    buffer.reserve(length.saturating_sub(buffer.len()));
-    while buffer.len() < length {
-        if timeout(READ_TIMEOUT, reader.read_buf(buffer)).await?? == 0 {
+/// Reads `length` bytes into an allocation of their own. The Raft log caches slices of a body, and
+/// a slice of a shared buffer would keep that whole buffer in memory.
+async fn read_bytes(reader: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
+    let (mut reader, mut bytes) = (reader.take(length as u64), Vec::with_capacity(length));
+    while bytes.len() < length {
+        if timeout(READ_TIMEOUT, reader.read_buf(&mut bytes)).await?? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
-    Ok(buffer.split_to(length).freeze())
+    Ok(bytes.into())
 }
 
 async fn send(
@@ -315,5 +312,42 @@ async fn send(
         writer.write_all(&call.to_le_bytes()).await?;
         writer.write_all(&[kind]).await?;
         writer.write_all(&body).await?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transport::messages::APPEND;
+
+    struct Echo;
+
+    #[async_trait]
+    impl PeerRequestHandler for Echo {
+        async fn handle(&self, _: u8, body: Bytes) -> Result<Bytes, String> {
+            Ok(body)
+        }
+
+        async fn reserve_memory(&self, _: u8, _: u64) -> Option<Reservation> {
+            None
+        }
+    }
+
+    #[tokio::test]
+    async fn received_body_holds_only_its_own_memory() {
+        let handler: Arc<dyn PeerRequestHandler> = Arc::new(Echo);
+        let endpoint = Arc::new(PeerEndpoint::default());
+        endpoint.handler.get_or_init(|| Arc::downgrade(&handler));
+        let (near, far) = tokio::io::duplex(1 << 18);
+        let peer = PeerIdentity { id: 1, version: COLLECTIONS_VERSION };
+        let caller = PeerConnection::start(Box::new(near), peer, Some(0), Arc::clone(&endpoint));
+        let _callee = PeerConnection::start(Box::new(far), peer, None, endpoint);
+        let round_trip = async |length| {
+            let sent: Bytes = (0..251).cycle().take(length).collect();
+            let received = caller.call(APPEND, sent.clone()).await.expect("a reply");
+            assert!(received == sent, "a body of {length} bytes has changed");
+            assert_eq!(received.try_into_mut().ok().map(|body| body.capacity()), Some(length));
+        };
+        tokio::join!(round_trip(10), round_trip(1 << 20), round_trip(1));
     }
 }
