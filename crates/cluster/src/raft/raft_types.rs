@@ -43,17 +43,20 @@ pub(crate) struct RaftProposal {
 }
 
 impl RaftProposal {
-    pub(crate) fn new(evaluated_on: Position, record: CommitRecord) -> Self {
+    pub(crate) fn new(evaluated_on: Position, mut record: CommitRecord) -> Self {
+        // The log caches the proposal, and `keys` has room for every key that the group checked.
+        record.keys.shrink_to_fit();
         let mut headers =
             Vec::with_capacity(128 * (record.keys.len() + record.idempotency_changes.len()) + 64);
         record.encode_headers(&mut headers);
-        Self { evaluated_on, headers: headers.into(), record: Arc::new(record) }
+        Self { evaluated_on, headers: headers.into_boxed_slice().into(), record: Arc::new(record) }
     }
 
-    /// Returns the approximate memory usage.
+    /// Returns the approximate memory usage. The bytes of the headers count three times, because
+    /// they are also in the record's keys and metadata, and in the message that a follower received.
     pub(crate) fn bytes(&self) -> u64 {
-        2 * self.headers.len() as u64
-            + self.record.values().map(|value| value.len() as u64).sum::<u64>()
+        let values: usize = self.record.values().map(Bytes::len).sum();
+        (self.record.overhead_bytes() + 3 * self.headers.len() + values) as u64
     }
 }
 

@@ -95,6 +95,23 @@ impl CommitRecord {
         self.keys.iter().filter_map(expiry).min()
     }
 
+    /// Returns the memory that the record uses apart from the bytes of its keys, values and
+    /// metadata. For small writes, this is several times the size of the encoded record.
+    pub fn overhead_bytes(&self) -> usize {
+        const fn allocated<T>(list: &Vec<T>) -> usize {
+            list.capacity() * size_of::<T>()
+        }
+        let recorded_items = self.idempotency_changes.iter().map(|change| match change {
+            IdempotencyChange::Inserted { record, .. } => allocated(&record.items),
+            IdempotencyChange::Evicted { .. } => 0,
+        });
+        size_of::<Self>()
+            + allocated(&self.keys)
+            + allocated(&self.idempotency_changes)
+            + allocated(&self.meta)
+            + recorded_items.sum::<usize>()
+    }
+
     /// Returns whether the record changes nothing except the position.
     pub(crate) const fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.idempotency_changes.is_empty() && self.meta.is_empty()

@@ -71,7 +71,8 @@ pub(super) struct LogContents {
 }
 
 fn entry_bytes(entry: &RaftLogEntry) -> u64 {
-    64 + if let EntryPayload::Normal(proposal) = &entry.payload { proposal.bytes() } else { 0 }
+    size_of_val(entry) as u64
+        + if let EntryPayload::Normal(proposal) = &entry.payload { proposal.bytes() } else { 0 }
 }
 
 impl LogContents {

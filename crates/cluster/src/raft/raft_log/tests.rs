@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kvstore_embedded::{
     ChangeFeed, EmbeddedConfig,
-    replication::{CommitRecord, RocksEngine},
+    replication::{CommitRecord, KeyChange, NewState, RocksEngine},
 };
 use kvstore_storage::{Budget, MemoryPlan};
-use kvstore_types::FeedCursor;
+use kvstore_types::{FeedCursor, Key};
 use openraft::{
     EntryPayload, RaftLogReader as _,
     entry::RaftEntry as _,
@@ -332,4 +332,37 @@ async fn chunk_size_limit_applies_to_entries_in_files_and_in_memory() {
         let chunk = log.read_chunk(index..20).expect("readable");
         assert_eq!(chunk.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), [index]);
     }
+}
+
+/// Returns a proposal with `changes` deletes and room for `capacity` of them.
+fn deletes(changes: usize, capacity: usize) -> RaftProposal {
+    let mut record = CommitRecord { keys: Vec::with_capacity(capacity), ..CommitRecord::default() };
+    let key = Key::new("key").expect("a key");
+    record.keys.resize(changes, KeyChange { key, before: None, after: NewState::Expired });
+    RaftProposal::new(record.position, record)
+}
+
+/// A small change is many times larger in memory than in the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn cache_limit_applies_to_the_decoded_size_of_entries() {
+    for (changes, count) in [(1, 60_000), (1_000, 300)] {
+        let dir = TempDir::new().expect("a directory");
+        let mut log = open(dir.path());
+        let payload = EntryPayload::Normal(deletes(changes, changes));
+        let entries = (0..count).map(|index| RaftLogEntry::new(log_id(1, index), payload.clone()));
+        log.blocking_append(entries.collect::<Vec<_>>()).await.expect("written");
+        let cached = log.contents().read_recent(&(0..count)).1.len();
+        let entry_bytes =
+            size_of::<(RaftLogEntry, CommitRecord)>() + changes * size_of::<KeyChange>();
+        let bytes = (cached * entry_bytes) as u64;
+        assert!(
+            (RECENT_BYTES_MAX / 3..=RECENT_BYTES_MAX).contains(&bytes),
+            "{cached} entries with {changes} changes each use {bytes} bytes"
+        );
+    }
+}
+
+#[test]
+fn proposal_keeps_no_room_for_keys_that_were_only_read() {
+    assert_eq!(deletes(1, 1_000).record.keys.capacity(), 1);
 }
