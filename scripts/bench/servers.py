@@ -53,7 +53,7 @@ class Server:
 
     def mapped_mib(self) -> int:
         """Returns the resident memory that belongs to mapped files, such as the executable."""
-        return self.status_mib("RssFile")
+        return self.status_mib("RssFile") + self.status_mib("RssShmem")
 
     def status_mib(self, field: str) -> int:
         status = Path(f"/proc/{self.process.pid}/status").read_text()

@@ -21,6 +21,7 @@ mod prometheus;
 mod proxy;
 mod redis;
 mod supervisor;
+mod usage;
 mod wait;
 
 pub use certificates::{ServerCertificate, TestCa};
@@ -36,4 +37,5 @@ pub use prometheus::Prometheus;
 pub use proxy::{Proxy, TrafficDirection, TrafficFlow};
 pub use redis::RedisServer;
 pub use supervisor::Signal;
+pub use usage::peak_memory_kib;
 pub use wait::{WAIT_TIMEOUT, eventually, pause, until, wait_until};

@@ -189,17 +189,7 @@ impl ClusterNode {
     /// Returns the peak resident memory of the running process, excluding mapped files such as the
     /// executable.
     pub(super) fn memory_peak_bytes(&self) -> Option<u64> {
-        let status = std::fs::read_to_string(format!(
-            "/proc/{}/status",
-            self.server.as_ref()?.process.pid()
-        ))
-        .ok()?;
-        let kib = |name: &str| {
-            status.lines().find_map(|line| {
-                line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok()
-            })
-        };
-        Some(kib("VmHWM:")?.saturating_sub(kib("RssFile:")?) << 10)
+        Some(kvstore_testkit::peak_memory_kib(self.server.as_ref()?.process.pid())? << 10)
     }
 }
 

@@ -265,7 +265,7 @@ fn memory_for_large_changes_is_released_after_sending(backend: Backend) {
             });
         }
     });
-    let peak_mb = server.memory_kib("VmHWM:").saturating_sub(server.memory_kib("RssFile:")) >> 10;
+    let peak_mb = server.peak_memory_kib() >> 10;
     assert!(peak_mb < 64 + 96, "{peak_mb} MiB");
     server.stop();
 }

@@ -158,7 +158,7 @@ fn bulk_load_stays_within_a_small_memory_budget() {
             });
         }
     });
-    let peak_mb = server.memory_kib("VmHWM:").saturating_sub(server.memory_kib("RssFile:")) >> 10;
+    let peak_mb = server.peak_memory_kib() >> 10;
     assert!(
         peak_mb <= MEMORY_MB + MEMORY_MB / 5,
         "the server used {peak_mb} MiB with a budget of {MEMORY_MB} MiB"
@@ -219,7 +219,7 @@ fn unread_large_responses_stay_within_a_small_memory_budget() {
         expect_exit(&server.client(&["put", "small", "v"], b""), 0);
         assert_eq!(expect_exit(&server.client(&["get", "small"], b""), 0), "v");
     }
-    let peak_mb = server.memory_kib("VmHWM:").saturating_sub(server.memory_kib("RssFile:")) >> 10;
+    let peak_mb = server.peak_memory_kib() >> 10;
     assert!(
         peak_mb <= MEMORY_MB + 128,
         "the server used {peak_mb} MiB with a budget of {MEMORY_MB} MiB"

@@ -174,6 +174,11 @@ impl ServerProcess {
         self.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
     }
 
+    /// Returns the peak resident memory without the executable's pages.
+    pub(crate) fn peak_memory_kib(&self) -> u64 {
+        kvstore_testkit::peak_memory_kib(self.process.pid()).expect("the process exists")
+    }
+
     /// Returns a memory field of `/proc/<pid>/status` in KiB.
     pub(crate) fn memory_kib(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.pid()))

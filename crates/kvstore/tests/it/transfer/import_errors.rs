@@ -6,6 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use kvstore_testkit::peak_memory_kib;
 use tempfile::TempDir;
 
 use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
@@ -133,7 +134,7 @@ fn line_of_100_mb_is_rejected_in_bounded_memory() {
             .stderr(Stdio::piped());
         let mut child = command.spawn().expect("the import starts");
         let mut pipe = child.stdin.take().expect("a pipe");
-        let status = format!("/proc/{}/status", child.id());
+        let pid = child.id();
         let writer = std::thread::spawn(move || {
             let megabyte = vec![b'v'; 1_000_000];
             let mut written = pipe
@@ -149,17 +150,7 @@ fn line_of_100_mb_is_rejected_in_bounded_memory() {
         });
         let monitor = std::thread::spawn(move || {
             let mut peak_kib = 0;
-            let kib = |text: &str, name| {
-                text.lines().find_map(|line| {
-                    line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok()
-                })
-            };
-            // Exclude the executable's file-backed pages, because their size depends on how it was
-            // compiled.
-            while let Some(used_kib) = std::fs::read_to_string(&status)
-                .ok()
-                .and_then(|text| kib(&text, "VmHWM:")?.checked_sub(kib(&text, "RssFile:")?))
-            {
+            while let Some(used_kib) = peak_memory_kib(pid) {
                 peak_kib = used_kib.max(peak_kib);
                 std::thread::park_timeout(std::time::Duration::from_millis(1));
             }
