@@ -44,7 +44,7 @@ pub(crate) struct RaftProposal {
 
 impl RaftProposal {
     pub(crate) fn new(evaluated_on: Position, mut record: CommitRecord) -> Self {
-        // The log caches the proposal, and `keys` has room for every key that the group checked.
+        // The log caches the proposal, and `keys` has capacity for every key that was checked.
         record.keys.shrink_to_fit();
         let mut headers =
             Vec::with_capacity(128 * (record.keys.len() + record.idempotency_changes.len()) + 64);

@@ -279,7 +279,7 @@ impl PeerConnectionState {
     }
 }
 
-/// Reads `length` bytes into an allocation of their own. The Raft log caches slices of a body, and
+/// Reads `length` bytes into a dedicated allocation. The Raft log caches slices of a body, and
 /// a slice of a shared buffer would keep that whole buffer in memory.
 async fn read_bytes(reader: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
     let (mut reader, mut bytes) = (reader.take(length as u64), Vec::with_capacity(length));
