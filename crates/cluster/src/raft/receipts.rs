@@ -150,7 +150,7 @@ impl Drop for PendingReceipt<'_> {
     }
 }
 
-/// Adds the receipts of an applied batch to a record.
+/// Adds the receipts of a successful batch to a record.
 pub(crate) fn add_receipts(record: &mut CommitRecord, batch: &WriteBatch, outcome: &Outcome) {
     let earlier = record.meta.pop_if(|(name, _)| name == RECEIPTS_META_KEY);
     let (name, mut out) = earlier.unwrap_or_else(|| (RECEIPTS_META_KEY.to_owned(), Vec::new()));

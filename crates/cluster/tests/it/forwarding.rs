@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvstore_storage::{ForwardTopic, ForwardedRequest, Store, StoreError};
 use kvstore_testkit::until;
 use kvstore_types::{
-    Consistency, FeedQuery, Item, Key, Mutation, Projection, Receipt, WriteBatch,
+    Condition, Consistency, FeedQuery, Item, Key, Mutation, Projection, Receipt, WriteBatch,
     limits::TRANSACTION_ITEMS_MAX,
 };
 use tokio::{sync::mpsc, task::JoinHandle};
@@ -114,26 +114,34 @@ async fn forwarded_requests_report_their_outcome_and_do_not_wait_for_each_other(
     .await;
 }
 
-fn batch_for(request: &ForwardedRequest, receipt: Receipt) -> Arc<WriteBatch> {
-    Arc::new(
-        WriteBatch::clone(&put("k", "v"))
-            .with_receipts(vec![(request.id.expect("an ID"), receipt)]),
-    )
+fn batch_for(request: &ForwardedRequest, batch: &WriteBatch, receipt: Receipt) -> Arc<WriteBatch> {
+    Arc::new(batch.clone().with_receipts(vec![(request.id.expect("an ID"), receipt)]))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn committed_request_gets_its_response_from_the_log_and_is_not_repeated() {
     let mut cluster = ForwardingCluster::start().await;
-    for (receipt, expected) in [
-        (Receipt::Response("done".into()), r#"Ok(Some(b"done"))"#),
-        (Receipt::TooLarge, "too large"),
-    ] {
-        let PendingForward { leader, request, result, .. } = cluster.deliver(&Bytes::new()).await;
-        cluster.harness.node(leader).write(batch_for(&request, receipt)).await.expect("a commit");
-        drop(request);
-        let result = format!("{:?}", result.await.expect("no panic"));
-        assert!(result.contains(expected), "{result}");
-        assert!(cluster.requests.is_empty());
+    // A push and a pop that cancel out leave such a delete of a missing key.
+    let without_effect = |condition| {
+        let key = Key::new("missing").expect("a key");
+        Arc::new(WriteBatch::one(Item { key, mutation: Mutation::Delete, condition }, None))
+    };
+    for batch in [put("k", "v"), without_effect(Some(Condition::Absent)), without_effect(None)] {
+        for (receipt, expected) in [
+            (Receipt::Response("done".into()), r#"Ok(Some(b"done"))"#),
+            (Receipt::TooLarge, "too large"),
+        ] {
+            let PendingForward { leader, request, result, .. } =
+                cluster.deliver(&Bytes::new()).await;
+            let write = cluster.harness.node(leader).write(batch_for(&request, &batch, receipt));
+            write.await.expect("a commit");
+            drop(request);
+            let result = tokio::select! {
+                result = result => format!("{:?}", result.expect("no panic")),
+                _ = cluster.requests.recv() => panic!("the follower repeated {batch:?}"),
+            };
+            assert!(result.contains(expected), "{result}");
+        }
     }
 }
 
@@ -143,7 +151,7 @@ async fn unanswered_request_is_repeated_only_once_it_can_no_longer_commit() {
     for changes_leader in [false, true] {
         let PendingForward { leader, follower, request, result } =
             cluster.deliver(&Bytes::new()).await;
-        let late = batch_for(&request, Receipt::Response("late".into()));
+        let late = batch_for(&request, &put("k", "v"), Receipt::Response("late".into()));
         if changes_leader {
             let id = cluster.harness.id(3 - leader - follower);
             let transfer = kvstore_storage::MembershipChange::TransferLeadership { id };

@@ -222,7 +222,10 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         let GroupEvaluation { outcomes, mut record, decided_at } =
             evaluate_group(&**database, group, proposed_stamp);
         for (WriteProposal { batch, .. }, outcome) in group.iter().zip(&outcomes) {
-            if let ([_, ..], Ok(outcome @ Outcome::Applied(_))) = (batch.receipts(), outcome) {
+            // A batch without a net effect still has results, as when a pop cancels out a push.
+            if let Ok(outcome @ (Outcome::Applied(_) | Outcome::Unchanged)) = outcome
+                && !batch.receipts().is_empty()
+            {
                 database.log.add_receipts(&mut record, batch, outcome);
             }
         }

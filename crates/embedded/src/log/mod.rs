@@ -40,7 +40,7 @@ pub trait CommitLog: Send + Sync {
         false
     }
 
-    /// Adds the receipts of an applied batch to the record of its group. Only a cluster has any.
+    /// Adds the receipts of a successful batch to the record of its group. Only a cluster has any.
     fn add_receipts(&self, _record: &mut CommitRecord, _batch: &WriteBatch, _outcome: &Outcome) {}
 
     /// Returns the change feed of this log.
