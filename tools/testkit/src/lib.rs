@@ -37,5 +37,5 @@ pub use prometheus::Prometheus;
 pub use proxy::{Proxy, TrafficDirection, TrafficFlow};
 pub use redis::RedisServer;
 pub use supervisor::Signal;
-pub use usage::peak_memory_kib;
+pub use usage::{memory_kib, peak_memory_kib};
 pub use wait::{WAIT_TIMEOUT, eventually, pause, until, wait_until};

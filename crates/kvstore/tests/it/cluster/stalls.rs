@@ -107,7 +107,7 @@ fn leader_with_stalled_sync_stays_within_its_memory_budget() {
     let (address, value) = (cluster.nodes.address(leader), vec![0; 1 << 20]);
     let accepted =
         (0..256).take_while(|_| put(&address, "ballast", &value, Duration::from_secs(3))).count();
-    let peak_mib = cluster.running[leader].memory_kib("VmHWM:") >> 10;
+    let peak_mib = cluster.running[leader].peak_memory_kib() >> 10;
     assert!(
         peak_mib <= MEMORY_MIB + 128,
         "{peak_mib} MiB of memory after {accepted} MiB of writes"

@@ -195,7 +195,7 @@ fn the_server_survives_random_programs_and_commands_with_extreme_sizes() {
     });
     println!(
         "results and errors of each client: {counts:?}; peak memory: {} MiB",
-        server.memory_kib("VmHWM:") / 1_024
+        server.peak_memory_kib() / 1_024
     );
     assert_eq!(
         RespClient::connect(&server).query("FLUSHALL; SET alive 1; GET alive"),

@@ -19,10 +19,9 @@ fn ten_thousand_idle_connections_take_under_2_kb_each() {
     let port = port(&server);
     // The first connections trigger shared allocations, so exclude them from the measurement.
     let first = connect(port, WARMUP_CONNECTIONS);
-    let before = server.memory_kib("RssAnon:");
+    let before = server.memory_kib();
     let idle = connect(port, CONNECTIONS);
-    let bytes_per_connection =
-        server.memory_kib("RssAnon:").saturating_sub(before) * 1_024 / CONNECTIONS;
+    let bytes_per_connection = server.memory_kib().saturating_sub(before) * 1_024 / CONNECTIONS;
     let clients = RespClient::connect_to_port(port).query("INFO clients");
     let all = format!("connected_clients:{}\r", first.len() + idle.len() + 1);
     assert!(clients.contains(&all), "{clients}; is the hard limit of open files below 15,000?");

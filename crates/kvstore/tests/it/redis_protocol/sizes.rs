@@ -146,7 +146,7 @@ fn clients_that_do_not_read_their_replies_stay_within_the_memory_budget() {
         wire
     };
     let mut stalled: Vec<RespClient> = commands.iter().cycle().take(12).map(stall).collect();
-    let peak_mib = server.memory_kib("VmHWM:") / 1_024;
+    let peak_mib = server.peak_memory_kib() / 1_024;
     assert!(peak_mib < 128 + 64, "the server used {peak_mib} MiB");
     assert_starts_with(&stalled.pop().expect("a client").next(), "-ERR the reply is too large");
     assert_eq!(wire.query("SETRANGE large 999999 x; HLEN h"), ":1000000; :2");

@@ -110,7 +110,7 @@ fn excess_large_bodies_are_rejected_within_the_memory_budget() {
         "too many connections were closed without a response: {statuses:?}"
     );
     assert!(probes > 0, "the health endpoint was never probed");
-    let peak_mb = server.memory_kib("VmHWM:") >> 10;
+    let peak_mb = server.peak_memory_kib() >> 10;
     assert!(
         peak_mb <= MEMORY_MB + SLACK_MB,
         "the server used {peak_mb} MiB with a budget of {MEMORY_MB} MiB; statuses: {statuses:?}"
@@ -134,7 +134,7 @@ fn sequential_large_batches_stay_within_the_memory_budget() {
     for batch in 0..BATCHES {
         assert_eq!(send(&server, &body), Some(200), "batch {batch}");
     }
-    let peak_mb = server.memory_kib("VmHWM:") >> 10;
+    let peak_mb = server.peak_memory_kib() >> 10;
     assert!(
         peak_mb <= MEMORY_MB + SLACK_MB,
         "the server used {peak_mb} MiB with a budget of {MEMORY_MB} MiB"
@@ -257,7 +257,7 @@ fn memory_for_large_values_is_released_after_sending() {
             // Wait until the response starts, and leave the rest unread.
             client.read_exact(&mut [0; 12]).expect("a status");
         }
-        peak_mb = peak_mb.max(server.memory_kib("RssAnon:") >> 10);
+        peak_mb = peak_mb.max(server.memory_kib() >> 10);
     }
     assert!(peak_mb < 64 + 96, "{peak_mb} MiB");
     server.stop();

@@ -150,8 +150,8 @@ fn idle_server_uses_little_memory() {
     let dir = TempDir::new().expect("a directory");
     let server = ServerProcess::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["health"], b""), 0);
-    let resident = server.memory_kib("VmRSS:");
-    assert!(resident < 60 << 10, "an idle server uses {resident} KiB");
+    let resident = server.memory_kib();
+    assert!(resident < 30 << 10, "an idle server uses {resident} KiB");
     server.stop();
 }
 

@@ -179,15 +179,9 @@ impl ServerProcess {
         kvstore_testkit::peak_memory_kib(self.process.pid()).expect("the process exists")
     }
 
-    /// Returns a memory field of `/proc/<pid>/status` in KiB.
-    pub(crate) fn memory_kib(&self, field: &str) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.pid()))
-            .expect("the process exists");
-        let line = status
-            .lines()
-            .find_map(|line| line.strip_prefix(field))
-            .expect("a line of /proc/<pid>/status");
-        line.split_whitespace().find_map(|word| word.parse().ok()).expect("a number")
+    /// Returns the current resident memory without the executable's pages.
+    pub(crate) fn memory_kib(&self) -> u64 {
+        kvstore_testkit::memory_kib(self.process.pid()).expect("the process exists")
     }
 }
 

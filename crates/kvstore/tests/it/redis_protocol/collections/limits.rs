@@ -98,9 +98,9 @@ fn popped_members_do_not_keep_their_pages_in_memory() {
     let (server, _dir) = start(&["--memory-mb", "128"]);
     let mut wire = RespClient::connect(&server);
     fill(&mut wire, "set", 60_000);
-    let before = server.memory_kib("VmHWM");
+    let before = server.peak_memory_kib();
     assert_eq!(query_patiently(&mut wire, "SPOP set 40000").matches("element").count(), 40_000);
-    let growth = server.memory_kib("VmHWM") - before;
+    let growth = server.peak_memory_kib().saturating_sub(before);
     assert!(growth < 64 << 10, "{growth} KiB");
 }
 
