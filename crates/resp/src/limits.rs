@@ -57,6 +57,8 @@ pub(crate) const TRANSACTION_TIME_MAX: Duration = Duration::from_secs(5);
 /// A transaction of several operations commits the finished ones after this time, because it holds
 /// the locks of all of them.
 pub(crate) const GROUP_TIME_MAX: Duration = Duration::from_millis(250);
+/// How far `TIME` may run ahead of the store clock in order to keep increasing.
+pub(crate) const TIME_LEAD_MICROS_MAX: i64 = 5_000_000;
 /// The time limit for `KEYS` or `DBSIZE` outside a transaction.
 pub(crate) const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
 /// The maximum total size of the replies of one transaction, as they are sent.

@@ -75,6 +75,7 @@ impl Operation {
         context: &mut CommandContext<'_>,
         wire_bytes: &mut usize,
     ) -> CommandResult {
+        context.state.time_micros = None;
         let (calls, watched) = match self {
             Self::Command(call) => return run_call(context, call, wire_bytes),
             Self::Exec(calls, watched) => (calls, watched),

@@ -257,6 +257,8 @@ pub(crate) struct GroupState {
     pub(crate) origin: CommandOrigin,
     /// Whether a command has used the state of this node.
     pub(crate) uses_node: bool,
+    /// The result of `TIME`, once the running script or `MULTI` block has asked for it.
+    pub(crate) time_micros: Option<i64>,
 }
 
 /// The origin of a transaction. The leader declines a forwarded one that needs the client's node.

@@ -15,5 +15,6 @@ pub(crate) mod peer_message;
 pub(crate) mod scan_cursors;
 pub(crate) mod state;
 pub(crate) mod subscriber_counts;
+pub(crate) mod unique_time;
 pub(crate) mod unsupported;
 pub(crate) mod wait_queues;

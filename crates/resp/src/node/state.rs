@@ -25,6 +25,7 @@ use crate::{
         monitors::Monitors,
         outage::OutageMonitor,
         scan_cursors::ScanCursors,
+        unique_time::UniqueTime,
         unsupported::UnsupportedCommands,
         wait_queues::WaitQueues,
     },
@@ -101,6 +102,7 @@ pub(crate) struct RespNode {
     pub(crate) unsupported: UnsupportedCommands,
     pub(crate) port: u16,
     pub(crate) started_at: Instant,
+    pub(crate) time: UniqueTime,
     /// The settings of each connection, keyed by connection ID.
     pub(crate) clients: Mutex<BTreeMap<u64, Arc<ClientSettings>>>,
     pub(crate) cursors: Mutex<ScanCursors>,
@@ -137,6 +139,7 @@ impl RespNode {
             unsupported: UnsupportedCommands::default(),
             port,
             started_at: Instant::now(),
+            time: UniqueTime::default(),
             clients: Mutex::default(),
             cursors: Mutex::default(),
             waiters: Arc::default(),

@@ -52,7 +52,7 @@ pub(super) fn add(kind: &str, key: &str, numbers: Range<usize>) -> String {
 
 /// Sends commands that must all succeed, and returns their replies.
 #[track_caller]
-pub(super) fn succeed(wire: &mut RespClient, commands: &str) -> String {
+pub(crate) fn succeed(wire: &mut RespClient, commands: &str) -> String {
     let replies = wire.query(commands);
     assert!(!replies.starts_with('-') && !replies.contains("; -"), "{replies}");
     replies
@@ -143,7 +143,7 @@ pub(super) fn metric(server: &ServerProcess, name: &str) -> u64 {
 
 /// Sends an HTTP request that must succeed.
 #[track_caller]
-pub(super) fn http(server: &ServerProcess, method: &str, path: &str, body: &str) {
+pub(crate) fn http(server: &ServerProcess, method: &str, path: &str, body: &str) {
     let (mut stream, mut response) = (server.connect(), String::new());
     let request = format!(
         "{method} /kv-store/v1/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
@@ -164,7 +164,7 @@ pub(super) fn stored_parts(database: &TestDatabase) -> String {
 }
 
 /// Runs `main` while each worker is called repeatedly, and at least once, on its own thread.
-pub(super) fn with_workers(
+pub(crate) fn with_workers(
     workers: impl IntoIterator<Item = impl FnMut() + Send>,
     main: impl FnOnce(),
 ) {

@@ -5,14 +5,14 @@
 mod access;
 mod blocking;
 mod collector;
-mod fixtures;
+pub(super) mod fixtures;
 mod full_disk;
 mod group_faults;
 mod groups;
 mod hash_encoding;
 mod limits;
 mod model;
-mod nodes;
+pub(super) mod nodes;
 mod on_call;
 mod pipelines;
 mod read_ahead;

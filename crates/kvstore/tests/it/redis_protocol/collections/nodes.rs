@@ -22,7 +22,7 @@ use crate::{
 
 /// Runs each scenario on an empty cluster of three nodes. The leader is the first node in the
 /// scenario's argument.
-pub(super) fn on_a_cluster(scenarios: &[fn(&[&ServerProcess])]) {
+pub(crate) fn on_a_cluster(scenarios: &[fn(&[&ServerProcess])]) {
     let layout = ClusterLayout::new(3);
     let servers = [0, 1, 2].map(|node| layout.start_with(node, &[0, 1, 2], &flags("200")));
     for scenario in scenarios {
@@ -34,7 +34,7 @@ pub(super) fn on_a_cluster(scenarios: &[fn(&[&ServerProcess])]) {
     }
 }
 
-pub(super) fn on_postgres(scenarios: &[fn(&[&ServerProcess])]) {
+pub(crate) fn on_postgres(scenarios: &[fn(&[&ServerProcess])]) {
     let database = TestDatabase::create();
     let nodes = [(); 2].map(|()| database.start_node(&flags("200")));
     for scenario in scenarios {
