@@ -20,7 +20,6 @@ mod log;
 mod mapped;
 mod memory;
 mod memory_hit_rate;
-mod mutant;
 mod open;
 mod read_tier;
 mod reader_threads;
@@ -48,8 +47,6 @@ pub use engine::{
 pub use from_archive::ArchiveRestore;
 pub use limits::CHECK_MEMORY_MB;
 pub use log::change_feed::ChangeFeed;
-#[cfg(feature = "mutants")]
-pub use mutant::mutate;
 pub use open::{
     CheckLog, DATA_FORMAT, archive_location, archive_names, begin_restore, check_database,
     check_embedded, contains_store, identify, last_record, last_write, open_embedded,

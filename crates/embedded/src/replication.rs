@@ -51,8 +51,4 @@ pub mod reserve {
     pub use crate::disk::reserve::{RUNNING_BYTES, STARTUP_BYTES};
 }
 
-/// Deliberate bugs that the fault tests must detect. They exist only in builds with the `mutants`
-/// feature.
-pub mod mutant {
-    pub use crate::mutant::is_enabled;
-}
+pub use kvstore_storage::mutant;

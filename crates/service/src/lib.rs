@@ -74,7 +74,7 @@ pub use health::NodeHealth;
 pub use kvstore_storage::{
     ArchiveHealth, Budget, ClusterStatus, CompactionProgress, DiskShortage, ForwardTopic,
     ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection, RejectionClass,
-    RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreState, StoreStatus,
+    RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreState, StoreStatus, mutant,
 };
 pub use limits::{SLOW_LOG_ENTRIES_MAX, SLOW_LOG_MS_DEFAULT, USAGE_RANKED_KEYS_MAX};
 pub use messages::Channel;

@@ -18,6 +18,7 @@ mod forwarding;
 pub mod job_health;
 pub mod limits;
 pub mod metrics;
+pub mod mutant;
 pub mod permissions;
 mod position;
 mod private_dir;

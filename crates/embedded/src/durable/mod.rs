@@ -33,7 +33,8 @@ use std::{
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{
-    ArchiveSource, CompactionReporter, DiskShortage, EngineError, OpenError, Position, ReservedRead,
+    ArchiveSource, CompactionReporter, DiskShortage, EngineError, OpenError, Position,
+    ReservedRead, mutant,
 };
 use kvstore_types::{
     Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
@@ -225,6 +226,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
             // A batch without a net effect still has results, as when a pop cancels out a push.
             if let Ok(outcome @ (Outcome::Applied(_) | Outcome::Unchanged)) = outcome
                 && !batch.receipts().is_empty()
+                && !(mutant::is_enabled("omits-unchanged-receipts")
+                    && *outcome == Outcome::Unchanged)
             {
                 database.log.add_receipts(&mut record, batch, outcome);
             }

@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Budget, EngineError, ReservedRead};
+use kvstore_storage::{Budget, EngineError, ReservedRead, mutant};
 use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 use parking_lot::RwLock;
 use tokio::sync::oneshot;
@@ -39,7 +39,6 @@ use super::{
 };
 use crate::{
     limits::{CHANGES_SLICE_MS_MAX, CHANGES_SLICE_RECORDS_MIN},
-    mutant,
     read_tier::ReadTier,
 };
 

@@ -289,7 +289,7 @@ fn offline_config(
 ) -> anyhow::Result<(ServerSettings, EmbeddedConfig, Option<String>)> {
     let settings: ServerSettings = args.resolve()?;
     #[cfg(feature = "mutants")]
-    settings.mutant.clone().into_iter().for_each(kvstore_embedded::mutate);
+    settings.mutant.clone().into_iter().for_each(kvstore_storage::mutant::mutate);
     let url = settings
         .node_url
         .as_ref()

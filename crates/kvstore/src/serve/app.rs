@@ -67,7 +67,7 @@ pub(crate) fn serve(settings: ServerSettings, unknown: &[String]) -> anyhow::Res
 
 async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow::Result<Exit> {
     #[cfg(feature = "mutants")]
-    settings.mutant.clone().into_iter().for_each(kvstore_embedded::mutate);
+    settings.mutant.clone().into_iter().for_each(kvstore_storage::mutant::mutate);
     let signals = ShutdownSignals::register().context("failed to register signal handlers")?;
     let hangup = SighupHandler::register().context("failed to register signal handlers")?;
     let shutdown = CancellationToken::new();
@@ -344,10 +344,6 @@ fn collection_settings(settings: &ServerSettings) -> CollectionSettings {
     }
     if let Some(millis) = settings.collect_every_ms {
         collections.collect_every = Duration::from_millis(millis.into());
-    }
-    #[cfg(feature = "mutants")]
-    if settings.mutant.as_deref() == Some("collector-ignores-renames") {
-        collections.collector_ignores_renames = true;
     }
     collections
 }

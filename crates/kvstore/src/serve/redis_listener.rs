@@ -21,8 +21,6 @@ pub(crate) fn server(
     let settings = RespSettings {
         protects_db0: settings.redis_protect_db0,
         connections_max: http.connections.max(),
-        #[cfg(feature = "mutants")]
-        reads_before_sync: settings.mutant.as_deref() == Some("read-before-sync"),
     };
     RespServer::new(service.clone(), settings, address.map_or(0, |address| address.port()))
 }

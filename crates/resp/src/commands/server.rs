@@ -43,6 +43,9 @@ pub(super) fn echo(_: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandRe
 pub(super) fn time(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     let CommandContext { node, view, state, .. } = context;
     let clock = || node.service.store_clock().max(view.now()).as_micros();
+    if kvstore_service::mutant::is_enabled("shares-time") {
+        state.time_micros = Some(view.now().as_micros());
+    }
     let micros = *state.time_micros.get_or_insert_with(|| node.time.next(clock));
     Ok(Reply::Array(
         [micros / 1_000_000, micros % 1_000_000].map(|part| Reply::bulk(part.to_string())).into(),

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use kvstore_service::{Caller, Session, TransactionSpec, TransactionView};
+use kvstore_service::{Caller, Session, TransactionSpec, TransactionView, mutant};
 use kvstore_types::ForwardId;
 use tokio_util::sync::CancellationToken;
 
@@ -136,9 +136,8 @@ impl RespNode {
             retries: plan.retries,
             is_divisible: plan.is_divisible(),
         };
-        #[cfg(feature = "mutants")]
-        let replies_early =
-            self.settings.reads_before_sync && !plan.operations.iter().all(Operation::may_write);
+        let replies_early = mutant::is_enabled("read-before-sync")
+            && !plan.operations.iter().all(Operation::may_write);
         let (node, original_client) = (Arc::clone(self), Arc::clone(client));
         let closure = move |view: &mut TransactionView| {
             let (mut client, mut state) = (Arc::clone(&original_client), GroupState::default());
@@ -158,19 +157,21 @@ impl RespNode {
             );
             result.map(|result| (result, client, state.counted))
         };
-        #[cfg(feature = "mutants")]
         if replies_early {
             let (sender, mut early) = tokio::sync::mpsc::unbounded_channel();
             let closure = move |view: &mut TransactionView| {
                 closure(view).map(|done| drop(sender.send(done.0)))
             };
-            return tokio::select! {
-                biased;
-                Some(results) = early.recv() => Ok(Some(results)),
-                done = session.transact(&self.transactions, transaction, closure) => {
-                    done?.transpose().map(|_| early.try_recv().ok())
+            let reply = async move {
+                tokio::select! {
+                    biased;
+                    Some(results) = early.recv() => Ok(Some(results)),
+                    done = session.transact(&self.transactions, transaction, closure) => {
+                        done?.transpose().map(|_| early.try_recv().ok())
+                    }
                 }
             };
+            return Box::pin(reply).await;
         }
         // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers cannot
         // finish unsubscribing. It can be dropped once the transaction has ended, because the

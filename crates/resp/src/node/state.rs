@@ -38,9 +38,6 @@ pub struct RespSettings {
     pub protects_db0: bool,
     /// The connection limit that `INFO` reports.
     pub connections_max: usize,
-    /// A deliberate bug that the fault tests must catch.
-    #[cfg(feature = "mutants")]
-    pub reads_before_sync: bool,
 }
 
 /// A compiled script.

@@ -147,8 +147,8 @@ impl Service {
     /// Deletes the parts of a tree, unless its owner record has changed.
     pub(super) async fn delete_tree(&self, owner: Entry) -> Result<(), ServiceError> {
         let condition = Some(Condition::Revision(owner.header.revision));
-        #[cfg(feature = "mutants")]
-        let condition = condition.filter(|_| !self.collections.collector_ignores_renames);
+        let condition =
+            condition.filter(|_| !kvstore_storage::mutant::is_enabled("collector-ignores-renames"));
         let guard = |mutation| Item { key: owner.key.clone(), mutation, condition };
         let range = tree_of(&owner)?.parts();
         let mut query = RangeQuery { projection: Projection::Header, ..RangeQuery::of(range) };

@@ -19,9 +19,6 @@ pub struct CollectionSettings {
     pub page_bytes: usize,
     /// The time between two rounds of the garbage collector.
     pub collect_every: Duration,
-    /// A deliberate bug that the fault tests must catch.
-    #[cfg(feature = "mutants")]
-    pub collector_ignores_renames: bool,
 }
 
 impl Default for CollectionSettings {
@@ -30,8 +27,6 @@ impl Default for CollectionSettings {
             hash_document_bytes_max: HASH_DOCUMENT_KB_MAX_DEFAULT << 10,
             page_bytes: COLLECTION_PAGE_BYTES_DEFAULT,
             collect_every: Duration::from_millis(COLLECT_INTERVAL_MS_DEFAULT),
-            #[cfg(feature = "mutants")]
-            collector_ignores_renames: false,
         }
     }
 }

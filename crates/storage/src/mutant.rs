@@ -1,4 +1,4 @@
-//! Mutants are servers with one deliberate bug, used to verify that the cluster tests detect bugs.
+//! Mutants are servers with one deliberate bug, used to verify that the fault tests detect bugs.
 //! They exist only in builds with the `mutants` feature.
 
 #[cfg(feature = "mutants")]
