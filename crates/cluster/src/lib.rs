@@ -27,6 +27,7 @@
 //! - A sender can combine its old term with the commit index of a later term
 //!   (`transport/network.rs` and `raft/replication_receiver.rs`).
 
+mod archive_role;
 mod bootstrap;
 mod clock;
 mod health;

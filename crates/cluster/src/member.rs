@@ -3,14 +3,14 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
 use kvstore_embedded::{
     ChangeRetention,
     replication::{EngineReader, EngineWriter, Replica},
 };
-use kvstore_storage::{Budget, DiskShortage, ForwardedRequest};
+use kvstore_storage::{Budget, DiskShortage, ForwardedRequest, WriteGate};
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::{
@@ -73,6 +73,7 @@ pub(crate) struct LocalMember<E: Replica> {
     pub(crate) writer: watch::Sender<Option<Arc<EngineWriter<E>>>>,
     /// The queue of forwarded requests for each message kind (`service_requests.rs`).
     pub(crate) forward_queues: Mutex<HashMap<u8, mpsc::Sender<ForwardedRequest>>>,
+    pub(crate) write_gate: OnceLock<Arc<dyn WriteGate>>,
     /// The last revoked sequence number of each term and sender. A forwarded write holds the read
     /// lock from its check until it ends.
     pub(crate) revoked: tokio::sync::RwLock<HashMap<(u64, u64), u64>>,

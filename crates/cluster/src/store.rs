@@ -15,7 +15,7 @@ use kvstore_embedded::{
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, ForwardTopic,
     ForwardedRequest, MembershipChange, RejectionReason, ReservedRead, Store, StoreCapabilities,
-    StoreError, StoreSnapshot, StoreStatus,
+    StoreError, StoreSnapshot, StoreStatus, WriteGate,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -169,6 +169,7 @@ impl<E: Replica> ClusterStore<E> {
             leader: watch::Sender::new(KnownLeader::None),
             writer: watch::Sender::new(None),
             forward_queues: Default::default(),
+            write_gate: Default::default(),
             revoked: Default::default(),
             revoking: Default::default(),
             started: Instant::now(),
@@ -212,29 +213,6 @@ impl<E: Replica> ClusterStore<E> {
             return Err(RejectionReason::NodeDiverged.into());
         }
         Ok(self.now())
-    }
-}
-
-impl<E: Replica> LocalMember<E> {
-    fn archive_role(&self) -> ArchiveRole {
-        // A former leader whose disk has stalled only learns about its successor by polling the
-        // other members. The successor is recognized by the cluster time in its reply, because only
-        // a leader sends that field.
-        let has_successor = self.contacts.last_round().iter().any(|other| {
-            other.node.cluster_time.is_some() && other.node.term >= self.log.raft_log.term()
-        });
-        let follows = has_successor || matches!(*self.leader.borrow(), KnownLeader::Remote { .. });
-        // A leader that has resigned keeps archiving until it exits, because its successor may
-        // be stopped next.
-        match self.local_writer() {
-            Some(_) => ArchiveRole::Leader,
-            None if self.exclusion.rejection_reason().is_some()
-                || follows && !self.has_resigned.load(Ordering::Relaxed) =>
-            {
-                ArchiveRole::Follower
-            }
-            None => ArchiveRole::Unknown,
-        }
     }
 }
 
@@ -355,6 +333,10 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     fn forwarded_requests(&self, topic: ForwardTopic) -> Option<mpsc::Receiver<ForwardedRequest>> {
         Some(self.member.open_forward_queue(topic))
+    }
+
+    fn set_write_gate(&self, gate: Arc<dyn WriteGate>) {
+        self.member.write_gate.get_or_init(|| gate);
     }
 
     fn supports_collections(&self) -> bool {

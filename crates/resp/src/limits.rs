@@ -46,7 +46,7 @@ pub(crate) const INLINE_SLICE_TIME: Duration = Duration::from_micros(200);
 /// How long the reads of a pipeline may occupy a thread before they yield it to other clients.
 pub(crate) const READ_SLICE_TIME: Duration = Duration::from_millis(50);
 
-/// A transaction that conflicts with HTTP writes or with other nodes is retried until its deadline.
+/// A transaction that conflicts with other writes is retried until its deadline.
 pub(crate) const RETRIES_MAX: u32 = u32::MAX;
 /// The maximum number of retries for commands that have a fallback. The fallback for a group of
 /// commands is to split it. The fallback for an increment or a TTL change is to let the store apply

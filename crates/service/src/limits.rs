@@ -33,6 +33,8 @@ pub(crate) const BACKUP_STALL_MS: u64 = 10_000;
 
 /// How long a transaction waits for its key locks and a thread, including retries.
 pub(crate) const TRANSACTION_WAIT_MS_MAX: u64 = 10_000;
+/// How long a write outside a transaction waits for key locks before it ignores them.
+pub(crate) const PLAIN_WRITE_WAIT_MS_MAX: u64 = 5_000;
 /// The maximum number of declared keys in a group of transactions that commit together. A single
 /// transaction may exceed it.
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;

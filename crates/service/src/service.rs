@@ -8,7 +8,7 @@ use std::{
 
 use kvstore_storage::{
     ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, Store,
-    StoreError, SystemClock,
+    StoreError, SystemClock, WriteGate as _,
 };
 use kvstore_types::{
     CollectionKind, Consistency, FailedCondition, FailedPatch, Key, Outcome, Projection, Revision,
@@ -86,6 +86,8 @@ impl Service {
     #[must_use]
     pub fn new(store: Arc<dyn Store>, budget: Budget, limits: ServiceLimits) -> Self {
         rejections::register_metrics();
+        let transactions = Arc::<TransactionState>::default();
+        store.set_write_gate(transactions.clone());
         Self {
             store,
             limits,
@@ -101,7 +103,7 @@ impl Service {
             watcher_permits: Arc::new(Semaphore::new(limits.watchers_max)),
             stopping: CancellationToken::new(),
             collections: CollectionSettings::default(),
-            transactions: Arc::default(),
+            transactions,
             slow_log: Arc::default(),
             low_space: Arc::default(),
             last_compaction: Arc::default(),
@@ -286,9 +288,20 @@ impl Service {
         error
     }
 
-    /// Writes the batch of one request. If the store is low on disk space, the batch is still
-    /// applied if it helps to remove data.
+    /// Writes the batch of one request, after the transactions that hold its keys.
     pub(crate) async fn write(
+        &self,
+        batch: &Arc<WriteBatch>,
+    ) -> Result<BatchWriteOutcome, ServiceError> {
+        if let Some(wait) = self.transactions.wait_for(batch) {
+            wait.await;
+        }
+        self.write_ignoring_locks(batch).await
+    }
+
+    /// Writes a batch whose key locks the caller holds or has checked. If the store is low on disk
+    /// space, the batch is still applied if it helps to remove data.
+    pub(crate) async fn write_ignoring_locks(
         &self,
         batch: &Arc<WriteBatch>,
     ) -> Result<BatchWriteOutcome, ServiceError> {

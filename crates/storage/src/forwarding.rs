@@ -2,8 +2,10 @@
 //! all writes, so a transaction on a frequently written key conflicts less often if it runs there.
 //! The store treats the requests as opaque bytes.
 
+use std::pin::Pin;
+
 use bytes::Bytes;
-use kvstore_types::ForwardId;
+use kvstore_types::{ForwardId, WriteBatch};
 use tokio::sync::oneshot;
 
 /// The kind of a forwarded request, which selects its handler on the leader.
@@ -38,4 +40,11 @@ impl ForwardedRequest {
         let (response, receiver) = oneshot::channel();
         (Self { body, id, response }, receiver)
     }
+}
+
+/// Delays a batch while transactions on this node use its keys. A steady stream of batches would
+/// otherwise make every attempt of those transactions conflict.
+pub trait WriteGate: Send + Sync {
+    /// Returns the bounded wait that must precede the write, if there is one.
+    fn wait_for(&self, batch: &WriteBatch) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>>;
 }

@@ -49,7 +49,7 @@ pub use clock::{Clock, ManualClock, SystemClock};
 pub use cluster::{ClusterStatus, MemberRole, MemberStatus, MembershipChange};
 pub use compaction::{CompactionError, CompactionProgress, CompactionReporter};
 pub use error::{DiskShortage, EngineError, OpenError, StoreError};
-pub use forwarding::{ForwardTopic, ForwardedRequest};
+pub use forwarding::{ForwardTopic, ForwardedRequest, WriteGate};
 pub use metrics::describe_metrics;
 pub use position::Position;
 pub use private_dir::{create_private_dir, remove_world_access};

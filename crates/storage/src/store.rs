@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     ArchiveSource, ClusterStatus, CompactionReporter, ForwardTopic, ForwardedRequest,
-    MembershipChange, StoreSnapshot, StoreState, backup::checkpoint::Checkpoint,
+    MembershipChange, StoreSnapshot, StoreState, WriteGate, backup::checkpoint::Checkpoint,
     budget::ReservedRead, error::StoreError,
 };
 
@@ -214,6 +214,9 @@ pub trait Store: Send + Sync + 'static {
     fn forwarded_requests(&self, _topic: ForwardTopic) -> Option<mpsc::Receiver<ForwardedRequest>> {
         None
     }
+
+    /// Makes the batches that other cluster nodes forward to this one pass through `gate`.
+    fn set_write_gate(&self, _gate: Arc<dyn WriteGate>) {}
 
     /// Returns whether collections, such as lists and sets, may be created. A large collection is
     /// stored in internal entries that older versions would expose or delete, so every node must

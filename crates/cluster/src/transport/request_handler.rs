@@ -46,6 +46,9 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
             WRITE | TIMED_WRITE => {
                 let receipts = Vec::from_iter(id.map(|id| (id, Receipt::Outcome)));
                 let batch = decode_batch(&body).map_err(malformed_request)?.with_receipts(receipts);
+                if let Some(wait) = self.write_gate.get().and_then(|gate| gate.wait_for(&batch)) {
+                    wait.await;
+                }
                 let answer = self.write_locally(Arc::new(batch)).await;
                 Ok(encode_write_reply(&answer, self.engine.applied().number))
             }

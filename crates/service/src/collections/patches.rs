@@ -112,7 +112,7 @@ impl Service {
             item.condition = Some(Condition::Revision(revision));
             values.push((index, document));
         }
-        Ok(match self.write(&Arc::new(with_items(batch, items)?)).await? {
+        Ok(match self.write_ignoring_locks(&Arc::new(with_items(batch, items)?)).await? {
             BatchWriteOutcome::Applied(mut applied) => {
                 applied.items.truncate(batch.items().len());
                 for (index, document) in &values {

@@ -296,7 +296,7 @@ impl TransactionGroup {
         let outcome = if is_divisible {
             service.write_once(&batch).await?
         } else {
-            service.write(&batch).await?
+            service.write_ignoring_locks(&batch).await?
         };
         let BatchWriteOutcome::ConditionFailed(failed) = outcome else {
             return Ok(HashSet::new());

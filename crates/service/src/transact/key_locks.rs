@@ -15,6 +15,7 @@ use std::{
 
 use foldhash::{HashMap, HashMapExt, HashSet, HashSetExt};
 use kvstore_types::Key;
+use tokio_util::sync::CancellationToken;
 
 use crate::limits::GROUP_KEYS_MAX;
 
@@ -51,12 +52,18 @@ struct LockTable<J> {
     /// The number of times that each key occurs in `waiting`.
     awaited: HashMap<Key, usize>,
     waiting: VecDeque<J>,
+    /// The signal for each held key that a plain write is waiting for.
+    releases: HashMap<Key, CancellationToken>,
 }
 
 impl<J> Default for KeyLocks<J> {
     fn default() -> Self {
-        let table =
-            LockTable { held: HashSet::new(), awaited: HashMap::new(), waiting: VecDeque::new() };
+        let table = LockTable {
+            held: HashSet::new(),
+            awaited: HashMap::new(),
+            waiting: VecDeque::new(),
+            releases: HashMap::new(),
+        };
         Self {
             table: Mutex::new(table),
             is_in_use: AtomicBool::new(false),
@@ -114,6 +121,11 @@ impl<J: LockRequest> KeyLocks<J> {
     pub(super) fn unlock(&self, keys: &[Key]) -> Vec<Vec<J>> {
         let mut table = self.table();
         keys.iter().for_each(|key| drop(table.held.take(key)));
+        if !table.releases.is_empty() {
+            keys.iter()
+                .filter_map(|key| table.releases.remove(key))
+                .for_each(|release| release.cancel());
+        }
         if keys.iter().any(|key| table.awaited.contains_key(key)) {
             return self.ready_groups(&mut table);
         }
@@ -128,6 +140,21 @@ impl<J: LockRequest> KeyLocks<J> {
             let table = self.table();
             keys.any(|key| table.held.contains(key))
         }
+    }
+
+    /// Returns a token for each of these keys that is held. It is canceled when the current holder
+    /// unlocks the key, even if another group then takes over.
+    pub(super) fn releases_of<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a Key>,
+    ) -> Vec<CancellationToken> {
+        if !self.is_in_use.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
+        let LockTable { held, releases, .. } = &mut *self.table();
+        keys.filter(|key| held.contains(*key))
+            .map(|key| releases.entry(key.clone()).or_default().clone())
+            .collect()
     }
 
     fn ready_groups(&self, table: &mut LockTable<J>) -> Vec<Vec<J>> {
@@ -267,6 +294,15 @@ mod tests {
         assert!(!locks.try_lock(&keys("b")), "a job is waiting for b");
         assert_eq!(ids(&locks.withdraw(0).unwrap()), [[1]]);
         assert!(locks.withdraw(1).is_none(), "the job is running");
+    }
+
+    #[test]
+    fn plain_write_waits_only_for_the_current_holder() {
+        let locks = locks("a", &[("a b", JobSpeed::Fast)]);
+        let [release] = locks.releases_of(keys("a b c").iter()).try_into().unwrap();
+        assert!(!release.is_cancelled());
+        assert_eq!(ids(&locks.unlock(&keys("a"))), [[0]]);
+        assert!(release.is_cancelled());
     }
 
     #[test]

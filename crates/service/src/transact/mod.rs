@@ -110,7 +110,7 @@ impl Session<'_> {
             return Ok(false);
         }
         let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
-        self.write(&Arc::new(batch)).await.map(|_| true)
+        self.write_ignoring_locks(&Arc::new(batch)).await.map(|_| true)
     }
 }
 

@@ -27,7 +27,7 @@ fn append(view: &mut TransactionView, name: &str) -> Result<usize, ViewError> {
     view.put(&key(name), TransactionValue { bytes: bytes.into(), ..old }).map(|()| length)
 }
 
-/// Queues a write of five bytes that bypasses the key locks, like an HTTP request.
+/// Queues a write of five bytes that bypasses the key locks, like one from another node.
 fn overwrite(store: &Arc<dyn Store>, name: &str) {
     let mutation = Mutation::Put { value: "other".into(), ttl: None };
     let batch = WriteBatch::one(Item { key: key(name), mutation, condition: None }, None);

@@ -1,12 +1,21 @@
-//! Tests transactions that contend for the same keys on a single node.
+//! Tests transactions that contend for the same keys.
 
 use std::{
     io::{BufRead, BufReader, Write},
     thread,
 };
 
-use super::wire::{CommandArgs, RespClient, TIMEOUT_ERROR, encode, script, split_command, start};
-use crate::support::running::{ServerProcess, eventually};
+use super::{
+    collections::{
+        fixtures::{http, succeed, with_workers},
+        nodes::on_a_cluster,
+    },
+    wire::{CommandArgs, LISTEN, RespClient, TIMEOUT_ERROR, encode, script, split_command, start},
+};
+use crate::support::{
+    backend::Backend,
+    running::{ServerProcess, eventually},
+};
 
 #[test]
 fn scripts_with_undeclared_keys_do_not_starve() {
@@ -108,4 +117,46 @@ fn a_slow_script_delays_only_its_own_keys() {
     );
     assert_eq!(holder.query("MGET b c"), "[1 2]");
     assert!(!slow.has_reply(), "the other keys were written only after the script had ended");
+}
+
+#[test]
+fn plain_writes_do_not_starve_transactions_on_one_node() {
+    for backend in [Backend::Embedded, Backend::Postgres] {
+        plain_writes_do_not_starve_transactions(&[&backend.start(&LISTEN).0]);
+    }
+}
+
+#[test]
+fn plain_writes_do_not_starve_transactions_on_a_cluster() {
+    on_a_cluster(&[plain_writes_do_not_starve_transactions]);
+}
+
+/// The script is so slow that each of its attempts would overlap a write that ignored its lock.
+fn plain_writes_do_not_starve_transactions(nodes: &[&ServerProcess]) {
+    const SLOW: &str =
+        "redis.call('GET', 'hot') for i = 1, 1e5 do end return redis.call('SET', 'own', 1)";
+    let writes: [fn(&ServerProcess); 4] = [
+        |node| drop(succeed(&mut RespClient::connect(node), "SET hot 1")),
+        |node| http(node, "PUT", "kv/hot/", r#"{"value": 1}"#),
+        |node| http(node, "PATCH", "kv/hot/", r#"{"increment": 1}"#),
+        |node| {
+            http(
+                node,
+                "POST",
+                "kv/batch/",
+                r#"{"items": [{"key": "a", "value": 1}, {"key": "hot", "value": 1}]}"#,
+            )
+        },
+    ];
+    for (kind, write) in writes.into_iter().enumerate() {
+        with_workers(nodes.iter().cycle().take(6).map(|node| move || write(node)), || {
+            for node in nodes.iter().take(2) {
+                for keys in [&["hot"][..], &[]] {
+                    let mut replies =
+                        RespClient::connect(node).pipeline(&[script(SLOW, keys)]).expect("a reply");
+                    assert_eq!(replies.remove(0).to_string(), "+OK", "write {kind}, keys {keys:?}");
+                }
+            }
+        });
+    }
 }

@@ -1,0 +1,31 @@
+//! Decides whether this node is the one that uploads to the archive.
+
+use std::sync::atomic::Ordering;
+
+use kvstore_embedded::replication::Replica;
+use kvstore_storage::ArchiveRole;
+
+use crate::{member::LocalMember, raft::leader::KnownLeader};
+
+impl<E: Replica> LocalMember<E> {
+    pub(crate) fn archive_role(&self) -> ArchiveRole {
+        // A former leader whose disk has stalled only learns about its successor by polling the
+        // other members. The successor is recognized by the cluster time in its reply, because only
+        // a leader sends that field.
+        let has_successor = self.contacts.last_round().iter().any(|other| {
+            other.node.cluster_time.is_some() && other.node.term >= self.log.raft_log.term()
+        });
+        let follows = has_successor || matches!(*self.leader.borrow(), KnownLeader::Remote { .. });
+        // A leader that has resigned keeps archiving until it exits, because its successor may
+        // be stopped next.
+        match self.local_writer() {
+            Some(_) => ArchiveRole::Leader,
+            None if self.exclusion.rejection_reason().is_some()
+                || follows && !self.has_resigned.load(Ordering::Relaxed) =>
+            {
+                ArchiveRole::Follower
+            }
+            None => ArchiveRole::Unknown,
+        }
+    }
+}
