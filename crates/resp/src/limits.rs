@@ -112,9 +112,11 @@ pub(crate) const WATCH_LINGER: Duration = Duration::from_secs(2);
 
 /// The maximum size of a script's source code.
 pub(crate) const SCRIPT_BYTES_MAX: usize = 256 << 10;
-/// The maximum number of compiled scripts that a node caches.
-pub(crate) const SCRIPTS_MAX: usize = 1_000;
-/// The maximum total size of the cached scripts.
+/// The maximum number of scripts from `SCRIPT LOAD` that a node caches.
+pub(crate) const LOADED_SCRIPTS_MAX: usize = 10_000;
+/// The maximum number of scripts from `EVAL` that a node caches.
+pub(crate) const EVALUATED_SCRIPTS_MAX: usize = 1_000;
+/// The maximum total size of the cached scripts of each of those two kinds.
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 16 << 20;
 /// The maximum total size of the bytecode that an interpreter keeps loaded. It counts toward the
 /// heap of every script, so it is small.

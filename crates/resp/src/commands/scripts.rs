@@ -1,4 +1,4 @@
-//! `EVAL` and related commands, and the node's script cache.
+//! `EVAL` and related commands.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,7 +17,7 @@ use crate::{
     lua::ScriptAccess,
     node::{
         peer_message::{self, FIND_SCRIPT, FLUSH_SCRIPTS, LOAD_SCRIPT},
-        state::CompiledScript,
+        script_cache::CompiledScript,
     },
     protocol::reply::Reply,
 };
@@ -53,7 +53,7 @@ pub(super) fn check_server_permission(
 }
 
 /// Compiles a script unless it is cached. Returns its SHA-1 digest and the compiled script.
-fn load(
+fn compile(
     context: &mut CommandContext<'_>,
     source: &[u8],
 ) -> Result<(String, CompiledScript), CommandError> {
@@ -63,7 +63,17 @@ fn load(
     }
     context.view.require_thread()?;
     let script = lua::compile(source)?;
-    context.node.cache_script(sha.clone(), script.clone());
+    context.node.scripts.lock().insert_evaluated(sha.clone(), script.clone());
+    Ok((sha, script))
+}
+
+/// Like `compile`, for a script that clients will name by its digest.
+fn load(
+    context: &mut CommandContext<'_>,
+    source: &[u8],
+) -> Result<(String, CompiledScript), CommandError> {
+    let (sha, script) = compile(context, source)?;
+    context.node.scripts.lock().insert_loaded(sha.clone(), script.clone());
     Ok((sha, script))
 }
 
@@ -122,7 +132,7 @@ fn run(
 }
 
 pub(super) fn eval(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, load, ScriptAccess::Write, arguments)
+    run(context, compile, ScriptAccess::Write, arguments)
 }
 
 pub(super) fn evalsha(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -130,7 +140,7 @@ pub(super) fn evalsha(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 }
 
 pub(super) fn eval_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, load, ScriptAccess::Read, arguments)
+    run(context, compile, ScriptAccess::Read, arguments)
 }
 
 pub(super) fn evalsha_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

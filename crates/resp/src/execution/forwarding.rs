@@ -30,10 +30,7 @@ use crate::{
     },
     limits::{RETRIES_BEFORE_FALLBACK, SCRIPT_BYTES_MAX},
     lua::sha1_hex,
-    node::{
-        client::ClientSettings,
-        state::{CompiledScript, RespNode},
-    },
+    node::{client::ClientSettings, script_cache::CompiledScript, state::RespNode},
 };
 
 /// The node on which a follower runs a transaction. If its commands have different placements, the

@@ -45,11 +45,15 @@ impl RespNode {
             }
             LOAD_SCRIPT => {
                 let sha = lua::sha1_hex(&payload);
-                if self.scripts.lock().get(&sha).is_none() {
-                    let compiled =
-                        tokio::task::spawn_blocking(move || lua::compile(&payload)).await;
-                    self.cache_script(sha, compiled.ok()?.ok()?);
-                }
+                let cached = self.scripts.lock().get(&sha);
+                let script = match cached {
+                    Some(script) => script,
+                    None => tokio::task::spawn_blocking(move || lua::compile(&payload))
+                        .await
+                        .ok()?
+                        .ok()?,
+                };
+                self.scripts.lock().insert_loaded(sha, script);
             }
             FIND_SCRIPT => {
                 let sha = String::from_utf8(payload.into()).ok()?;

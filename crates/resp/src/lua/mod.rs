@@ -27,7 +27,7 @@ use crate::{
         properties::CommandKind,
     },
     limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
-    node::state::CompiledScript,
+    node::script_cache::CompiledScript,
 };
 
 pub(crate) use self::interpreter::{ScriptInvocation, sha1_hex};

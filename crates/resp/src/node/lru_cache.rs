@@ -57,8 +57,4 @@ impl<K: Hash + Eq + Clone, V: Clone> LruCache<K, V> {
         self.bytes -= self.order.remove(&last_use).map_or(0, |(_, bytes)| bytes);
         Some(value)
     }
-
-    pub(crate) fn clear(&mut self) {
-        *self = Self::new(self.entries_max, self.bytes_max);
-    }
 }

@@ -13,6 +13,7 @@ pub(crate) mod notifications;
 pub(crate) mod outage;
 pub(crate) mod peer_message;
 pub(crate) mod scan_cursors;
+pub(crate) mod script_cache;
 pub(crate) mod state;
 pub(crate) mod subscriber_counts;
 pub(crate) mod unique_time;

@@ -4,31 +4,27 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Instant,
 };
 
-use bytes::Bytes;
 use kvstore_service::{Budget, Service, TransactionManager};
 use parking_lot::Mutex;
 
-use crate::{
-    limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
-    node::{
-        channels::Channels,
-        client::{ClientFilter, ClientSettings},
-        client_activity::Interruption,
-        keyspace::Keyspace,
-        lru_cache::LruCache,
-        metrics::CommandMetrics,
-        monitors::Monitors,
-        outage::OutageMonitor,
-        scan_cursors::ScanCursors,
-        unique_time::UniqueTime,
-        unsupported::UnsupportedCommands,
-        wait_queues::WaitQueues,
-    },
+use crate::node::{
+    channels::Channels,
+    client::{ClientFilter, ClientSettings},
+    client_activity::Interruption,
+    keyspace::Keyspace,
+    metrics::CommandMetrics,
+    monitors::Monitors,
+    outage::OutageMonitor,
+    scan_cursors::ScanCursors,
+    script_cache::ScriptCache,
+    unique_time::UniqueTime,
+    unsupported::UnsupportedCommands,
+    wait_queues::WaitQueues,
 };
 
 /// The settings that only concern the Redis protocol.
@@ -38,22 +34,6 @@ pub struct RespSettings {
     pub protects_db0: bool,
     /// The connection limit that `INFO` reports.
     pub connections_max: usize,
-}
-
-/// A compiled script.
-#[derive(Debug, Clone)]
-pub(crate) struct CompiledScript {
-    /// The source code, which a follower sends to a leader that does not know the script.
-    pub(crate) source: Bytes,
-    /// Whether its last run on this node called a command that depends on the node. A follower
-    /// then runs it without asking the leader first.
-    pub(crate) uses_node: Arc<AtomicBool>,
-    pub(crate) bytecode: Bytes,
-    /// Whether the script's shebang line has the `no-writes` flag.
-    pub(crate) is_read_only: bool,
-    /// How many more runs go directly to a blocking thread, because a recent run could not finish
-    /// on an async worker.
-    pub(crate) runs_on_thread: Arc<AtomicU8>,
 }
 
 /// The counters reported by `INFO stats`. They count from the node's startup.
@@ -104,8 +84,7 @@ pub(crate) struct RespNode {
     pub(crate) clients: Mutex<BTreeMap<u64, Arc<ClientSettings>>>,
     pub(crate) cursors: Mutex<ScanCursors>,
     pub(crate) waiters: Arc<WaitQueues>,
-    /// Compiled scripts, keyed by the SHA-1 digest of their source.
-    pub(crate) scripts: Mutex<LruCache<String, CompiledScript>>,
+    pub(crate) scripts: Mutex<ScriptCache>,
 }
 
 impl RespNode {
@@ -140,13 +119,8 @@ impl RespNode {
             clients: Mutex::default(),
             cursors: Mutex::default(),
             waiters: Arc::default(),
-            scripts: Mutex::new(LruCache::new(SCRIPTS_MAX, SCRIPTS_BYTES_MAX)),
+            scripts: Mutex::default(),
         }
-    }
-
-    pub(crate) fn cache_script(&self, sha: String, script: CompiledScript) {
-        let bytes = script.bytecode.len() + script.source.len();
-        self.scripts.lock().insert(sha, script, bytes);
     }
 
     /// Returns this node's lines of `CLIENT LIST`.

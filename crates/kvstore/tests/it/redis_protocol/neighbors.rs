@@ -13,7 +13,8 @@ fn rate_limiter_is_exact_on_a_single_node() {
     rate_limiter_is_exact(&[&start(&[]).0]);
 }
 
-const SCENARIOS: &[fn(&[&ServerProcess])] = &[rate_limiter_is_exact];
+const SCENARIOS: &[fn(&[&ServerProcess])] =
+    &[loaded_scripts_outlast_other_scripts, rate_limiter_is_exact];
 
 #[test]
 fn neighbors_are_invisible_on_cluster_nodes() {
@@ -42,5 +43,23 @@ fn rate_limiter_is_exact(nodes: &[&ServerProcess]) {
             Vec::from_iter(clients).into_iter().map(|client| client.join().expect("no panic")).sum()
         });
         assert_eq!(admitted, 100, "{connections} connections with pipelines of {depth}");
+    }
+}
+
+fn loaded_scripts_outlast_other_scripts(nodes: &[&ServerProcess]) {
+    let mut wire = RespClient::connect(nodes.last().expect("a node"));
+    // The second script is already cached when it is loaded.
+    wire.query("EVAL return(2) 0");
+    let [first, second] = [1, 2].map(|number| wire.query(&format!("SCRIPT LOAD return({number})")));
+    for (count, padding) in [(1_100, 0), (70, 250_000)] {
+        for mut other in nodes.iter().map(|node| RespClient::connect(node)) {
+            for number in 0..count {
+                assert_eq!(
+                    other.eval(&format!("return 0 --{number}{}", " ".repeat(padding))),
+                    ":0"
+                );
+            }
+        }
+        assert_eq!(wire.query(&format!("EVALSHA {first} 0; EVALSHA {second} 0")), ":1; :2");
     }
 }

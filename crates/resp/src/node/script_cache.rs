@@ -1,0 +1,71 @@
+//! The compiled scripts of a node, keyed by the SHA-1 digest of their source.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU8},
+};
+
+use bytes::Bytes;
+
+use crate::{
+    limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX},
+    node::lru_cache::LruCache,
+};
+
+/// A compiled script.
+#[derive(Debug, Clone)]
+pub(crate) struct CompiledScript {
+    /// The source code, which a follower sends to a leader that does not know the script.
+    pub(crate) source: Bytes,
+    /// Whether its last run on this node called a command that depends on the node. A follower
+    /// then runs it without asking the leader first.
+    pub(crate) uses_node: Arc<AtomicBool>,
+    pub(crate) bytecode: Bytes,
+    /// Whether the script's shebang line has the `no-writes` flag.
+    pub(crate) is_read_only: bool,
+    /// How many more runs go directly to a blocking thread, because a recent run could not finish
+    /// on an async worker.
+    pub(crate) runs_on_thread: Arc<AtomicU8>,
+}
+
+/// A client relies on the scripts that it has loaded, so those of `EVAL` never evict them.
+pub(crate) struct ScriptCache {
+    loaded: LruCache<String, CompiledScript>,
+    evaluated: LruCache<String, CompiledScript>,
+}
+
+impl Default for ScriptCache {
+    fn default() -> Self {
+        Self {
+            loaded: LruCache::new(LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX),
+            evaluated: LruCache::new(EVALUATED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX),
+        }
+    }
+}
+
+impl ScriptCache {
+    pub(crate) fn get(&mut self, sha: &String) -> Option<CompiledScript> {
+        self.loaded.get(sha).or_else(|| self.evaluated.get(sha))
+    }
+
+    pub(crate) fn insert_evaluated(&mut self, sha: String, script: CompiledScript) {
+        let bytes = script.memory_bytes();
+        self.evaluated.insert(sha, script, bytes);
+    }
+
+    pub(crate) fn insert_loaded(&mut self, sha: String, script: CompiledScript) {
+        let bytes = script.memory_bytes();
+        self.evaluated.remove(&sha);
+        self.loaded.insert(sha, script, bytes);
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+impl CompiledScript {
+    const fn memory_bytes(&self) -> usize {
+        self.bytecode.len() + self.source.len()
+    }
+}
