@@ -1,7 +1,7 @@
 //! The interface through which the HTTP API runs Redis commands. It is defined here, because the
 //! crates of the two protocols do not depend on each other.
 
-use std::{net::SocketAddr, ops::Range, pin::Pin, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, ops::Range, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_storage::RejectionReason;
@@ -28,6 +28,8 @@ pub struct RedisBatch {
     pub bytes: Bytes,
     /// The ranges of each command's name and arguments in `bytes`.
     pub commands: Vec<Vec<Range<usize>>>,
+    /// The errors of a pipeline's commands that could not be parsed, by their index in `commands`.
+    pub errors: BTreeMap<usize, String>,
     /// Whether the strings in the replies are base64-encoded.
     pub uses_base64: bool,
     /// The client's address, for `MONITOR`.

@@ -9,7 +9,12 @@ use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
 };
 
+const INVALID_ARGUMENT: &str = "must be a Unicode string, a number or a boolean";
+
 /// Parses the commands. A number or a boolean becomes its JSON text, so no digits are lost.
+///
+/// In a pipeline, an invalid argument fails only its own command, because client libraries combine
+/// the commands of unrelated callers.
 ///
 /// # Errors
 /// Returns 400 for the first invalid part, or 413 if there are too many commands or arguments.
@@ -38,9 +43,13 @@ pub(crate) fn parse_commands(body: &[u8], mode: RedisBatchMode) -> Result<RedisB
                 bytes.extend_from_slice(raw.as_bytes());
             } else if let Ok(JsonString(text)) = serde_json::from_str(raw) {
                 bytes.extend_from_slice(text.as_bytes());
+            } else if mode == RedisBatchMode::Pipeline {
+                let error = format!("ERR argument {} {INVALID_ARGUMENT}", ranges.len());
+                batch.errors.insert(index, error);
+                break;
             } else {
                 let pointer = format!("{}/{}", at(), ranges.len());
-                return Err(invalid(pointer, "must be a Unicode string, a number or a boolean"));
+                return Err(invalid(pointer, INVALID_ARGUMENT));
             }
             ranges.push(start..bytes.len());
         }

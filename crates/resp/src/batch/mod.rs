@@ -2,7 +2,7 @@
 
 mod json_replies;
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -52,7 +52,7 @@ impl RedisCommandRunner for RespServer {
                 unanswered: &requests,
                 replies: JsonReplies::new(&self.node.reply_budget, &batch),
             };
-            match run.run_all().await {
+            match run.run_all(&batch.errors).await {
                 Ok(()) => Ok(run.replies.finish()),
                 Err(error) => {
                     for request in run.unanswered {
@@ -76,7 +76,7 @@ struct BatchRun<'a> {
 }
 
 impl BatchRun<'_> {
-    async fn run_all(&mut self) -> Result<(), CommandError> {
+    async fn run_all(&mut self, errors: &BTreeMap<usize, String>) -> Result<(), CommandError> {
         let further = self.unanswered.len().saturating_sub(1);
         let (admitted, rejection) =
             match self.session.enter_group(self.caller, further, ResourceDemand::Control) {
@@ -85,10 +85,10 @@ impl BatchRun<'_> {
             };
         let mut calls = Vec::with_capacity(self.unanswered.len());
         for (index, request) in self.unanswered.iter().enumerate() {
-            calls.push(if index <= admitted {
-                self.check(request)
-            } else {
-                Err(rejection.clone())
+            calls.push(match errors.get(&index) {
+                Some(error) => Err(error.clone().into()),
+                None if index <= admitted => self.check(request),
+                None => Err(rejection.clone()),
             });
         }
         if self.mode == RedisBatchMode::Transaction {

@@ -117,7 +117,7 @@ fn invalid_requests_and_connection_commands_change_nothing() {
     for command in ["SUBSCRIBE a", "MONITOR", "MULTI", "WATCH a", "AUTH a", "HELLO 3", "SELECT 1"] {
         rest.check("", command, "400 ERR '");
     }
-    for body in ["", "[]", "{}", "[[]]", r#"["GET", null]"#, r#"[["INCR", "a"], ["\ud800"]]"#] {
+    for body in ["", "[]", "{}", "[[]]", r#"["GET", null]"#] {
         for path in ["", "/pipeline", "/multi-exec"] {
             assert_starts_with(&rest.post(path, body), "400");
         }
@@ -130,6 +130,26 @@ fn invalid_requests_and_connection_commands_change_nothing() {
     assert_starts_with(&server.http_get("/kv-store/v1/redis"), "HTTP/1.1 405");
     assert_starts_with(&server.http_get("/kv-store/v1/redis/set/a/1"), "HTTP/1.1 404");
     rest.check("", "DBSIZE", r#"200 {"result":0}"#);
+}
+
+#[test]
+fn invalid_argument_fails_its_command_or_transaction_but_not_a_pipeline() {
+    let (server, _dir) = start(&[]);
+    let rest = RestClient(&server, None);
+    for invalid in ["null", "[]", r#"{"a": 1}"#, r#""Party \ud83c""#, r#""\udf89 a""#] {
+        for position in 0..4 {
+            let mut command = [r#""RPUSH""#, r#""list""#, "1", "2"];
+            command[position] = invalid;
+            let command = format!("[{}]", command.join(","));
+            let body = format!(r#"[["INCR", "n"], {command}, ["DEL", "n", "list"]]"#);
+            assert_starts_with(&rest.post("", command), "400");
+            assert_starts_with(&rest.post("/multi-exec", &body), "400");
+            let error =
+                format!("ERR argument {position} must be a Unicode string, a number or a boolean");
+            let expected = json!([{"result": 1}, {"error": error}, {"result": 1}]);
+            assert_eq!(rest.post("/pipeline", &body), format!("200 {expected}"));
+        }
+    }
 }
 
 #[test]
