@@ -86,18 +86,23 @@ impl Reclaimer {
     /// Runs the sweeps that are due and at most one relocation, so that a long series of
     /// relocations cannot delay a sweep. Returns whether it relocated anything.
     pub(super) fn run_round(&self, urgency: Urgency) -> Result<bool, CompactionError> {
-        let mut result = Ok(());
+        let mut errors = Vec::new();
         for files in FileSet::read_all(&self.db) {
             if self.is_sweep_due(&files, urgency) {
                 // Even if this sweep does not fit, the next column family may free space.
-                result = result.and(self.sweep(files.family, &mut |_| ()));
+                errors.extend(self.sweep(files.family, &mut |_| ()).err());
             }
         }
         let files = FileSet::read(&self.db, VALUES);
-        match urgency.blobs_to_relocate(&files.blobs, files.table_bytes()) {
-            [] => result.map(|()| false),
+        let result = match urgency.blobs_to_relocate(&files.blobs, files.table_bytes()) {
+            [] => errors.first().cloned().map_or(Ok(false), Err),
             wanted => self.relocate(&files, wanted).map(|_| true),
-        }
+        };
+        // Health reports only this kind of error, so no other result may hide it.
+        errors
+            .into_iter()
+            .find(|error| matches!(error, CompactionError::Failed(_)))
+            .map_or(result, Err)
     }
 
     /// Reclaims the space of all data that was deleted before this call.
