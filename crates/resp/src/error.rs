@@ -121,6 +121,11 @@ impl CommandError {
         matches!(self, Self::Rejected(error) if matches!(&**error, ViewError::Service(error) if error.is_unavailable()))
     }
 
+    /// Returns whether the values of the keys are too large to be read together.
+    pub(crate) fn is_too_large_to_read(&self) -> bool {
+        matches!(self, Self::Rejected(error) if matches!(&**error, ViewError::Service(error) if error.is_too_large_to_read()))
+    }
+
     /// Returns whether the command may have been applied.
     pub(crate) fn is_outcome_unknown(&self) -> bool {
         match self {

@@ -69,7 +69,9 @@ impl RespConnection<'_> {
                 (Ok(()), large) => (Ok(large.clone().into()), usize::from(large.is_some())),
                 // The store would reject the remaining keys too, possibly after a separate wait for
                 // each one.
-                (Err(error), _) if error.is_retryable() => (Err(error), rest.len()),
+                (Err(error), _) if error.is_retryable() && !error.may_succeed_individually() => {
+                    (Err(error), rest.len())
+                }
                 (Err(error), _) => (Err(error), 1),
             };
             let _paused = session.pause();
@@ -105,8 +107,11 @@ impl RespConnection<'_> {
                 Some(())
             })?;
         }
-        let is_done = session.put_all(&self.node.transactions, puts).await;
-        is_done.map(|is_done| is_done.then_some(Reply::OK)).map_err(CommandError::from).transpose()
+        match session.put_all(&self.node.transactions, puts).await {
+            Err(error) if requests.len() > 1 && error.may_succeed_in_parts() => None,
+            Err(error) => Some(Err(error.into())),
+            Ok(is_done) => is_done.then_some(Ok(Reply::OK)),
+        }
     }
 
     async fn read_collection(

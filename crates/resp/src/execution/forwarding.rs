@@ -172,6 +172,7 @@ impl RespNode {
     ) -> Option<LeaderResponse> {
         let ForwardedPlan { caller, database, mut plan } = ForwardedPlan::decode(body).ok()?;
         plan.forward_id = id;
+        let is_pipeline = plan.operations.len() > 1;
         let needs_script = |call: &&CommandCall| call.spec.options.with_source.is_some();
         if plan.operations.calls().filter(needs_script).any(|call| self.script_of(call).is_none()) {
             return Some(LeaderResponse::ScriptMissing);
@@ -188,6 +189,10 @@ impl RespNode {
         match result {
             Err(error) if error.is_unavailable() => None,
             Err(CommandError::NeedsOrigin) => None,
+            // The follower halves the pipeline, as it does after conflicts.
+            Err(error) if is_pipeline && error.is_too_large_to_read() => {
+                Some(LeaderResponse::Finished(Ok(None)))
+            }
             result => Some(LeaderResponse::Finished(result)),
         }
     }

@@ -4,7 +4,7 @@
 
 use std::{pin::pin, sync::Arc, time::Instant};
 
-use kvstore_service::{ReadPool, ReadRequirement, TransactionView, ViewError};
+use kvstore_service::{ReadPool, ReadRequirement, TransactionView};
 use kvstore_types::Consistency;
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +16,7 @@ use crate::{
         operation::{CommandResults, Operation, Operations, prefetch_members},
     },
     handler::{
-        command::{CommandCall, CommandContext, GroupState},
+        command::{CommandCall, CommandContext, CommandResult, GroupState},
         deadline::Deadline,
         memory_meter::MemoryMeter,
         properties::{CommandFlag, CommandKind},
@@ -39,9 +39,8 @@ impl Executor<'_> {
     ) -> Option<CommandResults> {
         let count = operations.len();
         match (self.read_slice(&operations, &failures, view, is_disconnected).await, &*operations) {
-            (Ok(results), _) => return Some(results),
-            (Err(CommandError::Rejected(error)), [Operation::Exec(..)]) if matches!(&*error, ViewError::Service(error) if error.is_too_large_to_read()) =>
-            {
+            (Ok(results), _) => return (!results.results.is_empty()).then_some(results),
+            (Err(error), [Operation::Exec(..)]) if error.is_too_large_to_read() => {
                 self.pending.push((operations, ExecutionMode::Transaction));
             }
             (Err(error), _) if count == 1 || self.is_abandoned => {
@@ -87,6 +86,7 @@ impl Executor<'_> {
             &self.node.reply_budget,
             running().map(|call| call.arguments.len() * ARGUMENT_BYTES).sum(),
         )?;
+        let is_shared = operations.len() > 1 || view.is_some();
         let view = match view {
             Some(view) => view,
             None => self.load(operations, failures).await?,
@@ -101,12 +101,26 @@ impl Executor<'_> {
         };
         let _stop_on_drop = slice.abandoned.clone().map(CancellationToken::drop_guard);
         let read = pin!(self.session.read_view(view, pool, move |view| slice.run(view)));
-        let ((results, client), view) = match pool {
+        let ((mut results, client), view) = match pool {
             Some(_) => Box::pin(self.while_connected(is_disconnected, read)).await?,
             None => read.await?,
         };
         self.client = client;
-        if results.results.len() < operations.len() {
+        let is_exhausted =
+            |result: &mut CommandResult| is_shared && result.as_ref().is_err_and(may_succeed_alone);
+        if results.results.pop_if(is_exhausted).is_some() {
+            // Repeat the operation once the values of its neighbors have been released.
+            let at = results.results.len();
+            for range in [at + 1..operations.len(), at..at + 1] {
+                if !range.is_empty() {
+                    self.pending.push((
+                        operations.slice(range),
+                        ExecutionMode::Read(failures.clone(), None),
+                    ));
+                }
+            }
+            self.finished_view = view.filter(|_| at > 0);
+        } else if results.results.len() < operations.len() {
             let rest = operations.slice(results.results.len()..operations.len());
             self.pending.push((rest, ExecutionMode::Read(failures.clone(), view)));
         } else {
@@ -145,6 +159,15 @@ impl Executor<'_> {
     }
 }
 
+fn may_succeed_alone(error: &CommandError) -> bool {
+    error.is_resource_exhaustion() && !error.is_timeout()
+}
+
+fn uses_paged_head(context: &CommandContext<'_>, call: &CommandCall) -> bool {
+    context.view.has_paged_heads()
+        && call.keys(context.client.database).any(|(key, _)| context.view.is_paged_head(&key))
+}
+
 /// Returns the thread pool that the commands need, or `None` if they can start on an async worker.
 fn pool_for<'a>(
     calls: impl Iterator<Item = &'a CommandCall>,
@@ -179,10 +202,9 @@ impl ReadSlice {
     /// Runs at least one operation, and more until the replies fill a socket buffer or the time
     /// slice is over.
     fn run(&self, view: &mut TransactionView) -> (CommandResults, Arc<ClientSettings>) {
-        let has_exec = self.operations.iter().any(Operation::is_exec);
-        let time_max = if has_exec { TRANSACTION_TIME_MAX } else { LISTING_TIME_MAX };
-        let deadline =
-            &Deadline { at: Instant::now() + time_max, abandoned: self.abandoned.clone() };
+        let started = Instant::now();
+        let [deadline, exec_deadline] = &[LISTING_TIME_MAX, TRANSACTION_TIME_MAX]
+            .map(|time| Deadline { at: started + time, abandoned: self.abandoned.clone() });
         let slice_time = if view.is_on_thread() {
             Some(READ_SLICE_TIME)
         } else {
@@ -217,13 +239,14 @@ impl ReadSlice {
                     self.operations.iter().skip(index).flat_map(Operation::calls),
                 );
             }
+            context.deadline = if operation.is_exec() { exec_deadline } else { deadline };
             let result = match (self.failures.of(operation), operation) {
                 (Some(error), _) => Err(error.clone()),
                 // These replies mostly refer to values that the view has already reserved, and the
                 // handlers charge for anything that they copy.
-                (None, Operation::Command(CommandCall { spec, arguments }))
+                (None, Operation::Command(call @ CommandCall { spec, arguments }))
                     if matches!(spec.kind, CommandKind::Get | CommandKind::Read)
-                        && !context.view.has_paged_heads() =>
+                        && !uses_paged_head(context, call) =>
                 {
                     (spec.handler)(context, arguments)
                 }
@@ -232,7 +255,11 @@ impl ReadSlice {
             if result.is_err() {
                 context.state.meter.release_to(before);
             }
+            let is_last = result.as_ref().is_err_and(may_succeed_alone);
             results.push(result);
+            if is_last {
+                break;
+            }
         }
         (CommandResults { results, meter: state.meter }, client)
     }

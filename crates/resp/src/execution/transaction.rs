@@ -135,6 +135,7 @@ impl RespNode {
             may_block: plan.operations.calls().any(|call| call.spec.may_block()),
             retries: plan.retries,
             is_divisible: plan.is_divisible(),
+            is_pipeline: plan.operations.len() > 1,
         };
         let replies_early = mutant::is_enabled("read-before-sync")
             && !plan.operations.iter().all(Operation::may_write);

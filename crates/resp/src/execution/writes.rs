@@ -75,9 +75,9 @@ impl Executor<'_> {
     /// one because of conflicts.
     fn schedule_parts(&mut self, operations: Operations, error: Option<CommandError>) {
         let mut end = operations.len();
-        let lengths = match error {
-            // Halving isolates the contended operations with far fewer syncs than running each of
-            // them separately.
+        let lengths = match error.filter(|error| !error.is_too_large_to_read()) {
+            // Halving isolates contended operations and large values with far fewer syncs than
+            // running each operation separately.
             None => vec![end / 2, end.div_ceil(2)],
             Some(error) if error.may_succeed_individually() => {
                 let are_reads =

@@ -3,8 +3,11 @@
 use std::task::Poll;
 
 use futures_util::{FutureExt, future::join_all, poll};
-use kvstore_storage::{Store, StoreError};
-use kvstore_types::{Consistency, Entry, Key, Projection};
+use kvstore_storage::{Reservation, Store, StoreError};
+use kvstore_types::{
+    Consistency, Entry, Key, Projection,
+    limits::{PAGE_BYTES_MAX, READ_KEYS_MAX},
+};
 
 use crate::limits::TRANSACTION_READS_MAX;
 
@@ -40,4 +43,54 @@ pub(super) async fn read_concurrently(
         result?;
     }
     Ok(())
+}
+
+/// Like [`read_concurrently`], but fails with [`StoreError::TooLarge`] before the values can use up
+/// the memory budget. Keys whose values are needed must come first. Returns the reservations of
+/// the values that do not carry their own.
+pub(super) async fn read_limited(
+    store: &dyn Store,
+    keys: &[(&Key, Projection)],
+    mut found: impl FnMut(&Key, Option<Entry>),
+    budget_bytes: u64,
+) -> Result<Vec<Reservation>, StoreError> {
+    let (mut values, headers) =
+        keys.split_at(keys.partition_point(|(_, projection)| *projection == Projection::Full));
+    let mut consistency = Consistency::Linearizable;
+    if values.len() < 2 {
+        return read_concurrently(store, keys, consistency, found).await.map(|()| Vec::new());
+    }
+    let limit = (PAGE_BYTES_MAX as u64).min(budget_bytes / 4);
+    let mut bytes = 0;
+    // Single reads are the fastest for as long as the values are in memory.
+    let mut is_in_memory = store.capabilities().store_wide_order;
+    while is_in_memory && let Some((key, projection)) = values.split_off_first() {
+        if bytes > limit {
+            return Err(StoreError::TooLarge { limit });
+        }
+        let mut read = store.read(key, *projection, consistency);
+        let entry = match poll!(&mut read) {
+            Poll::Ready(entry) => entry?,
+            Poll::Pending => {
+                // The first read may only be waiting for the read barrier.
+                is_in_memory = consistency != Consistency::Stale;
+                read.await?
+            }
+        };
+        consistency = Consistency::Stale;
+        bytes += entry.as_ref().map_or(0, |entry| entry.header.value_len);
+        found(key, entry);
+    }
+    // The store limits the size of a read of several keys.
+    let values: Vec<Key> = values.iter().map(|(key, _)| (*key).clone()).collect();
+    let reads = values.chunks(READ_KEYS_MAX).map(|keys| store.read_many(keys, consistency));
+    let (reads, result) =
+        tokio::join!(join_all(reads), read_concurrently(store, headers, consistency, &mut found));
+    let mut reservations = Vec::new();
+    for (keys, read) in values.chunks(READ_KEYS_MAX).zip(reads) {
+        let read = read?;
+        keys.iter().zip(read.value).for_each(|(key, entry)| found(key, entry));
+        reservations.push(read.reservation);
+    }
+    result.map(|()| reservations)
 }

@@ -12,7 +12,7 @@ use kvstore_types::{Consistency, Key, Mutation, Projection, WriteBatch, limits::
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{
-    concurrent_reads::read_concurrently,
+    concurrent_reads::{read_concurrently, read_limited},
     job::{GroupAttempt, ReadRequirement, TransactionJob},
     key_locks::LockRequest,
     state::TransactionState,
@@ -117,10 +117,12 @@ impl TransactionGroup {
     async fn commit(&mut self, jobs: &mut Vec<TransactionJob>) -> Result<(), ServiceError> {
         let (mut conflicts, mut snapshot) = (0, None);
         while let Some(caller) = jobs.first().map(|job| Arc::clone(&job.transaction.caller)) {
-            let view = match snapshot.take() {
+            let mut view = match snapshot.take() {
                 Some(view) => view,
                 None => self.read(jobs, Arc::clone(&caller)).await?,
             };
+            // The batch can contain values that were read, and it outlives the view.
+            let _memory = std::mem::take(&mut view.reservations);
             if view.has_paged_heads() {
                 jobs.iter_mut().for_each(|job| job.prepare_for_parts(&view));
             }
@@ -213,12 +215,17 @@ impl TransactionGroup {
         caller: Arc<Caller>,
     ) -> Result<Box<TransactionView>, ServiceError> {
         let service = &self.resources.service;
+        let has_pipeline = jobs.iter().any(|job| job.transaction.is_pipeline);
         let keys = declared_reads(jobs);
         let mut view = service.view(caller, keys.len());
         let insert = |key: &Key, entry| view.insert(key, entry);
-        let Err(error) =
+        let result = if has_pipeline {
+            let read = read_limited(&*service.store, &keys, insert, service.budget().limit());
+            Box::pin(read).await.map(|reservations| view.reservations = reservations)
+        } else {
             read_concurrently(&*service.store, &keys, Consistency::Linearizable, insert).await
-        else {
+        };
+        let Err(error) = result else {
             view.allow_undeclared_reads(!keys.is_empty());
             return Ok(view);
         };

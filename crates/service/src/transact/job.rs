@@ -46,6 +46,9 @@ pub struct TransactionSpec {
     /// Whether the transaction consists of unrelated writes. On a full disk it then fails as a
     /// whole, so that the caller can submit them separately.
     pub is_divisible: bool,
+    /// Whether the transaction consists of independent operations. It then fails instead of reading
+    /// many large values, so that the caller can split it.
+    pub is_pipeline: bool,
 }
 
 impl TransactionView {

@@ -129,6 +129,7 @@ impl Service {
             steps,
             may_block: true,
             is_divisible: false,
+            is_pipeline: false,
             retries: u32::MAX,
         };
         let result = TransactionManager::new(self.clone()).run(spec, false, closure).await?;
@@ -149,6 +150,7 @@ impl Service {
             steps,
             may_block: true,
             is_divisible: false,
+            is_pipeline: false,
             retries: 0,
         };
         let ((lock, locked), (guard, released)) = (oneshot::channel(), oneshot::channel());

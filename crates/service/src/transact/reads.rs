@@ -193,6 +193,7 @@ impl Service {
             may_block: true,
             retries,
             is_divisible: false,
+            is_pipeline: false,
         };
         let read = move |view: &mut TransactionView| view.require_thread().map(|()| read(view));
         let result = TransactionManager::new(self.clone()).run(spec, true, read).await?;

@@ -62,6 +62,7 @@ impl TransactionFixture {
             may_block,
             retries: 3,
             is_divisible: false,
+            is_pipeline: false,
         };
         session.transact(&self.transactions, spec, body).await.unwrap()
     }

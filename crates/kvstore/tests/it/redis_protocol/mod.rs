@@ -23,6 +23,7 @@ mod messages;
 mod migration;
 mod monitor_command;
 mod monitoring;
+mod near_limits;
 mod neighbors;
 mod over_http;
 mod postgres_channels;

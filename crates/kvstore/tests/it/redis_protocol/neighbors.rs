@@ -3,8 +3,13 @@
 use std::thread;
 
 use super::{
-    collections::nodes::{on_a_cluster, on_postgres},
-    wire::{RespClient, script, start},
+    collections::{
+        fixtures::with_workers,
+        nodes::{on_a_cluster, on_postgres},
+    },
+    differential::compare,
+    generator::CommandMix,
+    wire::{RespClient, port, script, start},
 };
 use crate::support::running::ServerProcess;
 
@@ -13,8 +18,11 @@ fn rate_limiter_is_exact_on_a_single_node() {
     rate_limiter_is_exact(&[&start(&[]).0]);
 }
 
-const SCENARIOS: &[fn(&[&ServerProcess])] =
-    &[loaded_scripts_outlast_other_scripts, rate_limiter_is_exact];
+const SCENARIOS: &[fn(&[&ServerProcess])] = &[
+    random_commands_ignore_other_clients,
+    loaded_scripts_outlast_other_scripts,
+    rate_limiter_is_exact,
+];
 
 #[test]
 fn neighbors_are_invisible_on_cluster_nodes() {
@@ -62,4 +70,27 @@ fn loaded_scripts_outlast_other_scripts(nodes: &[&ServerProcess]) {
         }
         assert_eq!(wire.query(&format!("EVALSHA {first} 0; EVALSHA {second} 0")), ":1; :2");
     }
+}
+
+#[test]
+fn random_commands_ignore_other_clients_on_a_single_node() {
+    random_commands_ignore_other_clients(&[&start(&[]).0]);
+}
+
+/// The other clients share locks and commits with the random commands, but leave no keys behind.
+fn random_commands_ignore_other_clients(nodes: &[&ServerProcess]) {
+    let node = nodes.last().expect("a node");
+    let others = [
+        "EVAL redis.call('RPUSH','other',1)return(redis.call('LPOP','other')) 3 a b other",
+        "EVAL redis.call('SET','a',1)redis.call('DEL','b')error('undone') 2 a b",
+        "MULTI; HSET another f 1; DEL another; PUBLISH other 1; EXEC",
+    ];
+    let others = others.map(|commands| {
+        let mut wire = RespClient::connect(node);
+        let alone = wire.query(commands);
+        move || assert_eq!(wire.query(commands), alone)
+    });
+    with_workers(others, || {
+        compare(port(node), "3", CommandMix::Everything, 40, 1_000);
+    });
 }
