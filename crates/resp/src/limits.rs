@@ -52,6 +52,8 @@ pub(crate) const RETRIES_MAX: u32 = u32::MAX;
 /// commands is to split it. The fallback for an increment or a TTL change is to let the store apply
 /// it directly.
 pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
+/// How often a cluster node chooses the node for a transaction that keeps conflicting.
+pub(crate) const PLACEMENT_ATTEMPTS_MAX: u32 = 3;
 /// The time limit for one attempt of a command, a script or an `EXEC`.
 pub(crate) const TRANSACTION_TIME_MAX: Duration = Duration::from_secs(5);
 /// A transaction of several operations commits the finished ones after this time, because it holds
@@ -63,6 +65,11 @@ pub(crate) const TIME_LEAD_MICROS_MAX: i64 = 5_000_000;
 pub(crate) const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
 /// The maximum total size of the replies of one transaction, as they are sent.
 pub(crate) const REPLIES_BYTES_MAX: usize = 64 << 20;
+
+/// For each write in a forwarded transaction, the leader logs up to this much of the replies to reads.
+pub(crate) const LOGGED_READ_BYTES_PER_WRITE: usize = 4 << 10;
+/// The limit on the total of those replies, which keeps them well within the size of a receipt.
+pub(crate) const LOGGED_READ_BYTES_MAX: usize = 256 << 10;
 
 /// The number of keys that one `SCAN` examines, unless `COUNT` asks for more.
 pub(crate) const SCAN_KEYS_MIN: usize = 1_000;

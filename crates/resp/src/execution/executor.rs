@@ -30,6 +30,8 @@ pub(crate) struct Executor<'a> {
     pub(crate) is_abandoned: bool,
     /// Canceling this prevents the writes that have not been submitted yet.
     pub(crate) withdrawn: Option<CancellationToken>,
+    /// Whether a transaction has conflicted on this follower, so that the rest go to the leader.
+    pub(super) has_conflicted: bool,
     /// The remaining work, which runs from the last element to the first.
     pub(super) pending: Vec<(Operations, ExecutionMode)>,
     /// Keeps the memory of the values in the last results reserved while they are sent.
@@ -68,6 +70,7 @@ impl<'a> Executor<'a> {
             client,
             is_abandoned: false,
             withdrawn: None,
+            has_conflicted: false,
             pending: Vec::with_capacity(1),
             finished_view: None,
         };

@@ -3,6 +3,11 @@
 //! A follower hands its write transactions to the leader. There they wait for the same key locks as
 //! the leader's own clients and share their commits. A transaction that ran on the follower would
 //! nearly always conflict if other nodes write its keys frequently.
+//!
+//! The leader logs the replies of a forwarded transaction, so that they survive a lost connection.
+//! It therefore declines a transaction with large reads, which the follower then runs itself. If
+//! that conflicts, the leader runs the operations up to the first large read, and the follower
+//! continues from there.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -28,7 +33,7 @@ use crate::{
         command::{CommandCall, CommandOrigin},
         properties::{CommandFlag, CommandKind},
     },
-    limits::{RETRIES_BEFORE_FALLBACK, SCRIPT_BYTES_MAX},
+    limits::{PLACEMENT_ATTEMPTS_MAX, RETRIES_BEFORE_FALLBACK, SCRIPT_BYTES_MAX},
     lua::sha1_hex,
     node::{client::ClientSettings, script_cache::CompiledScript, state::RespNode},
 };
@@ -59,20 +64,25 @@ impl Executor<'_> {
     /// Returns `None` if nothing was applied and the transaction must run on this node. The node is
     /// chosen again after a conflict, because the leader may have changed.
     async fn transact_in_cluster(&mut self, plan: &TransactionPlan) -> Option<TransactionResult> {
-        for (origin, forwarded_up_to) in [
-            (CommandOrigin::Follower, Placement::Leader),
-            (CommandOrigin::FollowerAfterConflict, Placement::LocalFirst),
-            (CommandOrigin::FollowerAfterConflict, Placement::LocalFirst),
-        ] {
+        for _ in 0..PLACEMENT_ATTEMPTS_MAX {
+            let (origin, forwarded_up_to) = match self.has_conflicted {
+                false => (CommandOrigin::Follower, Placement::Leader),
+                true => (CommandOrigin::FollowerAfterConflict, Placement::LocalFirst),
+            };
             if self.session.is_follower()
-                && self.node.placement(&plan.operations) <= forwarded_up_to
+                && self.node.placement(&plan.operations, &self.client) <= forwarded_up_to
                 && let Some(result) = Box::pin(self.forward(plan, origin)).await
             {
                 return Some(result);
             }
-            let local = TransactionPlan { retries: RETRIES_BEFORE_FALLBACK, ..plan.clone() };
+            let can_move = self.session.is_follower() && !self.has_conflicted;
+            let retries = if can_move { 0 } else { RETRIES_BEFORE_FALLBACK };
+            let local = TransactionPlan { retries, ..plan.clone() };
             match self.node.transact(self.session, (self.caller, &mut self.client), local).await {
-                Ok(None) => {}
+                Ok(None) => {
+                    self.has_conflicted = true;
+                    Arc::make_mut(&mut self.client).has_large_reads = false;
+                }
                 result => return Some(result),
             }
         }
@@ -197,7 +207,7 @@ impl RespNode {
         }
     }
 
-    fn placement(&self, operations: &[Operation]) -> Placement {
+    fn placement(&self, operations: &[Operation], client: &ClientSettings) -> Placement {
         let of_call = |operation: &Operation, call: &CommandCall| match call.spec.kind {
             _ if call.spec.has(CommandFlag::Publishes) => Placement::LocalFirst,
             _ if call.spec.has(CommandFlag::NodeLocal) => Placement::Local,
@@ -211,7 +221,9 @@ impl RespNode {
             },
             _ => Placement::Leader,
         };
-        let least = if operations.iter().any(Operation::may_write) {
+        let expects_large_reads = client.has_large_reads
+            && operations.iter().flat_map(Operation::calls).any(|call| !call.spec.writes());
+        let least = if operations.iter().any(Operation::may_write) && !expects_large_reads {
             Placement::Leader
         } else {
             Placement::LocalFirst

@@ -192,9 +192,14 @@ fn run_call(
 ) -> CommandResult {
     context.check_deadline()?;
     let before = context.state.meter.bytes();
+    let writes = context.state.writes;
     let result = context.call(call.spec, &call.arguments);
     let reply_bytes = result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
-    *wire_bytes += result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
+    let sent_bytes = result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
+    if context.state.writes == writes {
+        context.state.read_reply_bytes += sent_bytes;
+    }
+    *wire_bytes += sent_bytes;
     if *wire_bytes > REPLIES_BYTES_MAX {
         return Err(REPLY_TOO_LARGE);
     }

@@ -19,7 +19,8 @@ use crate::{
         properties::CommandKind,
     },
     limits::{
-        GROUP_TIME_MAX, PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS, TRANSACTION_TIME_MAX,
+        GROUP_TIME_MAX, LOGGED_READ_BYTES_MAX, LOGGED_READ_BYTES_PER_WRITE,
+        PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS, TRANSACTION_TIME_MAX,
     },
     node::{client::ClientSettings, state::RespNode},
     protocol::reply::Reply,
@@ -80,9 +81,12 @@ impl TransactionPlan {
             indexes: None,
         });
         let (mut results, mut wire_bytes) = (Vec::with_capacity(self.operations.len()), 0);
+        let ends_at_large_reads =
+            self.may_end_early && self.origin == CommandOrigin::FollowerAfterConflict;
         'all: for operations in self.operations.chunks(PREFETCHED_COMMANDS_MAX) {
             prefetch_members(context, operations.iter().flat_map(Operation::calls));
             for operation in operations {
+                let writes = context.state.writes;
                 match operation.run(context, &mut wire_bytes) {
                     Err(error)
                         if self.may_end_early && error.is_timeout() && Instant::now() >= end =>
@@ -93,8 +97,25 @@ impl TransactionPlan {
                     Err(error) if error.is_resource_exhaustion() || context.view.has_failed() => {
                         return Err(error);
                     }
+                    result if ends_at_large_reads && has_large_reads(context.state) => {
+                        // The follower runs every operation that has no result, so only a read may
+                        // be left out. Without an earlier write, nothing is logged anyway.
+                        if writes == 0 || context.state.writes > writes {
+                            results.push(result);
+                        }
+                        break 'all;
+                    }
                     result => results.push(result),
                 }
+            }
+        }
+        if context.state.writes > 0 {
+            let is_large = has_large_reads(context.state);
+            if is_large && self.origin == CommandOrigin::Follower {
+                return Err(CommandError::NeedsOrigin);
+            }
+            if is_large != context.client.has_large_reads && context.node.service.is_follower() {
+                context.settings_mut().has_large_reads = is_large;
             }
         }
         context.state.hashes.evict_all(context.view)?;
@@ -185,4 +206,10 @@ impl RespNode {
         *client = new_client;
         Ok(Some(result))
     }
+}
+
+/// Returns whether a receipt with the replies so far would make the log grow with reads.
+fn has_large_reads(state: &GroupState) -> bool {
+    state.read_reply_bytes
+        > (state.writes.max(1) * LOGGED_READ_BYTES_PER_WRITE).min(LOGGED_READ_BYTES_MAX)
 }

@@ -50,8 +50,12 @@ impl Executor<'_> {
                 let done = results.results.len();
                 if done < count {
                     // The interrupted operation may be slow, so it must lock only its own keys.
-                    self.schedule(operations.slice(done + 1..count));
-                    self.schedule(operations.slice(done..done + 1));
+                    // Reads take no locks, and can stay together.
+                    let rest = operations.iter().skip(done);
+                    let reads = rest.take_while(|operation| !self.needs_transaction(operation));
+                    let end = done + reads.count().max(1);
+                    self.schedule(operations.slice(end..count));
+                    self.schedule(operations.slice(done..end));
                 }
                 return (done > 0).then_some(results);
             }

@@ -259,6 +259,10 @@ pub(crate) struct GroupState {
     pub(crate) uses_node: bool,
     /// The result of `TIME`, once the running script or `MULTI` block has asked for it.
     pub(crate) time_micros: Option<i64>,
+    /// The number of write commands that have run, including those that scripts called.
+    pub(crate) writes: usize,
+    /// The size of the replies to the commands and scripts that only read.
+    pub(crate) read_reply_bytes: usize,
 }
 
 /// The origin of a transaction. The leader declines a forwarded one that needs the client's node.
@@ -267,7 +271,7 @@ pub(crate) enum CommandOrigin {
     #[default]
     Client,
     Follower,
-    /// It has conflicted on the follower, so `PUBLISH` may run on the leader.
+    /// It has conflicted on the follower, so `PUBLISH` and large reads may run on the leader.
     FollowerAfterConflict,
 }
 
@@ -341,6 +345,7 @@ impl CommandContext<'_> {
             }
             spec.check_flush(self.client)?;
         }
+        self.state.writes += usize::from(spec.writes());
         if spec.has(CommandFlag::Hash) {
             return (spec.handler)(self, arguments);
         }

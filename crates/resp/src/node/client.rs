@@ -25,6 +25,9 @@ pub(crate) struct ClientSettings {
     pub(crate) reply_mode: ReplyMode,
     /// Set by `CLIENT NO-EVICT`. The connection is not evicted while it is idle.
     pub(crate) no_evict: bool,
+    /// Whether its last transaction on this follower had reads that the leader would not log. The
+    /// next one then runs here without asking the leader first.
+    pub(crate) has_large_reads: bool,
     /// Over HTTP, only a token with the `admin` permission may flush database 0.
     pub(crate) may_flush_db0: bool,
     /// The password from the last successful `AUTH`. `user` is the name of that token.
@@ -69,6 +72,7 @@ impl ClientSettings {
             consistency: Consistency::default(),
             reply_mode: ReplyMode::On,
             no_evict: false,
+            has_large_reads: false,
             may_flush_db0: true,
             token: None,
             user: Box::default(),

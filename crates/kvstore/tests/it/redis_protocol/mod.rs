@@ -19,6 +19,7 @@ mod generator;
 mod hashes;
 mod idle;
 mod listings;
+mod log_growth;
 mod messages;
 mod migration;
 mod monitor_command;

@@ -1,0 +1,90 @@
+//! The log grows with writes, and not with the reads beside them.
+
+use super::{
+    collections::{
+        fixtures::{succeed, with_workers},
+        nodes::on_a_cluster,
+    },
+    wire::RespClient,
+};
+use crate::support::running::{ServerProcess, eventually};
+
+#[test]
+fn reads_on_a_cluster_follower_are_not_logged() {
+    on_a_cluster(&[reads_of_every_kind_are_not_logged, conflicting_pipeline_is_split_in_order]);
+}
+
+const PADDING_BYTES: f64 = 500_000.0;
+
+/// The metric is sampled periodically, so this writes padding and waits until the metric has it.
+fn padded_log_bytes(node: &ServerProcess) -> f64 {
+    let sample = || node.metric("kvstore_engine_wal_bytes_total").unwrap_or(0.0);
+    let before = sample();
+    succeed(&mut RespClient::connect(node), &format!("SETRANGE padding {PADDING_BYTES} x"));
+    eventually("the padding is counted", || sample() > before + PADDING_BYTES);
+    sample()
+}
+
+/// Returns the bytes that have been logged since `mark`, and advances it.
+fn logged_since(node: &ServerProcess, mark: &mut f64) -> f64 {
+    let before = std::mem::replace(mark, padded_log_bytes(node));
+    *mark - before - PADDING_BYTES
+}
+
+fn reads_of_every_kind_are_not_logged(nodes: &[&ServerProcess]) {
+    let follower = nodes.last().expect("a node");
+    let mut wire = RespClient::connect(follower);
+    let value = "v".repeat(10_000);
+    succeed(
+        &mut wire,
+        &format!("SET s {value}; HSET h f {value}; RPUSH l {value} {value}; XADD x 1 f {value}"),
+    );
+    let mut mark = padded_log_bytes(follower);
+    let small = ["GETRANGE s 0 199"; 50].join("; ");
+    let script = "EVAL return(redis.call('GET','s')) 1 s";
+    for read in ["GET s", "MGET s s", "HGETALL h", "LRANGE l 0 -1", "XRANGE x - +", script, &small]
+    {
+        let reply = succeed(&mut wire, read);
+        for layout in [
+            "@; INCR n",
+            "INCR n; @",
+            "@; INCR n; @; INCR n; @",
+            "MULTI; @; INCR n; EXEC",
+            "INCR n; MULTI; @; EXEC",
+        ] {
+            // A connection remembers whether its last transaction had large reads.
+            for wire in [&mut RespClient::connect(follower), &mut wire] {
+                let replies = succeed(wire, &layout.replace('@', read));
+                assert_eq!(
+                    replies.matches('v').count(),
+                    reply.matches('v').count() * layout.matches('@').count()
+                );
+            }
+        }
+        let logged = logged_since(follower, &mut mark);
+        assert!(logged < 9_000.0, "{logged} bytes were logged for {read:.40}");
+    }
+}
+
+/// The leader's clients keep writing one of the keys, so the follower cannot run the pipeline itself.
+fn conflicting_pipeline_is_split_in_order(nodes: &[&ServerProcess]) {
+    let (leader, follower) = (nodes.first().expect("a node"), nodes.last().expect("a node"));
+    let mut wire = RespClient::connect(follower);
+    let value = "v".repeat(100_000);
+    succeed(&mut wire, &format!("SET s {value}; SET hot 1"));
+    let mut mark = padded_log_bytes(follower);
+    let writers = [(); 3].map(|()| {
+        let mut wire = RespClient::connect(leader);
+        move || drop(succeed(&mut wire, "SET hot 1; INCR writes"))
+    });
+    with_workers(writers, || {
+        for round in 0..10 {
+            let step = |n| format!(":{n}; [{value} {n}]; :1; :{n}; {value}");
+            let commands = ["INCR n; MGET s n; INCRBY hot 0; HINCRBY h f 1; GET s"; 3].join("; ");
+            assert!(wire.query(&commands) == [1, 2, 3].map(|n| step(round * 3 + n)).join("; "));
+        }
+    });
+    let writes: f64 = wire.query("GET writes").parse().expect("a number");
+    let logged = logged_since(follower, &mut mark);
+    assert!(logged < 100_000.0 + writes * 400.0, "{logged} bytes beside {writes} other writes");
+}
