@@ -179,6 +179,9 @@ pub(crate) const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(3);
 
 /// A consumer that finds nothing updates its idle time only this often, because that is a write.
 pub(crate) const CONSUMER_SEEN_INTERVAL_MS: u64 = 1_000;
+/// If such a consumer has no pending entries, it is recorded as seen for this long in advance. It
+/// then rarely writes, but never looks idle while it polls.
+pub(crate) const CONSUMER_LEASE_MS: u64 = 30_000;
 /// A change of a stream wakes this many of the clients that wait in one consumer group.
 pub(crate) const WOKEN_CONSUMERS_MAX: usize = 8;
 /// `XAUTOCLAIM` examines this many pending entries for each one that it may claim.

@@ -41,6 +41,7 @@ pub struct ConsumerGroup {
 #[derive(Debug, Default)]
 pub struct Consumer {
     pub name: Bytes,
+    /// This can be in the near future, so that a consumer need not be saved each time it polls.
     pub seen_time: u64,
     pub active_time: Option<u64>,
     id: u128,

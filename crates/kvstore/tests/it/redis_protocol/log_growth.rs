@@ -5,7 +5,7 @@ use super::{
         fixtures::{succeed, with_workers},
         nodes::on_a_cluster,
     },
-    wire::RespClient,
+    wire::{RespClient, start},
 };
 use crate::support::running::{ServerProcess, eventually};
 
@@ -87,4 +87,23 @@ fn conflicting_pipeline_is_split_in_order(nodes: &[&ServerProcess]) {
     let writes: f64 = wire.query("GET writes").parse().expect("a number");
     let logged = logged_since(follower, &mut mark);
     assert!(logged < 100_000.0 + writes * 400.0, "{logged} bytes beside {writes} other writes");
+}
+
+#[test]
+fn polling_consumer_neither_writes_nor_looks_idle() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    let poll = "XREADGROUP GROUP g c BLOCK 1100 STREAMS s >";
+    succeed(&mut wire, &format!("XGROUP CREATE s g $ MKSTREAM; {poll}; {poll}"));
+    let looks_live = |wire: &mut RespClient| wire.query("XINFO CONSUMERS s g").contains("idle :0 ");
+    let mut watcher = RespClient::connect(&server);
+    watcher.query("WATCH s");
+    for _ in 0..2 {
+        assert_eq!(wire.query(poll), "nil");
+        assert!(looks_live(&mut wire));
+    }
+    assert_eq!(watcher.query("MULTI; EXEC"), "+OK; []", "the stream was written");
+    // A consumer with pending entries must look idle as soon as it stops.
+    succeed(&mut wire, &format!("XADD s 1 f v; {poll}; {poll}; {poll}"));
+    assert!(!looks_live(&mut wire));
 }

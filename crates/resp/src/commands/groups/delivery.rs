@@ -15,7 +15,7 @@ use crate::{
         arguments::{keyword, split},
         command::{CommandContext, CommandResult},
     },
-    limits::{AUTOCLAIM_ATTEMPTS_FACTOR, CONSUMER_SEEN_INTERVAL_MS},
+    limits::{AUTOCLAIM_ATTEMPTS_FACTOR, CONSUMER_LEASE_MS, CONSUMER_SEEN_INTERVAL_MS},
     protocol::{numbers::integer, reply::Reply},
 };
 
@@ -317,8 +317,12 @@ impl<'s> Delivery<'s> {
     }
 
     fn finish(mut self, context: &mut CommandContext<'_>) -> Result<Vec<Reply>, CommandError> {
-        let idle = now(context)
-            .saturating_sub(std::mem::replace(&mut self.consumer.seen_time, now(context)));
+        let last_seen = std::mem::replace(&mut self.consumer.seen_time, now(context));
+        let idle = now(context).saturating_sub(last_seen);
+        let is_new = last_seen == 0;
+        if !self.is_changed && !is_new && self.consumer.pending_count() == 0 {
+            self.consumer.seen_time += CONSUMER_LEASE_MS;
+        }
         let mut groups = self.stream.groups(context.view);
         if self.is_changed {
             groups.save_group(&self.group)?;

@@ -178,7 +178,7 @@ fn groups(
                 consumers(context, stream, &mut group, |context, stream, group, mut consumer| {
                     Ok(Some(Reply::map([
                         ("name", Reply::Bulk(consumer.name.clone())),
-                        ("seen-time", consumer.seen_time.into()),
+                        ("seen-time", consumer.seen_time.min(now(context)).into()),
                         (
                             "active-time",
                             consumer.active_time.map_or(Reply::Integer(-1), Reply::from),
