@@ -105,6 +105,12 @@ impl CommandError {
         matches!((self, TIMED_OUT), (Self::Limit(text), Self::Limit(timeout)) if *text == timeout)
     }
 
+    /// Returns the reason code if this node rejected the command.
+    pub(crate) fn reason(&self) -> Option<RejectionReason> {
+        let Self::Rejected(error) = self else { return None };
+        if let ViewError::Service(error) = &**error { error.reason() } else { None }
+    }
+
     /// Returns whether the same command may succeed later.
     pub(crate) fn is_retryable(&self) -> bool {
         match self {

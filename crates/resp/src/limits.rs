@@ -108,6 +108,14 @@ pub(crate) const SCAN_ELEMENTS_MIN: usize = 100;
 pub(crate) const APPROXIMATE_TRIM_LIMIT: u64 = 10_000;
 /// The number of elements in each batch of a removal that is too large for one transaction.
 pub(crate) const REMOVAL_BATCH_ELEMENTS: u64 = 10_000;
+/// A consumer that reads new stream entries without `COUNT` gets at most this much at a time.
+pub(crate) const BACKLOG_REPLY_BYTES_MAX: usize = 8 << 20;
+/// The limit for a consumer's other reads and pops. It stays clear of `REPLIES_BYTES_MAX`.
+pub(crate) const COUNTED_REPLY_BYTES_MAX: usize = 48 << 20;
+/// The number of elements in such a reply. It stays clear of the limits of a transaction.
+pub(crate) const COUNTED_REPLY_ELEMENTS_MAX: usize = 100_000;
+/// The number of new entries that `XREADGROUP` reads before it records their delivery.
+pub(crate) const DELIVERY_STEP_ENTRIES: usize = 1_024;
 /// How long a blocked client waits after a failed attempt. Without a change feed, this is also how
 /// often the oldest client of each key tries again.
 pub(crate) const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kvstore_service::{
     Caller, Permission, RedisBatch, RedisBatchMode, RedisCommandRunner, RedisFailure,
-    RejectionReason, ResourceDemand, Session, ViewError,
+    RejectionReason, ResourceDemand, Session,
 };
 
 use self::json_replies::JsonReplies;
@@ -179,7 +179,7 @@ impl BatchRun<'_> {
                     Ok(Reply::Array(replies)) if self.mode == RedisBatchMode::Transaction => {
                         replies.into_iter().try_for_each(|reply| self.answer(Ok(reply)))?;
                     }
-                    Err(error) if is_bulk_delete && reason(&error).is_some() => {
+                    Err(error) if is_bulk_delete && error.reason().is_some() => {
                         self.answer(Err(unknown("some keys may have been deleted", error)))?;
                     }
                     result => self.answer(result)?,
@@ -230,11 +230,6 @@ fn unknown(effect: &str, cause: CommandError) -> CommandError {
     format!("UNKNOWN {effect}: {}", cause.into_text()).into()
 }
 
-fn reason(error: &CommandError) -> Option<RejectionReason> {
-    let CommandError::Rejected(error) = error else { return None };
-    if let ViewError::Service(error) = &**error { error.reason() } else { None }
-}
-
 fn failure(error: CommandError) -> RedisFailure {
     let mut failure = RedisFailure::default();
     failure.is_from_server = match &error {
@@ -243,7 +238,7 @@ fn failure(error: CommandError) -> RedisFailure {
         CommandError::Remote(error) => error.may_succeed_individually || error.text.ends_with(')'),
         _ => true,
     };
-    failure.reason = reason(&error);
+    failure.reason = error.reason();
     failure.text = error.into_text();
     failure.text.truncate(failure.text.floor_char_boundary(FAILURE_BYTES_MAX));
     failure

@@ -4,7 +4,10 @@ use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
 use kvstore_service::{Collection, Element, MemberUse, format_double};
-use kvstore_types::{CollectionKind, limits::ELEMENTS_MAX};
+use kvstore_types::{
+    CollectionKind,
+    limits::{ELEMENTS_MAX, INLINE_VALUE_BYTES_MAX},
+};
 
 use super::scan::{ScanOptions, parse_cursor};
 use crate::{
@@ -85,7 +88,10 @@ pub(super) fn replies_while(
     let CommandContext { view, state, node, deadline, .. } = context;
     let (mut replies, mut visited) =
         (Vec::with_capacity(range.end.saturating_sub(range.start).min(128) as usize), 0_u32);
-    collection.visit(view, range, reverse, |_, element| {
+    collection.visit(view, range, reverse, |_, mut element| {
+        if element.payload.len() > INLINE_VALUE_BYTES_MAX {
+            element.payload = detached(element.payload);
+        }
         visited = visited.wrapping_add(1);
         if visited.is_multiple_of(64) {
             deadline.check()?;
@@ -278,10 +284,10 @@ pub(super) fn scan(
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
 }
 
-/// Prepares one of a page's elements for a reply. A slice would keep the whole page in memory,
-/// so it is copied unless it is large enough to have its own entry.
+/// Copies an element for a reply that is charged for it. A small element would otherwise keep its
+/// whole page in memory, and a large one would also keep the store's reservation.
 pub(super) fn detached(bytes: Bytes) -> Bytes {
-    if bytes.len() >= SEND_BYTES { bytes } else { Bytes::copy_from_slice(&bytes) }
+    Bytes::copy_from_slice(&bytes)
 }
 
 /// Parses the arguments of `LMPOP`, `ZMPOP` and their blocking forms into keys, an end and a count.

@@ -10,6 +10,7 @@ use super::collections::{
     index_range, open, parse_at_least, parse_count, parse_multi_pop, parse_signed, parse_timeout,
     payload_array, payloads, remove_range, take, update,
 };
+use super::reply_limit::ReplyLimit;
 use crate::{
     error::{CommandError, NO_KEY, SYNTAX},
     handler::{
@@ -51,10 +52,13 @@ fn pop_from(
     list: &mut Collection,
     end: ListEnd,
     count: u64,
+    mut limit: ReplyLimit,
 ) -> Result<Vec<Reply>, CommandError> {
-    let range = take(0..list.len(), count, end == ListEnd::Right);
-    let popped = payloads(context, list, (range.clone(), end == ListEnd::Right))?;
-    list.remove(context.view, range)?;
+    let from_end = end == ListEnd::Right;
+    let range = take(0..list.len(), count, from_end);
+    let popped = limit
+        .read(context, list, (range.clone(), from_end), |element| [Reply::Bulk(element.payload)])?;
+    list.remove(context.view, take(range, popped.len() as u64, from_end))?;
     Ok(popped)
 }
 
@@ -92,9 +96,9 @@ pub(super) fn pop(
         _ => return Err(CommandError::arity(if end == ListEnd::Left { "lpop" } else { "rpop" })),
     };
     update(context, name, List, |context, list| match count {
-        None => Ok(pop_from(context, list, end, 1)?.pop().unwrap_or(Reply::Null)),
+        None => Ok(pop_from(context, list, end, 1, ReplyLimit::NONE)?.pop().unwrap_or(Reply::Null)),
         Some(_) if !list.exists() => Ok(Reply::NullArray),
-        Some(count) => pop_from(context, list, end, count).map(Reply::Array),
+        Some(count) => pop_from(context, list, end, count, ReplyLimit::NONE).map(Reply::Array),
     })
 }
 
@@ -104,10 +108,12 @@ fn pop_first(
     names: &[Bytes],
     end: ListEnd,
     count: u64,
+    limit: ReplyLimit,
 ) -> Result<Option<(Reply, Vec<Reply>)>, CommandError> {
     for name in names {
-        let popped =
-            update(context, name, List, |context, list| pop_from(context, list, end, count))?;
+        let popped = update(context, name, List, |context, list| {
+            pop_from(context, list, end, count, limit)
+        })?;
         if !popped.is_empty() {
             return Ok(Some((Reply::Bulk(name.clone()), popped)));
         }
@@ -123,9 +129,10 @@ pub(super) fn blocking_pop(
 ) -> CommandResult {
     let (timeout, names) = arguments.split_last().ok_or(SYNTAX)?;
     parse_timeout(timeout)?;
-    Ok(pop_first(context, names, end, 1)?.map_or(Reply::NullArray, |(name, popped)| {
-        Reply::Array([name].into_iter().chain(popped).collect())
-    }))
+    Ok(pop_first(context, names, end, 1, ReplyLimit::NONE)?
+        .map_or(Reply::NullArray, |(name, popped)| {
+            Reply::Array([name].into_iter().chain(popped).collect())
+        }))
 }
 
 /// Implements `LMPOP`, or `BLMPOP` if the arguments start with a timeout.
@@ -135,7 +142,8 @@ pub(super) fn multi_pop(
     arguments: &[Bytes],
 ) -> CommandResult {
     let (names, end, count) = parse_multi_pop(arguments, has_timeout, ListEnd::parse)?;
-    Ok(pop_first(context, names, end, count)?
+    let limit = if has_timeout { ReplyLimit::large(context) } else { ReplyLimit::NONE };
+    Ok(pop_first(context, names, end, count, limit)?
         .map_or(Reply::NullArray, |(name, popped)| Reply::Array(vec![name, Reply::Array(popped)])))
 }
 
@@ -148,7 +156,9 @@ fn move_element(
     timeout.map(|timeout| parse_timeout(timeout)).transpose()?;
     // Rotating a list must not delete it in between, because it would lose its expiry.
     let popped = update(context, from, List, |context, list| {
-        let Some(Reply::Bulk(payload)) = pop_from(context, list, from_end, 1)?.pop() else {
+        let Some(Reply::Bulk(payload)) =
+            pop_from(context, list, from_end, 1, ReplyLimit::NONE)?.pop()
+        else {
             return Ok(None);
         };
         if from == to {

@@ -16,6 +16,7 @@ mod keys;
 mod lists;
 mod other_clients;
 mod publish;
+mod reply_limit;
 mod scan;
 mod scripts;
 mod server;

@@ -10,6 +10,7 @@ use super::collections::{
     RandomSample, detached, open, parse_count, parse_multi_pop, parse_timeout, read_members,
     replies_while, take, update,
 };
+use super::reply_limit::ReplyLimit;
 use crate::{
     error::{CommandError, NOT_FLOAT, SYNTAX},
     handler::{
@@ -81,10 +82,14 @@ pub(super) fn members_with_scores(
     range: (Range<u64>, bool),
 ) -> Result<Vec<Reply>, CommandError> {
     replies_while(context, set, range, |element, replies| {
-        let score = Reply::Double(element.score());
-        replies.extend([Reply::Bulk(element.payload), score]);
+        replies.extend(member_with_score(element));
         Ok(true)
     })
+}
+
+fn member_with_score(element: kvstore_service::Element) -> [Reply; 2] {
+    let score = Reply::Double(element.score());
+    [Reply::Bulk(element.payload), score]
 }
 
 /// Implements `ZADD`, or `ZINCRBY` if `incr` is set.
@@ -162,11 +167,12 @@ fn pop_members(
     name: &[u8],
     highest: bool,
     count: u64,
+    mut limit: ReplyLimit,
 ) -> Result<Vec<Reply>, CommandError> {
     update(context, name, SortedSet, |context, set| {
         let range = take(0..set.len(), count, highest);
-        let popped = members_with_scores(context, set, (range.clone(), highest))?;
-        set.remove(context.view, range)?;
+        let popped = limit.read(context, set, (range.clone(), highest), member_with_score)?;
+        set.remove(context.view, take(range, popped.len() as u64 / 2, highest))?;
         Ok(popped)
     })
 }
@@ -178,8 +184,9 @@ pub(super) fn zpop(
     arguments: &[Bytes],
 ) -> CommandResult {
     match arguments {
-        [name] => pop_members(context, name, highest, 1).map(Reply::Array),
-        [name, count] => pop_members(context, name, highest, parse_count(count)?).map(Reply::Pairs),
+        [name] => pop_members(context, name, highest, 1, ReplyLimit::NONE).map(Reply::Array),
+        [name, count] => pop_members(context, name, highest, parse_count(count)?, ReplyLimit::NONE)
+            .map(Reply::Pairs),
         _ => Err(SYNTAX),
     }
 }
@@ -193,7 +200,7 @@ pub(super) fn bzpop(
     let (timeout, names) = arguments.split_last().ok_or(SYNTAX)?;
     parse_timeout(timeout)?;
     for name in names {
-        let popped = pop_members(context, name, highest, 1)?;
+        let popped = pop_members(context, name, highest, 1, ReplyLimit::NONE)?;
         if !popped.is_empty() {
             return Ok(Reply::Array(
                 [Reply::Bulk(name.clone())].into_iter().chain(popped).collect(),
@@ -215,8 +222,9 @@ pub(super) fn multi_pop(
             "max" => Ok(true),
             _ => Err(SYNTAX),
         })?;
+    let limit = if has_timeout { ReplyLimit::large(context) } else { ReplyLimit::NONE };
     for name in names {
-        let popped = pop_members(context, name, highest, count)?;
+        let popped = pop_members(context, name, highest, count, limit)?;
         if !popped.is_empty() {
             let pairs = popped.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect();
             return Ok(Reply::Array(vec![Reply::Bulk(name.clone()), Reply::Array(pairs)]));

@@ -7,6 +7,7 @@ use kvstore_service::{Collection, Element, StreamCounters, format_stream_id, par
 use kvstore_types::CollectionKind::Stream;
 
 use super::collections::{open, parse_millis, remove_range, replies_while, take, update};
+use super::reply_limit::ReplyLimit;
 use crate::{
     error::{CommandError, SYNTAX},
     handler::{
@@ -361,9 +362,11 @@ impl<'a> StreamRead<'a> {
 
 /// Makes one attempt of `XREAD`.
 pub(super) fn xread(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let StreamRead { count, names, ids, .. } = StreamRead::parse(arguments, false)?;
+    let StreamRead { count, names, ids, block, .. } = StreamRead::parse(arguments, false)?;
+    let mut limit = block.map_or(ReplyLimit::NONE, |_| ReplyLimit::for_new_entries(context, count));
     let mut found = Vec::new();
     for (name, id) in names.iter().zip(ids) {
+        limit.start_key();
         let stream = open(context, name, Stream)?;
         let after = match &**id {
             b"$" => stream.last_id(),
@@ -377,8 +380,9 @@ pub(super) fn xread(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         };
         if after < stream.last_id() {
             let range = take(stream.rank_after(context.view, after)?..stream.len(), count, false);
-            if !range.is_empty() {
-                let entries = entries(context, &stream, (range, false))?;
+            let entries =
+                limit.read(context, &stream, (range, false), |entry| [entry_reply(&entry)])?;
+            if !entries.is_empty() {
                 found.extend([Reply::Bulk(name.clone()), Reply::Array(entries)]);
             }
         }

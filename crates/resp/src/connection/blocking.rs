@@ -103,29 +103,27 @@ impl RespConnection<'_> {
             // The first poll queues the attempt for the key's lock.
             let (attempt, ()) = tokio::join!(biased; attempt, async { drop(turn) });
             drop(permit);
-            let is_unavailable = attempt.as_ref().is_err_and(CommandError::is_unavailable);
-            let found_nothing = match attempt {
-                Ok(results) if is_empty(&results) => true,
+            let failure = match attempt {
+                Ok(results) if is_empty(&results) => None,
                 // Keep waiting after a retryable error, because the workers of several job queue
                 // libraries exit when they receive one.
-                Err(error) if error.is_retryable() => false,
-                // Workers reconnect after losing their connection, possibly to another node.
+                Err(error) if error.is_retryable() => Some(error),
                 Err(error)
                     if error.is_outcome_unknown()
-                        || is_unavailable && node.service.is_out_of_service() =>
+                        || error.is_unavailable() && node.service.is_out_of_service() =>
                 {
-                    let _counted = error.into_text();
-                    return Err(io::ErrorKind::ConnectionAborted.into());
+                    return Err(disconnect(error));
                 }
                 result => break result,
             };
+            let found_nothing = failure.is_none();
             self.client.activity.set_blocked(true);
             queued.block(&node.service, found_nothing);
             match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
                 WaitEnd::TryAgain(next, granted) => (turn, permit) = (next, granted),
                 // A null reply would claim that the queue is empty.
-                WaitEnd::TimedOut | WaitEnd::Stopping if is_unavailable => {
-                    return Err(io::ErrorKind::ConnectionAborted.into());
+                WaitEnd::TimedOut | WaitEnd::Stopping if let Some(error) = failure => {
+                    return Err(disconnect(error));
                 }
                 WaitEnd::TimedOut if std::mem::take(&mut needs_last_attempt) => {
                     (turn, permit) = (None, queued.permit_attempt().await)
@@ -266,6 +264,12 @@ impl RespConnection<'_> {
         }
         Ok(end)
     }
+}
+
+/// Counts and logs a failure, and reports it by closing the connection. Workers then reconnect,
+/// possibly to another node.
+fn disconnect(error: CommandError) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionAborted, error.into_text())
 }
 
 fn is_empty(results: &CommandResults) -> bool {

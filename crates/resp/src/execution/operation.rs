@@ -6,7 +6,7 @@ use std::{
 };
 
 use foldhash::HashMap;
-use kvstore_service::{Collection, ReadRequirement};
+use kvstore_service::{Collection, ReadRequirement, RejectionReason};
 use kvstore_types::{Key, Projection, Revision};
 
 use crate::{
@@ -15,6 +15,7 @@ use crate::{
     handler::{
         command::{CommandCall, CommandContext, CommandResult},
         memory_meter::MemoryMeter,
+        properties::CommandKind,
     },
     limits::{PREFETCHED_COMMANDS_MAX, REPLIES_BYTES_MAX},
     protocol::reply::Reply,
@@ -76,6 +77,8 @@ impl Operation {
         wire_bytes: &mut usize,
     ) -> CommandResult {
         context.state.time_micros = None;
+        context.state.is_compound =
+            !matches!(self, Self::Command(call) if call.spec.kind != CommandKind::Script);
         let (calls, watched) = match self {
             Self::Command(call) => return run_call(context, call, wire_bytes),
             Self::Exec(calls, watched) => (calls, watched),
@@ -194,6 +197,13 @@ fn run_call(
     let before = context.state.meter.bytes();
     let writes = context.state.writes;
     let result = context.call(call.spec, &call.arguments);
+    if result.as_ref().is_err_and(|error| error.reason() == Some(RejectionReason::MemoryFull))
+        && context.state.meter.bytes() as u64 > context.node.reply_budget.limit() / 2
+    {
+        // The replies themselves have used up the memory, so a retry would fail in the same way.
+        context.view.take_memory_failure();
+        return Err(REPLY_TOO_LARGE);
+    }
     let reply_bytes = result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
     let sent_bytes = result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
     if context.state.writes == writes {

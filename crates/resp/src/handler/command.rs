@@ -257,6 +257,8 @@ pub(crate) struct GroupState {
     pub(crate) origin: CommandOrigin,
     /// Whether a command has used the state of this node.
     pub(crate) uses_node: bool,
+    /// Whether the running operation is a script or a `MULTI` block.
+    pub(crate) is_compound: bool,
     /// The result of `TIME`, once the running script or `MULTI` block has asked for it.
     pub(crate) time_micros: Option<i64>,
     /// The number of write commands that have run, including those that scripts called.

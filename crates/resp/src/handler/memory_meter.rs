@@ -29,7 +29,7 @@ impl MemoryMeter {
         {
             let wanted = total.next_multiple_of(SEND_BYTES) as u64;
             if !self.reservation.get_or_insert_with(|| budget.empty_reservation()).resize(wanted) {
-                return Err(if wanted > budget.limit() / 2 {
+                return Err(if total as u64 > budget.limit() / 2 {
                     REPLY_TOO_LARGE
                 } else {
                     RejectionReason::MemoryFull.into()

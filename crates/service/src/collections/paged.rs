@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     TransactionView, ViewError,
-    limits::{PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX},
+    limits::{INLINE_READ_BYTES_MAX, PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX},
 };
 
 const IN_PAGE: u8 = 0;
@@ -142,7 +142,11 @@ impl PagedElements<'_> {
     pub(super) fn load(&mut self, cell: LeafCell) -> Result<Element, ViewError> {
         match cell {
             LeafCell::InPage(element) => Ok(element),
-            LeafCell::Overflow { sort_key, part, .. } => {
+            LeafCell::Overflow { sort_key, part, size, .. } => {
+                // An async worker would abandon the read, whose memory the retry may then lack.
+                if size > INLINE_READ_BYTES_MAX as u64 {
+                    self.view.require_thread()?;
+                }
                 self.view.has_read_large_element = true;
                 Ok(Element::new(sort_key, self.read(part)?.ok_or_else(|| self.inconsistency())?))
             }

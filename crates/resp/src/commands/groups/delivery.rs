@@ -7,15 +7,19 @@ use kvstore_types::CollectionKind::Stream;
 use super::common::{PendingScan, entries_up_to, find_group, now};
 use crate::{
     commands::{
-        collections::{replies_while, take, update},
-        streams::{StreamRead, entries, entry_reply, id_reply, parse_bound, parse_id},
+        collections::{take, update},
+        reply_limit::ReplyLimit,
+        streams::{StreamRead, entry_reply, id_reply, parse_bound, parse_id},
     },
     error::{CommandError, SYNTAX, display_bytes},
     handler::{
         arguments::{keyword, split},
         command::{CommandContext, CommandResult},
     },
-    limits::{AUTOCLAIM_ATTEMPTS_FACTOR, CONSUMER_LEASE_MS, CONSUMER_SEEN_INTERVAL_MS},
+    limits::{
+        AUTOCLAIM_ATTEMPTS_FACTOR, CONSUMER_LEASE_MS, CONSUMER_SEEN_INTERVAL_MS,
+        DELIVERY_STEP_ENTRIES,
+    },
     protocol::{numbers::integer, reply::Reply},
 };
 
@@ -28,12 +32,20 @@ struct Delivery<'s> {
     is_changed: bool,
 }
 
-#[derive(Default)]
 struct ClaimOptions {
     min_idle: u64,
     delivery_time: u64,
     deliveries: Option<u64>,
     just_id: bool,
+    limit: ReplyLimit,
+}
+
+enum ClaimOutcome {
+    /// The entry was claimed, unless it had not been idle for long enough.
+    Done,
+    /// The entry has been deleted from the stream, so it has stopped being pending.
+    Deleted,
+    ReplyFull,
 }
 
 /// Makes one attempt of `XREADGROUP`.
@@ -41,14 +53,19 @@ pub(crate) fn xreadgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
     let StreamRead { group, no_ack, count, names, ids, .. } = StreamRead::parse(arguments, true)?;
     let (group, consumer) =
         group.ok_or(CommandError::text("ERR Missing GROUP option for XREADGROUP"))?;
+    let mut limit = match ids.iter().all(|id| **id == *b">") {
+        true => ReplyLimit::for_new_entries(context, count),
+        false => ReplyLimit::large(context),
+    };
     let mut found = Vec::new();
     for (key, id) in names.iter().zip(ids) {
+        limit.start_key();
         let entries = update(context, key, Stream, |context, stream| {
             let group =
                 find_group(context, stream, [key, group], " in XREADGROUP with GROUP option")?;
             let mut delivery = Delivery::new(context, stream, group, consumer)?;
             match &**id {
-                b">" => delivery.read_new(context, count, no_ack)?,
+                b">" => delivery.read_new(context, count, no_ack, &mut limit)?,
                 b"$" => {
                     return Err(CommandError::text(
                         "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read \
@@ -56,7 +73,7 @@ pub(crate) fn xreadgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
                      get new messages. The $ ID would just return an empty result set.",
                     ));
                 }
-                id => delivery.read_history(context, parse_id(id)?, count)?,
+                id => delivery.read_history(context, parse_id(id)?, count, &mut limit)?,
             }
             delivery.finish(context)
         })?;
@@ -121,7 +138,7 @@ pub(crate) fn xclaim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             let pending =
                 delivery.stream.groups(context.view).find_pending(&mut delivery.group, id)?;
             if pending.is_some() || force {
-                delivery.claim(context, id, pending, &claim)?;
+                delivery.claim(context, id, pending, &mut claim)?;
             }
         }
         delivery.finish(context).map(Reply::Array)
@@ -131,6 +148,7 @@ pub(crate) fn xclaim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 pub(crate) fn xautoclaim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([key, group, consumer, min_idle, start], options) = split(arguments)?;
     let mut claim = ClaimOptions::new(context, min_idle, "XAUTOCLAIM")?;
+    claim.limit = ReplyLimit::large(context);
     let (mut scan, mut count, mut options) =
         (PendingScan::new(Some(parse_bound(start, false)?)), 100, options.iter());
     while let Some(option) = options.next() {
@@ -157,9 +175,13 @@ pub(crate) fn xautoclaim(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
             {
                 break entry.id;
             }
-            if !delivery.claim(context, entry.id, Some(entry), &claim)? {
-                context.charge(2 * size_of::<Reply>())?;
-                deleted.push(id_reply(entry.id));
+            match delivery.claim(context, entry.id, Some(entry), &mut claim)? {
+                ClaimOutcome::Done => {}
+                ClaimOutcome::Deleted => {
+                    context.charge(2 * size_of::<Reply>())?;
+                    deleted.push(id_reply(entry.id));
+                }
+                ClaimOutcome::ReplyFull => break entry.id,
             }
         };
         Ok(Reply::Array(vec![
@@ -181,7 +203,9 @@ impl ClaimOptions {
         Ok(Self {
             min_idle: min_idle.max(0).unsigned_abs(),
             delivery_time: now(context),
-            ..Self::default()
+            deliveries: None,
+            just_id: false,
+            limit: ReplyLimit::NONE,
         })
     }
 }
@@ -202,25 +226,41 @@ impl<'s> Delivery<'s> {
         context: &mut CommandContext<'_>,
         count: u64,
         no_ack: bool,
+        limit: &mut ReplyLimit,
     ) -> Result<(), CommandError> {
         if self.group.last_delivered_id >= self.stream.last_id() {
             return Ok(());
         }
         let unread =
             self.stream.rank_after(context.view, self.group.last_delivered_id)?..self.stream.len();
-        let mut is_first = unread.start == 0;
-        let mut ids = Vec::new();
-        self.replies = replies_while(
-            context,
-            self.stream,
-            (take(unread, count, false), false),
-            |entry, replies| {
+        let unread = take(unread, count, false);
+        // Reading and recording alternate, so that the time limit covers both.
+        for start in unread.clone().step_by(DELIVERY_STEP_ENTRIES) {
+            let range = take(start..unread.end, DELIVERY_STEP_ENTRIES as u64, false);
+            let mut ids = Vec::new();
+            let replies = limit.read(context, self.stream, (range, false), |entry| {
                 ids.push(entry.sort_key);
-                replies.push(entry_reply(&entry));
-                Ok(true)
-            },
-        )?;
-        for id in ids {
+                [entry_reply(&entry)]
+            })?;
+            ids.truncate(replies.len());
+            self.replies.extend(replies);
+            self.record_new(context, &ids, start == 0, no_ack)?;
+            if ids.len() < DELIVERY_STEP_ENTRIES {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Advances the group past these entries. `is_first` is set if they start the stream.
+    fn record_new(
+        &mut self,
+        context: &mut CommandContext<'_>,
+        ids: &[u128],
+        mut is_first: bool,
+        no_ack: bool,
+    ) -> Result<(), CommandError> {
+        for &id in ids {
             // The group's count would miss entries that were removed before it read them.
             let may_skip = std::mem::take(&mut is_first)
                 || self.stream.counters().max_deleted_id >= self.group.last_delivered_id;
@@ -241,6 +281,7 @@ impl<'s> Delivery<'s> {
         context: &mut CommandContext<'_>,
         after: u128,
         count: u64,
+        limit: &mut ReplyLimit,
     ) -> Result<(), CommandError> {
         let mut scan = PendingScan::new(after.checked_add(1));
         while (self.replies.len() as u64) < count
@@ -248,7 +289,9 @@ impl<'s> Delivery<'s> {
                 scan.next(context, self.stream, (&mut self.group, Some(&mut self.consumer)))?
         {
             if let Some(rank) = self.rank(context, id)? {
-                self.replies.extend(entries(context, self.stream, (rank..rank + 1, false))?);
+                if !self.add_entry(context, rank, limit)? {
+                    break;
+                }
                 self.assign(context, id, (now(context), deliveries.saturating_add(1)))?;
             } else {
                 context.charge(4 * size_of::<Reply>())?;
@@ -258,23 +301,27 @@ impl<'s> Delivery<'s> {
         Ok(())
     }
 
-    /// Claims an entry if it has been idle for long enough. Returns `false` if the entry has been
-    /// deleted from the stream, in which case it stops being pending.
     fn claim(
         &mut self,
         context: &mut CommandContext<'_>,
         id: u128,
         pending: Option<PendingEntry>,
-        claim: &ClaimOptions,
-    ) -> Result<bool, CommandError> {
+        claim: &mut ClaimOptions,
+    ) -> Result<ClaimOutcome, CommandError> {
         let Some(rank) = self.rank(context, id)? else {
             let owners = (&mut self.group, Some(&mut self.consumer));
             self.is_changed |= self.stream.groups(context.view).acknowledge(owners, id)?;
-            return Ok(false);
+            return Ok(ClaimOutcome::Deleted);
         };
         if pending
             .is_none_or(|entry| now(context).saturating_sub(entry.delivery_time) >= claim.min_idle)
         {
+            if claim.just_id {
+                context.charge(2 * size_of::<Reply>())?;
+                self.replies.push(id_reply(id));
+            } else if !self.add_entry(context, rank, &mut claim.limit)? {
+                return Ok(ClaimOutcome::ReplyFull);
+            }
             let deliveries =
                 pending.map_or(1, |entry| entry.deliveries).saturating_add((!claim.just_id).into());
             self.assign(
@@ -283,14 +330,20 @@ impl<'s> Delivery<'s> {
                 (claim.delivery_time, claim.deliveries.unwrap_or(deliveries)),
             )?;
             self.consumer.active_time = Some(now(context));
-            if claim.just_id {
-                context.charge(2 * size_of::<Reply>())?;
-                self.replies.push(id_reply(id));
-            } else {
-                self.replies.extend(entries(context, self.stream, (rank..rank + 1, false))?);
-            }
         }
-        Ok(true)
+        Ok(ClaimOutcome::Done)
+    }
+
+    /// Adds a pending entry to the reply, and returns `false` if it does not fit.
+    fn add_entry(
+        &mut self,
+        context: &mut CommandContext<'_>,
+        rank: u64,
+        limit: &mut ReplyLimit,
+    ) -> Result<bool, CommandError> {
+        let mut entry = limit
+            .read(context, self.stream, (rank..rank + 1, false), |entry| [entry_reply(&entry)])?;
+        Ok(entry.pop().map(|entry| self.replies.push(entry)).is_some())
     }
 
     fn rank(

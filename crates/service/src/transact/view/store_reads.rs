@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use kvstore_storage::{ReservedRead, StoreError, reserve_for_entry};
+use kvstore_storage::{RejectionReason, ReservedRead, StoreError, reserve_for_entry};
 use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
 use tokio::runtime::Handle;
 
@@ -119,6 +119,12 @@ impl TransactionView {
     #[must_use]
     pub const fn has_failed(&self) -> bool {
         self.failure.is_some()
+    }
+
+    /// Lets the caller report its own error for a read that failed for lack of memory. The caller
+    /// must roll back the command that made the read.
+    pub fn take_memory_failure(&mut self) {
+        self.failure.take_if(|error| error.reason() == Some(RejectionReason::MemoryFull));
     }
 
     pub(crate) const fn reads_locally(&self) -> bool {

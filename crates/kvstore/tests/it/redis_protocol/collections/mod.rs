@@ -3,6 +3,7 @@
 //! collection, limits and recovery.
 
 mod access;
+mod backlogs;
 mod blocking;
 mod collector;
 pub(super) mod fixtures;

@@ -1,0 +1,95 @@
+//! Ends a consumer's reply before it grows too large, so that a backlog of any size arrives in
+//! pieces. The size depends on the server's settings, and not on the memory that is free.
+
+use std::{ops::Range, time::Instant};
+
+use kvstore_service::{Collection, Element};
+
+use super::collections::replies_while;
+use crate::{
+    error::CommandError,
+    handler::command::CommandContext,
+    limits::{
+        BACKLOG_REPLY_BYTES_MAX, COUNTED_REPLY_BYTES_MAX, COUNTED_REPLY_ELEMENTS_MAX,
+        TRANSACTION_TIME_MAX,
+    },
+    protocol::reply::Reply,
+};
+
+#[derive(Clone, Copy)]
+pub(super) struct ReplyLimit {
+    bytes_left: usize,
+    elements_left: usize,
+    /// With a slow disk or database, the reply ends at this time.
+    end: Option<Instant>,
+    is_new_key: bool,
+}
+
+impl ReplyLimit {
+    /// For commands whose clients take a short reply for a complete one.
+    pub(super) const NONE: Self =
+        Self { bytes_left: usize::MAX, elements_left: usize::MAX, end: None, is_new_key: true };
+
+    /// For a client that has said how much it wants. It gets as much of that as a reply can hold.
+    pub(super) fn large(context: &CommandContext<'_>) -> Self {
+        Self::new(context, COUNTED_REPLY_BYTES_MAX, 2)
+    }
+
+    /// For a read of new stream entries. Without a count, it leaves memory for other consumers.
+    pub(super) fn for_new_entries(context: &CommandContext<'_>, count: u64) -> Self {
+        if count == u64::MAX {
+            Self::new(context, BACKLOG_REPLY_BYTES_MAX, 12)
+        } else {
+            Self::large(context)
+        }
+    }
+
+    /// Continues with another key. Each key gets at least one element, because its client would
+    /// otherwise take it to be empty.
+    pub(super) const fn start_key(&mut self) {
+        self.is_new_key = true;
+    }
+
+    /// Builds the replies for as many elements of a range as fit.
+    pub(super) fn read<const N: usize>(
+        &mut self,
+        context: &mut CommandContext<'_>,
+        collection: &Collection,
+        range: (Range<u64>, bool),
+        mut replies_for: impl FnMut(Element) -> [Reply; N],
+    ) -> Result<Vec<Reply>, CommandError> {
+        if !self.is_new_key && self.is_reached() {
+            return Ok(Vec::new());
+        }
+        replies_while(context, collection, range, |element, replies| {
+            let added = replies_for(element);
+            let bytes: usize = added.iter().map(Reply::memory_bytes).sum();
+            if std::mem::take(&mut self.is_new_key) || bytes <= self.bytes_left {
+                replies.extend(added);
+            }
+            self.bytes_left = self.bytes_left.saturating_sub(bytes);
+            self.elements_left = self.elements_left.saturating_sub(1);
+            Ok(!self.is_reached())
+        })
+    }
+
+    fn new(context: &CommandContext<'_>, bytes_max: usize, replies_per_budget: u64) -> Self {
+        // The next command of a block or script may rely on this one having read everything.
+        if context.state.is_compound {
+            return Self::NONE;
+        }
+        Self {
+            bytes_left: bytes_max
+                .min((context.node.reply_budget.limit() / replies_per_budget) as usize),
+            elements_left: COUNTED_REPLY_ELEMENTS_MAX,
+            end: Some(Instant::now() + TRANSACTION_TIME_MAX / 2),
+            is_new_key: true,
+        }
+    }
+
+    fn is_reached(&self) -> bool {
+        self.bytes_left == 0
+            || self.elements_left == 0
+            || self.end.is_some_and(|end| Instant::now() > end)
+    }
+}
