@@ -157,6 +157,9 @@ pub(crate) const MAILBOX_BYTES_MAX: u64 = 32 << 20;
 /// disconnected.
 pub(crate) const DELIVERY_WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// Once the replies that wait for earlier messages have this size, further commands wait too.
+pub(crate) const DEFERRED_REPLIES_BYTES_MAX: usize = 256 << 10;
+
 /// The maximum number of connections that can use `MONITOR` on one node.
 pub(crate) const MONITORS_MAX: usize = 8;
 /// A monitor is disconnected if its unread lines exceed this size.

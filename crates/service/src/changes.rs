@@ -26,7 +26,7 @@ use std::{sync::Arc, time::Duration};
 use kvstore_storage::{RejectionReason, Reservation, ReservedRead, StoreError};
 use kvstore_types::{
     ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection,
-    RangeQuery,
+    RangeQuery, Revision,
 };
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -200,6 +200,15 @@ impl Service {
     /// Fails if the store has no change feed.
     pub async fn last_record(&self) -> Result<u64, ServiceError> {
         Ok(self.store.changes_end().await?.record)
+    }
+
+    /// See [`crate::Store::latest_revision`].
+    ///
+    /// # Errors
+    /// Fails if the change feed is unavailable.
+    pub async fn latest_revision(&self) -> Result<Revision, ServiceError> {
+        self.store.check_change_feed()?;
+        Ok(self.store.latest_revision().await?)
     }
 
     /// Ends all waiting watchers during shutdown.

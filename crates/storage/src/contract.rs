@@ -93,6 +93,8 @@
 //!   revisions only per key. For such a store, commit order means that all nodes report the same
 //!   order, that this order follows the history of each key, and that write A comes before write B
 //!   if A was acknowledged before B began.
+//! - C36. `latest_revision` is at least the revision of every write that its node has read, and is
+//!   below the revision of every write that begins later, on any node and for any key.
 //!
 //! **Patches**
 //! - C31. A patch is applied to the value that is current when its batch is applied, so no update

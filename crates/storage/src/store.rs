@@ -244,6 +244,12 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the revision up to which a stale read on this node reflects all changes.
     fn applied_revision(&self) -> Revision;
 
+    /// Returns a revision that separates the writes that this node could already read from those
+    /// that begin after this call has returned, whose revisions are higher (C36).
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        Ok(self.applied_revision())
+    }
+
     /// Returns the unique identity of the store, if this process keeps the data itself.
     fn identity(&self) -> Option<String> {
         None

@@ -42,6 +42,7 @@ pub const CLAUSES: &[(&str, &str)] = &[
     ("C33", "read_each visits values in order and agrees with single reads"),
     ("C34", "millisecond TTLs and deadlines are stored exactly"),
     ("C35", "a snapshot does not see later writes"),
+    ("C36", "the latest revision separates earlier writes from later ones"),
     ("E1", "a group is one atomic write"),
     ("E2", "metadata is written atomically with the timestamp"),
     ("E3", "a checkpoint is complete"),

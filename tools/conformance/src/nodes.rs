@@ -13,6 +13,7 @@ use super::{
 
 cases! {
     each_node_reads_the_other_nodes_writes: ["C4", "C13"],
+    latest_revision_separates_the_writes_of_both_nodes: ["C36"],
     concurrent_creates_on_two_nodes_have_one_winner: ["C2", "C10"],
     counting_on_two_nodes_loses_no_update: ["C2", "C10", "C12", "C13"],
     revisions_increase_across_deletes_and_creates_on_two_nodes: ["C12", "C13"],
@@ -55,6 +56,22 @@ async fn each_node_reads_the_other_nodes_writes(harness: TestStore) -> Result<()
             last = applied(reader.delete("key").await?)?.revision;
             ensure_eq!(writer.get("key").await?, None, "the key that the other node deleted");
         }
+    }
+    Ok(())
+}
+
+async fn latest_revision_separates_the_writes_of_both_nodes(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    let nodes = two_nodes(harness).await?;
+    let mut latest = Revision(0);
+    for (writer, reader) in [(0, 0), (0, 1), (1, 1), (1, 0), (0, 0)] {
+        let key = format!("key-{latest}");
+        let written = nodes[writer].put(&key, "value").await?.revision;
+        ensure!(written > latest, "a later write has revision {written}, not above {latest}");
+        nodes[reader].get(&key).await?;
+        latest = nodes[reader].store.latest_revision().await?;
+        ensure!(written <= latest, "an earlier write has revision {written}, above {latest}");
     }
     Ok(())
 }

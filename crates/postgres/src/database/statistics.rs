@@ -38,12 +38,12 @@ impl PostgresState {
 
     /// Reads the last revision that any node has allocated.
     #[expect(clippy::cast_precision_loss, reason = "revisions stay below 2^53")]
-    pub(super) async fn sample_last_revision(&self) -> Result<(), StoreError> {
+    pub(super) async fn sample_last_revision(&self) -> Result<u64, StoreError> {
         let row =
             retried!(self, pooled => pooled.query_one(&pooled.statements.last_revision, &[]))?;
         let revision = rows::number(&row, 0)?;
         self.last_allocated.store(revision, Ordering::Release);
         metrics::publish(vec![("applied_revision", revision as f64)]);
-        Ok(())
+        Ok(revision)
     }
 }

@@ -325,6 +325,10 @@ impl Store for PostgresStore {
         self.shared.applied()
     }
 
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        self.shared.sample_last_revision().await.map(Revision)
+    }
+
     fn capabilities(&self) -> StoreCapabilities {
         StoreCapabilities {
             store_wide_order: false,

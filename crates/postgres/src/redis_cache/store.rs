@@ -287,6 +287,10 @@ impl Store for CachedStore {
         self.backing_store().applied_revision()
     }
 
+    async fn latest_revision(&self) -> Result<Revision, StoreError> {
+        self.backing_store().latest_revision().await
+    }
+
     fn capabilities(&self) -> StoreCapabilities {
         self.backing_store().capabilities()
     }

@@ -31,7 +31,10 @@ impl RespConnection<'_> {
             return Ok(false);
         };
         if matches!(action, Ping | Reset | Quit) {
-            self.deliver_committed().await?;
+            self.add_barrier(Vec::new());
+        }
+        if matches!(action, Reset | Quit) {
+            self.wait_for_barriers().await?;
         }
         if matches!(action, Multi | Exec | Discard | Unwatch)
             || action == Ping && !(self.is_resp2_subscriber() && arguments.len() < 2)
@@ -44,7 +47,7 @@ impl RespConnection<'_> {
                 .subscribe(session, caller, (spec.name, kind), &arguments)
                 .await
                 .unwrap_or_else(|error| vec![Err(error)]),
-            Unsubscribe(kind) => self.unsubscribe((spec.name, kind), arguments).await?,
+            Unsubscribe(kind) => self.unsubscribe((spec.name, kind), arguments),
             Watch => vec![self.watch(session, &arguments).await],
             Monitor => vec![self.start_monitoring(session, caller)],
             Reset => vec![Ok(self.reset())],
@@ -62,7 +65,9 @@ impl RespConnection<'_> {
             self.send_result(request, result).await?;
         }
         for confirmation in results.flatten() {
-            self.socket.send(confirmation, self.client.version).await?;
+            if let Some(confirmation) = self.defer(confirmation) {
+                self.socket.send(confirmation, self.client.version).await?;
+            }
         }
         Ok(true)
     }

@@ -2,6 +2,7 @@
 //! sending replies and messages.
 
 pub(crate) mod actions;
+pub(crate) mod barriers;
 pub(crate) mod blocking;
 pub(crate) mod fast_paths;
 pub(crate) mod grouping;

@@ -32,6 +32,9 @@ impl RespConnection<'_> {
         mut requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
         while let Some(first) = requests.first().filter(|_| !self.is_closing) {
+            if self.must_wait_for_barriers(first) {
+                Box::pin(self.wait_for_barriers()).await?;
+            }
             let (started, database) = (Instant::now(), self.client.database);
             self.client.activity.start_command(first.name(), started);
             let group = self.execute_group(first, requests).await?;

@@ -231,6 +231,11 @@ impl RespConnection<'_> {
             Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
                 self.close_with_error(RejectionReason::MemoryFull.into()).await
             }
+            // A client that has only stopped sending still gets its replies.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && self.has_barriers() => {
+                self.is_closing = true;
+                self.wait_for_barriers().await
+            }
             Ok(Some(line)) => self.send_monitor_line(line).await,
             result => result.map(drop),
         }
@@ -292,8 +297,10 @@ impl RespConnection<'_> {
             });
         }
         self.execute_pipeline(&requests).await?;
+        let has_unsubscribed =
+            self.subscriptions.is_some() && Box::pin(self.pass_open_barriers()).await?;
         if node.channels.cluster.is_some()
-            && requests.iter().any(RespRequest::changes_subscriptions)
+            && (has_unsubscribed || requests.iter().any(RespRequest::changes_subscriptions))
         {
             Box::pin(self.wait_for_other_nodes()).await;
         }
@@ -319,6 +326,7 @@ impl RespConnection<'_> {
     async fn close_with_error(&mut self, error: CommandError) -> io::Result<()> {
         self.is_closing = true;
         self.socket.input.clear();
+        self.wait_for_barriers().await?;
         self.socket.send(error.into_reply(), self.client.version).await
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kvstore_service::{Caller, CallerCache, Reservation};
 
 use crate::{
-    connection::socket::RespSocket,
+    connection::{barriers::Barriers, socket::RespSocket},
     error::{CommandError, display_bytes},
     execution::operation::KeyRevisions,
     handler::{
@@ -172,8 +172,8 @@ pub(crate) struct WatchedKeys {
     pub(crate) reservation: Reservation,
 }
 
-/// The subscriptions of a connection. This value is dropped when the last subscription ends, so it
-/// is never empty between commands.
+/// The subscriptions of a connection. This value is dropped once the end of the last one has been
+/// confirmed.
 pub(crate) struct Subscriptions {
     /// The caller that subscribed. The connection is closed if its permissions are revoked or
     /// expire.
@@ -182,6 +182,7 @@ pub(crate) struct Subscriptions {
     pub(crate) topics: HashMap<(SubscriptionKind, Bytes), Arc<Subscription>>,
     /// The number of topics that are shard channels.
     pub(crate) shard_channels: usize,
+    pub(crate) barriers: Barriers,
 }
 
 pub(crate) struct RespConnection<'a> {
@@ -213,7 +214,8 @@ impl RespConnection<'_> {
     }
 
     pub(crate) fn is_resp2_subscriber(&self) -> bool {
-        self.subscriptions.is_some() && self.client.version == RespVersion::Resp2
+        self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.topics.is_empty())
+            && self.client.version == RespVersion::Resp2
     }
 
     /// Stores the client's current settings in the node's client list, which `CLIENT LIST` reads.
@@ -240,7 +242,21 @@ impl RespConnection<'_> {
         self.log(request, error);
         let should_send = self.client.reply_mode == ReplyMode::On
             || Arc::make_mut(&mut self.client).should_send_reply();
-        if should_send { self.socket.send(reply, self.client.version).await } else { Ok(()) }
+        // As in Redis, `CLIENT REPLY` does not suppress the confirmations of subscriptions.
+        if (should_send || matches!(reply, Reply::Push(_)))
+            && let Some(reply) = self.defer(reply)
+        {
+            return self.socket.send(reply, self.client.version).await;
+        }
+        Ok(())
+    }
+
+    /// Returns a reply that can be sent now, or queues it if it must wait for earlier messages.
+    pub(crate) fn defer(&mut self, reply: Reply) -> Option<Reply> {
+        match &mut self.subscriptions {
+            Some(subscriptions) => subscriptions.barriers.defer(reply),
+            None => Some(reply),
+        }
     }
 
     /// Counts and logs a series of commands with the same name whose replies are already in the
@@ -270,13 +286,9 @@ impl RespConnection<'_> {
     }
 
     pub(crate) fn unsubscribe_all(&mut self) {
-        for (topic, name) in self
-            .subscriptions
-            .take()
-            .into_iter()
-            .flat_map(|subscriptions| subscriptions.topics.into_keys())
-        {
-            self.node.channels.unsubscribe(topic, &name, self.client.id);
+        let Some(subscriptions) = self.subscriptions.take() else { return };
+        for subscription in subscriptions.topics.values().chain(subscriptions.barriers.ending()) {
+            self.node.channels.unsubscribe(subscription);
         }
     }
 }

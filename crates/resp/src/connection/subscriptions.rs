@@ -1,19 +1,22 @@
 //! Implements `SUBSCRIBE` and related commands, and sends queued messages to a subscriber.
 
-use std::{collections::HashMap, future::poll_fn, io, pin::pin, sync::Arc};
+use std::{collections::HashMap, future::poll_fn, io, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_service::{Caller, Permission, Session};
 
 use crate::{
-    connection::state::{RespConnection, Subscriptions},
+    connection::{
+        barriers::Barriers,
+        state::{RespConnection, RespRequest, Subscriptions},
+    },
     data::glob::Glob,
     error::CommandError,
-    handler::command::CommandResult,
-    limits::{ANNOUNCEMENT_INTERVAL, DELIVERY_WAIT_MAX, ITERATION_COMMANDS_MAX, SUBSCRIPTIONS_MAX},
+    handler::{command::CommandResult, properties::ConnectionAction},
+    limits::{ANNOUNCEMENT_INTERVAL, ITERATION_COMMANDS_MAX, SUBSCRIPTIONS_MAX},
     node::{
-        channels::{SubscriptionKind, parse_channel},
-        mailbox::Mailbox,
+        channels::{Subscription, SubscriptionKind, parse_channel},
+        mailbox::{Mailbox, MessageRoute},
         notifications::is_notification_topic,
     },
     protocol::reply::Reply,
@@ -65,71 +68,71 @@ impl RespConnection<'_> {
                 SubscriptionKind::Pattern => drop(Glob::new(name)?),
             }
         }
-        let channels = &self.node.channels;
+        let reserve = |name: &Bytes| {
+            let reservation = session.reserve(name.len() as u64 + SUBSCRIPTION_BYTES);
+            reservation.map(|reservation| reservation.attach(Bytes::copy_from_slice(name)))
+        };
+        let names = names.iter().map(reserve).collect::<Result<Vec<_>, _>>()?;
+        let node = self.node;
+        // These are owed no further message, so they can end where the new subscriptions start.
+        let ending = self.subscriptions.iter().flat_map(|all| all.barriers.ending());
+        let finished: Vec<_> =
+            ending.filter(|ending| ending.publishers.is_empty()).cloned().collect();
+        let pending = node.channels.start_delivery(session).await?;
         let notifications = match names.iter().any(|name| is_notification_topic(name)) {
-            true => Some(channels.start_notifications(&self.node.service).await?),
+            true => Some(node.channels.start_notifications(&node.service).await?),
             false => None,
         };
-        let skip_earlier_messages = async {
-            let pending = channels.start_delivery(session).await?;
-            if let Some(pending) = &pending {
-                channels.wait_until_delivered(pending.record).await;
-            }
-            Ok::<_, CommandError>(pending)
-        };
-        let pending = self.deliver_until(skip_earlier_messages).await.map_err(|_| {
-            CommandError::text("TRYAGAIN the server could not deliver the earlier messages")
-        })??;
-        let mailbox = self
-            .mailbox()
-            .unwrap_or_else(|| Arc::new(Mailbox::new(self.node.reply_budget.clone())));
+        let mut count = self.reported_count(subscription_kind);
+        let Subscriptions { mailbox, topics, shard_channels, barriers, .. } =
+            &mut **self.subscriptions.get_or_insert_with(|| {
+                Box::new(Subscriptions {
+                    caller: Arc::clone(caller),
+                    mailbox: Arc::new(Mailbox::new(node.reply_budget.clone())),
+                    topics: HashMap::new(),
+                    shard_channels: 0,
+                    barriers: Barriers::default(),
+                })
+            });
         let mut confirmations = Vec::with_capacity(names.len());
         for name in names {
-            let name = session
-                .reserve(name.len() as u64 + SUBSCRIPTION_BYTES)?
-                .attach(Bytes::copy_from_slice(name));
-            let subscription = channels.subscribe(
-                (pending.as_ref(), caller),
-                (subscription_kind, name.clone()),
-                (self.client.id, &mailbox),
-            );
+            let subscription =
+                topics.entry((subscription_kind, name.clone())).or_insert_with(|| {
+                    count += 1;
+                    *shard_channels +=
+                        usize::from(subscription_kind == SubscriptionKind::ShardChannel);
+                    let route = MessageRoute {
+                        kind: subscription_kind,
+                        name: name.clone(),
+                        barriers: barriers.added(),
+                        is_cancelled: false.into(),
+                    };
+                    node.channels.subscribe((&pending, caller), route, (self.client.id, mailbox))
+                });
             if let Some(task) = notifications.as_ref().filter(|_| is_notification_topic(&name)) {
                 subscription.notifications.get_or_init(|| Arc::clone(task));
             }
-            let empty = || {
-                Box::new(Subscriptions {
-                    caller: Arc::clone(caller),
-                    mailbox: Arc::clone(&mailbox),
-                    topics: HashMap::new(),
-                    shard_channels: 0,
-                })
-            };
-            let subscriptions = self.subscriptions.get_or_insert_with(empty);
-            if subscriptions
-                .topics
-                .insert((subscription_kind, name.clone()), subscription)
-                .is_none()
-            {
-                subscriptions.shard_channels +=
-                    usize::from(subscription_kind == SubscriptionKind::ShardChannel);
+            confirmations.push(confirmation(command, Some(name), count));
+        }
+        // No message may arrive through both an old and a new subscription to the same name.
+        for ending in barriers.ending() {
+            if topics.contains_key(&(ending.route.kind, ending.route.name.clone())) {
+                ending.end.get_or_init(|| pending.start);
             }
-            confirmations.push(confirmation(
-                command,
-                Some(name),
-                self.reported_count(subscription_kind),
-            ));
+        }
+        for ending in finished {
+            ending.end.get_or_init(|| pending.start);
         }
         Ok(confirmations)
     }
 
-    /// Sends every message for which `PUBLISH` has counted these subscriptions as receivers. Then
-    /// removes the subscriptions and returns the confirmations. If `names` is empty, removes all
-    /// subscriptions of this kind.
-    pub(crate) async fn unsubscribe(
+    /// Ends subscriptions at a new barrier, and returns the confirmations. If `names` is empty, ends
+    /// all subscriptions of this kind.
+    pub(crate) fn unsubscribe(
         &mut self,
         (command, subscription_kind): (&'static str, SubscriptionKind),
         mut names: Vec<Bytes>,
-    ) -> io::Result<Vec<CommandResult>> {
+    ) -> Vec<CommandResult> {
         if names.is_empty() {
             let topics =
                 self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());
@@ -138,41 +141,23 @@ impl RespConnection<'_> {
             );
         }
         if names.is_empty() {
-            return Ok(vec![confirmation(command, None, self.reported_count(subscription_kind))]);
+            return vec![confirmation(command, None, self.reported_count(subscription_kind))];
         }
-        let subscription = |name: &Bytes| {
-            self.subscriptions.as_ref()?.topics.get(&(subscription_kind, name.clone()))
-        };
-        let publishers: Vec<_> = names
-            .iter()
-            .filter_map(subscription)
-            .map(|subscription| subscription.publishers.clone())
-            .collect();
-        for publishers in &publishers {
-            publishers.close();
-        }
-        self.deliver_until(async {
-            for publishers in &publishers {
-                publishers.wait().await;
-            }
-        })
-        .await?;
-        self.deliver_committed().await?;
-        names.iter().for_each(|name| {
-            self.node.channels.unsubscribe(subscription_kind, name, self.client.id)
-        });
-        self.deliver_queued().await?;
+        let mut ending = Vec::new();
         let confirm = |name: Bytes| {
-            self.subscriptions.take_if(|subscriptions| {
-                if subscriptions.topics.remove(&(subscription_kind, name.clone())).is_some() {
-                    subscriptions.shard_channels -=
-                        usize::from(subscription_kind == SubscriptionKind::ShardChannel);
-                }
-                subscriptions.topics.is_empty()
-            });
+            if let Some(subscriptions) = &mut self.subscriptions
+                && let Some(removed) =
+                    subscriptions.topics.remove(&(subscription_kind, name.clone()))
+            {
+                ending.push(removed);
+                subscriptions.shard_channels -=
+                    usize::from(subscription_kind == SubscriptionKind::ShardChannel);
+            }
             confirmation(command, Some(name), self.reported_count(subscription_kind))
         };
-        Ok(names.into_iter().map(confirm).collect())
+        let confirmations = names.into_iter().map(confirm).collect();
+        self.add_barrier(ending);
+        confirmations
     }
 
     /// Delays the confirmations until the other nodes count this connection's subscriptions. More
@@ -182,7 +167,10 @@ impl RespConnection<'_> {
         let Some(counts) = &self.node.channels.cluster else { return };
         let mailbox = self.mailbox();
         let message = async {
-            mailbox.as_ref()?.wakeup.notified().await;
+            let wakeup = &mailbox.as_ref()?.wakeup;
+            wakeup.notified().await;
+            // The main loop needs this signal too, because a barrier may have opened.
+            wakeup.notify_one();
             Some(())
         };
         if self.socket.input.is_empty() {
@@ -196,21 +184,60 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Sends the messages that this node has committed so far, so that the next reply does not
-    /// overtake them. If the store is unreachable, this sends only the messages that are already
-    /// queued, so the reply can overtake the others.
-    pub(crate) async fn deliver_committed(&mut self) -> io::Result<()> {
-        let node = self.node;
-        if self.subscriptions.is_some() {
-            self.deliver_until(async {
-                if let Ok(record) = node.service.last_record().await {
-                    node.channels.wait_until_delivered(record).await;
-                }
-            })
-            .await?;
-            self.deliver_queued().await?;
+    /// Keeps the next replies from overtaking the messages that have been published so far.
+    pub(crate) fn add_barrier(&mut self, ending: Vec<Arc<Subscription>>) {
+        if let Some(Subscriptions { mailbox, barriers, .. }) = self.subscriptions.as_deref_mut() {
+            barriers.add(Arc::clone(self.node), Arc::clone(mailbox), ending);
         }
-        Ok(())
+    }
+
+    pub(crate) fn has_barriers(&self) -> bool {
+        self.subscriptions.as_ref().is_some_and(|all| !all.barriers.is_empty())
+    }
+
+    /// Returns whether a command must not run before the earlier replies have been sent.
+    pub(crate) fn must_wait_for_barriers(&self, request: &RespRequest<'_>) -> bool {
+        let Some(subscriptions) = &self.subscriptions else { return false };
+        let can_defer =
+            request.changes_subscriptions() || request.action() == Some(ConnectionAction::Ping);
+        !can_defer || subscriptions.barriers.is_full()
+    }
+
+    /// Sends messages until all deferred replies have been sent.
+    pub(crate) async fn wait_for_barriers(&mut self) -> io::Result<()> {
+        loop {
+            self.pass_open_barriers().await?;
+            let Some(mailbox) = self.mailbox().filter(|_| self.has_barriers()) else {
+                return Ok(());
+            };
+            self.deliver().await?;
+            mailbox.wakeup.notified().await;
+        }
+    }
+
+    /// Sends the messages before each open barrier and the replies after it. Returns whether any
+    /// subscription has ended.
+    pub(crate) async fn pass_open_barriers(&mut self) -> io::Result<bool> {
+        let mut has_ended = false;
+        while let Some(Subscriptions { mailbox, barriers, .. }) = self.subscriptions.as_deref_mut()
+            && let Some(barrier) = barriers.pop_open()
+        {
+            has_ended |= !barrier.ending.is_empty();
+            barrier.ending.iter().for_each(|ending| self.node.channels.unsubscribe(ending));
+            mailbox.release_cancelled(barriers.passed);
+            // The mailbox only reports a missed message once its queue is empty, so request one
+            // more message than it holds.
+            let count = mailbox.len() + 1;
+            self.deliver_up_to(count).await?;
+            for reply in barrier.replies {
+                self.socket.send(reply, self.client.version).await?;
+            }
+            self.subscriptions.take_if(|subscriptions| {
+                subscriptions.barriers.passed += 1;
+                subscriptions.topics.is_empty() && subscriptions.barriers.is_empty()
+            });
+        }
+        Ok(has_ended)
     }
 
     /// Sends a limited number of messages, so that the connection's commands are not starved.
@@ -218,35 +245,15 @@ impl RespConnection<'_> {
         self.deliver_up_to(ITERATION_COMMANDS_MAX).await
     }
 
-    async fn deliver_queued(&mut self) -> io::Result<()> {
-        // The mailbox only reports a missed message once its queue is empty, so request one more
-        // message than it holds.
-        self.deliver_up_to(self.mailbox().map_or(0, |mailbox| mailbox.len() + 1)).await
-    }
-
-    /// Waits for `event` and keeps sending messages, because otherwise the connection would count
-    /// as a slow subscriber.
-    async fn deliver_until<T>(&mut self, event: impl Future<Output = T>) -> io::Result<T> {
-        let mut event = pin!(async {
-            let result = tokio::time::timeout(DELIVERY_WAIT_MAX, event).await;
-            result.map_err(|_| io::ErrorKind::TimedOut.into())
-        });
-        let Some(mailbox) = self.mailbox() else { return event.await };
-        loop {
-            tokio::select! {
-                biased;
-                result = &mut event => return result,
-                () = mailbox.wakeup.notified() => self.deliver().await?,
-            }
-        }
-    }
-
     /// Sends up to `count` messages. Fails if the subscriber has missed a message, which closes the
     /// connection.
     async fn deliver_up_to(&mut self, count: usize) -> io::Result<()> {
-        let Some(mailbox) = self.mailbox() else { return Ok(()) };
+        let Some(Subscriptions { mailbox, barriers, .. }) = self.subscriptions.as_deref() else {
+            return Ok(());
+        };
         for _ in 0..count {
-            let Some(message) = mailbox.take().map_err(|_| io::ErrorKind::ConnectionAborted)?
+            let Some(message) =
+                mailbox.take(barriers.passed).map_err(|_| io::ErrorKind::ConnectionAborted)?
             else {
                 return Ok(());
             };

@@ -1,26 +1,30 @@
 //! The subscribers of one node, and the task that delivers messages to them. That task watches the
 //! change feed, so a message reaches the subscribers of all nodes in the same order.
+//!
+//! Delivery lags behind the commits. A subscription does not wait for it to catch up, but records
+//! the latest revision and skips the messages up to it.
 
 use std::{
     collections::{HashMap, HashSet},
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use kvstore_service::{Budget, Caller, Channel, Reservation, ServiceError, Session, Watcher};
-use kvstore_types::{Key, escape};
+use kvstore_types::{Key, Revision, escape};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker, task_tracker::TaskTrackerToken};
 
 use crate::{
     data::glob::Glob,
     error::CommandError,
     handler::deadline::Deadline,
+    limits::WATCH_LINGER,
     node::{
         event_flags::EventFlags,
         mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, MessageRoute, PubSubMessage},
@@ -57,15 +61,25 @@ pub(crate) type NotificationTask = AbortOnDropHandle<()>;
 /// One connection's subscription to one channel or pattern.
 pub(crate) struct Subscription {
     id: u64,
+    connection: u64,
     mailbox: Arc<Mailbox>,
     caller: Arc<Caller>,
-    route: MessageRoute,
+    pub(crate) route: Arc<MessageRoute>,
+    /// The subscription receives the messages after this revision.
+    start: Revision,
+    /// The last revision that it receives, if a new subscription begins while this one is ending.
+    pub(crate) end: OnceLock<Revision>,
     /// Tracks the unfinished transactions that have counted this subscription as a receiver. Once
     /// the tracker is closed, `PUBLISH` no longer counts the subscription.
     pub(crate) publishers: TaskTracker,
     /// Set if the subscription receives keyspace notifications.
     pub(crate) notifications: OnceLock<Arc<NotificationTask>>,
-    is_cancelled: AtomicBool,
+}
+
+impl Subscription {
+    pub(super) fn covers(&self, revision: Revision) -> bool {
+        revision > self.start && self.end.get().is_none_or(|end| revision <= *end)
+    }
 }
 
 /// The subscriptions that a transaction has counted as receivers, keyed by subscription ID. None of
@@ -73,16 +87,18 @@ pub(crate) struct Subscription {
 #[derive(Default)]
 pub(crate) struct CountedReceivers(HashMap<u64, TaskTrackerToken>);
 
-/// Keeps the delivery task running for a connection that is about to subscribe.
-pub(crate) struct PendingSubscriber {
-    /// The messages up to this log record were published before the connection asked to subscribe.
-    pub(crate) record: u64,
-    _token: TaskTrackerToken,
+/// Pauses the delivery until a connection has added its subscriptions.
+pub(crate) struct PendingSubscriber<'a> {
+    /// The messages up to this revision were published before the connection asked to subscribe.
+    pub(crate) start: Revision,
+    _pause: RwLockReadGuard<'a, ()>,
 }
 
 /// The subscribers of a node.
 pub(crate) struct Channels {
     registry: Mutex<SubscriptionRegistry>,
+    /// Each `PendingSubscriber` holds this lock for reading.
+    pub(super) subscribing: RwLock<()>,
     /// Exists only in a cluster.
     pub(crate) cluster: Option<SubscriberCounts>,
     pub(crate) event_flags: Mutex<EventFlags>,
@@ -97,7 +113,7 @@ pub(crate) struct Channels {
     awaited: watch::Sender<u64>,
 }
 
-/// Subscriptions, keyed by channel or pattern and then by connection ID.
+/// Subscriptions, keyed by channel or pattern and then by subscription ID.
 type Subscribers = HashMap<Bytes, HashMap<u64, Arc<Subscription>>>;
 
 #[derive(Default)]
@@ -105,7 +121,6 @@ struct SubscriptionRegistry {
     channels: Subscribers,
     shard_channels: Subscribers,
     patterns: Subscribers,
-    pending: TaskTracker,
     is_delivering: bool,
 }
 
@@ -118,11 +133,11 @@ impl SubscriptionRegistry {
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = (&u64, &Arc<Subscription>)> {
+    fn all(&self) -> impl Iterator<Item = &Arc<Subscription>> {
         [&self.channels, &self.shard_channels, &self.patterns]
             .into_iter()
             .flat_map(HashMap::values)
-            .flatten()
+            .flat_map(HashMap::values)
     }
 }
 
@@ -132,6 +147,7 @@ impl Channels {
         let [delivered, awaited] = [u64::MAX, 0].map(watch::Sender::new);
         Self {
             registry: Mutex::default(),
+            subscribing: RwLock::default(),
             event_flags: Mutex::default(),
             notification_task: Mutex::default(),
             cluster,
@@ -142,75 +158,75 @@ impl Channels {
         }
     }
 
-    /// Starts the delivery task unless it is running. Returns `None` if the store has no change
-    /// feed, in which case subscribers receive no messages.
+    /// Finds the start of new subscriptions, and starts the delivery task unless it is running. If
+    /// the store has no change feed, subscribers receive no messages.
     pub(crate) async fn start_delivery(
         self: &Arc<Self>,
         session: &Session<'_>,
-    ) -> Result<Option<PendingSubscriber>, ServiceError> {
+    ) -> Result<PendingSubscriber<'_>, ServiceError> {
+        let _pause = self.subscribing.read().await;
         if !session.has_change_feed() {
-            return Ok(None);
+            return Ok(PendingSubscriber { start: Revision::default(), _pause });
         }
-        let watcher = session.watch_messages().await?;
-        let record = watcher.cursor().feed.record;
-        let mut registry = self.registry.lock();
-        if !registry.is_delivering {
-            registry.is_delivering = true;
-            // Record numbers start again if the change feed has been reset.
-            self.awaited.send_replace(0);
-            self.delivered.send_replace(record);
-            tokio::spawn(Arc::clone(self).run_delivery(watcher));
-        }
-        Ok(Some(PendingSubscriber { record, _token: registry.pending.token() }))
+        let start_task = async {
+            if self.registry.lock().is_delivering {
+                return Ok(());
+            }
+            let watcher = session.watch_messages().await?;
+            let mut registry = self.registry.lock();
+            if !registry.is_delivering {
+                registry.is_delivering = true;
+                // Record numbers start again if the change feed has been reset.
+                self.awaited.send_replace(0);
+                self.delivered.send_replace(watcher.cursor().feed.record);
+                tokio::spawn(Arc::clone(self).run_delivery(watcher));
+            }
+            Ok(())
+        };
+        let (start, ()) = tokio::try_join!(session.latest_revision(), start_task)?;
+        Ok(PendingSubscriber { start, _pause })
     }
 
-    /// Adds a subscription, so that every message delivered from now on reaches the mailbox. To
-    /// exclude older messages, first wait until the pending subscriber's record is delivered.
+    /// Adds a subscription, so that every message after the subscriber's start reaches the mailbox.
     pub(crate) fn subscribe(
         &self,
-        (pending, caller): (Option<&PendingSubscriber>, &Arc<Caller>),
-        (kind, name): (SubscriptionKind, Bytes),
+        (pending, caller): (&PendingSubscriber<'_>, &Arc<Caller>),
+        route: MessageRoute,
         (connection, mailbox): (u64, &Arc<Mailbox>),
     ) -> Arc<Subscription> {
-        let mut registry = self.registry.lock();
-        if pending.is_some() && !registry.is_delivering {
-            // The delivery task failed while the connection was waiting.
-            mailbox.fail();
-        }
-        let subscription = Subscription {
+        let (kind, name) = (route.kind, route.name.clone());
+        let subscription = Arc::new(Subscription {
             id: self.last_id.fetch_add(1, Ordering::Relaxed),
+            connection,
             mailbox: Arc::clone(mailbox),
             caller: Arc::clone(caller),
-            route: match kind {
-                SubscriptionKind::Channel => MessageRoute::Channel,
-                SubscriptionKind::ShardChannel => MessageRoute::ShardChannel,
-                SubscriptionKind::Pattern => MessageRoute::Pattern(name.clone()),
-            },
+            route: Arc::new(route),
+            start: pending.start,
+            end: OnceLock::new(),
             publishers: TaskTracker::new(),
             notifications: OnceLock::new(),
-            is_cancelled: AtomicBool::new(false),
-        };
-        let by_connection = registry.subscribers_mut(kind).entry(name.clone()).or_default();
-        let subscription =
-            Arc::clone(by_connection.entry(connection).or_insert_with(|| Arc::new(subscription)));
+        });
+        let mut registry = self.registry.lock();
+        let by_id = registry.subscribers_mut(kind).entry(name.clone()).or_default();
+        by_id.insert(subscription.id, Arc::clone(&subscription));
         if let Some(cluster) = &self.cluster {
-            cluster.set_local((kind, name), by_connection.len());
+            cluster.set_local((kind, name), by_id.len());
         }
         subscription
     }
 
     /// Removes a subscription. After this call, it adds no more messages to its mailbox.
-    pub(crate) fn unsubscribe(&self, kind: SubscriptionKind, name: &Bytes, connection: u64) {
+    pub(crate) fn unsubscribe(&self, subscription: &Subscription) {
+        let MessageRoute { kind, name, is_cancelled, .. } = &*subscription.route;
+        is_cancelled.store(true, Ordering::Relaxed);
         let mut registry = self.registry.lock();
-        let subscribers = registry.subscribers_mut(kind);
-        let Some(by_connection) = subscribers.get_mut(name) else { return };
-        if let Some(subscription) = by_connection.remove(&connection) {
-            subscription.is_cancelled.store(true, Ordering::Relaxed);
-        }
+        let subscribers = registry.subscribers_mut(*kind);
+        let Some(by_id) = subscribers.get_mut(name) else { return };
+        by_id.remove(&subscription.id);
         if let Some(cluster) = &self.cluster {
-            cluster.set_local((kind, name.clone()), by_connection.len());
+            cluster.set_local((*kind, name.clone()), by_id.len());
         }
-        if by_connection.is_empty() {
+        if by_id.is_empty() {
             subscribers.remove(name);
         }
     }
@@ -234,7 +250,7 @@ impl Channels {
     }
 
     pub(crate) fn subscriber_ids(&self) -> HashSet<u64> {
-        self.registry.lock().all().map(|(id, _)| *id).collect()
+        self.registry.lock().all().map(|subscription| subscription.connection).collect()
     }
 
     /// Counts the subscriptions that will receive a message if its transaction commits.
@@ -284,7 +300,7 @@ impl Channels {
     }
 
     pub(super) fn disconnect_subscribers_of(&self, task: &Weak<NotificationTask>) {
-        for (_, subscription) in self.registry.lock().all() {
+        for subscription in self.registry.lock().all() {
             if subscription.notifications.get().map(Arc::as_ptr) == Some(task.as_ptr()) {
                 subscription.mailbox.fail();
             }
@@ -318,6 +334,7 @@ impl Channels {
     /// remaining subscribers are disconnected.
     async fn run_delivery(self: Arc<Self>, mut watcher: Watcher) {
         let mut awaited = self.awaited.subscribe();
+        let mut last_needed = Instant::now();
         for round in 1.. {
             let record = watcher.cursor().feed.record;
             self.delivered.send_replace(record);
@@ -332,38 +349,40 @@ impl Channels {
                     _ = awaited.changed() => continue,
                 }
             };
-            let can_continue = match page {
-                Ok(Some(page)) => {
-                    for (channel, entry) in Channel::messages(&page.events) {
-                        let name = Bytes::from(escape::to_bytes(channel.name()));
-                        let receivers = self
-                            .receivers(&name, channel.permission_key(), None)
-                            .unwrap_or_default();
-                        self.deliver(
-                            receivers,
-                            (name, entry.value.as_deref().unwrap_or_default()),
-                            round,
-                        )
-                        .await;
-                    }
-                    // Let the connections send these messages before the next delivery round checks
-                    // their mailbox size limits.
-                    tokio::task::yield_now().await;
-                    true
+            {
+                // A connection whose subscription starts before the end of this page has added that
+                // subscription once the lock is free.
+                let _exclusive = self.subscribing.write().await;
+                let mut registry = self.registry.lock();
+                if registry.all().next().is_some() {
+                    last_needed = Instant::now();
                 }
-                Err(error) if error.is_retryable() => {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                    true
+                let can_continue =
+                    page.as_ref().map_or_else(ServiceError::is_retryable, Option::is_some);
+                if !can_continue
+                    || registry.all().next().is_none() && last_needed.elapsed() > WATCH_LINGER
+                {
+                    registry.all().for_each(|subscription| subscription.mailbox.fail());
+                    registry.is_delivering = false;
+                    self.delivered.send_replace(u64::MAX);
+                    return;
                 }
-                Ok(None) | Err(_) => false,
-            };
-            let mut registry = self.registry.lock();
-            if !can_continue || (registry.all().next().is_none() && registry.pending.is_empty()) {
-                registry.all().for_each(|(_, subscription)| subscription.mailbox.fail());
-                registry.is_delivering = false;
-                self.delivered.send_replace(u64::MAX);
-                return;
             }
+            let Ok(Some(page)) = page else {
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            };
+            for (channel, entry) in Channel::messages(&page.events) {
+                let name = Bytes::from(escape::to_bytes(channel.name()));
+                let mut receivers =
+                    self.receivers(&name, channel.permission_key(), None).unwrap_or_default();
+                receivers.retain(|subscription| subscription.covers(entry.header.revision));
+                let payload = entry.value.as_deref().unwrap_or_default();
+                self.deliver(receivers, (name, payload), round).await;
+            }
+            // Let the connections send these messages before the next delivery round checks their
+            // mailbox size limits.
+            tokio::task::yield_now().await;
         }
     }
 
@@ -389,11 +408,7 @@ impl Channels {
             reservation,
         });
         for subscription in receivers {
-            subscription.mailbox.put(
-                (subscription.route.clone(), Arc::clone(&message)),
-                round,
-                &subscription.is_cancelled,
-            );
+            subscription.mailbox.put((subscription.route.clone(), Arc::clone(&message)), round);
         }
         tokio::task::consume_budget().await;
     }
@@ -412,7 +427,7 @@ impl Channels {
                 let registry = self.registry.lock();
                 let longest = registry
                     .all()
-                    .map(|(_, subscription)| &subscription.mailbox)
+                    .map(|subscription| &subscription.mailbox)
                     .max_by_key(|mailbox| mailbox.bytes());
                 longest.filter(|mailbox| mailbox.bytes() > 0)?.fail();
             }

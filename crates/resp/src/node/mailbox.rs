@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
-    handler::memory_meter::MemoryMeter, limits::MAILBOX_BYTES_MAX, protocol::reply::Reply,
+    handler::memory_meter::MemoryMeter, limits::MAILBOX_BYTES_MAX,
+    node::subscriber_counts::SubscriptionKind, protocol::reply::Reply,
 };
 
 /// The memory that a message uses in addition to its channel name and payload.
@@ -33,14 +34,15 @@ pub(crate) struct PubSubMessage {
 }
 
 /// A message with the subscription that it matched.
-type MailboxEntry = (MessageRoute, Arc<PubSubMessage>);
+type MailboxEntry = (Arc<MessageRoute>, Arc<PubSubMessage>);
 
-/// The subscription through which a message arrives, which determines the type of its reply.
-#[derive(Clone)]
-pub(crate) enum MessageRoute {
-    Channel,
-    ShardChannel,
-    Pattern(Bytes),
+/// The subscription through which a message arrives.
+pub(crate) struct MessageRoute {
+    pub(crate) kind: SubscriptionKind,
+    pub(crate) name: Bytes,
+    /// The number of the connection's barriers that precede the subscription's confirmation.
+    pub(crate) barriers: u64,
+    pub(crate) is_cancelled: AtomicBool,
 }
 
 /// Indicates that a subscriber has missed a message. The subscriber is disconnected so that it
@@ -78,9 +80,12 @@ impl Mailbox {
         self.queue.lock().bytes
     }
 
-    pub(crate) fn take(&self) -> Result<Option<Reply>, MissedMessage> {
+    /// Returns the next message, unless it must wait for the confirmation of its subscription.
+    pub(crate) fn take(&self, passed_barriers: u64) -> Result<Option<Reply>, MissedMessage> {
         let mut queue = self.queue.lock();
-        let Some((route, message)) = queue.entries.pop_front() else {
+        let Some((route, message)) =
+            queue.entries.pop_front_if(|(route, _)| route.barriers <= passed_barriers)
+        else {
             return if queue.has_missed_message { Err(MissedMessage) } else { Ok(None) };
         };
         (queue.bytes, queue.stalled_bytes) = (queue.bytes - message.reservation.bytes(), 0);
@@ -89,10 +94,10 @@ impl Mailbox {
         }
         let entries_bytes = queue.entries.len() * ENTRY_BYTES;
         queue.meter.release_to(entries_bytes);
-        let (kind, pattern) = match route {
-            MessageRoute::Channel => (Reply::bulk("message"), None),
-            MessageRoute::ShardChannel => (Reply::bulk("smessage"), None),
-            MessageRoute::Pattern(pattern) => (Reply::bulk("pmessage"), Some(pattern)),
+        let (kind, pattern) = match route.kind {
+            SubscriptionKind::Channel => (Reply::bulk("message"), None),
+            SubscriptionKind::ShardChannel => (Reply::bulk("smessage"), None),
+            SubscriptionKind::Pattern => (Reply::bulk("pmessage"), Some(route.name.clone())),
         };
         // The payload keeps the message's reservation until it is sent.
         let parts = pattern
@@ -101,14 +106,23 @@ impl Mailbox {
         Ok(Some(Reply::Push([kind].into_iter().chain(parts.map(Reply::Bulk)).collect())))
     }
 
-    /// Adds a message, unless `is_cancelled` is set. The flag is read under the queue's lock, so no
-    /// message can arrive after the connection has set the flag and emptied the queue.
+    /// Moves the last messages of canceled subscriptions ahead of any that are held back.
+    pub(crate) fn release_cancelled(&self, passed_barriers: u64) {
+        let entries = &mut self.queue.lock().entries;
+        if let Some(held) = entries.iter().position(|(route, _)| route.barriers > passed_barriers) {
+            let (_, held) = entries.make_contiguous().split_at_mut(held);
+            held.sort_by_key(|(route, _)| !route.is_cancelled.load(Ordering::Relaxed));
+        }
+    }
+
+    /// Adds a message, unless its subscription is canceled. That flag is read under the queue's
+    /// lock, so no message can arrive after the connection has set it and emptied the queue.
     ///
     /// The connection cannot run while the messages of one delivery round are being added, so the
     /// limits are only checked at the start of a round.
-    pub(crate) fn put(&self, entry: MailboxEntry, round: u64, is_cancelled: &AtomicBool) {
+    pub(crate) fn put(&self, entry: MailboxEntry, round: u64) {
         let mut queue = self.queue.lock();
-        if queue.has_missed_message || is_cancelled.load(Ordering::Relaxed) {
+        if queue.has_missed_message || entry.0.is_cancelled.load(Ordering::Relaxed) {
             return;
         }
         let limit = MAILBOX_BYTES_MAX.min(self.budget.limit() / 2);

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_service::{Service, ServiceError, Watcher};
-use kvstore_types::{ChangeEvent, CollectionKind};
+use kvstore_types::{ChangeEvent, CollectionKind, Revision};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
@@ -27,6 +27,9 @@ impl Channels {
         self: &Arc<Self>,
         service: &Service,
     ) -> Result<Arc<NotificationTask>, ServiceError> {
+        if let Some(task) = self.notification_task.lock().upgrade() {
+            return Ok(task);
+        }
         let watcher = service.watch_headers().await?;
         let mut current = self.notification_task.lock();
         Ok(current.upgrade().unwrap_or_else(|| {
@@ -42,6 +45,8 @@ impl Channels {
         for round in 1 << 63.. {
             match watcher.next(FEED_WAIT).await {
                 Ok(Some(page)) => {
+                    // Wait for the subscriptions that may start within this page.
+                    drop(self.subscribing.write().await);
                     for event in
                         page.events.iter().filter(|event| !event.key().is_of_access_document())
                     {
@@ -78,6 +83,12 @@ impl Channels {
                 None => ("set", "$"),
             },
         };
+        let revision = match event {
+            ChangeEvent::Put(entry) => entry.header.revision,
+            ChangeEvent::Deleted { revision, .. } => *revision,
+            // An expiry has no revision of its own, so it counts as happening now.
+            ChangeEvent::Expired { .. } => Revision(u64::MAX),
+        };
         let (flags, key) = (*self.event_flags.lock(), event.key());
         let database = DatabaseNumber::containing(key.as_str());
         let (key_name, name) = (&database.name(key)[..], name.as_bytes());
@@ -89,7 +100,9 @@ impl Channels {
                     [format!("__key{kind}@{}__:", database.number()).as_bytes(), subject].concat(),
                 );
                 let mut receivers = self.receivers(&channel, key, None).unwrap_or_default();
-                receivers.retain(|subscription| subscription.notifications.get().is_some());
+                receivers.retain(|subscription| {
+                    subscription.notifications.get().is_some() && subscription.covers(revision)
+                });
                 self.deliver(receivers, (channel, payload), round).await;
             }
         }

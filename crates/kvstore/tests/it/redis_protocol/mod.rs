@@ -34,6 +34,7 @@ mod script_library;
 mod scripts;
 mod shared_entries;
 mod sizes;
+mod subscribing;
 pub(crate) mod wire;
 
 pub(crate) use wire::{RespClient, port, start};
