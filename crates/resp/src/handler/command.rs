@@ -261,7 +261,7 @@ pub(crate) struct GroupState {
     pub(crate) is_compound: bool,
     /// The result of `TIME`, once the running script or `MULTI` block has asked for it.
     pub(crate) time_micros: Option<i64>,
-    /// The number of write commands that have run, including those that scripts called.
+    /// The number of commands that have written, including those that scripts called.
     pub(crate) writes: usize,
     /// The size of the replies to the commands and scripts that only read.
     pub(crate) read_reply_bytes: usize,
@@ -347,14 +347,18 @@ impl CommandContext<'_> {
             }
             spec.check_flush(self.client)?;
         }
-        self.state.writes += usize::from(spec.writes());
         if spec.has(CommandFlag::Hash) {
+            // The view may not see the write until the hash leaves the cache.
+            self.state.writes += usize::from(spec.writes());
             return (spec.handler)(self, arguments);
         }
         // Write back the cached hashes before `atomically` takes its savepoint. Otherwise a failure
         // of this command would also undo the changes that earlier commands made to those hashes.
         self.write_hashes_for(spec, arguments)?;
-        self.atomically(|context| (spec.handler)(context, arguments))
+        let before = self.view.write_count();
+        let result = self.atomically(|context| (spec.handler)(context, arguments));
+        self.state.writes += usize::from(spec.writes() && self.view.write_count() > before);
+        result
     }
 
     /// Writes back the cached hashes that a command can see or overwrite.

@@ -96,7 +96,7 @@ impl TransactionGroup {
             // concern a single key.
             let is_shared = !is_divisible(error) && !matches!(error, ServiceError::Store(_));
             let (failed, retried) =
-                jobs.into_iter().partition(|job| is_shared && job.usage.has_written);
+                jobs.into_iter().partition(|job| is_shared && job.usage.writes > 0);
             self.split(retried);
             return finish(failed, &result);
         }

@@ -52,10 +52,16 @@ pub struct TransactionSpec {
 }
 
 impl TransactionView {
+    /// Returns a number that increases whenever the transaction writes.
+    #[must_use]
+    pub const fn write_count(&self) -> usize {
+        self.usage.writes
+    }
+
     /// Attaches the response of a forwarded request to the transaction's writes, if it has any.
     /// This must be the last step of a transaction that succeeds.
     pub fn attach_receipt(&mut self, id: Option<ForwardId>, receipt: impl FnOnce() -> Receipt) {
-        self.usage.receipt = id.filter(|_| self.usage.has_written).map(|id| (id, receipt()));
+        self.usage.receipt = id.filter(|_| self.usage.writes > 0).map(|id| (id, receipt()));
     }
 }
 

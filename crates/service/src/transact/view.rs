@@ -46,7 +46,8 @@ pub(super) struct KeyUsage {
     pub(super) keys: Vec<Key>,
     /// Whether the job read any key. A job that only overwrites keys cannot conflict.
     pub(super) has_read: bool,
-    pub(super) has_written: bool,
+    /// The number of writes, including those that were rolled back.
+    pub(super) writes: usize,
     /// Set if the job has written on behalf of another node.
     pub(super) receipt: Option<(ForwardId, Receipt)>,
     /// Whether the job may have seen the pending writes of an earlier job in its group.
@@ -476,7 +477,7 @@ impl TransactionView {
             return Err(ViewError::TooManyBytes(limit));
         }
         (self.written_bytes, self.written_keys) = (written_bytes, written_keys);
-        self.usage.has_written = true;
+        self.usage.writes += 1;
         self.undo_log.replace(&mut self.slots, index, change);
         Ok(())
     }

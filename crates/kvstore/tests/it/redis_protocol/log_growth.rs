@@ -42,8 +42,17 @@ fn reads_of_every_kind_are_not_logged(nodes: &[&ServerProcess]) {
     let mut mark = padded_log_bytes(follower);
     let small = ["GETRANGE s 0 199"; 50].join("; ");
     let script = "EVAL return(redis.call('GET','s')) 1 s";
-    for read in ["GET s", "MGET s s", "HGETALL h", "LRANGE l 0 -1", "XRANGE x - +", script, &small]
-    {
+    for read in [
+        "GET s",
+        "MGET s s",
+        "GETEX s",
+        "SET s x NX GET",
+        "HGETALL h",
+        "LRANGE l 0 -1",
+        "XRANGE x - +",
+        script,
+        &small,
+    ] {
         let reply = succeed(&mut wire, read);
         for layout in [
             "@; INCR n",

@@ -18,7 +18,7 @@ impl TransactionView {
     /// Such a read is already linearizable, so the job does not have to wait for its group.
     pub(in crate::transact) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
         if let [key] = &*usage.keys
-            && !(usage.has_written || usage.may_see_others)
+            && !(usage.writes > 0 || usage.may_see_others)
             && self.torn.is_empty()
             && let Some(slot) = self.index_of(key).and_then(|at| self.slots.get_mut(at))
         {
