@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     net::{IpAddr, Ipv4Addr, TcpListener as StdListener},
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -22,9 +22,11 @@ use tokio::{
         tcp::{OwnedReadHalf, OwnedWriteHalf},
     },
     runtime::Runtime,
-    sync::watch,
+    sync::{oneshot, watch},
     time::{Instant, sleep_until},
 };
+
+use crate::wait::WAIT_TIMEOUT;
 
 /// A direction of traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +70,14 @@ struct ProxyState {
     closes_to_server: u64,
     closes_to_client: u64,
     received_bytes: Arc<AtomicUsize>,
+    /// The first connection on which the server sends something takes this request.
+    reset: Arc<Mutex<Option<ResetRequest>>>,
+}
+
+#[derive(Debug)]
+struct ResetRequest {
+    hold: Duration,
+    done: oneshot::Sender<()>,
 }
 
 /// A proxy to a server on a loopback port. It stops when this value is dropped.
@@ -155,6 +165,20 @@ impl Proxy {
         self.state.send_modify(|state| state.cuts += 1);
     }
 
+    /// Selects the next connection on which the server sends something, holds the server's bytes
+    /// for `hold`, and then closes the connection without delivering them. Requests reach the
+    /// server until then, and other connections are not affected.
+    ///
+    /// # Errors
+    /// Returns an error if the server sends nothing for [`WAIT_TIMEOUT`].
+    pub async fn reset_one(&self, hold: Duration) -> Result<()> {
+        let (done, closed) = oneshot::channel();
+        self.state.borrow().replace_reset(Some(ResetRequest { hold, done }));
+        // If the sender is dropped, the connection was closed earlier, which also loses the bytes.
+        let result = tokio::time::timeout(WAIT_TIMEOUT, closed).await;
+        result.map(drop).context("no connection was reset, because the server sent nothing")
+    }
+
     /// Closes all open connections, and closes new ones immediately until `heal` is called.
     pub fn refuse(&self) {
         self.state.send_modify(|state| {
@@ -214,6 +238,10 @@ impl Drop for Proxy {
 }
 
 impl ProxyState {
+    fn replace_reset(&self, request: Option<ResetRequest>) -> Option<ResetRequest> {
+        std::mem::replace(&mut self.reset.lock().unwrap_or_else(PoisonError::into_inner), request)
+    }
+
     fn flow(&self, direction: TrafficDirection, client: IpAddr) -> TrafficFlow {
         match direction {
             _ if self.held.contains(&client) => TrafficFlow::Hold,
@@ -298,8 +326,14 @@ async fn forward(
                     continue;
                 }
             };
-            if direction == TrafficDirection::ToClient {
+            if direction == TrafficDirection::ToClient && read > 0 {
                 states.borrow().received_bytes.fetch_add(read, Ordering::SeqCst);
+                let reset = states.borrow().replace_reset(None);
+                if let Some(ResetRequest { hold, done }) = reset {
+                    tokio::time::sleep(hold).await;
+                    done.send(()).ok();
+                    anyhow::bail!("reset");
+                }
             }
             let flow = states.borrow().flow(direction, client);
             if let (TrafficFlow::Latency(latency), Some(bytes @ [_, ..])) =

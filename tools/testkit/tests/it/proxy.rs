@@ -185,3 +185,15 @@ fn holding_one_client_does_not_affect_others() {
     proxy.heal();
     assert_receives(&mut stream, "late");
 }
+
+#[tokio::test]
+async fn reset_loses_the_reply_of_only_one_connection() {
+    let proxy = echo();
+    let (mut first, mut second) = (connect(&proxy), connect(&proxy));
+    let request = async { send(&mut first, "lost") };
+    let (reset, ()) = tokio::join!(biased; proxy.reset_one(Duration::from_millis(10)), request);
+    reset.expect("a reset");
+    assert_closed(&mut first);
+    send(&mut second, "kept");
+    assert_receives(&mut second, "kept");
+}
