@@ -4,11 +4,12 @@
 //! Linearizability is compositional, so each key is checked independently (P-compositionality; Horn
 //! and Kroening, 2015). The algorithm is that of Wing and Gong (1993), with memoization of visited
 //! states (Lowe, 2017). The checker works only on recorded operations and does not depend on the
-//! server.
+//! server. [`search()`] accepts any [`Model`], and [`check`] applies it to single keys.
 
 #[cfg(test)]
 mod brute_force;
 mod history;
+mod model;
 mod operation;
 #[cfg(test)]
 mod property;
@@ -21,7 +22,9 @@ mod violation;
 
 use std::collections::BTreeMap;
 
+pub(crate) use model::{CompletedOperation, History, Model, PendingOperation};
 pub(crate) use operation::{OperationOutcome, RegisterCall, RegisterCondition, RegisterOperation};
+pub(crate) use search::{PartialLinearization, SearchOutcome, search};
 pub(crate) use violation::Violation;
 
 /// The maximum number of states that the search visits per key.
@@ -46,15 +49,13 @@ pub(crate) fn check(operations: &[RegisterOperation]) -> Vec<CheckFailure> {
 }
 
 fn check_key(key: &str, operations: &[&RegisterOperation]) -> Option<CheckFailure> {
-    let history = history::KeyHistory::new(operations);
-    match search::search(&history, MAX_STATES) {
-        search::SearchOutcome::Linearizable => None,
-        search::SearchOutcome::NotLinearizable(partial) => Some(CheckFailure::NotLinearizable(
-            Box::new(Violation::new(key, operations, &history, &partial)),
-        )),
-        search::SearchOutcome::LimitReached => {
-            Some(CheckFailure::Undecided { key: key.to_owned() })
-        }
+    let history = history::key_history(operations);
+    match search(&history, MAX_STATES) {
+        SearchOutcome::Linearizable => None,
+        SearchOutcome::NotLinearizable(partial) => Some(CheckFailure::NotLinearizable(Box::new(
+            Violation::new(key, operations, &history, &partial),
+        ))),
+        SearchOutcome::LimitReached => Some(CheckFailure::Undecided { key: key.to_owned() }),
     }
 }
 

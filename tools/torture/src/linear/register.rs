@@ -3,8 +3,11 @@
 
 use std::fmt;
 
-use super::history::UNSEEN;
+use super::model::{CompletedOperation, Model};
 use super::operation::{OperationOutcome, RegisterCall, RegisterCondition};
+
+/// A placeholder for the value of any put that no read returned.
+pub(super) const UNSEEN: u64 = u64::MAX;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Register {
@@ -194,6 +197,40 @@ impl Register {
         match self {
             Register::Absent { above } => above,
             Register::Present { revision, .. } => revision.min_revision(),
+        }
+    }
+}
+
+impl Default for Register {
+    fn default() -> Self {
+        Self::EMPTY
+    }
+}
+
+impl Model for Register {
+    type Call = RegisterCall;
+    type Outcome = OperationOutcome;
+
+    fn after(&self, operation: &CompletedOperation<Self>) -> Option<Self> {
+        self.apply(operation.call, operation.outcome, operation.invoked)
+    }
+
+    fn after_pending(&self, call: &RegisterCall, invoked: u64) -> Option<Self> {
+        self.apply_pending(*call, invoked)
+    }
+
+    fn after_expiry(&self, by: u64) -> impl IntoIterator<Item = Self> {
+        self.expired(by)
+    }
+
+    fn is_read(operation: &CompletedOperation<Self>) -> bool {
+        !matches!(operation.outcome, OperationOutcome::Stored { .. } | OperationOutcome::Deleted)
+    }
+
+    fn revision(outcome: &OperationOutcome) -> Option<u64> {
+        match outcome {
+            OperationOutcome::Stored { revision, .. } => Some(*revision),
+            _ => None,
         }
     }
 }

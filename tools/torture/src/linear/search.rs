@@ -1,29 +1,28 @@
-//! Searches for a linearization of one key's history, using depth-first search with backtracking.
+//! Searches for a linearization of a history, using depth-first search with backtracking.
 //! Visited states are memoized.
 
 use std::collections::HashSet;
 
 use foldhash::fast::RandomState;
 
-use super::history::{CompletedOperation, KeyHistory, PendingOperation};
-use super::register::Register;
+use super::model::{CompletedOperation, History, Model, PendingOperation};
 use super::state::SearchState;
 
-pub(super) enum SearchOutcome {
+pub(crate) enum SearchOutcome<M> {
     Linearizable,
-    NotLinearizable(PartialLinearization),
+    NotLinearizable(PartialLinearization<M>),
     LimitReached,
 }
 
 /// Describes the longest partial linearizations, for use in a violation report.
 #[derive(Debug)]
-pub(super) struct PartialLinearization {
+pub(crate) struct PartialLinearization<M> {
     /// The index of the first operation that cannot be linearized before its response.
-    pub(super) original_index: Option<usize>,
-    /// The distinct states of the key at the end of these linearizations.
-    pub(super) registers: Vec<Register>,
+    pub(crate) original_index: Option<usize>,
+    /// The distinct states of the model at the end of these linearizations.
+    pub(crate) states: Vec<M>,
     /// The indexes of the last operations in one of these linearizations.
-    pub(super) order: Vec<usize>,
+    pub(crate) order: Vec<usize>,
 }
 
 /// The maximum number of states in a report.
@@ -39,22 +38,22 @@ struct LinearizationStep {
     original_index: usize,
 }
 
-struct LinearizationSearch<'a> {
-    history: &'a KeyHistory,
+struct LinearizationSearch<'a, M: Model> {
+    history: &'a History<M>,
     steps: Vec<LinearizationStep>,
-    visited: HashSet<SearchState, RandomState>,
+    visited: HashSet<SearchState<M>, RandomState>,
     /// The stack of states to visit, each with its last step.
-    stack: Vec<(SearchState, usize)>,
+    stack: Vec<(SearchState<M>, usize)>,
     /// The best progress of any partial linearization so far. Progress is measured as the earliest
     /// response time among the operations that are not yet linearized.
     furthest: u64,
-    /// The final state of the key and the index of the last step, for the linearizations that
+    /// The final state of the model and the index of the last step, for the linearizations that
     /// reached `furthest`.
-    furthest_states: Vec<(Register, usize)>,
+    furthest_states: Vec<(M, usize)>,
 }
 
 /// Searches for a linearization, visiting at most `max_states` states.
-pub(super) fn search(history: &KeyHistory, max_states: usize) -> SearchOutcome {
+pub(crate) fn search<M: Model>(history: &History<M>, max_states: usize) -> SearchOutcome<M> {
     let mut search = LinearizationSearch {
         history,
         steps: Vec::new(),
@@ -76,9 +75,9 @@ pub(super) fn search(history: &KeyHistory, max_states: usize) -> SearchOutcome {
     SearchOutcome::NotLinearizable(search.partial())
 }
 
-impl<'a> LinearizationSearch<'a> {
+impl<'a, M: Model> LinearizationSearch<'a, M> {
     /// Visits a state and pushes its successors. Returns whether the linearization is complete.
-    fn visit(&mut self, mut state: SearchState, mut step: usize) -> bool {
+    fn visit(&mut self, mut state: SearchState<M>, mut step: usize) -> bool {
         let (next, earliest_response) = self.linearize_reads(&mut state, &mut step);
         if state.is_complete(self.history) {
             return true;
@@ -86,7 +85,7 @@ impl<'a> LinearizationSearch<'a> {
         if !self.visited.insert(state.clone()) {
             return false;
         }
-        self.keep_longest(earliest_response, state.register, step);
+        self.keep_longest(earliest_response, &state.model, step);
         self.push_pending(&state, step, earliest_response);
         self.push_expired(&state, step, earliest_response);
         self.push_completed(&state, step, next);
@@ -98,19 +97,19 @@ impl<'a> LinearizationSearch<'a> {
     /// come next, and the earliest response time among the remaining operations.
     fn linearize_reads(
         &mut self,
-        state: &mut SearchState,
+        state: &mut SearchState<M>,
         step: &mut usize,
-    ) -> (Vec<(u32, &'a CompletedOperation)>, u64) {
+    ) -> (Vec<(u32, &'a CompletedOperation<M>)>, u64) {
         loop {
             let (next, earliest_response) = state.candidates(self.history);
-            let register = state.register;
-            let fits = |completed: &CompletedOperation| {
-                register.apply(completed.call, completed.outcome, completed.invoked)
-                    == Some(register)
-            };
             let mut progressed = false;
-            for (index, completed) in next.iter().filter(|(_, completed)| fits(completed)) {
-                state.linearize(*index, register);
+            for (index, completed) in &next {
+                if !M::is_read(completed)
+                    || state.model.after(completed).as_ref() != Some(&state.model)
+                {
+                    continue;
+                }
+                state.linearize(*index);
                 *step = self.step(*step, completed.original_index);
                 progressed = true;
             }
@@ -122,7 +121,7 @@ impl<'a> LinearizationSearch<'a> {
 
     /// Pushes the pending operations. They are pushed first so that they are tried last, because
     /// most of them had no effect.
-    fn push_pending(&mut self, state: &SearchState, step: usize, earliest_response: u64) {
+    fn push_pending(&mut self, state: &SearchState<M>, step: usize, earliest_response: u64) {
         let history = self.history;
         for (group_index, group) in history.pending.iter().enumerate() {
             let used = state.used.get(group_index).copied().unwrap_or(u16::MAX);
@@ -133,9 +132,8 @@ impl<'a> LinearizationSearch<'a> {
             else {
                 continue;
             };
-            if let Some(register) = state.register.apply_pending(group.call, *invoked) {
-                let mut state = state.clone();
-                state.register = register;
+            if let Some(model) = state.model.after_pending(&group.call, *invoked) {
+                let mut state = state.with_model(model);
                 if let Some(used) = state.used.get_mut(group_index) {
                     *used += 1;
                 }
@@ -145,37 +143,33 @@ impl<'a> LinearizationSearch<'a> {
         }
     }
 
-    /// Pushes the state in which the entry expires before all remaining operations. This is
+    /// Pushes the states in which an entry expires before all remaining operations. This is
     /// possible if the entry's TTL has elapsed by `earliest_response`, which is the earliest
     /// response time among those operations.
-    fn push_expired(&mut self, state: &SearchState, step: usize, earliest_response: u64) {
-        if let Some(register) = state.register.expired(earliest_response) {
-            let mut state = state.clone();
-            state.register = register;
-            self.stack.push((state, step));
+    fn push_expired(&mut self, state: &SearchState<M>, step: usize, earliest_response: u64) {
+        for model in state.model.after_expiry(earliest_response) {
+            self.stack.push((state.with_model(model), step));
         }
     }
 
     /// Pushes the completed operations so that they are tried in the order of their responses.
     fn push_completed(
         &mut self,
-        state: &SearchState,
+        state: &SearchState<M>,
         step: usize,
-        mut next: Vec<(u32, &'a CompletedOperation)>,
+        mut next: Vec<(u32, &'a CompletedOperation<M>)>,
     ) {
         // Revisions increase monotonically, so only the put with the lowest revision can come next.
         let min_revision =
-            next.iter().filter_map(|(_, completed)| completed.stored_revision()).min();
+            next.iter().filter_map(|(_, completed)| M::revision(&completed.outcome)).min();
         next.retain(|(_, completed)| {
-            completed.stored_revision().is_none_or(|revision| Some(revision) == min_revision)
+            M::revision(&completed.outcome).is_none_or(|revision| Some(revision) == min_revision)
         });
         next.sort_by_key(|(_, completed)| std::cmp::Reverse(completed.returned));
         for (index, completed) in next {
-            if let Some(register) =
-                state.register.apply(completed.call, completed.outcome, completed.invoked)
-            {
-                let mut state = state.clone();
-                state.linearize(index, register);
+            if let Some(model) = state.model.after(completed) {
+                let mut state = state.with_model(model);
+                state.linearize(index);
                 let step = self.step(step, completed.original_index);
                 self.stack.push((state, step));
             }
@@ -187,21 +181,21 @@ impl<'a> LinearizationSearch<'a> {
         self.steps.len() - 1
     }
 
-    fn keep_longest(&mut self, earliest_response: u64, register: Register, step: usize) {
+    fn keep_longest(&mut self, earliest_response: u64, model: &M, step: usize) {
         if earliest_response > self.furthest {
             self.furthest = earliest_response;
             self.furthest_states.clear();
         }
-        let is_new = self.furthest_states.iter().all(|(known, _)| *known != register);
+        let is_new = self.furthest_states.iter().all(|(known, _)| known != model);
         if earliest_response == self.furthest
             && is_new
             && self.furthest_states.len() < MAX_REPORTED_STATES
         {
-            self.furthest_states.push((register, step));
+            self.furthest_states.push((model.clone(), step));
         }
     }
 
-    fn partial(&self) -> PartialLinearization {
+    fn partial(&self) -> PartialLinearization<M> {
         let completed =
             self.history.completed.iter().find(|completed| completed.returned == self.furthest);
         let mut order = Vec::new();
@@ -215,7 +209,7 @@ impl<'a> LinearizationSearch<'a> {
         order.reverse();
         PartialLinearization {
             original_index: completed.map(|completed| completed.original_index),
-            registers: self.furthest_states.iter().map(|(register, _)| *register).collect(),
+            states: self.furthest_states.iter().map(|(model, _)| model.clone()).collect(),
             order,
         }
     }

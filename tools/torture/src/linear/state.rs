@@ -1,32 +1,31 @@
 //! A state of the search, consisting of the operations that have been linearized so far and the
-//! resulting state of the key.
+//! resulting state of the model.
 
-use super::history::{CompletedOperation, KeyHistory};
-use super::register::Register;
+use super::model::{CompletedOperation, History, Model};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct SearchState {
+pub(super) struct SearchState<M> {
     /// All completed operations before this index are linearized.
     base: u32,
     /// The indexes after `base` that are also linearized, in ascending order.
     ahead: Vec<u32>,
     /// The number of linearized pending operations in each group.
     pub(super) used: Vec<u16>,
-    pub(super) register: Register,
+    pub(super) model: M,
 }
 
-impl SearchState {
-    pub(super) fn initial(history: &KeyHistory) -> SearchState {
+impl<M: Model> SearchState<M> {
+    pub(super) fn initial(history: &History<M>) -> Self {
         SearchState {
             base: 0,
             ahead: Vec::new(),
             used: vec![0; history.pending.len()],
-            register: Register::EMPTY,
+            model: M::default(),
         }
     }
 
     /// Returns whether every completed operation is linearized.
-    pub(super) fn is_complete(&self, history: &KeyHistory) -> bool {
+    pub(super) fn is_complete(&self, history: &History<M>) -> bool {
         self.base as usize == history.completed.len()
     }
 
@@ -35,8 +34,8 @@ impl SearchState {
     /// response.
     pub(super) fn candidates<'a>(
         &self,
-        history: &'a KeyHistory,
-    ) -> (Vec<(u32, &'a CompletedOperation)>, u64) {
+        history: &'a History<M>,
+    ) -> (Vec<(u32, &'a CompletedOperation<M>)>, u64) {
         let mut candidates = Vec::new();
         let mut earliest_response = u64::MAX;
         let remaining = (self.base..).zip(history.completed.iter().skip(self.base as usize));
@@ -47,14 +46,23 @@ impl SearchState {
                 break;
             }
             earliest_response = earliest_response.min(completed.returned);
-            candidates.push((index, completed));
+            let is_waiting = completed.follows_previous
+                && index > self.base
+                && self.ahead.binary_search(&(index - 1)).is_err();
+            if !is_waiting {
+                candidates.push((index, completed));
+            }
         }
         (candidates, earliest_response)
     }
 
-    /// Linearizes a completed operation.
-    pub(super) fn linearize(&mut self, index: u32, register: Register) {
-        self.register = register;
+    /// Returns a copy in which the model has another state.
+    pub(super) fn with_model(&self, model: M) -> Self {
+        Self { base: self.base, ahead: self.ahead.clone(), used: self.used.clone(), model }
+    }
+
+    /// Marks a completed operation as linearized.
+    pub(super) fn linearize(&mut self, index: u32) {
         if let Err(at) = self.ahead.binary_search(&index) {
             self.ahead.insert(at, index);
         }

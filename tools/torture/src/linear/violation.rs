@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::history::KeyHistory;
+use super::model::History;
 use super::operation::{OperationOutcome, RegisterCall, RegisterOperation};
 use super::register::Register;
 use super::search::PartialLinearization;
@@ -32,8 +32,8 @@ impl Violation {
     pub(super) fn new(
         key: &str,
         operations: &[&RegisterOperation],
-        history: &KeyHistory,
-        partial: &PartialLinearization,
+        history: &History<Register>,
+        partial: &PartialLinearization<Register>,
     ) -> Violation {
         let operation_at =
             |index: &usize| operations.get(*index).map(|operation| (*operation).clone());
@@ -49,7 +49,7 @@ impl Violation {
             concurrent: concurrent.map(|(_, operation)| (*operation).clone()).collect(),
             writer: offender.as_ref().and_then(|offender| writer(operations, offender)),
             offender,
-            registers: partial.registers.clone(),
+            registers: partial.states.clone(),
             before: partial.order.iter().filter_map(operation_at).collect(),
             operations: operations.len(),
             pending: history.pending.iter().map(|group| group.operations.len()).sum(),
