@@ -10,7 +10,8 @@ use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, print_line};
 use crate::{
     archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
-    mixed_pipelines, postgres, power_loss, queues, random, refill, soak, stalled_sync, sync_order,
+    mixed_pipelines, model, postgres, power_loss, queues, random, refill, soak, stalled_sync,
+    sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -73,6 +74,12 @@ enum TortureSubcommand {
     /// Run a job queue while servers are killed and leadership changes. Meanwhile, other clients
     /// rename and delete collections to test the garbage collector.
     Queues(queues::QueuesTortureCommand),
+    /// Run concurrent commands on a few nearly empty keys during faults, and check the replies
+    /// against a sequential model.
+    Model(model::ModelCommand),
+    /// Reset single peer connections of a cluster, and count the jobs that a nearly empty queue
+    /// loses or delivers twice.
+    PeerResets(model::PeerResetsCommand),
     /// Run a cluster with one deliberate bug at a time, and check that every bug is detected.
     /// Requires a server built with the `mutants` feature.
     ClusterMutants(cluster::mutants::ClusterMutantsCommand),
@@ -161,6 +168,10 @@ pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
         TortureSubcommand::Postgres(options) => postgres::run(&setup, options, &mut summary).await,
         TortureSubcommand::Cluster(options) => cluster::run(&setup, options, &mut summary).await,
         TortureSubcommand::Queues(options) => queues::run(&setup, options, &mut summary).await,
+        TortureSubcommand::Model(options) => model::run(&setup, options, &mut summary).await,
+        TortureSubcommand::PeerResets(options) => {
+            summary.add("peer resets", model::run_resets(&setup, options.resets, None).await)
+        }
         TortureSubcommand::ClusterMutants(options) => {
             summary.add("cluster mutants", cluster::mutants::run(&setup, options).await)
         }

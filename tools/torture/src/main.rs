@@ -8,9 +8,10 @@
 //! Client requests are recorded in a journal, which `verify` compares with the contents of the
 //! store. A watcher rebuilds the same contents from the change feed, and `feed` compares the
 //! changes themselves with the journal. `linear` checks single-key histories, and `transactions`
-//! checks multi-key histories. The server is treated as a black box, so the tests interact only
-//! with its process and its protocols. The PostgreSQL change feed test is an exception, because it
-//! connects directly to the database to delay and count commits.
+//! checks multi-key histories. `model` checks concurrent Redis commands. The server is treated as
+//! a black box, so the tests interact only with its process and its protocols. The PostgreSQL
+//! change feed test is an exception, because it connects directly to the database to delay and
+//! count commits.
 //!
 //! All processes, mounts and files are removed at the end, except that logs and data are kept if a
 //! test fails.
@@ -31,6 +32,7 @@ mod kill;
 mod kill_pipelines;
 mod linear;
 mod mixed_pipelines;
+mod model;
 mod mount;
 mod observe;
 mod postgres;

@@ -38,6 +38,19 @@ impl ServerUnderTest {
     }
 }
 
+/// A node's clients for both protocols.
+#[derive(Clone)]
+pub(crate) struct NodeClients {
+    pub(crate) http: Client,
+    pub(crate) redis: redis::Client,
+}
+
+impl NodeClients {
+    pub(crate) fn new(http: &Client, redis: &redis::Client) -> Self {
+        Self { http: http.clone().with_retries(Retries::KeyedWrites), redis: redis.clone() }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ObservedLeader {
     pub(crate) index: usize,

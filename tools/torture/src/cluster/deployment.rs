@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::fault::ClusterFault;
 use super::limits::PeakUsage;
 use super::node::ClusterNode;
-use crate::server::{ObservedLeader, wait_for_leader};
+use crate::server::{NodeClients, ObservedLeader, wait_for_leader};
 use crate::setup::TortureSetup;
 use crate::shim::Shim;
 use crate::workload::request;
@@ -78,6 +78,10 @@ impl ClusterDeployment {
     /// Returns one client per member.
     pub(super) fn clients(&self) -> Vec<Client> {
         self.members().map(|node| node.client.clone()).collect()
+    }
+
+    pub(super) fn node_clients(&self) -> Vec<NodeClients> {
+        self.members().map(|node| NodeClients::new(&node.client, &node.redis)).collect()
     }
 
     pub(super) fn node(&self, index: usize) -> anyhow::Result<&ClusterNode> {

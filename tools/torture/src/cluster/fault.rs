@@ -33,6 +33,8 @@ pub(super) enum ClusterFault {
     LinksRefused,
     /// Closes the peer connections to the leader and lets the peers reconnect immediately.
     LinksCut,
+    /// Repeatedly holds the leader's replies on a single peer connection and then closes it.
+    PeerResets,
     /// Partitions the leader from the other nodes. Clients can still reach all nodes.
     LeaderIsolated,
     /// Partitions the leader from one follower. The other nodes can reach both.
@@ -138,6 +140,7 @@ impl ClusterFault {
                 | LeaderPaused
                 | LeaderIsolated
                 | LinksCut
+                | PeerResets
                 | LeadershipTransferred
         )
     }

@@ -14,7 +14,7 @@ use super::rate::RequestRate;
 use super::rounds::ClusterRun;
 use crate::setup::TortureSetup;
 use crate::summary::{TestReport, not_run, print_line};
-use crate::{mixed_pipelines, queues};
+use crate::{mixed_pipelines, model, queues};
 
 /// Options for the `cluster-mutants` subcommand.
 #[derive(Debug, Args)]
@@ -48,6 +48,10 @@ enum MutantTest {
     Queues,
     /// Mixed pipelines on a single node.
     Pipelines,
+    /// The model test on a single node.
+    Model,
+    /// A nearly empty queue with resets of peer connections.
+    PeerResets,
 }
 
 const fn mutant(
@@ -58,7 +62,7 @@ const fn mutant(
     Mutant { name, exposed_by: MutantTest::Rounds(faults), symptom }
 }
 
-const MUTANTS: [Mutant; 22] = [
+const MUTANTS: [Mutant; 24] = [
     mutant("acknowledges-before-sync", &[PowerCut], ""),
     mutant("appends-within-a-heartbeat", &[LinksSlow], ""),
     mutant("retries-blindly", &[LeaderKilled, LinksCut], ""),
@@ -93,6 +97,12 @@ const MUTANTS: [Mutant; 22] = [
         exposed_by: MutantTest::Pipelines,
         symptom: "after a read had returned",
     },
+    Mutant {
+        name: "omits-unchanged-receipts",
+        exposed_by: MutantTest::PeerResets,
+        symptom: "not delivered exactly once",
+    },
+    Mutant { name: "shares-time", exposed_by: MutantTest::Model, symptom: "limiter: no order" },
 ];
 
 pub(crate) async fn run(
@@ -111,6 +121,11 @@ pub(crate) async fn run(
         let report = match exposed_by {
             MutantTest::Rounds(faults) => run_rounds(&setup, options, name, faults).await?,
             MutantTest::Queues => queues::run_mutant(&setup, name).await?,
+            MutantTest::Model => model::run_embedded(&setup, 1, options.rounds, Some(name)).await?,
+            MutantTest::PeerResets => {
+                let resets = options.rounds * model::RESETS_PER_ROUND;
+                model::run_resets(&setup, resets, Some(name)).await?
+            }
             MutantTest::Pipelines => {
                 mixed_pipelines::run(&setup, options.rounds, Some(name)).await?
             }

@@ -1,9 +1,10 @@
-//! Converts a request rate into pause lengths for the three kinds of clients. The main workload and
-//! the single-key histories each get two fifths of the rate, and transactions get the rest.
+//! Converts a request rate into pause lengths for the four kinds of clients. The main workload gets
+//! two fifths of the rate. Single-key histories, transactions and the model test each get a fifth.
 
 use std::time::Duration;
 
 use crate::histories::RecordingPlan;
+use crate::model::{ModelPlan, TEAM_CLIENTS};
 use crate::{transactions, workload};
 
 /// The number of keys is small because each round reads all of them from every node.
@@ -20,7 +21,12 @@ impl RequestRate {
     }
 
     pub(super) fn histories(self, plan: RecordingPlan) -> RecordingPlan {
-        RecordingPlan { pause_max: self.pause_max(plan.tasks, 0.4), ..plan }
+        RecordingPlan { pause_max: self.pause_max(plan.tasks, 0.2), ..plan }
+    }
+
+    pub(super) fn model(self) -> ModelPlan {
+        let pause_max = self.pause_max(ModelPlan::MIXED.teams * TEAM_CLIENTS, 0.2);
+        ModelPlan { pause_max, ..ModelPlan::MIXED }
     }
 
     /// Transactions get a fifth of the rate. `pause_max` assumes that a client pauses once per

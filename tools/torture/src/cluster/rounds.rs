@@ -20,6 +20,7 @@ use super::watchers::ClusterWatchers;
 use super::{limits, operator};
 use crate::histories::{self, Coverage, FaultSpan, HistoryStats, Recording};
 use crate::journal::JournalOperation;
+use crate::model::{ModelLoad, ModelStats};
 use crate::observe;
 use crate::round::RoundRunner;
 use crate::summary::{TestReport, print_line};
@@ -37,6 +38,8 @@ const WARM_UP: Duration = Duration::from_millis(400);
 const COVERAGE_MIN: Coverage = Coverage { successes: 50, during_faults: 0 };
 const DURING_FAULTS_MIN: usize = 10;
 const COMMITS_MIN: usize = 5;
+/// The number of operations that the model test must complete after the faults of a round.
+const MODEL_OPERATIONS_MIN: usize = 20;
 
 pub(super) struct ClusterRun {
     deployment: ClusterDeployment,
@@ -46,6 +49,7 @@ pub(super) struct ClusterRun {
     rounds: RoundRunner,
     watchers: ClusterWatchers,
     histories: HistoryStats,
+    model: ModelStats,
     transactions: TransactionCounts,
     injected: BTreeMap<ClusterFault, u32>,
     overlapped: u32,
@@ -75,6 +79,7 @@ impl ClusterRun {
             histories,
             transactions,
             injected,
+            model: ModelStats::default(),
             overlapped: 0,
             increments: 0,
         })
@@ -165,6 +170,7 @@ impl ClusterRun {
             Recording::start(self.rate.histories(histories::plan(clients.clone(), round)?));
         let transactions =
             TransactionRecording::start(&clients, self.rate.transaction_pause_max())?;
+        let model = ModelLoad::start(&self.deployment.node_clients(), self.rate.model());
         let mut spans = Vec::new();
         for step in steps.iter().filter(|step| !step.first.fault.needs_idle_cluster()) {
             tokio::time::sleep(WARM_UP).await;
@@ -188,11 +194,13 @@ impl ClusterRun {
             Ok(())
         })
         .await?;
+        model.wait_for_more(MODEL_OPERATIONS_MIN).await?;
         let mut anomalies = Vec::new();
-        let (ops, record, counts) = tokio::join!(
+        let (ops, record, counts, episodes) = tokio::join!(
             self.rounds.drain_load(load),
             recording.finish(),
-            transactions.verify(&mut anomalies)
+            transactions.verify(&mut anomalies),
+            model.finish()
         );
         self.histories.add(record.verify(
             &spans,
@@ -201,6 +209,7 @@ impl ClusterRun {
             &mut self.rounds.violations,
         ));
         self.rounds.violations.append(&mut anomalies);
+        self.rounds.violations.extend(self.model.verify(&episodes?, &self.scratch)?);
         self.transactions.snapshots += counts.snapshots;
         self.transactions.commits += counts.commits;
         ops
@@ -285,6 +294,7 @@ impl ClusterRun {
             format!("{}; {} overlapping pairs", injected.join(", "), self.overlapped),
             self.rounds.summary(),
             self.histories.summary(),
+            format!("model: {}", self.model),
             format!("multi-key: {snapshots} snapshots, {commits} commits"),
             format!("{} increments applied exactly once", self.increments),
             self.watchers.summary(),

@@ -8,7 +8,7 @@ use kvstore_testkit::{
 };
 use tokio::task::block_in_place;
 
-use crate::server::ServerUnderTest;
+use crate::server::{NodeClients, ServerUnderTest};
 use crate::setup::TortureSetup;
 
 /// Whether the nodes use Redis as a cache.
@@ -40,6 +40,8 @@ pub(super) struct PostgresNode {
     /// `None` while the node is down.
     pub(super) server: Option<ServerUnderTest>,
     pub(super) client: Client,
+    /// A client for the node's own Redis port.
+    redis_client: redis::Client,
     /// The proxy to PostgreSQL, or `None` if the database is external.
     pub(super) postgres_proxy: Option<Proxy>,
     pub(super) redis_proxy: Proxy,
@@ -88,7 +90,10 @@ impl PostgresDeployment {
             };
             let redis_proxy = Proxy::start(deployment.redis.port())?;
             let mut launch = setup.launch(&format!("{name}-node-{number}"))?;
+            let address = format!("127.0.0.1:{}", kvstore_testkit::free_port()?);
+            let redis_client = redis::Client::open(format!("redis://{address}"))?;
             launch.environment.extend([
+                ("KVSTORE_REDIS_LISTEN", address.into()),
                 ("KVSTORE_STORAGE", "postgres".into()),
                 ("KVSTORE_DATABASE_URL", url.into()),
             ]);
@@ -104,6 +109,7 @@ impl PostgresDeployment {
                 launch,
                 server: Some(server),
                 client,
+                redis_client,
                 postgres_proxy,
                 redis_proxy,
             });
@@ -114,6 +120,10 @@ impl PostgresDeployment {
     /// Returns one client per node.
     pub(crate) fn clients(&self) -> Vec<Client> {
         self.nodes.iter().map(|node| node.client.clone()).collect()
+    }
+
+    pub(crate) fn node_clients(&self) -> Vec<NodeClients> {
+        self.nodes.iter().map(|node| NodeClients::new(&node.client, &node.redis_client)).collect()
     }
 
     /// Returns the server and the URL of the database, unless the database is external.

@@ -19,7 +19,7 @@ use crate::random;
 
 /// A temporary fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum InjectedFault {
+pub(crate) enum InjectedFault {
     /// Kills PostgreSQL with SIGKILL and restarts it.
     PostgresKilled,
     /// Shuts down PostgreSQL in immediate mode and restarts it.
@@ -68,7 +68,7 @@ impl InjectedFault {
 
     /// Injects the fault, waits for a random number of milliseconds within `duration`, and then
     /// heals the fault.
-    pub(super) async fn inject(
+    pub(crate) async fn inject(
         self,
         deployment: &mut PostgresDeployment,
         duration: std::ops::Range<u64>,

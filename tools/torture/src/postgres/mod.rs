@@ -3,9 +3,9 @@
 //! feed. If the user supplies an external database, no faults are injected into it.
 
 mod changes;
-mod deployment;
+pub(crate) mod deployment;
 mod histories;
-mod injected_fault;
+pub(crate) mod injected_fault;
 mod overtaking;
 mod restarts;
 

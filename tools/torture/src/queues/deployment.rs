@@ -1,27 +1,28 @@
 //! Runs a single node or a cluster with small pages and a fast collector, and injects its faults.
 
 use std::fmt;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use kvstore_client::Client;
-use kvstore_testkit::{LaunchConfig, Signal, eventually};
+use kvstore_testkit::{LaunchConfig, Proxy, Signal, eventually};
 use rand::Rng as _;
 
 use super::connection::QueueConnection;
 use crate::random;
-use crate::server::{ServerUnderTest, wait_for_leader};
+use crate::server::{NodeClients, ServerUnderTest, wait_for_leader};
 use crate::setup::TortureSetup;
 use crate::workload::request;
 
 const COLLECT_EVERY_MS: u32 = 10;
 
 /// Dropping the deployment kills its nodes.
-pub(super) struct QueueDeployment {
+pub(crate) struct QueueDeployment {
     nodes: Vec<QueueNode>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum QueueFault {
+pub(crate) enum QueueFault {
     LeaderKilled,
     LeadershipTransferred,
     FollowerKilled,
@@ -32,12 +33,14 @@ struct QueueNode {
     launch: LaunchConfig,
     http: Client,
     redis: redis::Client,
+    /// The proxy through which the other nodes reach this node.
+    proxy: Proxy,
     /// `None` while the node is down.
     server: Option<ServerUnderTest>,
 }
 
 impl QueueDeployment {
-    pub(super) async fn start(
+    pub(crate) async fn start(
         setup: &TortureSetup,
         count: usize,
         page_bytes: u32,
@@ -56,7 +59,13 @@ impl QueueDeployment {
             ]);
             launch.environment.extend(mutant.map(|name| ("KVSTORE_MUTANT", name.into())));
             let http = Client::new(&launch.url(), None)?;
-            nodes.push(QueueNode { launch, http, redis, server: None });
+            let proxy = Proxy::start(launch.port())?;
+            nodes.push(QueueNode { launch, http, redis, proxy, server: None });
+        }
+        if count > 1 {
+            let url = |node: &QueueNode| format!("http://127.0.0.1:{}", node.proxy.port());
+            let members: Vec<_> = nodes.iter().map(url).collect();
+            nodes.iter_mut().for_each(|node| node.launch.set_members(&members));
         }
         let mut deployment = Self { nodes };
         deployment.start_stopped_nodes().await?;
@@ -67,12 +76,16 @@ impl QueueDeployment {
         QueueConnection::new(self.nodes.iter().map(|node| node.redis.clone()).collect())
     }
 
+    pub(crate) fn node_clients(&self) -> Vec<NodeClients> {
+        self.nodes.iter().map(|node| NodeClients::new(&node.http, &node.redis)).collect()
+    }
+
     pub(super) fn launches(&self) -> impl Iterator<Item = &LaunchConfig> {
         self.nodes.iter().map(|node| &node.launch)
     }
 
     /// Returns an endless sequence of the faults that apply to this deployment.
-    pub(super) fn fault_plan(&self) -> impl Iterator<Item = QueueFault> + use<> {
+    pub(crate) fn fault_plan(&self) -> impl Iterator<Item = QueueFault> + use<> {
         use QueueFault::*;
         let faults = if self.nodes.len() == 1 {
             vec![AllKilled]
@@ -84,7 +97,7 @@ impl QueueDeployment {
 
     /// Injects a fault, and returns when the deployment can work again. If a majority survives,
     /// the killed node stays down.
-    pub(super) async fn inject(&mut self, fault: QueueFault) -> anyhow::Result<()> {
+    pub(crate) async fn inject(&mut self, fault: QueueFault) -> anyhow::Result<()> {
         let count = self.nodes.len();
         let other_than = |index: usize| (index + random::rng().random_range(1..count)) % count;
         match fault {
@@ -107,8 +120,14 @@ impl QueueDeployment {
         }
     }
 
+    /// Holds the leader's replies on one peer connection, and then closes that connection.
+    pub(crate) async fn reset_peer_connection(&self, hold: Duration) -> anyhow::Result<()> {
+        let leader = self.nodes.get(self.leader().await?).context("no such node")?;
+        leader.proxy.reset_one(hold).await
+    }
+
     /// Starts the nodes that are down, and waits until every node has caught up.
-    pub(super) async fn start_stopped_nodes(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn start_stopped_nodes(&mut self) -> anyhow::Result<()> {
         for node in &mut self.nodes {
             match &mut node.server {
                 Some(server) => server.process.check_running()?,
@@ -125,7 +144,7 @@ impl QueueDeployment {
     }
 
     /// Sends SIGTERM to each node and checks that it exits cleanly.
-    pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
         for server in self.nodes.iter_mut().filter_map(|node| node.server.take()) {
             let status = server.stop().await?;
             anyhow::ensure!(status.success(), "a node exited with {status} after SIGTERM");

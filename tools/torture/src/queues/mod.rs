@@ -12,7 +12,7 @@
 mod churn;
 mod connection;
 mod contents;
-mod deployment;
+pub(crate) mod deployment;
 mod jobs;
 mod ledger;
 mod parts;

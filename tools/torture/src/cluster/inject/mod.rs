@@ -78,6 +78,7 @@ async fn inject_primary(
         | ClusterFault::PeerRepliesBlocked
         | ClusterFault::LinksRefused
         | ClusterFault::LinksCut
+        | ClusterFault::PeerResets
         | ClusterFault::LeaderIsolated
         | ClusterFault::PartialPartition
         | ClusterFault::DiskSlow => targets.inject(params).await,

@@ -14,6 +14,7 @@ use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::fault::ClusterFault;
 use crate::cluster::node::{ClockControl, ClusterNode, SyncControl};
 use crate::cluster::plan::FaultParams;
+use crate::model::{RESET_HOLD, RESETS_PER_ROUND};
 
 pub(super) const SLOW_SYNC: Duration = Duration::from_millis(150);
 /// The latency in each direction.
@@ -67,6 +68,12 @@ impl FaultTargets {
             ClusterFault::LeaderPaused => leader.pause(params.duration).await,
             ClusterFault::NodePaused => random_node.pause(params.duration).await,
             ClusterFault::LinksCut => leader.proxy.cut(),
+            ClusterFault::PeerResets => {
+                for _ in 0..RESETS_PER_ROUND {
+                    leader.proxy.reset_one(RESET_HOLD).await?;
+                    tokio::time::sleep(params.duration / RESETS_PER_ROUND).await;
+                }
+            }
             ClusterFault::DiskSlow => {
                 random_node.syncs.delay(SLOW_SYNC)?;
                 tokio::time::sleep(params.duration).await;

@@ -1,0 +1,137 @@
+//! The commands that the clients choose from. Removals are frequent, so that keys stay small.
+//!
+//! A command is a line of words. `@a` and `@b` stand for the two keys of an episode, a value that
+//! ends in `+` is padded to several kilobytes, and `LIMIT` stands for a rate limiter's script.
+//! [`CommandFamily::choose`] replaces the words that begin with `$`.
+
+use rand::Rng;
+use rand::seq::IndexedRandom as _;
+
+/// The number of requests that `LIMIT` admits.
+pub(super) const ADMITTED_MAX: usize = 4;
+
+/// The commands for one type of key.
+pub(crate) struct CommandFamily {
+    pub(super) name: &'static str,
+    /// Whether the commands also run in pipelines, `MULTI` blocks and scripts.
+    pub(super) is_combined: bool,
+    writes: &'static [&'static str],
+    /// Together, these commands read everything.
+    pub(super) reads: &'static [&'static str],
+}
+
+pub(super) const MIXED: &[CommandFamily] = &[
+    family(
+        "lists",
+        &[
+            "LPUSH $key $value",
+            "RPUSH $key $value",
+            "LPUSH @a $value",
+            "LPOP $key",
+            "RPOP $key",
+            "BLPOP @a @b 0.02",
+            "BRPOP $key 0.02",
+            "LMOVE $key $key RIGHT LEFT",
+            "BLMOVE @a @b RIGHT LEFT 0.02",
+        ],
+        &["LRANGE @a 0 -1", "LRANGE @b 0 -1"],
+    ),
+    family("limiter", &["LIMIT @a", "LIMIT @a", "ZREMRANGEBYRANK @a 0 1"], &["ZCARD @a"]),
+    family(
+        "strings",
+        &["SET $key $value", "SETNX $key $value", "GETDEL $key"],
+        &["GET @a", "GET @b", "MGET @a @b"],
+    ),
+    family(
+        "sets",
+        &["SADD $key $member", "SREM $key $member", "SREM $key x y", "SMOVE $key $key $member"],
+        &["SMISMEMBER @a x y", "SMISMEMBER @b x y", "SCARD @a"],
+    ),
+    family(
+        "streams",
+        &[
+            "XGROUP CREATE @a group 0 MKSTREAM",
+            "XADD @a $id field $value",
+            "XADD @a $id field $value",
+            "XREADGROUP GROUP group worker COUNT 1 STREAMS @a >",
+            "XREADGROUP GROUP group worker COUNT 1 BLOCK 20 STREAMS @a >",
+            "XACK @a group $recent $recent $recent",
+            "XDEL @a $recent $recent $recent",
+        ],
+        &["XRANGE @a - +", "XPENDING @a group", "XLEN @a"],
+    ),
+    family(
+        "sorted-sets",
+        &[
+            "ZADD @a $number $member",
+            "ZADD @a $number $member",
+            "ZREM @a $member",
+            "ZPOPMIN @a",
+            "BZPOPMIN @a 0.02",
+        ],
+        &["ZRANGE @a 0 -1 WITHSCORES", "ZCARD @a"],
+    ),
+    family(
+        "hashes",
+        &["HSET @a $member $value", "HSETNX @a $member $value", "HDEL @a $member", "HDEL @a x y"],
+        &["HMGET @a x y", "HLEN @a"],
+    ),
+];
+
+/// A job queue, from which only a pop removes a job.
+pub(super) const QUEUE: CommandFamily = CommandFamily {
+    name: "queue",
+    is_combined: false,
+    writes: &["LPUSH @a $number", "LPUSH @a $number", "RPOP @a", "RPOP @a", "BRPOP @a 0.02"],
+    reads: &["LRANGE @a 0 -1"],
+};
+
+const ANY_TYPE: &[&str] =
+    &["DEL $key", "DEL @a @b", "PEXPIRE $key 10", "PEXPIRE $key 0", "PERSIST $key", "EXISTS @a @b"];
+
+impl CommandFamily {
+    /// Returns a random command. `number` must be unique within the episode.
+    pub(super) fn choose(&self, rng: &mut impl Rng, number: usize) -> String {
+        let templates = match rng.random_range(0..10) {
+            0 if self.is_combined => ANY_TYPE,
+            1..=3 if self.is_combined => self.reads,
+            _ => self.writes,
+        };
+        // All numbers have the same length, so that the model can compare them as text.
+        let number = 100_000 + number;
+        let words = pick(rng, templates).split(' ').map(|word| match word {
+            "$key" => pick(rng, &["@a", "@a", "@b"]).to_owned(),
+            "$member" => pick(rng, &["x", "y"]).to_owned(),
+            "$value" => format!("v{number}{}", pick(rng, &["", "", "+"])),
+            "$number" => number.to_string(),
+            "$id" => format!("{number}-0"),
+            "$recent" => format!("{}-0", number - rng.random_range(1..20)),
+            word => word.to_owned(),
+        });
+        Vec::from_iter(words).join(" ")
+    }
+}
+
+pub(super) fn name(command: &str) -> &str {
+    command.split_once(' ').map_or(command, |(name, _)| name)
+}
+
+pub(super) fn is_read(command: &str) -> bool {
+    name(command) == "EXISTS" || MIXED.iter().any(|family| family.reads.contains(&command))
+}
+
+pub(super) fn is_blocking(command: &str) -> bool {
+    command.starts_with('B') || command.contains(" BLOCK ")
+}
+
+const fn family(
+    name: &'static str,
+    writes: &'static [&'static str],
+    reads: &'static [&'static str],
+) -> CommandFamily {
+    CommandFamily { name, is_combined: true, writes, reads }
+}
+
+fn pick(rng: &mut impl Rng, choices: &[&'static str]) -> &'static str {
+    choices.choose(rng).copied().unwrap_or_default()
+}
