@@ -105,18 +105,22 @@ bench-archive: shipped ## Measure a restore of 2 GB and 3.6 million writes, and 
 
 # The tool exits with 3 where a part could not run; make says "Error 3" then, and itself always exits with 2.
 torture: tools ## Test one node with 200 kill -9 cycles, power loss, disk faults, archive faults and 100,000 jobs
+	$(BIN)/kvstore-torture model --deployments single
 	$(BIN)/kvstore-torture queues --nodes 1
 	$(BIN)/kvstore-torture full --cycles 200
 
 # KVSTORE_TEST_DATABASE_URL names a database of your own, WHOSE ENTRIES ARE DELETED. It is not broken, only nodes and Redis are, so make
 # says "Error 3".
 torture-postgres: tools ## Test 50 PostgreSQL restarts, failures of Redis, nodes and connections, and 100,000 changes in the feed
+	$(BIN)/kvstore-torture model --deployments postgres
 	$(BIN)/kvstore-torture postgres
 
 torture-cluster: tools ## Inject faults into clusters of three and five nodes, and check that deliberate bugs are caught
 	$(BIN)/kvstore-torture cluster
 	$(BIN)/kvstore-torture cluster --nodes 5 --failovers 0 --handovers 0
 	$(BIN)/kvstore-torture queues --nodes 3
+	$(BIN)/kvstore-torture model --deployments cluster
+	$(BIN)/kvstore-torture peer-resets
 	cargo build --locked -p kvstore --features mutants --target-dir $(BIN)/../mutants
 	$(BIN)/kvstore-torture cluster-mutants --binary $(BIN)/../mutants/debug/kvstore
 
