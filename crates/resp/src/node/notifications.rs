@@ -86,7 +86,7 @@ impl Channels {
         let revision = match event {
             ChangeEvent::Put(entry) => entry.header.revision,
             ChangeEvent::Deleted { revision, .. } => *revision,
-            // An expiry has no revision of its own, so it counts as happening now.
+            // An expiry gets no new revision, so it counts as happening now.
             ChangeEvent::Expired { .. } => Revision(u64::MAX),
         };
         let (flags, key) = (*self.event_flags.lock(), event.key());

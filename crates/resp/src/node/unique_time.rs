@@ -1,5 +1,5 @@
 //! The clock behind `TIME`. Rate limiters use its readings as unique members of a sorted set, but
-//! the store clock can stand still while many scripts run.
+//! the store clock can return the same time to many scripts.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 

@@ -1,4 +1,4 @@
-//! The log grows with writes, and not with the reads beside them.
+//! The log grows with writes, and not with the reads next to them.
 
 use super::{
     collections::{
@@ -95,7 +95,7 @@ fn conflicting_pipeline_is_split_in_order(nodes: &[&ServerProcess]) {
     });
     let writes: f64 = wire.query("GET writes").parse().expect("a number");
     let logged = logged_since(follower, &mut mark);
-    assert!(logged < 100_000.0 + writes * 400.0, "{logged} bytes beside {writes} other writes");
+    assert!(logged < 100_000.0 + writes * 400.0, "{logged} bytes next to {writes} other writes");
 }
 
 #[test]

@@ -26,8 +26,8 @@ fn outline(wire: &mut RespClient, commands: &str) -> Vec<String> {
     wire.pipeline(&commands).expect("replies").iter().map(of).collect()
 }
 
-/// Runs each pair of idempotent commands, which are just below and just above a limit, alone, between
-/// other commands, and beside other clients.
+/// Runs each pair of idempotent commands, which are just below and just above a limit: separately, between
+/// other commands, and next to other clients.
 fn check(server: &ServerProcess, pairs: &[[String; 2]]) {
     let mut wire = RespClient::connect(server);
     succeed(&mut wire, &format!("RPUSH paged{}; SETRANGE medium 2999999 x", " e".repeat(200)));
@@ -42,13 +42,13 @@ fn check(server: &ServerProcess, pairs: &[[String; 2]]) {
                 assert_eq!(
                     together,
                     [&*other, &alone, &other].concat(),
-                    "{command:.80} beside {neighbor:.80}"
+                    "{command:.80} next to {neighbor:.80}"
                 );
             }
             let others = small.map(|neighbor| {
                 let mut wire = RespClient::connect(server);
                 let alone = wire.query(neighbor);
-                move || assert_eq!(wire.query(neighbor), alone, "{neighbor} beside {command:.80}")
+                move || assert_eq!(wire.query(neighbor), alone, "{neighbor} next to {command:.80}")
             });
             with_workers(others, || {
                 assert_eq!(outline(&mut wire, command), alone, "{command:.80}")
