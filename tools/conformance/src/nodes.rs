@@ -13,6 +13,7 @@ use super::{
 
 cases! {
     each_node_reads_the_other_nodes_writes: ["C4", "C13"],
+    latest_revision_separates_the_writes_of_one_node: ["C36"],
     latest_revision_separates_the_writes_of_both_nodes: ["C36"],
     concurrent_creates_on_two_nodes_have_one_winner: ["C2", "C10"],
     counting_on_two_nodes_loses_no_update: ["C2", "C10", "C12", "C13"],
@@ -63,7 +64,16 @@ async fn each_node_reads_the_other_nodes_writes(harness: TestStore) -> Result<()
 async fn latest_revision_separates_the_writes_of_both_nodes(
     harness: TestStore,
 ) -> Result<(), CaseError> {
-    let nodes = two_nodes(harness).await?;
+    check_latest_revision(two_nodes(harness).await?.each_ref()).await
+}
+
+async fn latest_revision_separates_the_writes_of_one_node(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    check_latest_revision([&harness, &harness]).await
+}
+
+async fn check_latest_revision(nodes: [&TestStore; 2]) -> Result<(), CaseError> {
     let mut latest = Revision(0);
     for (writer, reader) in [(0, 0), (0, 1), (1, 1), (1, 0), (0, 0)] {
         let key = format!("key-{latest}");
