@@ -34,6 +34,21 @@ def filter_case(context, case):
     return "preview" not in query or isinstance(keys_only, bool) or keys_only in ("true", "false")
 
 
+@schemathesis.hook
+def filter_failure(context, failure, case, response):
+    """A pipeline rejects an invalid argument in its command's element of the response, so the status is 200."""
+    if failure.code != "ST201" or case.operation.label != "POST /kv-store/v1/redis/pipeline/":
+        return True
+    if not isinstance(case.body, list) or not all(isinstance(command, list) for command in case.body):
+        return True
+    errors = [
+        reply.get("error", "")
+        for command, reply in zip(case.body, response.json(), strict=True)
+        if not all(isinstance(argument, str | int | float) for argument in command)
+    ]
+    return not errors or not all(error.startswith("ERR argument ") for error in errors)
+
+
 @schemathesis.deserializer("application/octet-stream")
 def as_text(ctx, response):
     return response.content.decode("latin-1")

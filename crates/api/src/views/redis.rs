@@ -52,6 +52,7 @@ pub(crate) async fn redis_command(
 ///
 /// Runs the commands in order, but not atomically. The status is 200 even if commands fail, so check
 /// each element for `error`. If an error starts with `UNKNOWN`, its command may have been applied.
+/// An invalid argument, such as `null`, also fails only its own command.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/redis/pipeline/",
