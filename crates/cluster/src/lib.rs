@@ -11,21 +11,6 @@
 //!
 //! This crate builds on the engine of `kvstore-embedded` through [`kvstore_embedded::replication`].
 //! `open.rs` starts a node.
-//!
-//! # Workarounds for openraft
-//!
-//! The pinned prerelease of openraft has the following bugs, which were fixed by version 0.10.2.
-//! Review their workarounds when you upgrade the library.
-//!
-//! - Raft stalls once the state machine's queue is full (`raft/raft_log/backlog.rs`).
-//! - A redundant snapshot is acknowledged before the log is synced, and entries are applied ahead
-//!   of a queued snapshot (`raft/replication_receiver.rs`).
-//! - A leadership transfer has no deadline (`raft/leader_transfer.rs`).
-//! - The membership can change before the leader has committed an entry in its term
-//!   (`membership/changes.rs`).
-//! - Replication can read entries that have been purged (`raft/raft_log/storage.rs`).
-//! - A sender can combine its old term with the commit index of a later term
-//!   (`transport/network.rs` and `raft/replication_receiver.rs`).
 
 mod archive_role;
 mod bootstrap;

@@ -112,9 +112,8 @@ impl<E: Replica> LocalMember<E> {
         &self,
         change: &MembershipChange,
     ) -> Result<(), String> {
-        // openraft would change the membership before this leader has committed an entry, which can
-        // produce two disjoint majorities. The writer only starts after such a commit, so wait for
-        // it.
+        // Raft rejects a change until this leader has committed an entry. The writer starts after
+        // that commit, so waiting for it lets a change succeed directly after an election.
         let mut writer = self.writer.subscribe();
         let has_writer = timeout(self.timing.request(), async {
             writer.wait_for(Option::is_some).await.is_ok()

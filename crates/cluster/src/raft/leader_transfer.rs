@@ -111,9 +111,8 @@ impl<E: Replica> LocalMember<E> {
         best.map(|(node, lag)| (node.id, lag))
     }
 
-    /// Transfers leadership and returns the new leader, if one emerges in time. openraft has no
-    /// deadline for a transfer but stops sending heartbeats, so a failed transfer leads to an
-    /// election.
+    /// Transfers leadership and returns the new leader, if one emerges in time. The leader sends no
+    /// heartbeats during a transfer, so a failed transfer leads to an election.
     async fn transfer(&self, to: u64) -> Option<u64> {
         self.raft.trigger().transfer_leader(to).await.ok()?;
         let wait = self.raft.wait(Some(self.timing.request() / 2));

@@ -203,9 +203,14 @@ impl RaftLog {
         self.contents().syncs.delay(Instant::now())
     }
 
-    /// Returns the term of this node's vote, which may not be on disk yet.
+    /// Returns this node's vote, which may not be on disk yet.
+    pub(crate) fn vote(&self) -> Option<RaftVote> {
+        self.contents().vote
+    }
+
+    /// Returns the term of [`Self::vote`].
     pub(crate) fn term(&self) -> u64 {
-        self.contents().vote.map_or(0, |vote| vote.leader_id.term)
+        self.vote().map_or(0, |vote| vote.leader_id.term)
     }
 
     /// Returns a receiver that is notified of each vote since the log was opened, before that vote

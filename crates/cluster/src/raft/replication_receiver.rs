@@ -1,5 +1,5 @@
 //! Passes entries and snapshots from the leader to this node's Raft instance. It applies
-//! backpressure and works around bugs in openraft.
+//! backpressure if the disk or the state machine falls behind.
 //!
 //! Rejecting a request is always safe, because Raft treats it like a lost message. This module must
 //! not depend on the network transport.
@@ -7,10 +7,10 @@
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use kvstore_embedded::replication::mutant;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::{
     sync::{RwLock, RwLockReadGuard, watch},
     time::timeout,
@@ -27,7 +27,7 @@ use crate::snapshot::RaftSnapshot;
 /// purge entries that an in-flight request may need, so an unlimited wait could fill the leader's
 /// disk.
 const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long a snapshot waits for pending log writes. This timeout is longer because a snapshot is
+/// How long a snapshot waits for a backlog to clear. This timeout is longer because a snapshot is
 /// expensive to resend.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -36,20 +36,20 @@ pub(crate) struct ReplicationReceiver {
     log: RaftLog,
     /// The number of applied entries.
     applied: watch::Receiver<u64>,
-    /// Appends hold this lock in shared mode, and a snapshot installation holds it exclusively.
-    snapshot_lock: RwLock<()>,
+    /// A snapshot installation holds this lock exclusively.
+    snapshot_lock: Arc<RwLock<()>>,
 }
 
 impl ReplicationReceiver {
     pub(crate) fn new(raft: Raft, log: RaftLog, applied: watch::Receiver<u64>) -> Self {
-        Self { raft, log, applied, snapshot_lock: RwLock::new(()) }
+        Self { raft, log, applied, snapshot_lock: Arc::default() }
     }
 
     /// Passes entries or a heartbeat to Raft, and returns its reply once the entries are on disk.
     pub(crate) async fn append(
         &self,
         mut request: AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, String> {
+    ) -> Result<AppendResult<Types>, String> {
         // A leader that runs an older version of kvstore may send its own term together with a
         // commit index from a later term. Ignore that index, because it does not prove that the
         // entries from the sender's term were committed.
@@ -62,12 +62,9 @@ impl ReplicationReceiver {
                 .await
                 .map_err(|_| self.rejection_message())?;
         }
-        let admitted = async {
-            self.until_no_backlog().await;
-            self.snapshot_lock.read().await
-        };
-        let _guard =
-            timeout(BACKLOG_WAIT_MAX, admitted).await.map_err(|_| self.rejection_message())?;
+        timeout(BACKLOG_WAIT_MAX, self.until_no_backlog())
+            .await
+            .map_err(|_| self.rejection_message())?;
         tokio::select! {
             biased;
             reply = self.pass_to_raft(request) => reply,
@@ -77,35 +74,25 @@ impl ReplicationReceiver {
 
     /// Asks Raft to install a snapshot, and returns this node's vote. Raft ignores the snapshot if
     /// it is redundant or its sender is no longer the leader.
-    ///
-    /// All earlier entries are synced first, which avoids two bugs in openraft. First, openraft
-    /// would acknowledge a redundant snapshot while the entries that make it redundant are only in
-    /// memory. Second, if a snapshot were queued behind log writes, openraft would apply entries
-    /// that were never committed.
     pub(crate) async fn install(
         &self,
         vote: RaftVote,
         snapshot: RaftSnapshot,
     ) -> Result<RaftVote, String> {
-        let synced = async {
-            let guard = self.snapshot_lock.write().await;
-            // Raft replies to a heartbeat only after everything that it accepted earlier is on
-            // disk.
-            let heartbeat = AppendEntriesRequest {
-                vote,
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: None,
-            };
-            self.pass_to_raft(heartbeat).await.map(|_| guard)
+        let admitted = async {
+            self.until_no_backlog().await;
+            Arc::clone(&self.snapshot_lock).write_owned().await
         };
-        let _guard =
-            timeout(SNAPSHOT_WAIT_MAX, synced).await.map_err(|_| self.rejection_message())??;
-        self.raft
-            .install_full_snapshot(vote, snapshot)
-            .await
-            .map(|reply| reply.vote)
-            .map_err(|error| error.to_string())
+        let guard =
+            timeout(SNAPSHOT_WAIT_MAX, admitted).await.map_err(|_| self.rejection_message())?;
+        // Raft continues the installation if the connection closes, so a task must hold the lock.
+        let raft = self.raft.clone();
+        let installation = tokio::spawn(async move {
+            let _guard = guard;
+            raft.install_full_snapshot(vote, snapshot).await
+        });
+        let reply = installation.await.map_err(|error| error.to_string())?;
+        reply.map(|reply| reply.vote).map_err(|error| error.to_string())
     }
 
     /// Returns a guard that blocks snapshot installation, or `None` if a snapshot is being
@@ -117,7 +104,7 @@ impl ReplicationReceiver {
     async fn pass_to_raft(
         &self,
         request: AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, String> {
+    ) -> Result<AppendResult<Types>, String> {
         self.raft.append_entries(request).await.map_err(|error| error.to_string())
     }
 

@@ -3,7 +3,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_embedded::replication::mutant;
 use openraft::{Config, ConfigError};
 
 /// The pause between two polls of the other members.
@@ -20,7 +19,7 @@ pub(crate) struct RaftTiming {
 }
 
 impl RaftTiming {
-    /// The interval between heartbeats. openraft also uses it as the timeout of each heartbeat.
+    /// The interval between heartbeats, which is also the timeout of each heartbeat.
     pub(crate) fn heartbeat(self) -> Duration {
         self.election / 4
     }
@@ -78,10 +77,11 @@ impl RaftTiming {
             // A follower whose log was rolled back must not crash the leader. Instead, the follower
             // detects the rollback and excludes itself from the cluster (see `divergence.rs`).
             allow_log_reversion: Some(true),
-            // This option lets a restarted leader continue in the same term, and only mutation
-            // tests enable it. Such a leader may have lost entries that a majority has synced, and
-            // could then overwrite them.
-            enable_leader_restore: Some(mutant::is_enabled("leads-on-after-a-restart")),
+            // A restarted leader must not campaign on its own, because it may have been excluded.
+            enable_leader_restore: Some(false),
+            // Raft must keep voting while the state machine is blocked. The queue is still bounded,
+            // because `backlog.rs` limits the entries that wait to be applied.
+            enable_unbounded_state_machine_buffer: Some(true),
             ..Config::default()
         };
         config.validate().map(Arc::new)

@@ -4,18 +4,22 @@
 //! message, because older nodes ignore trailing bytes. Any other change needs a new message kind,
 //! which may only be sent to nodes that state a high enough version in the handshake.
 
+#[cfg(test)]
+mod tests;
+
 use bytes::Bytes;
 use kvstore_types::{
     DecodeError, ForwardId,
     encoding::{Reader as _, Writer as _},
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 
 use crate::raft::{
     codec::{self, EncodedEntry, encoded, put_log_id, put_vote, take_log_id, take_required_vote},
-    raft_types::{LogId, Types},
+    raft_types::{LogId, RaftVote, Types},
 };
 
 /// The message version of this node. It is compatible with version 4, with versions 2 and 3 until
@@ -95,15 +99,13 @@ pub(crate) fn decode_append(
     ))
 }
 
-pub(crate) fn encode_append_reply(reply: &AppendEntriesResponse<Types>) -> Bytes {
+/// Encodes the reply to an append request. It has no log IDs, because the leader knows them from
+/// its request. The tag 1 is reserved.
+pub(crate) fn encode_append_reply(reply: &AppendResult<Types>) -> Bytes {
     encoded(|out| match reply {
-        AppendEntriesResponse::Success => out.push(0),
-        AppendEntriesResponse::PartialSuccess(id) => {
-            out.push(1);
-            put_log_id(out, id.as_ref());
-        }
-        AppendEntriesResponse::Conflict => out.push(2),
-        AppendEntriesResponse::HigherVote(vote) => {
+        Ok(_) => out.push(0),
+        Err(AppendError::Conflict { .. }) => out.push(2),
+        Err(AppendError::HigherVote(vote)) => {
             out.push(3);
             put_vote(out, Some(vote));
         }
@@ -112,12 +114,12 @@ pub(crate) fn encode_append_reply(reply: &AppendEntriesResponse<Types>) -> Bytes
 
 pub(crate) fn decode_append_reply(
     mut body: &[u8],
-) -> Result<AppendEntriesResponse<Types>, DecodeError> {
-    match body.take_u8()? {
-        0 => Ok(AppendEntriesResponse::Success),
-        1 => Ok(AppendEntriesResponse::PartialSuccess(take_log_id(&mut body)?)),
-        2 => Ok(AppendEntriesResponse::Conflict),
-        3 => Ok(AppendEntriesResponse::HigherVote(take_required_vote(&mut body)?)),
+    request: &AppendEntriesRequest<Types>,
+) -> Result<AppendResult<Types>, DecodeError> {
+    match (body.take_u8()?, request.prev_log_id) {
+        (0, previous) => Ok(Ok(request.entries.last().map(|last| last.log_id).or(previous))),
+        (2, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+        (3, _) => Ok(Err(AppendError::HigherVote(take_required_vote(&mut body)?))),
         _ => Err(DecodeError::OutOfRange),
     }
 }
@@ -126,19 +128,29 @@ pub(crate) fn encode_vote(request: &VoteRequest<Types>, known_end: Option<LogId>
     encoded(|out| {
         put_vote(out, Some(&request.vote));
         put_log_id(out, request.last_log_id.as_ref());
-        out.push(u8::from(request.leadership_transfer));
+        out.push(u8::from(request.leadership_transfer_from.is_some()));
         put_log_id(out, known_end.as_ref());
     })
 }
 
+/// Decodes a vote request for a node whose vote is `own_vote`.
+///
+/// The message only says whether the election is a leadership transfer, but Raft needs the leader
+/// that asked for it. That is always the leader of the preceding term.
 pub(crate) fn decode_vote(
     mut body: &[u8],
+    own_vote: Option<RaftVote>,
 ) -> Result<(VoteRequest<Types>, Option<LogId>), DecodeError> {
-    let (vote, last_log_id) = (take_required_vote(&mut body)?, take_log_id(&mut body)?);
-    Ok((
-        VoteRequest { vote, last_log_id, leadership_transfer: body.take_u8()? != 0 },
-        take_log_id(&mut body).ok().flatten(),
-    ))
+    let vote = take_required_vote(&mut body)?;
+    let last_log_id = take_log_id(&mut body)?;
+    let is_transfer = body.take_u8()? != 0;
+    let leadership_transfer_from = own_vote.filter(|own| {
+        is_transfer
+            && own.committed
+            && vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term)
+    });
+    let request = VoteRequest { vote, last_log_id, leadership_transfer_from };
+    Ok((request, take_log_id(&mut body).ok().flatten()))
 }
 
 pub(crate) fn encode_vote_reply(reply: &VoteResponse<Types>) -> Bytes {

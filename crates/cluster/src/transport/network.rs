@@ -10,7 +10,7 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
@@ -68,13 +68,18 @@ fn invalid_reply(error: DecodeError) -> RPCError<Types> {
 }
 
 impl RaftClient {
-    /// Sends a small request on the control connection. Raft enforces the timeouts of these
-    /// requests.
-    async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, RPCError<Types>> {
-        self.network
-            .peers
-            .call(self.id, &self.url, ConnectionPurpose::Control, kind, body)
+    /// Sends a small request on the control connection. Raft would wait for its reply indefinitely.
+    async fn call(
+        &self,
+        kind: u8,
+        body: Bytes,
+        option: &RPCOption,
+    ) -> Result<Bytes, RPCError<Types>> {
+        let reply =
+            self.network.peers.call(self.id, &self.url, ConnectionPurpose::Control, kind, body);
+        timeout(option.hard_ttl(), reply)
             .await
+            .unwrap_or(Err(CallError::Lost))
             .map_err(to_rpc_error)
     }
 
@@ -82,9 +87,10 @@ impl RaftClient {
         &self,
         kind: u8,
         request: &VoteRequest<Types>,
+        option: &RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let body = messages::encode_vote(request, self.network.log_ends.get(self.id));
-        messages::decode_vote_reply(&self.call(kind, body).await?).map_err(invalid_reply)
+        messages::decode_vote_reply(&self.call(kind, body, option).await?).map_err(invalid_reply)
     }
 }
 
@@ -95,20 +101,13 @@ impl RaftNetworkV2<Types> for RaftClient {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let PeerNetwork { peers, log, log_ends, .. } = &self.network;
-        // Do not send a request whose term has ended. openraft reads the commit index after it has
-        // checked its term, so the request's commit index may belong to a later term.
-        if log.term() > request.vote.leader_id.term {
-            return Err(to_rpc_error(CallError::NotSent("this node's term has ended".into())));
-        }
         let body = messages::encode_append(&request, log_ends.get(self.id));
         let reply = if request.entries.is_empty()
             || mutant::is_enabled("appends-within-a-heartbeat")
         {
-            timeout(option.hard_ttl(), self.call(APPEND, body))
-                .await
-                .map_err(|_| to_rpc_error(CallError::Lost))??
+            self.call(APPEND, body, &option).await?
         } else {
             // This call needs no timeout, because the connection closes if the peer goes silent.
             // However, Raft does not purge entries that an in-flight call may need, so the call
@@ -119,18 +118,10 @@ impl RaftNetworkV2<Types> for RaftClient {
                 reply = peers.call(self.id, &self.url, ConnectionPurpose::Entries, APPEND, body) => reply.map_err(to_rpc_error)?,
             }
         };
-        let reply = messages::decode_append_reply(&reply).map_err(invalid_reply)?;
-        if matches!(reply, AppendEntriesResponse::Success) {
+        let reply = messages::decode_append_reply(&reply, &request).map_err(invalid_reply)?;
+        if let Ok(accepted) = reply {
             log.followers().record_accepted(self.id, &request);
-            log_ends.advance(
-                self.id,
-                request
-                    .entries
-                    .last()
-                    .map(|last| last.log_id)
-                    .or(request.prev_log_id)
-                    .min(request.leader_commit),
-            );
+            log_ends.advance(self.id, accepted.min(request.leader_commit));
         }
         Ok(reply)
     }
@@ -138,17 +129,17 @@ impl RaftNetworkV2<Types> for RaftClient {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.request_vote(VOTE, &request).await
+        self.request_vote(VOTE, &request, &option).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.request_vote(PRE_VOTE, &request).await
+        self.request_vote(PRE_VOTE, &request, &option).await
     }
 
     async fn full_snapshot(
@@ -176,8 +167,10 @@ impl RaftNetworkV2<Types> for RaftClient {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        _: RPCOption,
+        option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        self.call(TRANSFER_LEADER, messages::encode_transfer(&request)).await.map(|_| Ok(()))
+        self.call(TRANSFER_LEADER, messages::encode_transfer(&request), &option)
+            .await
+            .map(|_| Ok(()))
     }
 }

@@ -45,8 +45,8 @@ type ConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<PeerConnection>>>>;
 
 #[derive(Default)]
 struct PeerState {
-    /// The address that `locate` last chose for the peer. It overrides the address that Raft
-    /// supplies, because Raft keeps using a peer's old address until the leader changes.
+    /// The address that `locate` last chose for the peer. It overrides the address in the
+    /// membership, which is out of date if the peer has moved.
     address: Option<String>,
     /// The error from the last attempt to dial the peer at its membership URL.
     dial_error: Option<String>,

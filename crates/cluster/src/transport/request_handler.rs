@@ -7,7 +7,6 @@ use bytes::Bytes;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::Reservation;
 use kvstore_types::{DecodeError, Receipt, encoding::Writer as _};
-use openraft::raft::AppendEntriesResponse;
 use tokio::time::Instant;
 
 use super::{
@@ -22,10 +21,7 @@ use super::{
 use crate::{
     member::LocalMember,
     membership::changes::decode_change,
-    raft::{
-        codec::{encoded, put_vote},
-        raft_types::{LogId, RaftVote},
-    },
+    raft::codec::{encoded, put_vote},
 };
 
 /// How long a forwarded write waits for a memory reservation. After that it is accepted without
@@ -103,20 +99,14 @@ impl<E: Replica> LocalMember<E> {
             APPEND => {
                 let (request, known_end) =
                     messages::decode_append(&body).map_err(malformed_request)?;
-                let (vote, previous, is_heartbeat) =
-                    (request.vote, request.prev_log_id, request.entries.is_empty());
                 self.check_log_end(known_end)?;
-                self.check_leader(vote).await?;
+                self.check_leader(request.vote).await?;
                 self.check_entries(&request)?;
-                Ok(messages::encode_append_reply(&tokio::select! {
-                    biased;
-                    reply = self.receiver.append(request) => reply?,
-                    () = self.wait_for_early_heartbeat_ack(vote, previous), if is_heartbeat => AppendEntriesResponse::Success,
-                }))
+                Ok(messages::encode_append_reply(&self.receiver.append(request).await?))
             }
             VOTE | PRE_VOTE => {
-                let (request, known_end) =
-                    messages::decode_vote(&body).map_err(malformed_request)?;
+                let (request, known_end) = messages::decode_vote(&body, self.log.raft_log.vote())
+                    .map_err(malformed_request)?;
                 // Skip the rollback check for a pre-vote while this node is serving. After a fork
                 // (see `divergence.rs`), a node with the old history may return and send a log end
                 // that this node never reached. The check would then raise the divergence alarm
@@ -155,31 +145,6 @@ impl<E: Replica> LocalMember<E> {
                 Ok(encoded(|out| put_vote(out, Some(&own_vote))))
             }
             other => Err(format!("this version does not support requests of type {other}")),
-        }
-    }
-
-    /// Completes if a heartbeat can be acknowledged without Raft's reply, and otherwise waits
-    /// forever.
-    ///
-    /// Raft replies only after all pending entries have been synced. Without this shortcut, a slow
-    /// disk on a node that the quorum needs would let openraft's leader lease expire, and the
-    /// leader would then reject writes.
-    ///
-    /// The heartbeat must not be acknowledged if this node has already voted in a later term. The
-    /// vote is therefore read in Raft's own task, after the heartbeat has arrived.
-    async fn wait_for_early_heartbeat_ack(&self, vote: RaftVote, previous: Option<LogId>) {
-        tokio::time::sleep(self.timing.heartbeat() / 16).await;
-        let flushed = self.raft.watch_log_progress().get();
-        let is_flushed =
-            flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= previous);
-        if !(is_flushed
-            && self
-                .raft
-                .with_raft_state(move |state| *state.vote_ref() == vote)
-                .await
-                .unwrap_or(false))
-        {
-            std::future::pending().await
         }
     }
 }

@@ -6,17 +6,16 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use kvstore_cluster::{BoxStream, PeerConnector};
 use kvstore_storage::{MembershipChange, RejectionReason, StoreError, StoreState};
 use kvstore_testkit::until;
 use kvstore_types::{
     Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::{
     cluster::put,
     cluster_harness::{ClusterHarness, NodeOptions, url},
+    frames::{Frame, TRANSFER_LEADER, WRITE, filter_frames},
 };
 
 fn without_disk_space(launch: &mut NodeOptions) {
@@ -234,37 +233,37 @@ async fn healthy_nodes_report_no_lag_under_load() {
     .await;
 }
 
-/// Wraps `connect` so that the first reply to a forwarded write is dropped.
-fn drop_first_write_reply(connect: PeerConnector) -> PeerConnector {
-    const WRITE: u8 = 16;
-    let has_dropped_reply = Arc::new(AtomicBool::new(false));
-    Arc::new(move |url| {
-        let (connected, has_dropped_reply) = (connect(url), Arc::clone(&has_dropped_reply));
-        Box::pin(async move {
-            let (near, far) = tokio::io::duplex(256 << 10);
-            let ((mut calls, mut replies), (mut from, mut to)) =
-                (tokio::io::split(far), tokio::io::split(connected.await?));
-            tokio::spawn(async move { tokio::io::copy(&mut calls, &mut to).await });
-            tokio::spawn(async move {
-                // Pass the handshake through unchanged, then inspect each frame.
-                tokio::io::copy(&mut (&mut from).take(14 + 8 + 32 + 32), &mut replies).await?;
-                let mut header = [0; 13];
-                while from.read_exact(&mut header).await.is_ok() {
-                    let mut body = vec![
-                        0;
-                        u32::from_le_bytes([header[0], header[1], header[2], header[3]])
-                            as usize
-                    ];
-                    from.read_exact(&mut body).await?;
-                    if header[12] != WRITE || has_dropped_reply.swap(true, Ordering::SeqCst) {
-                        replies.write_all(&[&header[..], &body].concat()).await?;
-                    }
-                }
-                replies.shutdown().await
-            });
-            Ok(Box::new(near) as BoxStream)
-        })
+/// The old leader rejects writes from the start of a transfer, so the cluster must not wait for the
+/// transfer forever.
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_accepts_writes_after_a_transfer_that_never_arrives() {
+    let mut harness = ClusterHarness::empty();
+    let has_dropped = Arc::new(AtomicBool::new(false));
+    for node in 0..3 {
+        let has_dropped = Arc::clone(&has_dropped);
+        let passes = move |frame| {
+            let is_transfer =
+                matches!(frame, Frame::Sent(TRANSFER_LEADER) | Frame::Received(TRANSFER_LEADER));
+            has_dropped.fetch_or(is_transfer, Ordering::SeqCst);
+            !is_transfer
+        };
+        harness
+            .start_with(node, |launch| {
+                launch.membership.connect = filter_frames(&launch.membership.connect, passes);
+            })
+            .await;
+    }
+    until("a transfer has begun", async || {
+        let leader = harness.leader().await;
+        let transfer = MembershipChange::TransferLeadership { id: harness.id((leader + 1) % 3) };
+        // The election that follows may or may not choose the same node.
+        let _ = harness.node(leader).change_members(transfer).await;
+        has_dropped.load(Ordering::SeqCst)
     })
+    .await;
+    for node in 0..3 {
+        harness.write(node, "k", "v").await;
+    }
 }
 
 /// The retry is rejected for lack of disk space. The client must not receive "not applied" (507),
@@ -278,8 +277,10 @@ async fn rejected_retry_preserves_unknown_outcome_of_first_attempt() {
     harness
         .start_with(asked, |launch| {
             without_disk_space(launch);
-            launch.membership.connect =
-                drop_first_write_reply(Arc::clone(&launch.membership.connect));
+            let has_dropped = AtomicBool::new(false);
+            launch.membership.connect = filter_frames(&launch.membership.connect, move |frame| {
+                frame != Frame::Received(WRITE) || has_dropped.swap(true, Ordering::SeqCst)
+            });
         })
         .await;
     harness.read(asked, "first").await;

@@ -9,6 +9,7 @@ mod cluster_harness;
 mod cluster_leadership;
 mod cluster_snapshots;
 mod forwarding;
+mod frames;
 mod log;
 mod members;
 mod reverted;

@@ -62,13 +62,12 @@ const fn mutant(
     Mutant { name, exposed_by: MutantTest::Rounds(faults), symptom }
 }
 
-const MUTANTS: [Mutant; 24] = [
+const MUTANTS: [Mutant; 23] = [
     mutant("acknowledges-before-sync", &[PowerCut], ""),
     mutant("appends-within-a-heartbeat", &[LinksSlow], ""),
     mutant("retries-blindly", &[LeaderKilled, LinksCut], ""),
     mutant("leader-misses-a-change", &[LinksCut], ""),
     mutant("leads-before-it-caught-up", &[LeaderKilled, AllKilled, LeadershipTransferred], ""),
-    mutant("leads-on-after-a-restart", &[AllKilled], ""),
     mutant("purges-what-is-in-no-table", &[KilledAfterPurge], ""),
     mutant("reads-without-a-barrier", &[LeaderIsolated, NodePaused], ""),
     mutant("resumes-without-its-vote", &[AllKilled, MajorityKilled], ""),

@@ -11,9 +11,6 @@ use super::RaftLog;
 
 /// The maximum memory used by unsynced entries. A single append may exceed this limit.
 const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
-/// The maximum number of committed entries waiting to be applied. Each one may occupy one of the
-/// 1,024 slots in openraft's command queue, and Raft stalls once that queue is full.
-const UNAPPLIED_ENTRIES_MAX: u64 = 512;
 
 /// The reason why a follower is not accepting entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -39,9 +36,9 @@ impl RaftLog {
         } else {
             // All unapplied entries must still be in the in-memory cache, which is bounded and
             // therefore limits their total size. Without this limit, a node that is catching up
-            // would fill its disk with entries that it cannot delete yet.
-            (unapplied >= UNAPPLIED_ENTRIES_MAX || unapplied > 0 && !contents.is_recent(applied))
-                .then_some(BacklogCause::Unapplied)
+            // would fill its disk with entries that it cannot delete yet, and openraft would load
+            // them all at once to apply them.
+            (unapplied > 0 && !contents.is_recent(applied)).then_some(BacklogCause::Unapplied)
         }
     }
 

@@ -125,20 +125,16 @@ impl RaftLogReader<Types> for RaftLog {
         tokio::task::block_in_place(|| self.read(&(range.start.max(first)..range.end)))
     }
 
-    /// Reads entries for a replication task. A task that is shutting down may request entries that
-    /// have been purged. It receives an empty result, because an error would stop the node.
+    /// Reads entries for a replication task.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
     ) -> io::Result<Vec<RaftLogEntry>> {
-        match tokio::task::block_in_place(|| self.read_chunk(start..end)) {
-            Err(error) if is_purged(&error) => Ok(Vec::new()),
-            read => read,
-        }
+        tokio::task::block_in_place(|| self.read_chunk(start..end))
     }
 
-    /// Streams the entries in chunks, because many committed entries may be waiting to be applied.
+    /// Reads entries for the state machine. Unlike the default method, this never skips purged ones.
     async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
@@ -206,17 +202,19 @@ impl RaftLogStorage<Types> for RaftLog {
         self.change(|contents| contents.append(entries, Some(flushed)))
     }
 
+    /// Waits for the disk, because Raft may install a snapshot next. After a crash, the removed
+    /// entries would contradict that snapshot.
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        if last.next_index() >= self.last().next_index() {
+            return Ok(());
+        }
+        let (sender, synced) = Types::oneshot();
         self.change(|contents| {
-            if last.next_index() < contents.last.next_index() {
-                contents.continue_after(last);
-                contents.queue.push(LogUpdate {
-                    previous: last,
-                    entries: Vec::new(),
-                    flushed: None,
-                });
-            }
-        })
+            contents.continue_after(last);
+            let flushed = Some(IOFlushed::signal(sender));
+            contents.queue.push(LogUpdate { previous: last, entries: Vec::new(), flushed });
+        })?;
+        synced.await.map_err(io::Error::other)?
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {

@@ -181,7 +181,7 @@ async fn unawaited_write_error_fails_all_later_updates() {
     log.blocking_append(blank_entries(1, 0..3)).await.expect("written");
     let mut progress = log.progress();
     *log.disk_fault().await = Some(io::ErrorKind::Other);
-    log.truncate_after(Some(log_id(1, 1))).await.expect("queued");
+    log.purge(log_id(1, 2)).await.expect("queued");
     progress.changed().await.expect("the write is attempted");
     *log.disk_fault().await = None;
     let voted =
@@ -244,13 +244,7 @@ async fn read_before_log_start_does_not_return_later_entries() {
         log.entries_stream(4..10).await.try_collect::<Vec<_>>().await.is_err(),
         "the state machine should get an error"
     );
-    assert!(
-        log.limited_get_log_entries(4, 10)
-            .await
-            .expect("no error, because an error would stop the node")
-            .is_empty(),
-        "a replication task should get no entries"
-    );
+    assert!(log.limited_get_log_entries(4, 10).await.is_err(), "replication should get an error");
     assert_eq!(log.read_chunk(5..10).expect("readable").len(), 5);
 }
 

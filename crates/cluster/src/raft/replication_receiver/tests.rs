@@ -1,5 +1,5 @@
-//! Tests backpressure and the workarounds for openraft bugs. Each test acts as the leader of a
-//! follower that has a real Raft instance, log and state machine.
+//! Tests backpressure and the guarantees of openraft on which a follower relies. Each test acts as
+//! the leader of a follower that has a real Raft instance, log and state machine.
 
 use std::{future::Future, path::Path, pin::pin, sync::Arc};
 
@@ -9,10 +9,7 @@ use kvstore_embedded::{
 };
 use kvstore_storage::{Budget, MemoryPlan, Position};
 use kvstore_types::{FeedCursor, FeedQuery, Key, Projection, Revision};
-use openraft::{
-    BasicNode, EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _, entry::RaftEntry as _,
-    network::RPCOption,
-};
+use openraft::{EntryPayload, entry::RaftEntry as _};
 use tempfile::TempDir;
 
 use super::*;
@@ -22,6 +19,7 @@ use crate::{
         quorum_log::QuorumLog,
         raft_types::{LogId, RaftLogEntry, RaftProposal, SnapshotMeta, entry_id, log_id},
         state_machine::StateMachine,
+        timing::RaftTiming,
     },
     snapshot::{SnapshotData, SnapshotManager},
     transport::{handshake::HandshakeSecrets, network::PeerNetwork, peers::Peers},
@@ -87,9 +85,9 @@ impl TestFollower {
             log: log.clone(),
             log_ends: Arc::new(LogEnds::open(dir)),
         };
-        let raft = Raft::new(1, Arc::default(), network.clone(), log.clone(), state.clone())
-            .await
-            .expect("Raft");
+        let config = RaftTiming { election: Duration::from_secs(1) }.raft_config().expect("valid");
+        let raft =
+            Raft::new(1, config, network.clone(), log.clone(), state.clone()).await.expect("Raft");
         Self {
             receiver: ReplicationReceiver::new(raft, log, state.applied()),
             engine,
@@ -105,7 +103,8 @@ impl TestFollower {
         self.receiver
             .append(request(term, entry_id(self.engine.applied()), entries, last))
             .await
-            .expect("taken");
+            .expect("taken")
+            .expect("accepted");
         let mut applied = self.receiver.applied.clone();
         with_timeout(applied.wait_for(|applied| Some(*applied) > last.map(|last| last.index)))
             .await
@@ -188,11 +187,19 @@ async fn blocked_state_machine_does_not_stall_raft() {
         .external_state_machine_request(|_| Box::pin(async { drop(blocked.await) }))
         .await
         .expect("queued");
+    // The small entries would fill a bounded queue in Raft, and the large ones fill the cache.
+    const SMALL_ENTRIES: u64 = 1_500;
+    let large = CommitRecord {
+        meta: vec![("large".into(), vec![0; 1 << 20])],
+        ..node.engine.noop_record()
+    };
+    let large = EntryPayload::Normal(RaftProposal::new(node.engine.position(), large));
     let next = |index: u64| {
+        let payload = if index < SMALL_ENTRIES { EntryPayload::Blank } else { large.clone() };
         request(
             1,
             index.checked_sub(1).map(|before| log_id(1, before)),
-            vec![blank(1, index)],
+            vec![RaftLogEntry::new(log_id(1, index), payload)],
             Some(log_id(1, index)),
         )
     };
@@ -204,7 +211,7 @@ async fn blocked_state_machine_does_not_stall_raft() {
         }
     };
     assert!(
-        rejection.contains("has not applied earlier entries"),
+        accepted > SMALL_ENTRIES && rejection.contains("has not applied earlier entries"),
         "after {accepted} entries: {rejection}"
     );
     with_timeout(
@@ -214,6 +221,21 @@ async fn blocked_state_machine_does_not_stall_raft() {
     .expect("Raft should reply to the vote request");
     drop(unblock);
     with_timeout(async { while node.receiver.append(next(accepted)).await.is_err() {} }).await;
+}
+
+/// Otherwise, a slow disk on a node that the quorum needs would let the leader's lease expire, and
+/// the leader would reject writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn heartbeat_does_not_wait_for_later_entries() {
+    let dir = TempDir::new().expect("a directory");
+    let node = TestFollower::start(dir.path()).await;
+    node.commit(1, vec![blank(1, 0)]).await;
+    let synced = Some(log_id(1, 0));
+    let _stalled = node.receiver.log.disk_fault().await;
+    let mut pending = pin!(node.receiver.append(request(1, synced, vec![blank(1, 1)], None)));
+    assert!(timeout(OBSERVATION_PERIOD, &mut pending).await.is_err(), "entry 1 is not synced");
+    let heartbeat = node.receiver.pass_to_raft(request(1, synced, Vec::new(), synced));
+    assert_eq!(with_timeout(heartbeat).await, Ok(Ok(synced)));
 }
 
 /// Without a rejection, the leader would retain its log while waiting for a reply, until its own
@@ -252,9 +274,7 @@ async fn redundant_snapshot_is_acknowledged_only_after_log_sync() {
     assert_eq!(with_timeout(install).await, Ok(leader(1)));
 }
 
-/// If a snapshot is queued behind a log write, openraft applies entries from its log that may never
-/// have been committed. Raft must therefore not receive a snapshot while a log write is in
-/// progress.
+/// The entries that a snapshot overtakes may never have been committed.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_entries_are_not_applied_before_a_snapshot() {
     let dirs = [0; 2].map(|_| TempDir::new().expect("a directory"));
@@ -269,25 +289,34 @@ async fn pending_entries_are_not_applied_before_a_snapshot() {
         timeout(OBSERVATION_PERIOD, pending).await.is_err(),
         "the entries must wait for the disk"
     );
-    let mut install = pin!(node.receiver.install(leader(1), other.snapshot(log_id(1, 9))));
-    assert!(
-        timeout(OBSERVATION_PERIOD, &mut install).await.is_err(),
-        "the snapshot must wait for the entries"
+    let mut applied = node.receiver.applied.clone();
+    let (installed, first_change) = tokio::join!(
+        with_timeout(node.receiver.install(leader(1), other.snapshot(log_id(1, 9)))),
+        async { applied.wait_for(|applied| *applied > 1).await.map(|applied| *applied) }
     );
-    let accepted = node
-        .receiver
-        .raft
-        .with_raft_state(|state| state.snapshot_meta.last_log_id)
-        .await
-        .expect("Raft should be running");
-    assert_eq!(
-        (accepted, node.engine.applied().number),
-        (None, 1),
-        "Raft must have neither received the snapshot nor applied the entries"
-    );
+    assert_eq!((installed, first_change.ok()), (Ok(leader(1)), Some(10)));
     drop(stalled);
-    assert_eq!(with_timeout(install).await, Ok(leader(1)));
     node.commit(1, vec![blank(1, 10)]).await;
+}
+
+/// After a crash, Raft would refuse to start with a snapshot and a log that contradict each other.
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_is_installed_only_after_conflicting_entries_have_left_the_disk() {
+    let dirs = [0; 2].map(|_| TempDir::new().expect("a directory"));
+    let (node, other) =
+        (TestFollower::start(dirs[0].path()).await, TestFollower::start(dirs[1].path()).await);
+    other.commit(2, vec![blank(1, 0), blank(2, 1)]).await;
+    node.commit(1, vec![blank(1, 0)]).await;
+    let uncommitted = request(1, Some(log_id(1, 0)), vec![blank(1, 1), blank(1, 2)], None);
+    for request in [uncommitted, request(2, None, Vec::new(), None)] {
+        node.receiver.append(request).await.expect("taken").expect("accepted");
+    }
+    let stalled = node.receiver.log.disk_fault().await;
+    let mut install = pin!(node.receiver.install(leader(2), other.snapshot(log_id(2, 1))));
+    assert!(timeout(OBSERVATION_PERIOD * 5, &mut install).await.is_err(), "the log is not synced");
+    assert_eq!(node.engine.applied().number, 1);
+    drop(stalled);
+    assert_eq!(with_timeout(install).await, Ok(leader(2)));
 }
 
 /// If the commit index were accepted, a follower would apply an entry that the later term has
@@ -295,19 +324,13 @@ async fn pending_entries_are_not_applied_before_a_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_term_with_later_commit_index_commits_nothing() {
     let dir = TempDir::new().expect("a directory");
-    let mut node = TestFollower::start(dir.path()).await;
+    let node = TestFollower::start(dir.path()).await;
     node.commit(1, vec![blank(1, 0)]).await;
     let stale =
-        || request(1, Some(log_id(1, 0)), vec![delete(1, 1, "overwritten", 0)], Some(log_id(3, 2)));
-    node.receiver.append(stale()).await.expect("taken");
+        request(1, Some(log_id(1, 0)), vec![delete(1, 1, "overwritten", 0)], Some(log_id(3, 2)));
+    node.receiver.append(stale).await.expect("taken").expect("accepted");
     node.commit(3, vec![delete(3, 1, "committed", 0)]).await;
     assert_eq!(node.changed_keys(), ["committed"]);
-    let mut connection = node.network.new_client(3, &BasicNode::new("http://n3")).await;
-    let sent = connection.append_entries(stale(), RPCOption::new(DEADLINE)).await;
-    assert!(
-        sent.as_ref().is_err_and(|error| error.to_string().contains("term has ended")),
-        "a node in term 3 must not send this request: {sent:?}"
-    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -324,7 +347,8 @@ async fn applying_stops_at_entry_evaluated_on_different_state() {
     node.receiver
         .append(request(1, Some(log_id(1, 0)), entries[1..].to_vec(), Some(log_id(1, 3))))
         .await
-        .expect("taken");
+        .expect("taken")
+        .expect("accepted");
     node.receiver
         .raft
         .wait(Some(DEADLINE))

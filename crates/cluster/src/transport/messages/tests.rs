@@ -1,0 +1,50 @@
+//! Pins the bytes of the Raft messages, which nodes of earlier releases also send and expect.
+
+use openraft::{EntryPayload, entry::RaftEntry as _};
+
+use super::*;
+use crate::raft::raft_types::{RaftLogEntry, log_id};
+
+#[test]
+fn append_reply_takes_its_log_ids_from_the_request() {
+    let previous = log_id(1, 4);
+    let mut request = AppendEntriesRequest {
+        vote: RaftVote::new_committed(2, 7),
+        prev_log_id: Some(previous),
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    assert_eq!(decode_append_reply(&[0], &request), Ok(Ok(Some(previous))));
+    request.entries.push(RaftLogEntry::new(log_id(2, 5), EntryPayload::Blank));
+    for (bytes, reply) in [
+        (&[0][..], Ok(Some(log_id(2, 5)))),
+        (&[2], Err(AppendError::Conflict { log_id: previous, hint: None })),
+        (&[3, 1, 9, 8], Err(AppendError::HigherVote(RaftVote::new(9, 8)))),
+    ] {
+        assert_eq!(encode_append_reply(&reply), bytes);
+        assert_eq!(decode_append_reply(bytes, &request), Ok(reply));
+    }
+}
+
+#[test]
+fn transfer_is_attributed_only_to_the_leader_of_the_preceding_term() {
+    let leader = RaftVote::new_committed(4, 1);
+    let request = VoteRequest {
+        vote: RaftVote::new(5, 2),
+        last_log_id: Some(log_id(4, 9)),
+        leadership_transfer_from: Some(leader),
+    };
+    let transfer = [1, 5, 2, 10, 4, 1, 0, 0];
+    assert_eq!(encode_vote(&request, None), transfer[..]);
+    assert_eq!(decode_vote(&transfer, Some(leader)), Ok((request, None)));
+    let election = [1, 5, 2, 10, 4, 0, 0, 0];
+    for (bytes, own_vote) in [
+        (election, leader),
+        (transfer, RaftVote::new(4, 1)),
+        (transfer, RaftVote::new_committed(3, 1)),
+        (transfer, RaftVote::new_committed(5, 3)),
+    ] {
+        let (request, _) = decode_vote(&bytes, Some(own_vote)).expect("valid");
+        assert_eq!(request.leadership_transfer_from, None, "{own_vote}");
+    }
+}
