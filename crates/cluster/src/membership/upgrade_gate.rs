@@ -12,14 +12,11 @@ use std::sync::atomic::Ordering;
 
 use kvstore_embedded::replication::{EngineWriter, Replica};
 use kvstore_types::Revision;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::{
     member::LocalMember,
-    raft::{
-        codec::COLLECTIONS_META_KEY,
-        timing::{POLL_INTERVAL, RETRY_PAUSE},
-    },
+    raft::{codec::COLLECTIONS_META_KEY, timing::POLL_INTERVAL},
     transport::messages::COLLECTIONS_VERSION,
 };
 
@@ -31,32 +28,23 @@ impl<E: Replica> LocalMember<E> {
     /// Tries to enable collections before a new leader serves its first request, so that a new
     /// cluster supports them as soon as it is ready.
     pub(crate) async fn enable_collections_before_serving(&self, writer: &EngineWriter<E>) {
-        let enable = async {
-            // The connections of a new cluster may not be open yet. A cluster that has data does
-            // not wait for them, because a member that is down would then delay every failover.
-            while self.engine.position().revision == Revision(0) && self.oldest_version().is_none()
-            {
-                sleep(RETRY_PAUSE).await;
-            }
-            self.try_enable_collections(writer).await;
-        };
-        if !self.supports_collections() {
-            // After a timeout, `enable_collections_after_upgrade` keeps trying.
-            let _ = timeout(self.timing.request() * 2, enable).await;
-        }
+        // An empty cluster does not wait for a member that is down. If that member runs an older
+        // version, it must be upgraded before it can join.
+        let is_empty = self.engine.position().revision == Revision(0);
+        self.try_enable_collections(writer, is_empty).await;
     }
 
     /// Waits until every member has been upgraded, and then enables collections.
     pub(crate) async fn enable_collections_after_upgrade(&self, writer: &EngineWriter<E>) {
         while !self.supports_collections() {
             sleep(POLL_INTERVAL).await;
-            self.try_enable_collections(writer).await;
+            self.try_enable_collections(writer, false).await;
         }
     }
 
-    async fn try_enable_collections(&self, writer: &EngineWriter<E>) {
+    async fn try_enable_collections(&self, writer: &EngineWriter<E>, ignores_absent: bool) {
         if !self.supports_collections()
-            && self.oldest_version() >= Some(COLLECTIONS_VERSION)
+            && self.are_members_upgraded(ignores_absent)
             && self.commit_current_time(writer, &[(COLLECTIONS_META_KEY, &[1])]).await.is_some()
         {
             tracing::info!(
@@ -66,12 +54,11 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    /// Returns the lowest message version of any member, or `None` if a member is not connected.
-    fn oldest_version(&self) -> Option<u8> {
+    fn are_members_upgraded(&self, ignores_absent: bool) -> bool {
         let members = self.membership();
-        let mut others = members.nodes().filter(|(id, _)| **id != self.id);
-        others.try_fold(COLLECTIONS_VERSION, |oldest, (id, node)| {
-            Some(oldest.min(self.peers.version(*id, &node.addr)?))
+        members.nodes().filter(|(id, _)| **id != self.id).all(|(id, node)| {
+            let version = self.peers.version(*id, &node.addr);
+            version.map_or(ignores_absent, |version| version >= COLLECTIONS_VERSION)
         })
     }
 }

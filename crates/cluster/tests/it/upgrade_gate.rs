@@ -9,7 +9,12 @@ use kvstore_testkit::until;
 use kvstore_types::{Header, Key, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Timestamp};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::cluster_harness::{ClusterHarness, url};
+use crate::{
+    cluster::put,
+    cluster_harness::{ClusterHarness, NodeOptions, url},
+    frames::{Frame, VOTE, filter_frames},
+    valve::{Valve, ValveFlow},
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_supports_collections_when_ready_and_after_a_restart() {
@@ -49,6 +54,37 @@ async fn new_cluster_supports_collections_when_ready_and_after_a_restart() {
     }
     harness.start(0).await;
     assert!(harness.node(0).supports_collections());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_serves_with_collections_although_a_node_left_during_the_bootstrap() {
+    let mut harness = ClusterHarness::empty();
+    let mut nodes = Vec::new();
+    for node in 0..3 {
+        harness.start(node).await;
+        nodes.push((harness.id(node), node));
+        harness.stop(node).await;
+    }
+    // The node with the lowest ID bootstraps the cluster.
+    let [(_, first), (_, absent)] =
+        [nodes.iter().min(), nodes.iter().max()].map(|node| *node.expect("three nodes"));
+    let valve = Valve::new(ValveFlow::Open);
+    for node in 0..3 {
+        let configure = |launch: &mut NodeOptions| {
+            let is_cut = move |to: &str| node == absent || to == url(absent);
+            let (connect, valve) = (valve.wrap(&launch.membership.connect, is_cut), valve.clone());
+            launch.membership.connect = filter_frames(&connect, move |frame| {
+                if frame == Frame::Sent(VOTE) {
+                    valve.set(ValveFlow::Cut);
+                }
+                true
+            });
+        };
+        harness.start_with(node, configure).await;
+    }
+    until("there is a leader", async || harness.cluster(first).leader().is_some()).await;
+    harness.node(first).write(put("k", "v")).await.expect("the first write needs no retry");
+    assert!(harness.node(first).supports_collections());
 }
 
 /// Connects to the first node with a handshake that ends in `version`, and waits for a keepalive.
