@@ -1,7 +1,7 @@
 //! Command errors. This module contains the error messages that match Redis, and the mapping from
 //! the service's rejections to the error codes (the first word of an error) that clients act on.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, io};
 
 use kvstore_service::{
     AuthenticationFailure, Rejection, RejectionClass, RejectionReason, ServiceError, ViewError,
@@ -69,6 +69,12 @@ impl CommandError {
         format!("ERR unknown subcommand '{}'. Try {command} HELP.", display_bytes(name)).into()
     }
 
+    /// Counts and logs the error, and returns one that closes the connection instead of a reply.
+    /// Clients then reconnect, possibly to another node.
+    pub(crate) fn into_disconnect(self) -> io::Error {
+        io::Error::new(io::ErrorKind::ConnectionAborted, self.into_text())
+    }
+
     /// Returns the error message. If the error is a rejection, this also counts and logs it.
     pub(crate) fn into_text(self) -> String {
         let error = match self {
@@ -125,6 +131,14 @@ impl CommandError {
     /// Returns whether nothing was applied because the store is unavailable, rather than busy.
     pub(crate) fn is_unavailable(&self) -> bool {
         matches!(self, Self::Rejected(error) if matches!(&**error, ViewError::Service(error) if error.is_unavailable()))
+    }
+
+    /// Returns whether nothing was applied, for a reason that may concern only this node. That
+    /// includes a revoked token, because a node that is cut off stops trusting its tokens.
+    pub(crate) fn may_succeed_elsewhere(&self) -> bool {
+        self.is_retryable()
+            || self.is_unavailable()
+            || matches!(self, Self::Rejected(error) if matches!(**error, ViewError::Service(ServiceError::TokenRevoked)))
     }
 
     /// Returns whether the values of the keys are too large to be read together.

@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::COMMAND_TABLE,
+    limits::STOP_TICK,
     node::{
         metrics::CommandMetrics,
         state::{RespNode, RespSettings},
@@ -32,6 +33,16 @@ impl RespServer {
     /// Serves the other cluster nodes in the background until `shutdown` is canceled.
     pub fn spawn_cluster_tasks(&self, shutdown: CancellationToken) {
         tokio::spawn(Arc::clone(&self.node).run_cluster_tasks(shutdown));
+    }
+
+    /// Closes each connection at its next pause or blocking command, and completes when none is
+    /// left. Call this before a shutdown, once new connections go to other nodes.
+    pub async fn release_clients(&self) {
+        while !self.node.clients.lock().is_empty() {
+            self.node.planned_stop.tick();
+            self.node.wake_clients();
+            tokio::time::sleep(STOP_TICK).await;
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::{convert::Infallible, io::Write, net::SocketAddr, sync::Arc, time::Dura
 
 use anyhow::Context;
 use kvstore_api::{ApiOptions, ConnectionLimit, HttpApp, ServeOptions};
+use kvstore_resp::RespServer;
 use kvstore_service::{CollectionSettings, Service, ServiceLimits};
 use kvstore_storage::{Budget, MemoryPlan, Store, SystemClock};
 use kvstore_types::Consistency;
@@ -202,14 +203,15 @@ async fn serve_store(
         tokio::spawn(service.clone().run_scheduled_backups(schedule, clock, background.clone()))
     });
     let (stop, drain) = (CancellationToken::new(), serve_options.drain);
-    let serving_redis = redis_listener::serve(redis_listener, redis, &serve_options, &stop);
+    let serving_redis = redis_listener::serve(redis_listener, redis.clone(), &serve_options, &stop);
     drop(service);
     let mut serving = Box::pin(async {
+        let redis = redis;
         tokio::select! {
             (served, redis_aborted) = async { tokio::join!(kvstore_api::serve(listener, app.clone(), serve_options, stop.clone()), serving_redis) } => {
                 served.map(|aborted| aborted + redis_aborted)
             }
-            never = stop_after_signal(shutdown, &app, &*store, drain, &stop) => match never {},
+            never = stop_after_signal(shutdown, &app, &redis, &*store, drain, &stop) => match never {},
         }
     });
     tokio::select! {
@@ -275,10 +277,12 @@ fn spawn_token_refresh(settings: &ServerSettings, service: &Service, stop: &Canc
 }
 
 /// Stops the server after a shutdown signal. If a load balancer probes this node, the server keeps
-/// serving for half of `drain`, so that the load balancer can take it out of rotation.
+/// serving for half of `drain`, so that the load balancer can take it out of rotation. It then
+/// lets its Redis clients move to other nodes.
 async fn stop_after_signal(
     shutdown: &CancellationToken,
     app: &HttpApp,
+    redis: &RespServer,
     store: &dyn Store,
     drain: Duration,
     stop: &CancellationToken,
@@ -295,6 +299,8 @@ async fn stop_after_signal(
              time to remove this node"
         );
         tokio::time::sleep(grace_period).await;
+        // Connections that never pause are closed by the drain.
+        let _ = tokio::time::timeout(drain / 5, redis.release_clients()).await;
     }
     stop.cancel();
     std::future::pending().await

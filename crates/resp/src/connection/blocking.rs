@@ -11,8 +11,8 @@ use std::{
 };
 
 use kvstore_service::{
-    Caller, Collection, ReadRequirement, RejectionReason, ResourceDemand, Session, ViewError,
-    format_stream_id,
+    Caller, Collection, ReadRequirement, RejectionReason, ResourceDemand, ServiceError, Session,
+    ViewError, format_stream_id,
 };
 use kvstore_types::{CollectionKind, Consistency, limits::ITEM_OVERHEAD_BYTES};
 use tokio::{
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     commands::streams::StreamRead,
     connection::state::{RespConnection, RespRequest},
-    error::{CommandError, NO_AUTH},
+    error::CommandError,
     execution::{
         executor::Executor,
         operation::{CommandResults, Operation, Operations},
@@ -80,6 +80,9 @@ impl RespConnection<'_> {
         // Send the earlier replies before joining the wait queues. Otherwise a client that does not
         // read its replies could stall at the front of a queue and delay the clients behind it.
         self.socket.flush().await?;
+        if self.node.planned_stop.has_begun() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
         let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
         let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
         let Some(_reservation) = node.reply_budget.reserve(bytes as u64) else {
@@ -108,12 +111,7 @@ impl RespConnection<'_> {
                 // Keep waiting after a retryable error, because the workers of several job queue
                 // libraries exit when they receive one.
                 Err(error) if error.is_retryable() => Some(error),
-                Err(error)
-                    if error.is_outcome_unknown()
-                        || error.is_unavailable() && node.service.is_out_of_service() =>
-                {
-                    return Err(disconnect(error));
-                }
+                Err(error) if error.is_outcome_unknown() => return Err(error.into_disconnect()),
                 result => break result,
             };
             let found_nothing = failure.is_none();
@@ -123,7 +121,7 @@ impl RespConnection<'_> {
                 WaitEnd::TryAgain(next, granted) => (turn, permit) = (next, granted),
                 // A null reply would claim that the queue is empty.
                 WaitEnd::TimedOut | WaitEnd::Stopping if let Some(error) = failure => {
-                    return Err(disconnect(error));
+                    return Err(error.into_disconnect());
                 }
                 WaitEnd::TimedOut if std::mem::take(&mut needs_last_attempt) => {
                     (turn, permit) = (None, queued.permit_attempt().await)
@@ -134,12 +132,13 @@ impl RespConnection<'_> {
                 WaitEnd::Unblocked => break Err(UNBLOCKED),
                 WaitEnd::Revoked => {
                     self.is_closing = true;
-                    break Err(NO_AUTH);
+                    break Err(ServiceError::TokenRevoked.into());
                 }
             }
         };
         drop(queued);
         self.client.activity.set_blocked(false);
+        self.may_have_written |= result.is_ok();
         let CommandResults { mut results, meter: _meter } =
             result.unwrap_or_else(|error| CommandResults::one(Err(error)));
         self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
@@ -242,7 +241,11 @@ impl RespConnection<'_> {
         };
         let revocation = caller.revocation();
         let released = poll_fn(|_| {
-            if self.node.outage.releases(&self.client) { Poll::Ready(()) } else { Poll::Pending }
+            if self.node.outage.releases(&self.client) || self.node.planned_stop.has_begun() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         });
         let unblocked = poll_fn(|_| match self.client.activity.unblocked() {
             Some(Interruption::UnblockWithTimeout) => Poll::Ready(WaitEnd::TimedOut),
@@ -264,12 +267,6 @@ impl RespConnection<'_> {
         }
         Ok(end)
     }
-}
-
-/// Counts and logs a failure, and reports it by closing the connection. Workers then reconnect,
-/// possibly to another node.
-fn disconnect(error: CommandError) -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, error.into_text())
 }
 
 fn is_empty(results: &CommandResults) -> bool {

@@ -15,7 +15,7 @@ use crate::{
     data::databases::DatabaseNumber,
     error::CommandError,
     execution::{
-        executor::Executor,
+        executor::{Executor, may_be_applied},
         operation::{CommandResults, Operation, Operations},
     },
     handler::{
@@ -74,6 +74,7 @@ impl RespConnection<'_> {
             let stream = &self.socket.stream;
             let CommandResults { results, meter: _meter } =
                 executor.next(&|| stream.is_closed_by_peer()).await.unwrap_or_default();
+            self.may_have_written |= executor.may_have_written;
             if !Arc::ptr_eq(&self.client, &executor.client) {
                 self.client = Arc::clone(&executor.client);
                 self.register();
@@ -188,6 +189,7 @@ impl RespConnection<'_> {
             && !self.node.monitors.is_active()
             && let Some(result) = Box::pin(self.put_all(session, requests)).await
         {
+            self.may_have_written |= may_be_applied(&result);
             let _paused = session.pause();
             for request in requests {
                 self.send_result(request, result.clone()).await?;

@@ -72,6 +72,8 @@ impl RespServer {
             monitor: None,
             incomplete_since: None,
             is_closing: false,
+            may_have_written: false,
+            active_at: self.node.planned_stop.now(),
         });
         connection.register();
         connection
@@ -165,7 +167,17 @@ impl RespConnection<'_> {
                 }
                 tracker.start_request();
                 // The future is boxed, so that an idle connection does not hold its memory.
-                let made_progress = Box::pin(self.process_input(&mut parser)).await?;
+                let made_progress = match Box::pin(self.process_input(&mut parser)).await {
+                    // The client still gets the replies to its earlier commands.
+                    Err(error)
+                        if self.is_closing && error.kind() == io::ErrorKind::ConnectionAborted =>
+                    {
+                        break;
+                    }
+                    result => result?,
+                };
+                self.may_have_written &= !self.socket.input.is_empty();
+                self.active_at = self.node.planned_stop.now();
                 self.incomplete_since = (!made_progress && !self.socket.input.is_empty())
                     .then(|| self.incomplete_since.unwrap_or_else(Instant::now));
             }
@@ -180,13 +192,21 @@ impl RespConnection<'_> {
     ) -> Poll<io::Result<()>> {
         self.socket.send_backlog(cx)?;
         if closer.is_draining() {
-            Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
-        } else if self.node.outage.releases(&self.client) {
-            self.is_closing = true;
-            Poll::Ready(Ok(()))
-        } else {
-            self.socket.poll_receive(cx)
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
+        if !self.node.outage.releases(&self.client) {
+            let received = self.socket.poll_receive(cx);
+            let is_in_transaction = self.queue.is_some() || self.watched.is_some();
+            if received.is_ready()
+                || !self.node.planned_stop.releases(self.active_at)
+                || is_in_transaction
+                || self.incomplete_since.is_some()
+            {
+                return received;
+            }
+        }
+        self.is_closing = true;
+        Poll::Ready(Ok(()))
     }
 
     /// Waits for the rest of a command. A subscriber or a monitor also waits for its next message

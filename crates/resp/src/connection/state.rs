@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_service::{Caller, CallerCache, Reservation};
+use kvstore_types::Consistency;
 
 use crate::{
     connection::{barriers::Barriers, socket::RespSocket},
@@ -199,6 +200,10 @@ pub(crate) struct RespConnection<'a> {
     pub(crate) incomplete_since: Option<Instant>,
     /// Whether the connection closes once its replies are sent.
     pub(crate) is_closing: bool,
+    /// Whether a command of the current pipeline may have been applied.
+    pub(crate) may_have_written: bool,
+    /// The tick of the node's `PlannedStop` at which the connection last ran commands.
+    pub(crate) active_at: u8,
 }
 
 impl RespConnection<'_> {
@@ -229,7 +234,15 @@ impl RespConnection<'_> {
         request: &RespRequest<'_>,
         result: CommandResult,
     ) -> io::Result<()> {
-        let reply = result.unwrap_or_else(CommandError::into_reply);
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(error) if self.closes_instead_of(&error) => {
+                self.node.metrics.count(request.table_index, true, 1);
+                self.is_closing = true;
+                return Err(error.into_disconnect());
+            }
+            Err(error) => error.into_reply(),
+        };
         let error = if let Reply::Error(text) = &reply {
             text.split(|byte| *byte == b' ').next()
         } else {
@@ -249,6 +262,18 @@ impl RespConnection<'_> {
             return self.socket.send(reply, self.client.version).await;
         }
         Ok(())
+    }
+
+    /// Returns whether a node that cannot serve closes the connection instead of sending `error`.
+    ///
+    /// Workers exit on such an error, but reconnect after a close. Libraries then resend the whole
+    /// pipeline, so none of its commands may have been applied.
+    #[cold]
+    fn closes_instead_of(&self, error: &CommandError) -> bool {
+        error.may_succeed_elsewhere()
+            && !self.may_have_written
+            && self.client.consistency != Consistency::Stale
+            && self.node.service.is_out_of_service()
     }
 
     /// Returns a reply that can be sent now, or queues it if it must wait for earlier messages.

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     error::{ABANDONED, CommandError},
     execution::operation::{CommandResults, Operation, Operations},
-    handler::properties::CommandKind,
+    handler::{command::CommandResult, properties::CommandKind},
     limits::{DISCONNECT_CHECK_INTERVAL, DISCONNECT_GRACE, GROUP_KEYS_MAX},
     node::{client::ClientSettings, state::RespNode},
 };
@@ -28,6 +28,8 @@ pub(crate) struct Executor<'a> {
     pub(crate) client: Arc<ClientSettings>,
     /// Whether an operation was stopped because the client disconnected.
     pub(crate) is_abandoned: bool,
+    /// Whether an operation may have been applied, even if its result has not been returned yet.
+    pub(crate) may_have_written: bool,
     /// Canceling this prevents the writes that have not been submitted yet.
     pub(crate) withdrawn: Option<CancellationToken>,
     /// Whether a transaction has conflicted on this follower, so that the rest go to the leader.
@@ -69,6 +71,7 @@ impl<'a> Executor<'a> {
             caller,
             client,
             is_abandoned: false,
+            may_have_written: false,
             withdrawn: None,
             has_conflicted: false,
             pending: Vec::with_capacity(1),
@@ -88,7 +91,11 @@ impl<'a> Executor<'a> {
         loop {
             let results = match self.pending.pop().filter(|_| !self.is_abandoned)? {
                 (operations, ExecutionMode::Transaction) => {
-                    Box::pin(self.write(operations, is_disconnected)).await
+                    let written = Box::pin(self.write(operations, is_disconnected)).await;
+                    self.may_have_written |= written
+                        .as_ref()
+                        .is_some_and(|done| done.results.iter().any(may_be_applied));
+                    written
                 }
                 (operations, ExecutionMode::Read(failures, view)) => {
                     self.read(operations, failures, view, is_disconnected).await
@@ -141,6 +148,11 @@ impl<'a> Executor<'a> {
         }
         Err(ABANDONED)
     }
+}
+
+/// Returns whether a write with this result may have changed anything.
+pub(crate) fn may_be_applied(result: &CommandResult) -> bool {
+    !result.as_ref().is_err_and(CommandError::may_succeed_elsewhere)
 }
 
 impl KnownFailures {

@@ -26,11 +26,10 @@ impl RespNode {
             let node = Arc::clone(&self);
             async move { drop(response.send(node.handle_peer_message(body).await)) }
         };
-        let wake = || self.clients.lock().values().for_each(|client| client.activity.wake());
         tokio::select! {
             () = self.service.serve_forwarded(ForwardTopic::RedisNode, &shutdown, respond) => {}
             () = counts.announce(&self.service) => {}
-            () = self.outage.run(&self.service, wake), if self.port != 0 => {}
+            () = self.outage.run(&self.service, || self.wake_clients()), if self.port != 0 => {}
         }
     }
 

@@ -34,6 +34,8 @@ impl Executor<'_> {
         if let Some(call) = single
             && call.deletes_in_batches()
         {
+            // Earlier batches stay applied if a later one is rejected.
+            self.may_have_written = true;
             return Some(CommandResults::one(
                 Box::pin(self.delete_in_batches(call, is_disconnected)).await,
             ));
@@ -89,6 +91,8 @@ impl Executor<'_> {
                 operations.chunk_by(are_reads).map(<[_]>::len).collect()
             }
             of_writes => {
+                self.may_have_written |=
+                    of_writes.as_ref().is_some_and(CommandError::is_outcome_unknown);
                 let failures = KnownFailures { of_writes, ..KnownFailures::default() };
                 return self.pending.push((operations, ExecutionMode::Read(failures, None)));
             }

@@ -20,6 +20,7 @@ use crate::node::{
     metrics::CommandMetrics,
     monitors::Monitors,
     outage::OutageMonitor,
+    planned_stop::PlannedStop,
     scan_cursors::ScanCursors,
     script_cache::ScriptCache,
     unique_time::UniqueTime,
@@ -65,6 +66,7 @@ pub(crate) struct RespNode {
     pub(crate) channels: Arc<Channels>,
     pub(crate) monitors: Monitors,
     pub(crate) outage: OutageMonitor,
+    pub(crate) planned_stop: PlannedStop,
     /// The ID of the first connection. In a cluster it is random, so that the nodes' IDs differ.
     pub(crate) first_client_id: u64,
     /// A separate budget for input from unauthenticated clients, so that they cannot use up the
@@ -99,6 +101,7 @@ impl RespNode {
             transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(reply_budget.clone(), service.is_replicated())),
             outage: OutageMonitor::default(),
+            planned_stop: PlannedStop::default(),
             first_client_id: if service.is_replicated() {
                 rand::random_range(1..1 << 48)
             } else {
@@ -121,6 +124,11 @@ impl RespNode {
             waiters: Arc::default(),
             scripts: Mutex::default(),
         }
+    }
+
+    /// Makes every connection check whether it must close.
+    pub(crate) fn wake_clients(&self) {
+        self.clients.lock().values().for_each(|client| client.activity.wake());
     }
 
     /// Returns this node's lines of `CLIENT LIST`.

@@ -36,7 +36,7 @@ fn start(nodes: &ClusterLayout, binary: Command, node: usize) -> ServerProcess {
 /// Repeats a Redis command until its reply contains `expected`.
 fn wait_for_reply(server: &ServerProcess, command: &str, expected: &str) {
     eventually(&format!("the reply to {command} contains {expected}"), || {
-        RespClient::connect(server).query(command).contains(expected)
+        RespClient::connect(server).try_query(command).is_ok_and(|reply| reply.contains(expected))
     });
 }
 

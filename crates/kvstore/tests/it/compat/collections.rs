@@ -77,12 +77,12 @@ pub(super) fn write_collections(server: &ServerProcess) {
 /// Asserts that the server has the stored collections, with working member indexes.
 #[track_caller]
 fn assert_collections_intact(server: &ServerProcess) {
-    let mut client = RespClient::connect(server);
-    let mut expect = |command: &str, expected: &str| {
+    let expect = |command: &str, expected: &str| {
         let mut reply = String::new();
         // A stalled machine can make a cluster node reject reads for a while.
         eventually("the server replies", || {
-            reply = client.query(command);
+            let Ok(received) = RespClient::connect(server).try_query(command) else { return false };
+            reply = received;
             !reply.starts_with("-TRYAGAIN") && !reply.starts_with("-CLUSTERDOWN")
         });
         assert_eq!(reply, expected, "{command}");

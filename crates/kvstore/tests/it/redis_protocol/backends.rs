@@ -83,8 +83,8 @@ pub(super) fn retry_on_election<T>(servers: &[ServerProcess], scenario: impl Fn(
         for server in servers {
             eventually("the node accepts writes", || {
                 RespClient::connect(server)
-                    .query("SET ready 1 PX 100001; RPUSH list 1; FLUSHALL; GET ready")
-                    == "+OK; :1; +OK; nil"
+                    .try_query("SET ready 1 PX 100001; RPUSH list 1; FLUSHALL; GET ready")
+                    .is_ok_and(|replies| replies == "+OK; :1; +OK; nil")
             });
         }
         let before = disruptions();

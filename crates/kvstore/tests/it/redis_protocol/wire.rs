@@ -196,10 +196,14 @@ impl RespClient {
     /// Sends commands separated by `; ` as one pipeline, and returns their replies separated the
     /// same way.
     pub(crate) fn query(&mut self, commands: &str) -> String {
-        let replies = self
-            .pipeline(&commands.split("; ").map(split_command).collect::<Vec<_>>())
-            .expect("replies");
-        replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+        self.try_query(commands).expect("replies")
+    }
+
+    /// Like [`Self::query`], for a cluster node that may close the connection because it cannot serve.
+    pub(crate) fn try_query(&mut self, commands: &str) -> io::Result<String> {
+        let replies =
+            self.pipeline(&commands.split("; ").map(split_command).collect::<Vec<_>>())?;
+        Ok(replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
     }
 
     /// Runs a script that should finish in time. If it times out on a loaded machine, it has been

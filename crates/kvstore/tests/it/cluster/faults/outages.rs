@@ -6,7 +6,7 @@ use super::harness::{ALL, FaultHarness};
 use crate::{
     redis_protocol::{
         RespClient,
-        wire::{LISTEN, assert_starts_with},
+        wire::{LISTEN, assert_starts_with, start},
     },
     support::{
         cluster_nodes::{ClusterLayout, wait_for_leader},
@@ -38,19 +38,126 @@ fn isolated_leader_releases_its_clients_while_the_others_only_pause() {
         (send(&harness, leader, "SET lost 1"), send(&harness, leader, "BRPOP jobs 0.1"));
     assert_eq!(harness.redis(follower).query("INCR n; RPUSH jobs a"), ":2; :1");
     let reply = writer.read_to_end();
-    assert!(reply.contains("(no_majority)"), "{reply}");
+    assert!(reply.starts_with("-UNKNOWN") && reply.contains("(no_majority)"), "{reply}");
     for client in [idle, subscriber, patient, impatient, late] {
         assert_eq!(client.read_to_end(), "");
     }
     assert_eq!(reader.query("GET first"), "v");
     assert_eq!(harness.redis(leader).query("READONLY; GET first"), "+OK; v");
-    assert_starts_with(&send(&harness, leader, "GET first").read_to_end(), "-CLUSTERDOWN");
+    assert_starts_with(&reader.query("SET k v"), "-CLUSTERDOWN");
     assert!(!harness.status(leader).contains("\tleader"), "{}", harness.status(leader));
 
     harness.heal();
     eventually("the node serves again", || {
-        harness.redis(leader).query("GET n; LLEN jobs") == "2; :1"
+        harness.redis(leader).try_query("GET n; LLEN jobs").is_ok_and(|replies| replies == "2; :1")
     });
+}
+
+/// Each pipeline ends with `PING`, which must not run after the command that failed.
+#[test]
+fn node_that_cannot_serve_closes_connections_instead_of_rejecting_commands() {
+    const PIPELINES: [(&str, &str); 11] = [
+        ("GET first", ""),
+        ("SET k v", ""),
+        ("INCR n", ""),
+        ("LLEN jobs", ""),
+        ("BRPOP jobs 0", ""),
+        ("KEYS *", ""),
+        ("WATCH k", ""),
+        ("PUBLISH news a", ""),
+        ("EVAL \"return redis.call('INCR', KEYS[1])\" 1 n", ""),
+        ("PING\r\nGET first\r\nINCR n", "+PONG\r\n"),
+        ("MULTI\r\nINCR n\r\nEXEC", "+OK\r\n+QUEUED\r\n"),
+    ];
+    let harness = FaultHarness::with_redis();
+    let [leader, follower, _] = harness.roles();
+    let assert_closed = || {
+        let clients =
+            PIPELINES.map(|(commands, _)| send(&harness, follower, &format!("{commands}\r\nPING")));
+        for (client, (commands, replies)) in clients.into_iter().zip(PIPELINES) {
+            assert_eq!(client.read_to_end(), replies, "{commands}");
+        }
+        assert_eq!(harness.request(follower, "GET", "first"), 503);
+    };
+    harness.isolate(follower);
+    eventually("the node is not ready", || {
+        harness.server(follower).http_get("/readyz").starts_with("HTTP/1.1 503")
+    });
+    assert_closed();
+    // An earlier batch of a flush could have been applied.
+    assert_starts_with(&send(&harness, follower, "FLUSHALL").read_to_end(), "-CLUSTERDOWN");
+
+    harness.heal();
+    harness.run_until_success(leader, &["cluster", "remove", &harness.url(follower)]);
+    eventually("the node knows that it was removed", || {
+        harness.health(follower).contains("removed")
+    });
+    assert_closed();
+    assert_eq!(harness.redis(leader).query("MGET first k n"), "[v nil nil]");
+}
+
+/// After a close, the client would resend the whole pipeline.
+#[test]
+fn read_gets_its_error_if_a_write_in_its_pipeline_may_have_been_applied() {
+    for (pipeline, expected) in [
+        ("GET first\r\nINCR n", ["-CLUSTERDOWN", "-UNKNOWN"]),
+        ("INCR n\r\nKEYS *", ["-UNKNOWN", "-CLUSTERDOWN"]),
+    ] {
+        let harness = FaultHarness::with_redis();
+        let [leader, first, second] = harness.roles();
+        harness.stall_syncs(first);
+        harness.stall_syncs(second);
+        let logged = || harness.metric(leader, "kvstore_engine_wal_bytes_total");
+        let before = logged();
+        let client = send(&harness, leader, pipeline);
+        eventually("the write has been proposed", || logged() > before);
+        harness.isolate(leader);
+        let replies = client.read_to_end();
+        let codes = Vec::from_iter(replies.lines().filter_map(|line| line.split(' ').next()));
+        assert_eq!(codes, expected, "{replies}");
+    }
+}
+
+#[test]
+fn node_that_cannot_check_tokens_closes_their_connections() {
+    const ROOT: &str = "first-secret";
+    let layout = ClusterLayout::new(3);
+    let flags = [&LISTEN[..], &["--token", ROOT]].concat();
+    let mut nodes = Vec::from(ALL.map(|node| layout.start_with(node, &ALL, &flags)));
+    let mut token = String::new();
+    eventually("a token", || {
+        let create = ["token", "create", "app", "--rights", "read,write", "--token", ROOT];
+        token = text(&nodes[0].client(&create, b"").stdout);
+        !token.is_empty()
+    });
+    let auth = format!("AUTH {}", token.trim());
+    let [mut blocked, mut busy] = [(); 2].map(|()| RespClient::connect(&nodes[0]));
+    assert_eq!([blocked.query(&auth), busy.query(&auth)], ["+OK", "+OK"]);
+    blocked.send(b"BRPOP jobs 0\r\n").expect("sent");
+    nodes.truncate(1);
+    while let Ok(reply) = busy.try_query("GET k") {
+        assert_eq!(reply, "nil");
+    }
+    assert_eq!(blocked.read_to_end(), "");
+    eventually("a new connection is closed", || {
+        let reply = RespClient::connect(&nodes[0]).try_query(&auth);
+        reply.inspect(|reply| assert_eq!(reply, "+OK")).is_err()
+    });
+}
+
+/// A null reply would make a worker send its next command just as the connection closes.
+#[test]
+fn stopping_node_behind_a_load_balancer_closes_connections_at_their_pauses() {
+    let (server, _dir) = start(&["--drain-ms", "8000"]);
+    let [mut blocked, mut idle, mut watching] = [(); 3].map(|()| RespClient::connect(&server));
+    blocked.send(b"BRPOP jobs 0\r\n").expect("sent");
+    assert_eq!(watching.query("WATCH k"), "+OK");
+    eventually("a client is blocked", || idle.query("INFO clients").contains("blocked_clients:1"));
+    assert_starts_with(&server.http_get("/readyz"), "HTTP/1.1 200");
+    server.signal(rustix::process::Signal::TERM);
+    assert_eq!([blocked.read_to_end(), idle.read_to_end()], ["", ""]);
+    watching.send(b"MULTI\r\nRPUSH jobs a\r\nEXEC\r\nBRPOP jobs 0\r\n").expect("sent");
+    assert_eq!(watching.read_to_end(), "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
 }
 
 #[test]
@@ -123,11 +230,13 @@ fn empty_node_reports_a_token_as_unknown_only_after_it_has_joined() {
     let layout = ClusterLayout::new(3);
     let flags = [&LISTEN[..], &["--token", "first-secret"]].concat();
     let node = layout.start_with(0, &ALL, &flags);
-    let authenticate = || RespClient::connect(&node).query("AUTH kvt_0");
-    let reply = authenticate();
+    let authenticate = || RespClient::connect(&node).try_query("AUTH kvt_0");
+    let reply = authenticate().expect("replies");
     assert!(reply.contains("tokens cannot be read"), "{reply}");
     let _others = [1, 2].map(|node| layout.start_with(node, &ALL, &flags));
-    eventually("the token is rejected", || authenticate().starts_with("-WRONGPASS"));
+    eventually("the token is rejected", || {
+        authenticate().is_ok_and(|reply| reply.starts_with("-WRONGPASS"))
+    });
 }
 
 #[test]
