@@ -110,11 +110,6 @@ start_nginx() {
     # nginx reads no environment: the ports are written into a copy.
     sed -e "s/127.0.0.1:8000/127.0.0.1:$1/" -e "s/127.0.0.1:8001/127.0.0.1:$2/" -e "s/127.0.0.1:8002/127.0.0.1:$3/" \
         ${4:+-e "s/# \(server 127.0.0.1:\)8003/\1$4/"} "$root/examples/nginx/nginx.conf" >"$work/nginx/nginx.conf"
-    local third='/:8012/s/;/ backup;/'
-    [ -z "${4:-}" ] || third="s/# server 127.0.0.1:8013/server $(redis_address "$4")/"
-    sed -e "$third" -e "s/127.0.0.1:8010/$(redis_address "$1")/" -e "s/127.0.0.1:8011/$(redis_address "$2")/" \
-        -e "s/127.0.0.1:8012/$(redis_address "$3")/" "$root/examples/nginx/redis.conf" >"$work/nginx/redis.conf"
-    spawn nginx-redis nginx -p "$work/nginx" -e stderr -c redis.conf -g 'daemon off;'
     spawn nginx nginx -p "$work/nginx" -e stderr -c nginx.conf -g 'daemon off;'
     wait_for "nginx and a node behind it" 60 answers "http://127.0.0.1:$1/readyz"
 }

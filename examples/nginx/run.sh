@@ -4,7 +4,6 @@
 set -euo pipefail
 default_work=${TMPDIR:-/tmp}/kvstore-example-nginx
 default_port=8300
-with_redis=1
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../common.sh"
 

@@ -8,13 +8,15 @@ import Redis from "ioredis";
 
 const record = (file, number) => appendFileSync(file, `${number}\n`);
 
-if (process.argv[2] === "bullmq") {
-  const connection = { url: process.env.REDIS_URL };
-  const queue = new Queue("jobs", { connection });
+const connection = { url: process.env.REDIS_URL };
+
+if (process.argv[2] === "bullmq-worker") {
   new Worker("jobs", async (job) => record("bullmq", job.data.number), { connection }).on("error", (error) => {
     console.error(error);
     process.exit(1);
   });
+} else if (process.argv[2] === "bullmq") {
+  const queue = new Queue("jobs", { connection });
   for (let number = 0; ; number++) {
     await queue.add("record", { number });
     record("bullmq.enqueued", number);

@@ -96,8 +96,6 @@ fn haproxy_uses_tls_on_both_sides_and_excludes_a_mismatched_certificate() {
     haproxy.args(["-db", "-f"]).arg(cluster.path("haproxy.cfg"));
     let haproxy = ChildProcess::start("HAProxy", haproxy, None).expect("HAProxy starts");
 
-    // Send no request before the health check fails. A failed request would also mark the node as
-    // down, but HAProxy would log a different cause.
     eventually("the third node is marked as down because of its certificate", || {
         let log = haproxy.log().expect("readable");
         log.lines().any(|line| line.contains("nodes/n3 is DOWN") && line.contains("Layer6"))

@@ -144,13 +144,13 @@ async fn haproxy_is_transparent_and_never_retries_a_write() {
     assert_responses_are_not_compressed(&example);
     assert_planned_restarts_lose_no_request(&example, false).await;
     assert_writes_are_not_retried(&example).await;
+    wait_until_redis_works(&example);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nginx_is_transparent_and_never_retries_a_write() {
     let example = ExampleDeployment::up("nginx");
     assert_keys_are_not_rewritten(&example).await;
-    wait_until_redis_works(&example);
     assert_responses_are_not_compressed(&example);
     assert_planned_restarts_lose_no_request(&example, true).await;
     assert_writes_are_not_retried(&example).await;
@@ -164,6 +164,7 @@ async fn cluster_behind_haproxy_survives_restarts_and_leader_loss() {
     assert_planned_restarts_lose_no_request(&example, false).await;
     example.signal(&example.leader(), Signal::KILL);
     wait_until_writes_succeed(&example).await;
+    wait_until_redis_works(&example);
 }
 
 /// nginx has no active health checks. It sends a request to another node only after it fails to
@@ -172,7 +173,6 @@ async fn cluster_behind_haproxy_survives_restarts_and_leader_loss() {
 async fn cluster_behind_nginx_survives_restarts_and_skips_a_dead_node() {
     let example = ExampleDeployment::up_with("cluster", &["up", "nginx"]);
     assert_keys_are_not_rewritten(&example).await;
-    wait_until_redis_works(&example);
     assert_planned_restarts_lose_no_request(&example, true).await;
     example.signal(&example.leader(), Signal::KILL);
     wait_until_writes_succeed(&example).await;
@@ -351,7 +351,6 @@ async fn wait_until_writes_succeed(example: &ExampleDeployment) {
             "ten consecutive writes did not succeed within {DEADLINE:?}"
         );
     }
-    wait_until_redis_works(example);
 }
 
 fn wait_until_redis_works(example: &ExampleDeployment) {

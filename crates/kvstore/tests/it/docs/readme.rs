@@ -421,7 +421,8 @@ fn postgres_guide_examples_work() {
 fn remaining_pages_skip_only_known_examples() {
     assert_examples_work("docs/concepts.md", true, 0, 0);
     assert_examples_work("docs/operations/security.md", true, 0, 4);
-    assert_examples_work("docs/operations/cluster.md", true, 0, 2);
+    assert_examples_work("docs/operations/cluster.md", true, 0, 1);
+    assert_examples_work("docs/operations/production.md", true, 0, 9);
     assert_examples_work("docs/operations/troubleshooting.md", true, 0, 0);
     assert_examples_work("docs/operations/upgrading.md", true, 0, 0);
     assert_examples_work("docs/reliability.md", true, 0, 1);

@@ -2,7 +2,9 @@
 
 #![expect(clippy::print_stdout, reason = "the long runs report their figures")]
 
-use std::{collections::BTreeSet, fs, os::unix::process::CommandExt as _, process::Command};
+use std::{
+    collections::BTreeSet, fs, net::TcpStream, os::unix::process::CommandExt as _, process::Command,
+};
 
 use kvstore_testkit::ChildProcess;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -14,7 +16,7 @@ use crate::{
     docs::prometheus::examples,
     job_queues::packages::{PackageSet, programs_dir},
     redis_protocol::{port, wire::LISTEN},
-    support::running::{eventually, free_address},
+    support::running::{DEADLINE, eventually, free_address, text},
 };
 
 /// Programs that report their progress by appending numbers to files.
@@ -78,21 +80,38 @@ fn make_leader(harness: &FaultHarness, node: usize) {
     harness.run_until_success(node, &["cluster", "lead", &harness.url(node)]);
 }
 
+const QUEUES: [&str; 4] = ["celery", "rq", "sidekiq", "bullmq"];
+const PRODUCERS: [&str; 4] = [
+    "python failover.py celery",
+    "python failover.py rq",
+    "/usr/bin/ruby failover.rb",
+    "node failover.mjs bullmq",
+];
+const WORKERS: [&str; 4] = [
+    "celery --app failover worker --concurrency 2 --without-mingle",
+    "rq worker --url $REDIS_URL",
+    "/usr/bin/sidekiq -c 2 -r ./failover.rb",
+    "node failover.mjs bullmq-worker",
+];
+
+/// Starts the example in front of the first three nodes. Returns it with its HTTP and Redis addresses.
+fn start_haproxy(harness: &FaultHarness) -> (ChildProcess, String, String) {
+    let (http, redis) = (free_address(), free_address());
+    let mut haproxy = Command::new("haproxy");
+    haproxy.args(["-db", "-f"]).arg(examples().join("haproxy/haproxy.cfg"));
+    haproxy.env("FRONT", &http).env("REDIS_FRONT", &redis);
+    for node in ALL {
+        haproxy.env(format!("NODE_{}", node + 1), harness.nodes.address(node));
+        haproxy.env(format!("REDIS_{}", node + 1), redis_address(harness, node));
+    }
+    let haproxy = ChildProcess::start("HAProxy", haproxy, None).expect("HAProxy starts");
+    eventually("HAProxy listens", || TcpStream::connect(&redis).is_ok());
+    (haproxy, http, redis)
+}
+
 fn run_queues_through(failovers: usize) {
-    const QUEUES: [&str; 4] = ["celery", "rq", "sidekiq", "bullmq"];
     let mut harness = FaultHarness::with_redis();
-    let mut programs = Programs::start(
-        &redis_address(&harness, 0),
-        &[
-            "python failover.py celery",
-            "celery --app failover worker --concurrency 2 --without-mingle",
-            "python failover.py rq",
-            "rq worker --url $REDIS_URL",
-            "/usr/bin/ruby failover.rb",
-            "/usr/bin/sidekiq -c 2 -r ./failover.rb",
-            "node failover.mjs bullmq",
-        ],
-    );
+    let mut programs = Programs::start(&redis_address(&harness, 0), &[PRODUCERS, WORKERS].concat());
     for failover in 0..failovers {
         let leader = 1 + failover % 2;
         make_leader(&harness, leader);
@@ -106,18 +125,25 @@ fn run_queues_through(failovers: usize) {
         programs.wait_for_progress(&QUEUES);
         if failover % 3 == 0 { harness.heal() } else { harness.start_with(leader, &LISTEN) }
     }
+    assert_jobs_ran(&mut programs, &[], &format!("{failovers} failovers"));
+}
+
+/// Checks that no job was lost, and that only the libraries in `may_repeat` ran a job twice.
+fn assert_jobs_ran(programs: &mut Programs, may_repeat: &[&str], faults: &str) {
     let last_job = |queue| *programs.numbers(&format!("{queue}.enqueued")).last().expect("a job");
     for (queue, last) in QUEUES.into_iter().zip(QUEUES.map(last_job)) {
+        let mut repeated = 0;
         // A worker can be far behind its producer, so each part of the backlog has its own deadline.
         for goal in (0..last).step_by(50).chain([last]) {
             eventually(&format!("{queue} has run every job up to {goal}"), || {
                 let done = programs.numbers(queue);
                 let distinct = BTreeSet::from_iter(&done);
-                assert_eq!(distinct.len(), done.len(), "{queue} ran a job twice");
+                repeated = done.len() - distinct.len();
+                assert!(repeated == 0 || may_repeat.contains(&queue), "{queue} ran a job twice");
                 (0..=goal).all(|job| distinct.contains(&job))
             });
         }
-        println!("{queue}: {} jobs ran once each through {failovers} failovers", last + 1);
+        println!("{queue}: {} jobs ran through {faults}, {repeated} of them twice", last + 1);
     }
 }
 
@@ -132,20 +158,60 @@ fn job_queues_do_not_notice_many_failovers() {
     run_queues_through(15);
 }
 
+fn run_queues_through_rolling_restarts(restarts: usize) {
+    let mut harness = FaultHarness::with_redis();
+    let (_haproxy, _, front) = start_haproxy(&harness);
+    let mut programs = Programs::start(&front, &[PRODUCERS, WORKERS].concat());
+    for _ in 0..restarts {
+        for node in ALL {
+            programs.wait_for_progress(&QUEUES);
+            let address = redis_address(&harness, node);
+            harness.stop(node);
+            harness.start_with(node, &["--redis-listen", &address]);
+            wait_until_healthy(harness.server(node));
+        }
+    }
+    programs.wait_for_progress(&QUEUES);
+    // When Celery reconnects, it puts back the jobs that it has not acknowledged yet.
+    assert_jobs_ran(&mut programs, &["celery"], &format!("{restarts} rolling restarts"));
+}
+
+#[test]
+fn job_queues_behind_haproxy_survive_a_rolling_restart() {
+    run_queues_through_rolling_restarts(1);
+}
+
+#[test]
+#[ignore = "run by make test-cluster"]
+fn job_queues_behind_haproxy_survive_many_rolling_restarts() {
+    run_queues_through_rolling_restarts(20);
+}
+
+/// HAProxy's own timeout is longer than the deadline of this test.
+#[test]
+fn haproxy_ends_the_http_requests_of_a_frozen_node() {
+    let harness = FaultHarness::with_redis();
+    let [_, follower, _] = harness.roles();
+    let (_haproxy, front, _) = start_haproxy(&harness);
+    harness.server(follower).signal(Signal::STOP);
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--parallel", "--parallel-immediate", "--output", "/dev/null"]);
+    curl.args(["--max-time", &DEADLINE.as_secs().to_string()]);
+    curl.args(["--write-out", "%{http_code} after %{time_total} s\n"]);
+    curl.arg(format!("http://{front}/kv-store/v1/kv/absent-[1-6]/"));
+    let results = text(&curl.output().expect("curl runs").stdout);
+    println!("{results}");
+    let statuses = BTreeSet::from_iter(results.lines().filter_map(|line| line.split(' ').next()));
+    assert_eq!(statuses, ["404", "502"].into());
+}
+
 /// Breaks the node that the clients use, and prints how long they paused.
 fn run_clients_behind_haproxy(faults: &[&str], leader: usize) {
     const CLIENTS: [&str; 2] = ["redis-py", "ioredis"];
     for fault in faults {
-        let (mut harness, front) = (FaultHarness::with_redis(), free_address());
+        let mut harness = FaultHarness::with_redis();
         make_leader(&harness, leader);
-        let mut haproxy = Command::new("haproxy");
-        haproxy.args(["-db", "-f"]).arg(examples().join("haproxy/haproxy.cfg"));
-        haproxy.env("FRONT", free_address()).env("REDIS_FRONT", &front);
-        for node in ALL {
-            haproxy.env(format!("NODE_{}", node + 1), harness.nodes.address(node));
-            haproxy.env(format!("REDIS_{}", node + 1), redis_address(&harness, node));
-        }
-        let _haproxy = ChildProcess::start("HAProxy", haproxy, None).expect("HAProxy starts");
+        let (_haproxy, _, front) = start_haproxy(&harness);
         let mut programs =
             Programs::start(&front, &["python failover.py redis-py", "node failover.mjs ioredis"]);
         programs.wait_for_progress(&CLIENTS);
