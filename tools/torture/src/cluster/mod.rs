@@ -18,7 +18,10 @@ mod operator;
 mod plan;
 mod rate;
 mod rounds;
+mod versions;
 mod watchers;
+
+use std::path::PathBuf;
 
 use clap::Args;
 
@@ -27,6 +30,7 @@ use self::failovers::LeaderExit;
 use self::fault::ClusterFault;
 use self::rate::RequestRate;
 use self::rounds::ClusterRun;
+use self::versions::MixedVersions;
 use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, not_run, print_line};
 
@@ -55,6 +59,9 @@ pub(crate) struct ClusterTortureCommand {
     /// Number of times to shut down the leader gracefully, as in a rolling upgrade.
     #[arg(long, default_value_t = 50)]
     handovers: u32,
+    /// Path of an earlier release's server binary. Some nodes then run it during the rounds.
+    #[arg(long, value_parser = |path: &str| std::fs::canonicalize(path))]
+    earlier_binary: Option<PathBuf>,
 }
 
 pub(crate) async fn run(
@@ -92,9 +99,14 @@ pub(crate) async fn run(
             "cluster: --nodes {} --seed {seed} --rate {}",
             options.nodes, options.rate
         ));
+        let versions = options
+            .earlier_binary
+            .clone()
+            .map(|earlier| MixedVersions { earlier, current: setup.binary.clone() });
         let result = async {
             Ok(ClusterRun::new(deployment, rate, setup.scratch.clone())
                 .await?
+                .with_versions(versions)
                 .run_rounds(plan::steps(seed, &options.faults), options.rounds)
                 .await)
         };

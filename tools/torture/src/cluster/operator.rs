@@ -60,6 +60,24 @@ pub(super) async fn member_id(
     .await
 }
 
+pub(super) async fn transfer_leadership(
+    deployment: &ClusterDeployment,
+    target: usize,
+    via: usize,
+) -> anyhow::Result<()> {
+    let id = member_id(deployment, target).await?;
+    eventually("the chosen node to become the leader", async || {
+        run(command(deployment.node(via)?, &["lead", &id])).await?;
+        let leader = deployment.leader().await?;
+        anyhow::ensure!(
+            leader.index == target,
+            "the command succeeded for node index {target}, but the leader is {leader:?}"
+        );
+        Ok(())
+    })
+    .await
+}
+
 /// Restarts a member with an empty disk. Returns the change that adds it back to the cluster.
 pub(super) async fn lose_disk(
     deployment: &mut ClusterDeployment,

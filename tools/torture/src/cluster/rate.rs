@@ -24,9 +24,8 @@ impl RequestRate {
         RecordingPlan { pause_max: self.pause_max(plan.tasks, 0.2), ..plan }
     }
 
-    pub(super) fn model(self) -> ModelPlan {
-        let pause_max = self.pause_max(ModelPlan::MIXED.teams * TEAM_CLIENTS, 0.2);
-        ModelPlan { pause_max, ..ModelPlan::MIXED }
+    pub(super) fn model(self, plan: ModelPlan) -> ModelPlan {
+        ModelPlan { pause_max: self.pause_max(plan.teams * TEAM_CLIENTS, 0.2), ..plan }
     }
 
     /// Transactions get a fifth of the rate. `pause_max` assumes that a client pauses once per

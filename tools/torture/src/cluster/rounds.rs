@@ -16,11 +16,12 @@ use super::fault::ClusterFault;
 use super::inject::inject;
 use super::plan::FaultStep;
 use super::rate::RequestRate;
+use super::versions::MixedVersions;
 use super::watchers::ClusterWatchers;
 use super::{limits, operator};
 use crate::histories::{self, Coverage, FaultSpan, HistoryStats, Recording};
 use crate::journal::JournalOperation;
-use crate::model::{ModelLoad, ModelStats};
+use crate::model::{ModelLoad, ModelPlan, ModelStats};
 use crate::observe;
 use crate::round::RoundRunner;
 use crate::summary::{TestReport, print_line};
@@ -44,6 +45,7 @@ const MODEL_OPERATIONS_MIN: usize = 20;
 pub(super) struct ClusterRun {
     deployment: ClusterDeployment,
     rate: RequestRate,
+    versions: Option<MixedVersions>,
     /// The directory in which failing histories are saved.
     scratch: PathBuf,
     rounds: RoundRunner,
@@ -73,6 +75,7 @@ impl ClusterRun {
         Ok(Self {
             deployment,
             rate,
+            versions: None,
             scratch,
             rounds,
             watchers,
@@ -83,6 +86,10 @@ impl ClusterRun {
             overlapped: 0,
             increments: 0,
         })
+    }
+
+    pub(super) fn with_versions(self, versions: Option<MixedVersions>) -> Self {
+        Self { versions, ..self }
     }
 
     /// Runs `count` rounds, stopping at the first round that finds a violation.
@@ -132,6 +139,9 @@ impl ClusterRun {
     }
 
     async fn round(&mut self, round: u32, steps: &[FaultStep]) -> anyhow::Result<()> {
+        if let Some(versions) = &self.versions {
+            versions.prepare_round(&mut self.deployment, round).await?;
+        }
         for step in steps.iter().filter(|step| step.first.fault.needs_idle_cluster()) {
             self.step(step).await?;
         }
@@ -170,7 +180,9 @@ impl ClusterRun {
             Recording::start(self.rate.histories(histories::plan(clients.clone(), round)?));
         let transactions =
             TransactionRecording::start(&clients, self.rate.transaction_pause_max())?;
-        let model = ModelLoad::start(&self.deployment.node_clients(), self.rate.model());
+        let plan =
+            if self.versions.is_some() { ModelPlan::EARLIER_LEADER } else { ModelPlan::MIXED };
+        let model = ModelLoad::start(&self.deployment.node_clients(), self.rate.model(plan));
         let mut spans = Vec::new();
         for step in steps.iter().filter(|step| !step.first.fault.needs_idle_cluster()) {
             tokio::time::sleep(WARM_UP).await;

@@ -44,11 +44,16 @@ pub(super) struct ModelClient {
     connection: Option<MultiplexedConnection>,
     /// The start of the history.
     epoch: Instant,
+    adds_markers: bool,
 }
 
 impl ModelClient {
     /// Returns an endless sequence of clients that use the nodes in turn.
-    pub(super) fn sequence(nodes: &[NodeClients], epoch: Instant) -> impl Iterator<Item = Self> {
+    pub(super) fn sequence(
+        nodes: &[NodeClients],
+        epoch: Instant,
+        adds_markers: bool,
+    ) -> impl Iterator<Item = Self> {
         nodes.iter().cloned().enumerate().cycle().enumerate().map(
             move |(number, (node, clients))| Self {
                 number,
@@ -56,6 +61,7 @@ impl ModelClient {
                 clients,
                 connection: None,
                 epoch,
+                adds_markers,
             },
         )
     }
@@ -103,18 +109,33 @@ impl ModelClient {
         let mut pipeline = redis::pipe();
         let mut reply_indexes = Vec::new();
         for call in calls {
-            for words in self.encode(prefix, call) {
+            let mut commands = self.encode(prefix, call);
+            if self.is_marked(call) {
+                add_marker(prefix, call, &mut commands);
+            }
+            for words in commands {
                 pipeline.add_command(redis::Cmd::new()).arg(words);
             }
             reply_indexes.push(pipeline.len() - 1);
         }
         let replies = connection.req_packed_commands(&pipeline, 0, pipeline.len()).await.ok()?;
         self.connection = Some(connection);
-        let outcome = |reply: &redis::Value| match (reply, to_json(reply)) {
+        let outcome = |call, reply: &redis::Value| match (reply, to_json(reply)) {
+            (_, Value::Array(replies)) if self.is_marked(call) => {
+                CallOutcome::Reply(without_marker(call, replies))
+            }
             (redis::Value::ServerError(_), Value::String(error)) => error_outcome(&error),
             (_, reply) => CallOutcome::Reply(reply),
         };
-        reply_indexes.into_iter().map(|index| replies.get(index).map(outcome)).collect()
+        calls
+            .iter()
+            .zip(reply_indexes)
+            .map(|(call, index)| Some(outcome(call, replies.get(index)?)))
+            .collect()
+    }
+
+    fn is_marked(&self, call: &ModelCall) -> bool {
+        self.adds_markers && !call.is_read()
     }
 
     async fn send_http(&self, prefix: &str, route: Route, call: &ModelCall) -> CallOutcome {
@@ -208,6 +229,22 @@ pub(super) fn routes(calls: &[ModelCall]) -> &'static [Route] {
         [_] => &[Route::Redis, Route::RedisOverHttp],
         _ => &[Route::Pipeline],
     }
+}
+
+/// Turns the commands of a call into a `MULTI` block that ends with a lasting write.
+fn add_marker(prefix: &str, call: &ModelCall, commands: &mut Vec<Vec<String>>) {
+    if matches!(call, ModelCall::Multi(_)) {
+        commands.pop();
+    } else {
+        commands.insert(0, expand(prefix, "MULTI"));
+    }
+    commands.extend(["INCR @marker", "EXEC"].map(|command| expand(prefix, command)));
+}
+
+/// Extracts the call's own reply from the replies of that block.
+fn without_marker(call: &ModelCall, mut replies: Vec<Value>) -> Value {
+    replies.pop();
+    if matches!(call, ModelCall::Multi(_)) { replies.into() } else { replies.pop().into() }
 }
 
 fn error_outcome(error: &str) -> CallOutcome {

@@ -21,6 +21,7 @@ pub(crate) struct CommandFamily {
 }
 
 pub(super) const MIXED: &[CommandFamily] = &[
+    family("limiter", &["LIMIT @a", "LIMIT @a", "ZREMRANGEBYRANK @a 0 1"], &["ZCARD @a"]),
     family(
         "lists",
         &[
@@ -36,7 +37,6 @@ pub(super) const MIXED: &[CommandFamily] = &[
         ],
         &["LRANGE @a 0 -1", "LRANGE @b 0 -1"],
     ),
-    family("limiter", &["LIMIT @a", "LIMIT @a", "ZREMRANGEBYRANK @a 0 1"], &["ZCARD @a"]),
     family(
         "strings",
         &["SET $key $value", "SETNX $key $value", "GETDEL $key"],
@@ -77,6 +77,8 @@ pub(super) const MIXED: &[CommandFamily] = &[
         &["HMGET @a x y", "HLEN @a"],
     ),
 ];
+
+pub(super) const WITHOUT_LIMITER: &[CommandFamily] = MIXED.split_at(1).1;
 
 /// A job queue, from which only a pop removes a job.
 pub(super) const QUEUE: CommandFamily = CommandFamily {

@@ -38,14 +38,28 @@ pub(crate) struct ModelPlan {
     pub(crate) teams: u32,
     /// The longest pause of a client between two requests.
     pub(crate) pause_max: Duration,
+    /// Whether every Redis write also increments a counter, so that no commit cancels out.
+    pub(crate) adds_markers: bool,
 }
 
 impl ModelPlan {
-    pub(crate) const MIXED: Self =
-        Self { families: commands::MIXED, teams: 3, pause_max: Duration::from_millis(2) };
+    pub(crate) const MIXED: Self = Self {
+        families: commands::MIXED,
+        teams: 3,
+        pause_max: Duration::from_millis(2),
+        adds_markers: false,
+    };
+    /// Avoids two faults of 96166b99 as the leader. It logs no receipts for a commit that cancels
+    /// out, and scripts that share a commit get the same `TIME`.
+    pub(crate) const EARLIER_LEADER: Self =
+        Self { families: commands::WITHOUT_LIMITER, adds_markers: true, ..Self::MIXED };
     /// There is only one team, so that no write to another key shares a commit.
-    pub(super) const QUEUE: Self =
-        Self { families: &[commands::QUEUE], teams: 1, pause_max: Duration::ZERO };
+    pub(super) const QUEUE: Self = Self {
+        families: &[commands::QUEUE],
+        teams: 1,
+        pause_max: Duration::ZERO,
+        adds_markers: false,
+    };
 }
 
 /// Dropping the load aborts its clients.
@@ -75,7 +89,7 @@ impl ModelLoad {
         let (episodes, replies, is_stopped) = Default::default();
         let shared = Arc::new(LoadState { plan, episodes, replies, is_stopped });
         let clients = (0..plan.teams * TEAM_CLIENTS)
-            .zip(ModelClient::sequence(nodes, Instant::now()))
+            .zip(ModelClient::sequence(nodes, Instant::now(), plan.adds_markers))
             .map(|(number, client)| {
                 Arc::clone(&shared).run_client(client, number / TEAM_CLIENTS, random::rng())
             })
@@ -132,7 +146,11 @@ impl LoadState {
         while !self.is_stopped.load(Ordering::Relaxed) {
             let episode = self.episode_of(team).context("no commands")?;
             let (calls, permits) = episode.choose_request(&mut rng);
-            let route = *routes(&calls).choose(&mut rng).context("no route")?;
+            let route = match *routes(&calls).choose(&mut rng).context("no route")? {
+                // This route carries a single command, which leaves no room for a marker.
+                Route::RedisOverHttp if self.plan.adds_markers => Route::Redis,
+                route => route,
+            };
             let operations = client.send(&episode.name, route, calls).await;
             let replies = operations.iter().filter(|operation| operation.has_reply()).count();
             self.replies.fetch_add(replies, Ordering::Relaxed);

@@ -1,31 +1,11 @@
-//! Runs operator commands under load: transferring leadership, and adding, removing, replacing and
-//! readdressing nodes. In half of the membership changes, the leader is killed while the change is
-//! in progress.
+//! Adds, removes, replaces and readdresses nodes under load. In half of the membership changes, the
+//! leader is killed while the change is in progress.
 
 use anyhow::Context as _;
-use kvstore_testkit::eventually;
 
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::operator::{self, OperatorAction};
 use crate::cluster::plan::FaultParams;
-
-pub(super) async fn transfer_leadership(
-    deployment: &ClusterDeployment,
-    target: usize,
-    via: usize,
-) -> anyhow::Result<()> {
-    let id = operator::member_id(deployment, target).await?;
-    eventually("the chosen node to become the leader", async || {
-        operator::run(operator::command(deployment.node(via)?, &["lead", &id])).await?;
-        let leader = deployment.leader().await?;
-        anyhow::ensure!(
-            leader.index == target,
-            "the command succeeded for node index {target}, but the leader is {leader:?}"
-        );
-        Ok(())
-    })
-    .await
-}
 
 pub(super) async fn add_and_remove(
     deployment: &mut ClusterDeployment,

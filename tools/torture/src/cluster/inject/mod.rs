@@ -13,6 +13,7 @@ mod transient;
 use self::transient::FaultTargets;
 use super::deployment::ClusterDeployment;
 use super::fault::ClusterFault;
+use super::operator;
 use super::plan::{FaultParams, FaultStep};
 
 pub(super) async fn inject(
@@ -101,7 +102,7 @@ async fn inject_primary(
         ClusterFault::LeaderSyncStalled => disks::stall_leader(deployment, leader).await,
         ClusterFault::LogByteFlipped => disks::corrupt_log(deployment, random_node, params).await,
         ClusterFault::LeadershipTransferred => {
-            members::transfer_leadership(deployment, follower, random_node).await
+            operator::transfer_leadership(deployment, follower, random_node).await
         }
         ClusterFault::NodeAdded => members::add_and_remove(deployment, random_node, params).await,
         ClusterFault::NodeRemoved => members::remove_and_add(deployment, random_node, params).await,
