@@ -78,6 +78,20 @@ spec:
               labelSelector:
                 matchLabels:
                   app.kubernetes.io/name: kvstore
+      # Machines without a zone label do not prevent scheduling. To require three zones, use DoNotSchedule.
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: kvstore
+      volumes:
+        # README.md explains how to enable TLS with this Secret.
+        - name: tls
+          secret:
+            secretName: kvstore-tls
+            optional: true
       containers:
         - name: kvstore
           image: kvstore:0.1.0
@@ -87,6 +101,11 @@ spec:
               containerPort: 8000
             - name: redis
               containerPort: 6379
+          # KVSTORE_ARCHIVE and the bucket's credentials, as README.md explains.
+          envFrom:
+            - secretRef:
+                name: kvstore-archive
+                optional: true
           env:
             - name: POD_NAME
               valueFrom:
@@ -140,6 +159,9 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/kvstore
+            - name: tls
+              mountPath: /etc/kvstore/tls
+              readOnly: true
   volumeClaimTemplates:
     - metadata:
         name: data
