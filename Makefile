@@ -14,7 +14,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -125,7 +125,7 @@ torture-cluster: tools ## Inject faults into clusters of three and five nodes, a
 	$(BIN)/kvstore-torture cluster-mutants --binary $(BIN)/../mutants/debug/kvstore
 
 # FROM names the commit to upgrade from; the default is the last release.
-FROM ?= 1c027bb3
+FROM ?= 96166b99
 WITHOUT_COLLECTIONS := 3701b02
 EARLIER := $(abspath $(BIN)/../earlier)
 test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes from an earlier commit under write load
@@ -133,6 +133,14 @@ test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes fr
 	KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS=$$(scripts/build-commit.sh $(WITHOUT_COLLECTIONS) $(EARLIER)) && \
 	export KVSTORE_TEST_EARLIER_BINARY KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS && \
 	$(RUN_TESTS) --nocapture --test-threads 1
+
+torture-upgrade: tools ## Inject faults into a cluster in which some nodes run an earlier commit
+	earlier=$$(scripts/build-commit.sh $(FROM) $(EARLIER)) && \
+	$(BIN)/kvstore-torture cluster --earlier-binary "$$earlier" --rounds 20 --failovers 0 --handovers 0
+
+test-production: deps-system ## Follow the production guide on four Debian containers, and check the result
+	cargo build --locked --workspace --bins --examples
+	scripts/test-production.sh $(BIN)/../debug/kvstore
 
 test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of the change feed
 	$(BIN)/kvstore-torture ha --failovers 10

@@ -19,8 +19,9 @@ if [ "$what" = package ] || [ "$what" = system ]; then
     packages+=(debhelper dpkg-dev nodejs python3 python3-venv)
 fi
 if [ "$what" = system ]; then
-    packages+=(patroni python3-etcd haproxy nginx libnginx-mod-stream etcd-server etcd-client strace e2fsprogs procps
-        apt jq wrk prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container mmdebstrap)
+    packages+=(patroni python3-etcd haproxy nginx etcd-server etcd-client strace e2fsprogs procps
+        apt jq wrk prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container mmdebstrap
+        dnsmasq-base iproute2)
     packages+=(php-cli php-redis php-predis php-symfony-cache php-illuminate-cache php-illuminate-redis ruby ruby-redis ruby-activesupport ruby-sidekiq)
 fi
 
