@@ -28,23 +28,29 @@ impl ClientStream {
     /// # Errors
     /// Fails if the socket is no longer connected.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        match self {
-            Self::Plain(stream) => stream.peer_addr(),
-            Self::Tls(stream) => stream.get_ref().0.peer_addr(),
-        }
+        self.tcp().peer_addr()
     }
 
     /// Returns whether the peer has closed or half-closed the connection, even if some of its data
     /// is still unread.
     #[must_use]
     pub fn is_closed_by_peer(&self) -> bool {
-        let tcp = match self {
+        let readiness = pin!(self.tcp().ready(Interest::READABLE))
+            .poll(&mut Context::from_waker(Waker::noop()));
+        matches!(readiness, Poll::Ready(Ok(ready)) if ready.is_read_closed())
+    }
+
+    /// Holds back the next writes briefly, so that they share a packet with the shutdown that follows.
+    pub fn cork(&self) {
+        // Without the option, the shutdown only arrives a little later.
+        let _ = socket2::SockRef::from(self.tcp()).set_tcp_cork(true);
+    }
+
+    fn tcp(&self) -> &TcpStream {
+        match self {
             Self::Plain(stream) => stream,
             Self::Tls(stream) => stream.get_ref().0,
-        };
-        let readiness =
-            pin!(tcp.ready(Interest::READABLE)).poll(&mut Context::from_waker(Waker::noop()));
-        matches!(readiness, Poll::Ready(Ok(ready)) if ready.is_read_closed())
+        }
     }
 }
 

@@ -183,10 +183,8 @@ pub(crate) const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) const OUTAGE_CHECKS_MIN: u32 = 4;
 /// The time that a new connection to such a node has for sending `READONLY`.
 pub(crate) const OUTAGE_CONNECTION_TIME: Duration = Duration::from_secs(1);
-/// How often a stopping node looks for connections that it can close.
-pub(crate) const STOP_TICK: Duration = Duration::from_millis(50);
-/// A connection has paused after this many ticks without a command, which is 100 to 150 ms.
-pub(crate) const STOP_QUIET_TICKS: u8 = 3;
+/// How long a stopping node waits for more of a pipeline before it closes the connection.
+pub(crate) const LAST_REPLY_DELAY: Duration = Duration::from_millis(100);
 /// How often a node confirms its subscriber counts to the other nodes.
 pub(crate) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(400);
 /// The subscribers of a node that has been silent for this long are no longer counted.

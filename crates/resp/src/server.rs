@@ -1,14 +1,14 @@
 //! The Redis side of a node. The Redis port and the HTTP API share it, so they see the same
 //! scripts, cursors and subscribers.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use kvstore_service::Service;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::COMMAND_TABLE,
-    limits::STOP_TICK,
+    limits::DISCONNECT_CHECK_INTERVAL,
     node::{
         metrics::CommandMetrics,
         state::{RespNode, RespSettings},
@@ -35,13 +35,13 @@ impl RespServer {
         tokio::spawn(Arc::clone(&self.node).run_cluster_tasks(shutdown));
     }
 
-    /// Closes each connection at its next pause or blocking command, and completes when none is
-    /// left. Call this before a shutdown, once new connections go to other nodes.
+    /// Closes each connection with its next reply or at a blocking command, and completes when none
+    /// is left. Call this before a shutdown, once new connections go to other nodes.
     pub async fn release_clients(&self) {
+        self.node.is_stopping.store(true, Ordering::Relaxed);
+        self.node.wake_clients();
         while !self.node.clients.lock().is_empty() {
-            self.node.planned_stop.tick();
-            self.node.wake_clients();
-            tokio::time::sleep(STOP_TICK).await;
+            tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
         }
     }
 }

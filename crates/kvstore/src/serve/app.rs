@@ -299,8 +299,8 @@ async fn stop_after_signal(
              time to remove this node"
         );
         tokio::time::sleep(grace_period).await;
-        // Connections that never pause are closed by the drain.
-        let _ = tokio::time::timeout(drain / 5, redis.release_clients()).await;
+        // Idle connections are closed by the drain.
+        let _ = tokio::time::timeout(drain / 10, redis.release_clients()).await;
     }
     stop.cancel();
     std::future::pending().await

@@ -14,5 +14,8 @@ if $PROGRAM_NAME == __FILE__
     Record.perform_async(number)
     File.write("sidekiq.enqueued", "#{number}\n", mode: "a")
     sleep 0.03
+  rescue Redis::BaseError => error
+    # A test shows only the end of the output, where a backtrace would hide the error.
+    abort error.inspect
   end
 end

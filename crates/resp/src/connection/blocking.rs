@@ -5,7 +5,7 @@
 use std::{
     future::{pending, poll_fn},
     io,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::Poll,
     time::Duration,
 };
@@ -80,7 +80,7 @@ impl RespConnection<'_> {
         // Send the earlier replies before joining the wait queues. Otherwise a client that does not
         // read its replies could stall at the front of a queue and delay the clients behind it.
         self.socket.flush().await?;
-        if self.node.planned_stop.has_begun() {
+        if self.node.is_stopping.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
@@ -241,7 +241,9 @@ impl RespConnection<'_> {
         };
         let revocation = caller.revocation();
         let released = poll_fn(|_| {
-            if self.node.outage.releases(&self.client) || self.node.planned_stop.has_begun() {
+            if self.node.outage.releases(&self.client)
+                || self.node.is_stopping.load(Ordering::Relaxed)
+            {
                 Poll::Ready(())
             } else {
                 Poll::Pending

@@ -9,6 +9,7 @@ pub(crate) mod grouping;
 pub(crate) mod monitor_lines;
 pub(crate) mod multi;
 pub(crate) mod pipeline;
+mod planned_stop;
 pub(crate) mod serve;
 pub(crate) mod slow_groups;
 pub(crate) mod socket;

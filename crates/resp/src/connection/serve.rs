@@ -73,7 +73,6 @@ impl RespServer {
             incomplete_since: None,
             is_closing: false,
             may_have_written: false,
-            active_at: self.node.planned_stop.now(),
         });
         connection.register();
         connection
@@ -177,7 +176,6 @@ impl RespConnection<'_> {
                     result => result?,
                 };
                 self.may_have_written &= !self.socket.input.is_empty();
-                self.active_at = self.node.planned_stop.now();
                 self.incomplete_since = (!made_progress && !self.socket.input.is_empty())
                     .then(|| self.incomplete_since.unwrap_or_else(Instant::now));
             }
@@ -192,21 +190,13 @@ impl RespConnection<'_> {
     ) -> Poll<io::Result<()>> {
         self.socket.send_backlog(cx)?;
         if closer.is_draining() {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+            Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
+        } else if self.node.outage.releases(&self.client) {
+            self.is_closing = true;
+            Poll::Ready(Ok(()))
+        } else {
+            self.socket.poll_receive(cx)
         }
-        if !self.node.outage.releases(&self.client) {
-            let received = self.socket.poll_receive(cx);
-            let is_in_transaction = self.queue.is_some() || self.watched.is_some();
-            if received.is_ready()
-                || !self.node.planned_stop.releases(self.active_at)
-                || is_in_transaction
-                || self.incomplete_since.is_some()
-            {
-                return received;
-            }
-        }
-        self.is_closing = true;
-        Poll::Ready(Ok(()))
     }
 
     /// Waits for the rest of a command. A subscriber or a monitor also waits for its next message
@@ -336,6 +326,9 @@ impl RespConnection<'_> {
             }
             Some(_) => self.is_closing = true,
             None => {}
+        }
+        if node.is_stopping.load(Ordering::Relaxed) && !self.socket.output.is_empty() {
+            Box::pin(self.close_with_last_reply()).await;
         }
         self.socket.end_iteration().await?;
         Ok(parsed > 0)

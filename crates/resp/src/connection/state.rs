@@ -202,8 +202,6 @@ pub(crate) struct RespConnection<'a> {
     pub(crate) is_closing: bool,
     /// Whether a command of the current pipeline may have been applied.
     pub(crate) may_have_written: bool,
-    /// The tick of the node's `PlannedStop` at which the connection last ran commands.
-    pub(crate) active_at: u8,
 }
 
 impl RespConnection<'_> {

@@ -12,7 +12,6 @@ pub(crate) mod monitors;
 pub(crate) mod notifications;
 pub(crate) mod outage;
 pub(crate) mod peer_message;
-pub(crate) mod planned_stop;
 pub(crate) mod scan_cursors;
 pub(crate) mod script_cache;
 pub(crate) mod state;

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -20,7 +20,6 @@ use crate::node::{
     metrics::CommandMetrics,
     monitors::Monitors,
     outage::OutageMonitor,
-    planned_stop::PlannedStop,
     scan_cursors::ScanCursors,
     script_cache::ScriptCache,
     unique_time::UniqueTime,
@@ -66,7 +65,8 @@ pub(crate) struct RespNode {
     pub(crate) channels: Arc<Channels>,
     pub(crate) monitors: Monitors,
     pub(crate) outage: OutageMonitor,
-    pub(crate) planned_stop: PlannedStop,
+    /// Whether the clients must move to other nodes (`connection/planned_stop.rs`).
+    pub(crate) is_stopping: AtomicBool,
     /// The ID of the first connection. In a cluster it is random, so that the nodes' IDs differ.
     pub(crate) first_client_id: u64,
     /// A separate budget for input from unauthenticated clients, so that they cannot use up the
@@ -101,7 +101,7 @@ impl RespNode {
             transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(reply_budget.clone(), service.is_replicated())),
             outage: OutageMonitor::default(),
-            planned_stop: PlannedStop::default(),
+            is_stopping: AtomicBool::new(false),
             first_client_id: if service.is_replicated() {
                 rand::random_range(1..1 << 48)
             } else {

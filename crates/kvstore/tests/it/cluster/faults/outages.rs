@@ -147,17 +147,26 @@ fn node_that_cannot_check_tokens_closes_their_connections() {
 
 /// A null reply would make a worker send its next command just as the connection closes.
 #[test]
-fn stopping_node_behind_a_load_balancer_closes_connections_at_their_pauses() {
-    let (server, _dir) = start(&["--drain-ms", "8000"]);
-    let [mut blocked, mut idle, mut watching] = [(); 3].map(|()| RespClient::connect(&server));
+fn stopping_node_behind_a_load_balancer_closes_connections_where_clients_can_reconnect() {
+    let (server, _dir) = start(&["--drain-ms", "20000"]);
+    let [mut blocked, mut worker, mut watching] = [(); 3].map(|()| RespClient::connect(&server));
     blocked.send(b"BRPOP jobs 0\r\n").expect("sent");
-    assert_eq!(watching.query("WATCH k"), "+OK");
-    eventually("a client is blocked", || idle.query("INFO clients").contains("blocked_clients:1"));
+    eventually("a client is blocked", || {
+        worker.query("INFO clients").contains("blocked_clients:1")
+    });
     assert_starts_with(&server.http_get("/readyz"), "HTTP/1.1 200");
     server.signal(rustix::process::Signal::TERM);
-    assert_eq!([blocked.read_to_end(), idle.read_to_end()], ["", ""]);
-    watching.send(b"MULTI\r\nRPUSH jobs a\r\nEXEC\r\nBRPOP jobs 0\r\n").expect("sent");
-    assert_eq!(watching.read_to_end(), "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
+    assert_eq!(blocked.read_to_end(), "");
+
+    assert_eq!(watching.query("WATCH k"), "+OK");
+    assert_eq!(watching.query("MULTI; RPUSH jobs a"), "+OK; +QUEUED");
+    assert_eq!(watching.query("EXEC"), "[:1]");
+    let socket = watching.into_socket();
+    socket.set_nonblocking(true).expect("an open socket");
+    assert_eq!(socket.peek(&mut [0]).ok(), Some(0), "the close must arrive with the last reply");
+
+    worker.send(b"BRPOP jobs 0\r\n").expect("sent");
+    assert_eq!(worker.read_to_end(), "");
 }
 
 #[test]
