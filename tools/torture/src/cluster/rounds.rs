@@ -182,7 +182,10 @@ impl ClusterRun {
             TransactionRecording::start(&clients, self.rate.transaction_pause_max())?;
         let plan =
             if self.versions.is_some() { ModelPlan::EARLIER_LEADER } else { ModelPlan::MIXED };
-        let model = ModelLoad::start(&self.deployment.node_clients(), self.rate.model(plan));
+        let expects_corruption =
+            steps.iter().any(|step| step.first.fault == ClusterFault::TableByteFlipped);
+        let plan = self.rate.model(ModelPlan { expects_corruption, ..plan });
+        let model = ModelLoad::start(&self.deployment.node_clients(), plan);
         let mut spans = Vec::new();
         for step in steps.iter().filter(|step| !step.first.fault.needs_idle_cluster()) {
             tokio::time::sleep(WARM_UP).await;

@@ -69,6 +69,14 @@ impl ModelOperation {
     pub(super) const fn has_reply(&self) -> bool {
         matches!(self.outcome, CallOutcome::Reply(_))
     }
+
+    /// Counts an error about corrupt data as a rejection, instead of a reply that must be explained.
+    pub(super) fn accept_corruption(&mut self) {
+        if matches!(&self.outcome, CallOutcome::Reply(Value::String(error)) if error.contains("corrupt"))
+        {
+            self.outcome = CallOutcome::NotApplied;
+        }
+    }
 }
 
 impl fmt::Display for ModelOperation {

@@ -40,6 +40,8 @@ pub(crate) struct ModelPlan {
     pub(crate) pause_max: Duration,
     /// Whether every Redis write also increments a counter, so that no commit cancels out.
     pub(crate) adds_markers: bool,
+    /// Whether a fault corrupts stored data, so that a call may fail with that error.
+    pub(crate) expects_corruption: bool,
 }
 
 impl ModelPlan {
@@ -48,18 +50,15 @@ impl ModelPlan {
         teams: 3,
         pause_max: Duration::from_millis(2),
         adds_markers: false,
+        expects_corruption: false,
     };
     /// Avoids two faults of 96166b99 as the leader. It logs no receipts for a commit that cancels
     /// out, and scripts that share a commit get the same `TIME`.
     pub(crate) const EARLIER_LEADER: Self =
         Self { families: commands::WITHOUT_LIMITER, adds_markers: true, ..Self::MIXED };
     /// There is only one team, so that no write to another key shares a commit.
-    pub(super) const QUEUE: Self = Self {
-        families: &[commands::QUEUE],
-        teams: 1,
-        pause_max: Duration::ZERO,
-        adds_markers: false,
-    };
+    pub(super) const QUEUE: Self =
+        Self { families: &[commands::QUEUE], teams: 1, pause_max: Duration::ZERO, ..Self::MIXED };
 }
 
 /// Dropping the load aborts its clients.
@@ -151,7 +150,10 @@ impl LoadState {
                 Route::RedisOverHttp if self.plan.adds_markers => Route::Redis,
                 route => route,
             };
-            let operations = client.send(&episode.name, route, calls).await;
+            let mut operations = client.send(&episode.name, route, calls).await;
+            if self.plan.expects_corruption {
+                operations.iter_mut().for_each(ModelOperation::accept_corruption);
+            }
             let replies = operations.iter().filter(|operation| operation.has_reply()).count();
             self.replies.fetch_add(replies, Ordering::Relaxed);
             episode.operations.lock().extend(operations);
