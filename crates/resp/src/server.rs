@@ -35,7 +35,7 @@ impl RespServer {
         tokio::spawn(Arc::clone(&self.node).run_cluster_tasks(shutdown));
     }
 
-    /// Closes each connection with its next reply or at a blocking command, and completes when none
+    /// Ends blocking commands, closes each connection with its next reply, and completes when none
     /// is left. Call this before a shutdown, once new connections go to other nodes.
     pub async fn release_clients(&self) {
         self.node.is_stopping.store(true, Ordering::Relaxed);

@@ -4,6 +4,7 @@ import itertools
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 
 from celery import Celery
 from redis import Redis, RedisError
@@ -32,6 +33,10 @@ def main(library):
             job.delay(number)
         elif library == "rq":
             Queue(connection=redis).enqueue("os.system", f"echo {number} >>rq")
+            # The worker forks for each job, so it would fall further behind for as long as a test runs.
+            Path("rq").touch()
+            while number > Path("rq").read_text().count("\n") + 10:
+                time.sleep(0.1)
         else:
             with suppress(RedisError):
                 redis.incr(library)

@@ -56,6 +56,8 @@ enum WaitEnd<'a> {
     TryAgain(Option<WakeTurn>, Option<SemaphorePermit<'a>>),
     TimedOut,
     Stopping,
+    /// The node cannot serve, so its clients must use another one.
+    Released,
     Revoked,
     Unblocked,
 }
@@ -80,9 +82,6 @@ impl RespConnection<'_> {
         // Send the earlier replies before joining the wait queues. Otherwise a client that does not
         // read its replies could stall at the front of a queue and delay the clients behind it.
         self.socket.flush().await?;
-        if self.node.is_stopping.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::ConnectionAborted.into());
-        }
         let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
         let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
         let Some(_reservation) = node.reply_budget.reserve(bytes as u64) else {
@@ -111,7 +110,7 @@ impl RespConnection<'_> {
                 // Keep waiting after a retryable error, because the workers of several job queue
                 // libraries exit when they receive one.
                 Err(error) if error.is_retryable() => Some(error),
-                Err(error) if error.is_outcome_unknown() => return Err(error.into_disconnect()),
+                Err(error) if error.is_outcome_unknown() => break Err(self.close_or_reply(error)?),
                 result => break result,
             };
             let found_nothing = failure.is_none();
@@ -121,7 +120,11 @@ impl RespConnection<'_> {
                 WaitEnd::TryAgain(next, granted) => (turn, permit) = (next, granted),
                 // A null reply would claim that the queue is empty.
                 WaitEnd::TimedOut | WaitEnd::Stopping if let Some(error) = failure => {
-                    return Err(error.into_disconnect());
+                    break Err(self.close_or_reply(error)?);
+                }
+                WaitEnd::Released => {
+                    let error = failure.unwrap_or_else(|| RejectionReason::NoLeader.into());
+                    break Err(self.close_or_reply(error)?);
                 }
                 WaitEnd::TimedOut if std::mem::take(&mut needs_last_attempt) => {
                     (turn, permit) = (None, queued.permit_attempt().await)
@@ -142,6 +145,12 @@ impl RespConnection<'_> {
         let CommandResults { mut results, meter: _meter } =
             result.unwrap_or_else(|error| CommandResults::one(Err(error)));
         self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
+    }
+
+    /// Closes the connection by failing, because workers reconnect after a close but exit on an
+    /// error. Returns the error instead if the client could resend an earlier write of its pipeline.
+    fn close_or_reply(&self, error: CommandError) -> io::Result<CommandError> {
+        if self.may_have_written { Ok(error) } else { Err(error.into_disconnect()) }
     }
 
     /// Makes one attempt. The command counts toward the rate limit only once, the first time that
@@ -241,10 +250,10 @@ impl RespConnection<'_> {
         };
         let revocation = caller.revocation();
         let released = poll_fn(|_| {
-            if self.node.outage.releases(&self.client)
-                || self.node.is_stopping.load(Ordering::Relaxed)
-            {
-                Poll::Ready(())
+            if self.node.outage.releases(&self.client) {
+                Poll::Ready(WaitEnd::Released)
+            } else if self.node.is_stopping.load(Ordering::Relaxed) {
+                Poll::Ready(WaitEnd::Stopping)
             } else {
                 Poll::Pending
             }
@@ -259,7 +268,7 @@ impl RespConnection<'_> {
             error = self.socket.disconnected() => return Err(error),
             () = revocation.cancelled() => WaitEnd::Revoked,
             () = self.node.service.stopping().cancelled() => WaitEnd::Stopping,
-            () = released => return Err(io::ErrorKind::ConnectionAborted.into()),
+            end = released => end,
             end = unblocked => end,
             () = timeout => WaitEnd::TimedOut,
             end = change => end,

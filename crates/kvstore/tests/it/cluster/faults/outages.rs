@@ -31,7 +31,10 @@ fn isolated_leader_releases_its_clients_while_the_others_only_pause() {
     assert_eq!(harness.redis(follower).query("INCR n"), ":1");
     let [patient, impatient] =
         ["BRPOP jobs 0", "BRPOP jobs 3"].map(|pop| send(&harness, leader, pop));
-    eventually("both are blocked", || reader.query("INFO clients").contains("blocked_clients:2"));
+    // After a close, these clients would resend their applied writes.
+    let pipelines = ["BRPOP jobs 0", "BRPOP jobs 3", "XREAD BLOCK 0 STREAMS s $"]
+        .map(|pop| send(&harness, leader, &format!("SET applied 1\r\n{pop}")));
+    eventually("all are blocked", || reader.query("INFO clients").contains("blocked_clients:5"));
 
     harness.isolate(leader);
     let (writer, late) =
@@ -41,6 +44,9 @@ fn isolated_leader_releases_its_clients_while_the_others_only_pause() {
     assert!(reply.starts_with("-UNKNOWN") && reply.contains("(no_majority)"), "{reply}");
     for client in [idle, subscriber, patient, impatient, late] {
         assert_eq!(client.read_to_end(), "");
+    }
+    for client in pipelines {
+        assert_starts_with(&client.read_to_end(), "+OK\r\n-CLUSTERDOWN");
     }
     assert_eq!(reader.query("GET first"), "v");
     assert_eq!(harness.redis(leader).query("READONLY; GET first"), "+OK; v");
@@ -145,28 +151,30 @@ fn node_that_cannot_check_tokens_closes_their_connections() {
     });
 }
 
-/// A null reply would make a worker send its next command just as the connection closes.
 #[test]
-fn stopping_node_behind_a_load_balancer_closes_connections_where_clients_can_reconnect() {
+fn stopping_node_behind_a_load_balancer_closes_connections_together_with_a_reply() {
+    let assert_closed = |client: RespClient| {
+        let socket = client.into_socket();
+        socket.set_nonblocking(true).expect("an open socket");
+        assert_eq!(
+            socket.peek(&mut [0]).ok(),
+            Some(0),
+            "the close must arrive with the last reply"
+        );
+    };
     let (server, _dir) = start(&["--drain-ms", "20000"]);
     let [mut blocked, mut worker, mut watching] = [(); 3].map(|()| RespClient::connect(&server));
-    blocked.send(b"BRPOP jobs 0\r\n").expect("sent");
-    eventually("a client is blocked", || {
-        worker.query("INFO clients").contains("blocked_clients:1")
-    });
     assert_starts_with(&server.http_get("/readyz"), "HTTP/1.1 200");
     server.signal(rustix::process::Signal::TERM);
-    assert_eq!(blocked.read_to_end(), "");
+    assert_eq!(blocked.query("INCR n; BRPOP jobs 0"), ":1; nil");
+    assert_closed(blocked);
 
     assert_eq!(watching.query("WATCH k"), "+OK");
     assert_eq!(watching.query("MULTI; RPUSH jobs a"), "+OK; +QUEUED");
     assert_eq!(watching.query("EXEC"), "[:1]");
-    let socket = watching.into_socket();
-    socket.set_nonblocking(true).expect("an open socket");
-    assert_eq!(socket.peek(&mut [0]).ok(), Some(0), "the close must arrive with the last reply");
-
-    worker.send(b"BRPOP jobs 0\r\n").expect("sent");
-    assert_eq!(worker.read_to_end(), "");
+    assert_closed(watching);
+    assert_eq!(worker.query("BRPOP jobs 0"), "[jobs a]");
+    assert_closed(worker);
 }
 
 #[test]
