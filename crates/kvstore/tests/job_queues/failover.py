@@ -33,15 +33,15 @@ def main(library):
             job.delay(number)
         elif library == "rq":
             Queue(connection=redis).enqueue("os.system", f"echo {number} >>rq")
-            # The worker forks for each job, so it would fall further behind for as long as a test runs.
-            Path("rq").touch()
-            while number > Path("rq").read_text().count("\n") + 10:
-                time.sleep(0.1)
         else:
             with suppress(RedisError):
                 redis.incr(library)
                 record(library, time.monotonic_ns() // 1_000_000)
         record(f"{library}.enqueued", number)
+        # A slow worker would otherwise fall further behind for as long as a test runs.
+        Path(library).touch()
+        while library != "redis-py" and number > Path(library).read_text().count("\n") + 20:
+            time.sleep(0.1)
         time.sleep(0.1 if library == "rq" else 0.03)
 
 

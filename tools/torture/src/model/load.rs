@@ -146,7 +146,7 @@ impl LoadState {
             let episode = self.episode_of(team).context("no commands")?;
             let (calls, permits) = episode.choose_request(&mut rng);
             let route = match *routes(&calls).choose(&mut rng).context("no route")? {
-                // This route carries a single command, which leaves no room for a marker.
+                // This route carries a single command, so it cannot add a marker.
                 Route::RedisOverHttp if self.plan.adds_markers => Route::Redis,
                 route => route,
             };

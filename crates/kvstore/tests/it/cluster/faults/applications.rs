@@ -38,7 +38,7 @@ impl Programs {
         assert!(shell(copy).status().expect("a shell").success());
         let start = |command: &&'static str| {
             let script = format!(
-                "{}; exec timeout -s KILL 900 {command}",
+                "{}; exec timeout -s KILL 1800 {command}",
                 PackageSet::BasicPython.activation()
             );
             ChildProcess::start(command, shell(script), None).expect("a process")
