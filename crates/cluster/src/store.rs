@@ -130,6 +130,7 @@ impl<E: Replica> ClusterStore<E> {
             snapshots: snapshots.clone(),
             log: raft_log.clone(),
             log_ends: Arc::clone(&log_ends),
+            timeout: timing.election,
         };
         let create_raft = Raft::new(
             id,

@@ -19,7 +19,7 @@ pub(crate) struct RaftTiming {
 }
 
 impl RaftTiming {
-    /// The interval between heartbeats, which is also the timeout of each heartbeat.
+    /// The interval between heartbeats.
     pub(crate) fn heartbeat(self) -> Duration {
         self.election / 4
     }
@@ -66,7 +66,7 @@ impl RaftTiming {
             cluster_name: "kvstore".into(),
             heartbeat_interval: millis(self.heartbeat()),
             // `election.rs` starts the elections, so the two election timeouts below only set the
-            // timeout of a vote request and the leader's lease.
+            // leader's lease and the deadlines of a leadership transfer.
             enable_elect: false,
             election_timeout_min: millis(self.election).saturating_sub(1),
             election_timeout_max: millis(self.election),

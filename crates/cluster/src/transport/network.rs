@@ -1,6 +1,6 @@
 //! Implements openraft's network traits on top of the peer connections.
 
-use std::{future::Future, sync::Arc};
+use std::{future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_embedded::replication::mutant;
@@ -37,6 +37,9 @@ pub(crate) struct PeerNetwork {
     pub(crate) snapshots: SnapshotManager,
     pub(crate) log: RaftLog,
     pub(crate) log_ends: Arc<LogEnds>,
+    /// The timeout of votes and heartbeats. It must exceed the time in which a follower syncs a new
+    /// leader's vote, because a leader that gets no reply stops sending for a while.
+    pub(crate) timeout: Duration,
 }
 
 impl RaftNetworkFactory<Types> for PeerNetwork {
@@ -69,15 +72,10 @@ fn invalid_reply(error: DecodeError) -> RPCError<Types> {
 
 impl RaftClient {
     /// Sends a small request on the control connection. Raft would wait for its reply indefinitely.
-    async fn call(
-        &self,
-        kind: u8,
-        body: Bytes,
-        option: &RPCOption,
-    ) -> Result<Bytes, RPCError<Types>> {
+    async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, RPCError<Types>> {
         let reply =
             self.network.peers.call(self.id, &self.url, ConnectionPurpose::Control, kind, body);
-        timeout(option.hard_ttl(), reply)
+        timeout(self.network.timeout, reply)
             .await
             .unwrap_or(Err(CallError::Lost))
             .map_err(to_rpc_error)
@@ -87,10 +85,9 @@ impl RaftClient {
         &self,
         kind: u8,
         request: &VoteRequest<Types>,
-        option: &RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let body = messages::encode_vote(request, self.network.log_ends.get(self.id));
-        messages::decode_vote_reply(&self.call(kind, body, option).await?).map_err(invalid_reply)
+        messages::decode_vote_reply(&self.call(kind, body).await?).map_err(invalid_reply)
     }
 }
 
@@ -100,14 +97,14 @@ impl RaftNetworkV2<Types> for RaftClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let PeerNetwork { peers, log, log_ends, .. } = &self.network;
         let body = messages::encode_append(&request, log_ends.get(self.id));
         let reply = if request.entries.is_empty()
             || mutant::is_enabled("appends-within-a-heartbeat")
         {
-            self.call(APPEND, body, &option).await?
+            self.call(APPEND, body).await?
         } else {
             // This call needs no timeout, because the connection closes if the peer goes silent.
             // However, Raft does not purge entries that an in-flight call may need, so the call
@@ -129,17 +126,17 @@ impl RaftNetworkV2<Types> for RaftClient {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.request_vote(VOTE, &request, &option).await
+        self.request_vote(VOTE, &request).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.request_vote(PRE_VOTE, &request, &option).await
+        self.request_vote(PRE_VOTE, &request).await
     }
 
     async fn full_snapshot(
@@ -167,10 +164,8 @@ impl RaftNetworkV2<Types> for RaftClient {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        self.call(TRANSFER_LEADER, messages::encode_transfer(&request), &option)
-            .await
-            .map(|_| Ok(()))
+        self.call(TRANSFER_LEADER, messages::encode_transfer(&request)).await.map(|_| Ok(()))
     }
 }

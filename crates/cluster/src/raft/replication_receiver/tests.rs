@@ -84,6 +84,7 @@ impl TestFollower {
             snapshots: SnapshotManager::new(Arc::clone(&engine) as _),
             log: log.clone(),
             log_ends: Arc::new(LogEnds::open(dir)),
+            timeout: DEADLINE,
         };
         let config = RaftTiming { election: Duration::from_secs(1) }.raft_config().expect("valid");
         let raft =
