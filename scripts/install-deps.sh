@@ -21,7 +21,7 @@ fi
 if [ "$what" = system ]; then
     packages+=(patroni python3-etcd haproxy nginx etcd-server etcd-client strace e2fsprogs procps
         apt jq wrk prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container mmdebstrap
-        dnsmasq-base iproute2)
+        dnsmasq-base iproute2 shellcheck)
     packages+=(php-cli php-redis php-predis php-symfony-cache php-illuminate-cache php-illuminate-redis ruby ruby-redis ruby-activesupport ruby-sidekiq)
 fi
 
