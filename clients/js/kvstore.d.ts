@@ -186,7 +186,7 @@ export interface Limiter {
   hit(id: string | number, options?: CallOptions): Promise<Hit>;
 }
 
-export type Right = "read" | "write" | "admin" | "metrics";
+export type Right = "read" | "write" | "admin" | "metrics" | "reserve";
 
 export interface Grant {
   rights: readonly Right[];

@@ -15,7 +15,7 @@ from .values import Duration, time_of, wire_ttl
 
 @dataclass(frozen=True)
 class Grant:
-    """Permissions (`read`, `write`, `admin` or `metrics`) for key prefixes. A grant without prefixes covers all keys."""
+    """Permissions (`read`, `write`, `admin`, `metrics` or `reserve`) for key prefixes, or for all keys if there are none."""
 
     rights: Iterable[str]
     prefixes: Iterable[str] = ()

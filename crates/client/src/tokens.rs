@@ -12,7 +12,7 @@ use crate::{
 pub struct NewToken {
     /// The token's unique name.
     pub name: String,
-    /// The token's permissions: any of `read`, `write`, `admin` and `metrics`.
+    /// The token's permissions: any of `read`, `write`, `admin`, `metrics` and `reserve`.
     pub rights: Vec<String>,
     /// The key prefixes that the token may access, or empty for all keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -28,7 +28,7 @@ pub struct NewToken {
 /// A set of permissions for the keys that start with any of the given prefixes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Grant {
-    /// The permissions: any of `read`, `write`, `admin` and `metrics`.
+    /// The permissions: any of `read`, `write`, `admin`, `metrics` and `reserve`.
     pub rights: Vec<String>,
     /// The key prefixes, or empty for all keys.
     pub prefixes: Vec<String>,

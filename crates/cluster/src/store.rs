@@ -14,8 +14,8 @@ use kvstore_embedded::{
 };
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, ForwardTopic,
-    ForwardedRequest, MembershipChange, RejectionReason, ReservedRead, Store, StoreCapabilities,
-    StoreError, StoreSnapshot, StoreStatus, WriteGate,
+    ForwardedRequest, MembershipChange, RejectionReason, ReservedRead, SpaceClass, Store,
+    StoreCapabilities, StoreError, StoreSnapshot, StoreStatus, WriteGate,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -275,7 +275,16 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        self.member.write(batch).await
+        let class = SpaceClass::of(&batch);
+        self.member.write(batch, class).await
+    }
+
+    async fn write_as(
+        &self,
+        batch: Arc<WriteBatch>,
+        class: SpaceClass,
+    ) -> Result<Outcome, StoreError> {
+        self.member.write(batch, class).await
     }
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
@@ -342,6 +351,10 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     fn supports_collections(&self) -> bool {
         self.member.supports_collections()
+    }
+
+    fn supports_reserve(&self) -> bool {
+        self.member.supports_reserve()
     }
 
     fn may_collect_garbage(&self) -> bool {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, CompactionReporter, DiskShortage, EngineError, Position,
-    ReservedRead,
+    ReservedRead, SpaceClass,
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -31,6 +31,7 @@ pub struct WriteProposal {
     /// Headers that were read before the batch was queued, so that the committer does not have to
     /// wait for the disk.
     pub headers: Option<PrefetchedHeaders>,
+    pub class: SpaceClass,
 }
 
 /// The stored headers of a batch's keys as of a specific revision.
@@ -49,6 +50,11 @@ pub struct PrefetchedHeaders {
 }
 
 impl WriteProposal {
+    #[must_use]
+    pub fn new(batch: Arc<WriteBatch>, headers: Option<PrefetchedHeaders>) -> Self {
+        Self { class: SpaceClass::of(&batch), batch, headers }
+    }
+
     /// Returns the approximate size of the batch in a commit group. A patched value counts in full
     /// because it is rewritten.
     pub(crate) fn weight(&self) -> usize {
@@ -76,7 +82,7 @@ pub struct ReclaimCounts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteAvailability {
     Available,
-    /// Disk space is low, so only batches that help to remove data are accepted.
+    /// Disk space is low, so batches of the class [`SpaceClass::Ordinary`] are rejected.
     Low(DiskShortage),
     /// A logged write is waiting for disk space. No writes are accepted until it has been applied.
     Full(DiskShortage),

@@ -83,3 +83,18 @@ pub(crate) const DELETED_VALUE_SAMPLES_MAX: usize = 31;
 pub(crate) const IDLE_WRITE_BYTES_PER_SECOND_MAX: u64 = 256 << 10;
 /// With less free space, the next log segment is not filled with zeros in advance.
 pub(crate) const ZERO_FILL_FREE_BYTES_MIN: u64 = 384 << 20;
+/// With less free space, log segments end early, because only a closed segment can be deleted.
+pub(crate) const SHORT_SEGMENT_FREE_BYTES: u64 = 128 << 20;
+/// The size of such a segment.
+pub(crate) const SHORT_SEGMENT_BYTES: u64 = 4 << 20;
+/// Free space is measured for every commit once it is within this distance of the threshold. The
+/// distance exceeds the write buffers plus the data that can arrive between two cached measurements.
+pub(crate) const EXACT_SPACE_CHECK_BYTES: u64 = 2 << 30;
+/// A larger write is accepted only if enough space remains after it has been logged and flushed.
+pub(crate) const SMALL_WRITE_BYTES_MAX: u64 = 1 << 20;
+/// The free space that must remain after a large write.
+pub(crate) const REMAINING_FREE_BYTES_MIN: u64 = 32 << 20;
+/// Less data than this is never flushed early.
+pub(crate) const EARLY_FLUSH_BYTES_MIN: u64 = 8 << 20;
+/// The `RESERVE` file grows beyond its initial size only while this much space stays free.
+pub(crate) const RESERVE_GROWTH_FREE_BYTES_MIN: u64 = 96 << 20;

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, NO_CHANGE_FEED,
-    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreSnapshot,
+    RejectionReason, ReservedRead, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot,
     StoreStatus,
 };
 use kvstore_types::{
@@ -90,7 +90,16 @@ impl<E: Engine> Store for EmbeddedStore<E> {
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        self.writer.write(batch, &self.reads).await
+        let class = SpaceClass::of(&batch);
+        self.writer.write(batch, class, &self.reads).await
+    }
+
+    async fn write_as(
+        &self,
+        batch: Arc<WriteBatch>,
+        class: SpaceClass,
+    ) -> Result<Outcome, StoreError> {
+        self.writer.write(batch, class, &self.reads).await
     }
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {

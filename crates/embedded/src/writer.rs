@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_storage::{RejectionReason, SpaceClass, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 
 use crate::{
@@ -45,25 +45,26 @@ impl<E: Engine> EngineWriter<E> {
     pub async fn write(
         &self,
         batch: Arc<WriteBatch>,
+        class: SpaceClass,
         reads: &EngineReader<E>,
     ) -> Result<Outcome, StoreError> {
-        self.check_writable(batch.frees_space())?;
+        self.check_writable(class)?;
         let headers = Some(reads.prefetch(&batch).await?);
-        self.committer.submit(WriteProposal { batch, headers }).await
+        self.committer.submit(WriteProposal { batch, headers, class }).await
     }
 
     pub async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        self.check_writable(false)?;
+        self.check_writable(SpaceClass::Ordinary)?;
         self.committer.submit_restore(batch).await
     }
 
-    fn check_writable(&self, frees_space: bool) -> Result<(), StoreError> {
+    fn check_writable(&self, class: SpaceClass) -> Result<(), StoreError> {
         if self.committer.progress().is_stalled() {
             return Err(RejectionReason::WriteStalled.into());
         }
         match self.engine.write_availability() {
             WriteAvailability::Available => Ok(()),
-            WriteAvailability::Low(_) if frees_space => Ok(()),
+            WriteAvailability::Low(_) if class != SpaceClass::Ordinary => Ok(()),
             WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
                 Err(shortage.into())
             }

@@ -10,8 +10,8 @@ use std::{
 };
 
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
-use kvstore_storage::RejectionReason;
-use kvstore_types::{Key, KeyRange, Timestamp};
+use kvstore_storage::{RejectionReason, SpaceClass};
+use kvstore_types::{Key, KeyRange, Mutation, Timestamp, WriteBatch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -51,14 +51,18 @@ impl Caller {
 
     /// Returns the caller that is used when the server has no tokens.
     pub(crate) fn unrestricted() -> &'static Arc<Self> {
-        static INSTANCE: LazyLock<Arc<Caller>> =
-            LazyLock::new(|| Arc::new(Caller::with_all_permissions()));
+        static INSTANCE: LazyLock<Arc<Caller>> = LazyLock::new(|| Arc::new(Caller::root()));
         &INSTANCE
     }
 
-    /// Creates a caller with all permissions. It is valid until the root token changes.
-    pub(crate) fn with_all_permissions() -> Self {
+    /// Creates a caller for a write whose permissions, including `reserve`, have been checked.
+    pub(crate) fn unrestricted_with_reserve() -> Self {
         Self::new(ROOT_NAME, vec![PermissionGrant::unscoped(&Permission::ALL)], None)
+    }
+
+    /// Creates the caller of the root token. It is valid until the root token changes.
+    pub(crate) fn root() -> Self {
+        Self::new(ROOT_NAME, vec![PermissionGrant::unscoped(&Permission::OF_ROOT)], None)
     }
 
     /// Creates the caller for a token, with the given grants.
@@ -194,6 +198,25 @@ impl Caller {
             && !messages::is_reserved(key)
             && !is_part(key)
             && self.covers(Permission::Read, |prefix| key.starts_with(prefix))
+    }
+
+    pub(crate) fn may_use_reserve(&self, key: &str) -> bool {
+        self.covers(Permission::Reserve, |prefix| key.starts_with(prefix))
+    }
+
+    /// Returns [`SpaceClass::Reserve`] if that permission covers every key that the batch stores.
+    pub(crate) fn space_class(&self, batch: &WriteBatch) -> SpaceClass {
+        let mut keys = batch
+            .items()
+            .iter()
+            .filter(|item| !matches!(item.mutation, Mutation::Check | Mutation::Delete))
+            .map(|item| item.key.as_str())
+            .filter(|key| !is_part(key) && !messages::is_reserved(key));
+        if self.has(Permission::Reserve) && keys.all(|key| self.may_use_reserve(key)) {
+            SpaceClass::Reserve
+        } else {
+            SpaceClass::Ordinary
+        }
     }
 
     /// Returns the key prefixes for which the caller has a permission. An empty prefix means all

@@ -6,7 +6,7 @@ use std::{collections::HashSet, num::NonZeroU32};
 use kvstore_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::PermissionGrant;
+use crate::{Permission, PermissionGrant};
 
 /// The format that this version writes. Later formats are rejected because they may contain
 /// restrictions that this version cannot enforce.
@@ -23,6 +23,10 @@ pub struct TokenRecord {
     first_grant: PermissionGrant,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     further_grants: Vec<PermissionGrant>,
+    /// The indexes of the grants that also have the `reserve` permission. It is not stored among
+    /// their `rights`, because a version that does not know it would reject all tokens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    reserve_grants: Vec<usize>,
     /// The creation time, in microseconds since the Unix epoch.
     created_at: i64,
     /// The expiry time, in microseconds since the Unix epoch.
@@ -35,16 +39,22 @@ pub struct TokenRecord {
 
 impl TokenRecord {
     pub(crate) fn new(token: TokenSpec, now: Timestamp, hash: String) -> Self {
-        let TokenSpec { name, grants, ttl_seconds, requests_per_second } = token;
+        let TokenSpec { name, mut grants, ttl_seconds, requests_per_second } = token;
         let micros =
             |seconds: u64| i64::try_from(seconds.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
         let expires_at = ttl_seconds.map(|seconds| now.as_micros().saturating_add(micros(seconds)));
+        let mut reserve_grants = Vec::new();
+        for (index, grant) in grants.iter_mut().enumerate() {
+            reserve_grants.extend(grant.rights.contains(&Permission::Reserve).then_some(index));
+            grant.rights.retain(|right| *right != Permission::Reserve);
+        }
         let mut grants = grants.into_iter();
         let (first_grant, further_grants) = (grants.next().unwrap_or_default(), grants.collect());
         Self {
             name,
             first_grant,
             further_grants,
+            reserve_grants,
             created_at: now.as_micros(),
             expires_at,
             requests_per_second,
@@ -55,7 +65,14 @@ impl TokenRecord {
     /// Returns the token's grants. There is always at least one.
     #[must_use]
     pub fn grants(&self) -> Vec<PermissionGrant> {
-        std::iter::once(&self.first_grant).chain(&self.further_grants).cloned().collect()
+        let stored = std::iter::once(&self.first_grant).chain(&self.further_grants);
+        let mut grants: Vec<_> = stored.cloned().collect();
+        for (index, grant) in grants.iter_mut().enumerate() {
+            grant
+                .rights
+                .extend(self.reserve_grants.contains(&index).then_some(Permission::Reserve));
+        }
+        grants
     }
 
     /// Returns when the token was created.
@@ -131,7 +148,6 @@ impl AccessDocument {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Permission;
 
     #[test]
     fn first_grant_is_stored_in_the_legacy_fields() {
@@ -148,6 +164,24 @@ mod tests {
             stored.replace(r#""further_grants":[{"rights":["write"],"prefixes":[]}],"#, ""),
             legacy_json
         );
+    }
+
+    #[test]
+    fn reserve_permission_is_stored_where_earlier_versions_ignore_it() {
+        let grants = vec![
+            PermissionGrant::unscoped(&[Permission::Read]),
+            PermissionGrant::unscoped(&[Permission::Write, Permission::Reserve]),
+        ];
+        let spec = TokenSpec {
+            name: "a".into(),
+            grants: grants.clone(),
+            ttl_seconds: None,
+            requests_per_second: None,
+        };
+        let stored =
+            serde_json::to_string(&TokenRecord::new(spec, Timestamp::ZERO, "00".into())).unwrap();
+        assert!(!stored.contains(r#""reserve""#), "{stored}");
+        assert_eq!(serde_json::from_str::<TokenRecord>(&stored).unwrap().grants(), grants);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::ReservedRead;
+use kvstore_storage::{ReservedRead, SpaceClass};
 use kvstore_types::{
     Consistency, Item, Key, KeyRange, Mutation, Projection, RangeQuery, WriteBatch,
 };
@@ -57,7 +57,8 @@ impl Session<'_> {
         let Ok(batch) = WriteBatch::last_of_each(items.collect()).map(Arc::new) else {
             return Ok(());
         };
-        if let BatchWriteOutcome::Applied(applied) = self.write(&batch).await? {
+        if let BatchWriteOutcome::Applied(applied) = self.write(&batch, SpaceClass::Removal).await?
+        {
             audit.add_batch(&batch, &applied.items, applied.revision);
         }
         Ok(())

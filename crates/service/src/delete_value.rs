@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kvstore_storage::SpaceClass;
 use kvstore_types::{
     Applied, Condition, Header, IdempotencyKey, Item, Key, Kind, Mutation, WriteBatch,
 };
@@ -44,7 +45,7 @@ impl Session<'_> {
         let item =
             Item { key: delete.key, mutation: Mutation::Delete, condition: delete.condition };
         let batch = Arc::new(WriteBatch::one(item, delete.idempotency_key));
-        Ok(match self.write(&batch).await? {
+        Ok(match self.write(&batch, SpaceClass::Removal).await? {
             BatchWriteOutcome::Applied(Applied { items, replayed, .. })
                 if items.iter().any(|item| item.kind == Kind::Deleted) =>
             {

@@ -129,10 +129,8 @@ pub(crate) const WORKER_GROWTH_BYTES_MAX: i64 = 16 << 10;
 pub(crate) const WORKER_RECORD_BYTES_MAX: i64 = 16 << 20;
 /// The higher limit for writes whose rejection would lose a job.
 pub(crate) const JOB_RECORD_BYTES_MAX: i64 = 48 << 20;
-/// With less free disk space, only those writes and removals are accepted.
-pub(crate) const WORKER_FREE_BYTES_MIN: u64 = 64 << 20;
-/// Below the floor, a Sidekiq job of up to this age is assumed to come from a producer.
-pub(crate) const NEW_JOB_SECONDS_MAX: u64 = 1;
+/// The largest batch that is accepted because it appears to come from a particular job library.
+pub(crate) const LIBRARY_WRITE_BYTES_MAX: usize = 4 << 20;
 /// The largest value of a lease that can be acquired or renewed below the floor.
 pub(crate) const LEASE_BYTES_MAX: usize = 256;
 /// The longest TTL of such a lease.

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::RejectionReason;
+use kvstore_storage::{RejectionReason, SpaceClass};
 use kvstore_types::{Condition, Consistency, Expiry, Item, Key, Mutation, Projection, WriteBatch};
 use tokio::{sync::MutexGuard, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -59,6 +59,11 @@ impl Session<'_> {
                  client has all permissions",
             ));
         }
+        let has_reserve =
+            token.grants.iter().any(|grant| grant.rights.contains(&Permission::Reserve));
+        if has_reserve && !self.store.supports_reserve() {
+            return Err(RejectionReason::UpgradeIncomplete.into());
+        }
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).map_err(|_| {
             ServiceError::TokenConflict("the system's random number generator is unavailable")
@@ -69,7 +74,8 @@ impl Session<'_> {
             self.now(),
             blake3::hash(secret.as_bytes()).to_hex().to_string(),
         );
-        self.change_document(|document| {
+        // An operator may need a token for the workers when the disk is already full.
+        self.change_document(SpaceClass::Essential, |document| {
             document.tokens.retain(|existing| existing.is_valid_at(self.now()));
             if document.tokens.iter().any(|existing| existing.name == record.name) {
                 return Err(ServiceError::TokenConflict(
@@ -98,7 +104,7 @@ impl Session<'_> {
     pub async fn revoke_token(&self, name: &str) -> Result<bool, ServiceError> {
         self.caller.check(Permission::Admin)?;
         let mut existed = false;
-        self.change_document(|document| {
+        self.change_document(SpaceClass::Removal, |document| {
             let before = document.tokens.len();
             document.tokens.retain(|token| token.name != name);
             existed = document.tokens.len() < before;
@@ -113,6 +119,7 @@ impl Session<'_> {
 
     async fn change_document(
         &self,
+        class: SpaceClass,
         mut change: impl FnMut(&mut AccessDocument) -> Result<(), ServiceError>,
     ) -> Result<(), ServiceError> {
         let _administration = self.lock_administration().await?;
@@ -128,7 +135,7 @@ impl Session<'_> {
                 Item { key: Key::of_access_document(), mutation, condition: Some(condition) };
             let _guard = self.token_cache().update_lock.lock().await;
             if let BatchWriteOutcome::Applied(_) =
-                self.write(&Arc::new(WriteBatch::one(item, None))).await?
+                self.write(&Arc::new(WriteBatch::one(item, None)), class).await?
             {
                 self.token_cache().update(&document, self.now());
                 return Ok(());

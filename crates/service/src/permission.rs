@@ -15,10 +15,14 @@ pub enum Permission {
     Admin = 4,
     /// Read the metrics.
     Metrics = 8,
+    /// Keep writing below the free-space threshold. It has no effect without `Write`.
+    Reserve = 16,
 }
 
 impl Permission {
-    pub const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Admin, Self::Metrics];
+    pub const ALL: [Self; 5] = [Self::Read, Self::Write, Self::Admin, Self::Metrics, Self::Reserve];
+    /// The permissions of the root token. Producers use that token too, so it lacks `Reserve`.
+    pub(crate) const OF_ROOT: [Self; 4] = [Self::Read, Self::Write, Self::Admin, Self::Metrics];
 
     /// Returns the permission's name in the API.
     #[must_use]
@@ -28,6 +32,7 @@ impl Permission {
             Self::Write => "write",
             Self::Admin => "admin",
             Self::Metrics => "metrics",
+            Self::Reserve => "reserve",
         }
     }
 }

@@ -48,7 +48,7 @@ impl Session<'_> {
         let mutation = Mutation::put(put.value.clone(), put.expiry);
         let item = Item { key: put.key.clone(), mutation, condition: put.condition };
         let batch = Arc::new(WriteBatch::one(item, put.idempotency_key));
-        match self.write(&batch).await? {
+        match self.write(&batch, self.caller.space_class(&batch)).await? {
             BatchWriteOutcome::Applied(applied) => {
                 let stored = applied
                     .items

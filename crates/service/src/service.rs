@@ -7,8 +7,8 @@ use std::{
 };
 
 use kvstore_storage::{
-    ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, Store,
-    StoreError, SystemClock, WriteGate as _,
+    ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, SpaceClass,
+    Store, StoreError, SystemClock, WriteGate as _,
 };
 use kvstore_types::{
     CollectionKind, Consistency, FailedCondition, FailedPatch, Key, Outcome, Projection, Revision,
@@ -26,7 +26,7 @@ use crate::{
     collections::check_inline_head,
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     load::NodeLoad,
-    low_space::LowSpacePolicy,
+    low_space::{LowSpacePolicy, SpaceClaim, is_disk_full},
     rejections,
     transact::state::TransactionState,
     uploads::Uploads,
@@ -292,44 +292,34 @@ impl Service {
     pub(crate) async fn write(
         &self,
         batch: &Arc<WriteBatch>,
+        class: SpaceClass,
     ) -> Result<BatchWriteOutcome, ServiceError> {
         if let Some(wait) = self.transactions.wait_for(batch) {
             wait.await;
         }
-        self.write_ignoring_locks(batch).await
+        self.write_ignoring_locks(batch, class.into()).await
     }
 
-    /// Writes a batch whose key locks the caller holds or has checked. If the store is low on disk
-    /// space, the batch is still applied if it helps to remove data.
+    /// Writes a batch whose key locks the caller holds or has checked. `claim` matters only if the
+    /// store is low on disk space.
     pub(crate) async fn write_ignoring_locks(
         &self,
         batch: &Arc<WriteBatch>,
+        claim: SpaceClaim,
     ) -> Result<BatchWriteOutcome, ServiceError> {
-        match self.write_once(batch).await {
-            Err(error)
-                if error.reason() == Some(RejectionReason::DiskFull) && !batch.frees_space() =>
-            {
+        let outcome = match self.store.write(Arc::clone(batch)).await {
+            Err(error) if is_disk_full(&error) && !batch.only_deletes() => {
                 // Boxing keeps this rare case from enlarging the future of every write.
-                if !Box::pin(self.low_space.admits(&*self.store, batch, self.store_clock())).await?
-                {
-                    return Err(error);
-                }
-                self.write_once(&Arc::new(WriteBatch::clone(batch).freeing_space())).await
+                Box::pin(self.low_space.write(&*self.store, batch, claim, error)).await?
             }
-            result => result,
-        }
-    }
-
-    /// Writes a batch to the store and converts an idempotency mismatch into an error.
-    pub(crate) async fn write_once(
-        &self,
-        batch: &Arc<WriteBatch>,
-    ) -> Result<BatchWriteOutcome, ServiceError> {
-        match self.store.write(Arc::clone(batch)).await? {
-            Outcome::Applied(applied) => {
+            Ok(applied @ Outcome::Applied(_)) => {
                 self.low_space.record_success(batch);
-                Ok(BatchWriteOutcome::Applied(applied))
+                applied
             }
+            result => result?,
+        };
+        match outcome {
+            Outcome::Applied(applied) => Ok(BatchWriteOutcome::Applied(applied)),
             Outcome::Unchanged => Ok(BatchWriteOutcome::Unchanged),
             Outcome::ConditionFailed(failed) => Ok(BatchWriteOutcome::ConditionFailed(failed)),
             Outcome::PatchFailed(conflicts) => Ok(BatchWriteOutcome::PatchConflict(conflicts)),

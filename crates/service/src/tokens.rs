@@ -64,7 +64,7 @@ pub struct TokenCache {
     generation: AtomicU64,
 }
 
-/// The root token, which has all permissions.
+/// The root token, which has all permissions except `reserve`.
 #[derive(Debug)]
 struct RootToken {
     hash: Hash,
@@ -116,10 +116,8 @@ impl TokenCache {
         if self.root.load().as_ref().is_some_and(|root| root.hash == hash) {
             return;
         }
-        let before = self.root.swap(Some(Arc::new(RootToken {
-            hash,
-            caller: Arc::new(Caller::with_all_permissions()),
-        })));
+        let before =
+            self.root.swap(Some(Arc::new(RootToken { hash, caller: Arc::new(Caller::root()) })));
         self.generation.fetch_add(1, Ordering::Release);
         if let Some(before) = before {
             before.caller.revoke();

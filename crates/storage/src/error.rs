@@ -105,6 +105,12 @@ pub enum DiskShortage {
          Deletes are still accepted"
     )]
     Space { min_free_bytes: u64 },
+    /// Smaller writes are still accepted, but this one would leave too little space.
+    #[error(
+        "a write of this size needs {needed_bytes} bytes of free disk space; delete keys or free \
+         up disk space. Deletes are still accepted"
+    )]
+    LargeWrite { needed_bytes: u64 },
     /// The file system is almost out of inodes. Deletes are still accepted.
     #[error(
         "the file system has only {free} free inodes; remove small files from it. Deletes are \
@@ -145,6 +151,9 @@ pub enum EngineError {
     /// There is not enough disk space for the write. Nothing was written.
     #[error("not enough disk space: {0}")]
     NoSpace(String),
+    /// The write may not use the remaining disk space. Nothing was written.
+    #[error(transparent)]
+    LowSpace(DiskShortage),
     /// Another node has become the leader. Nothing was written, and this writer cannot write again.
     #[error("this node is no longer the cluster leader")]
     NotLeader,
@@ -180,6 +189,7 @@ impl From<EngineError> for StoreError {
             EngineError::Corrupt(detail) => Self::Corrupt(detail),
             EngineError::Read(detail) => Self::Read(detail),
             EngineError::Purged => Self::Purged,
+            EngineError::LowSpace(shortage) => shortage.into(),
             EngineError::NoSpace(reason) => DiskShortage::WriteDenied(reason).into(),
             EngineError::NotLeader => RejectionReason::NoLeader.into(),
             EngineError::Write(detail) => RejectionReason::StoreFailed.outcome_unknown(detail),

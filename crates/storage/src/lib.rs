@@ -25,6 +25,7 @@ mod private_dir;
 mod rejection;
 mod response_memory;
 mod snapshot;
+mod space_class;
 mod store;
 mod store_state;
 
@@ -58,6 +59,7 @@ pub use response_memory::{
     ResponseReservation, ValueReservation, reserve_for_entry, reserve_for_patch,
 };
 pub use snapshot::StoreSnapshot;
+pub use space_class::SpaceClass;
 pub use store::{
     CacheStatus, NO_CHANGE_FEED, PART_PREFIX, Store, StoreCapabilities, StoreStatus, ValueVisitor,
 };

@@ -29,3 +29,7 @@ pub const RECLAIM_INTERVAL_MS: u64 = 1_000;
 pub const JOB_FAILURES_REPORTED_MIN: u64 = 3;
 /// Its warning is repeated after this many further failures.
 pub const JOB_FAILURES_PER_WARNING: u64 = 300;
+/// Workers may write while this much disk space is free.
+pub const RESERVE_FREE_BYTES_MIN: u64 = 64 << 20;
+/// With less free disk space, only deletes, pops and trims are accepted.
+pub const ESSENTIAL_FREE_BYTES_MIN: u64 = 48 << 20;

@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 
 use crate::{
     ArchiveSource, ClusterStatus, CompactionReporter, ForwardTopic, ForwardedRequest,
-    MembershipChange, StoreSnapshot, StoreState, WriteGate, backup::checkpoint::Checkpoint,
-    budget::ReservedRead, error::StoreError,
+    MembershipChange, SpaceClass, StoreSnapshot, StoreState, WriteGate,
+    backup::checkpoint::Checkpoint, budget::ReservedRead, error::StoreError,
 };
 
 /// The error for change feed requests to a store that keeps no log.
@@ -101,6 +101,19 @@ pub trait Store: Send + Sync + 'static {
     /// # Errors
     /// [`StoreError::is_not_applied`] reports whether the batch certainly had no effect.
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError>;
+
+    /// Like [`Store::write`], but the batch may use the disk space that `class` allows. A store
+    /// without a local disk ignores the class.
+    ///
+    /// # Errors
+    /// See [`Store::write`].
+    async fn write_as(
+        &self,
+        batch: Arc<WriteBatch>,
+        _class: SpaceClass,
+    ) -> Result<Outcome, StoreError> {
+        self.write(batch).await
+    }
 
     /// Creates a consistent checkpoint of all data (C26), which can be read while writes continue.
     /// This method has no default, so that a store that wraps another must delegate it.
@@ -222,6 +235,11 @@ pub trait Store: Send + Sync + 'static {
     /// stored in internal entries that older versions would expose or delete, so every node must
     /// run a version that supports collections. This is cheap.
     fn supports_collections(&self) -> bool {
+        true
+    }
+
+    /// Returns whether every cluster member is known to honor the `reserve` permission.
+    fn supports_reserve(&self) -> bool {
         true
     }
 

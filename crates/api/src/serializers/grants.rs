@@ -10,7 +10,7 @@ use crate::problem::ValidationErrors;
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Grant {
-    /// The permissions: one or more of `read`, `write`, `admin` and `metrics`.
+    /// The permissions: one or more of `read`, `write`, `admin`, `metrics` and `reserve`.
     pub(crate) rights: Vec<String>,
     /// The key prefixes that the grant applies to. If empty or omitted, it applies to all keys.
     #[serde(default)]
@@ -40,7 +40,7 @@ impl Grant {
         if rights.is_empty() || rights.len() < self.rights.len() {
             errors.push(
                 format!("{pointer}/rights"),
-                "must contain one or more of read, write, admin and metrics",
+                "must contain one or more of read, write, admin, metrics and reserve",
             );
         }
         if self.prefixes.iter().any(|prefix| prefix.is_empty()) {

@@ -83,8 +83,8 @@ pub(crate) struct TokenBody {
     /// The token's name, which consists of 1 to 64 letters, digits, hyphens and underscores.
     #[cfg_attr(test, schema(example = "metrics"))]
     name: String,
-    /// The permissions: one or more of `read`, `write`, `admin` and `metrics`. Required unless
-    /// `grants` is present.
+    /// The permissions: one or more of `read`, `write`, `admin`, `metrics` and `reserve`. Required
+    /// unless `grants` is present.
     rights: Option<Vec<String>>,
     /// The key prefixes that the token may access. If omitted, it may access all keys.
     #[serde(default)]
@@ -190,7 +190,7 @@ pub(crate) async fn read_tokens(
 
 /// Create a token
 ///
-/// The server must have a root token (`KVSTORE_TOKEN`), which has all permissions.
+/// The server must have a root token (`KVSTORE_TOKEN`), which has all permissions except `reserve`.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/tokens/",

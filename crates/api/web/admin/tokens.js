@@ -7,7 +7,7 @@ import { ask, attempt, open, tell } from "./dialogs.js";
 import { html, useEffect, useState } from "./preact.js";
 import { ago, exact, shortDuration, timeLeft } from "./words.js";
 
-const RIGHTS = [["read", "read keys and values"], ["write", "write and delete keys"], ["metrics", "read the metrics"], ["admin", "manage tokens and the cluster"]];
+const RIGHTS = [["read", "read keys and values"], ["write", "write and delete keys"], ["metrics", "read the metrics"], ["admin", "manage tokens and the cluster"], ["reserve", "keep writing on a nearly full disk"]];
 const DAY = 86_400;
 const ENDS = [["never", ""], ["in a day", DAY], ["in 30 days", 30 * DAY], ["in a year", 365 * DAY]];
 
@@ -86,7 +86,7 @@ export function Tokens() {
     <h1>Tokens</h1>
     ${wrong && html`<p class="bad" role="alert">${wrong}</p>`}
     ${tokens && html`
-      <p class="quiet">These tokens are in addition to the server's root token, which has all permissions.</p>
+      <p class="quiet">These tokens are in addition to the server's root token, which has all permissions except reserve.</p>
       ${tokens.length > 0 && html`<table class="stacks">
         <thead><tr><th scope="col">Name</th><th scope="col">May</th><th scope="col">Made</th><th scope="col">Ends</th><td></td></tr></thead>
         <tbody id="tokens">${tokens.map((token) => html`<${Token} key=${token.name} token=${token} revoke=${() => revoke(token.name)} />`)}</tbody>

@@ -5,4 +5,5 @@ pub(crate) mod contacts;
 pub(crate) mod monitor;
 pub(crate) mod node_status;
 mod polls;
+mod quorum_space;
 mod status;

@@ -45,6 +45,10 @@ impl<E: Replica> LocalMember<E> {
             let result = tokio::task::spawn_blocking(move || {
                 kvstore_storage::metrics::publish(member.engine.stats());
                 member.log_ends.save();
+                // Deletes need this node's log unless the others can commit them.
+                if member.log.raft_log.is_full() && !member.have_others_space() {
+                    member.engine.release_reserve();
+                }
                 member.engine.maintain_disk()
             });
             match result.await {

@@ -13,12 +13,9 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 
-use crate::{
-    raft::{
-        codec::{decode_utf8, put_log_id, put_position, take_log_id, take_position},
-        raft_types::LogId,
-    },
-    transport::messages::VERSION,
+use crate::raft::{
+    codec::{decode_utf8, put_log_id, put_position, take_log_id, take_position},
+    raft_types::LogId,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +33,8 @@ pub(crate) struct NodeStatus {
     pub(crate) cluster: u32,
     /// The members of that cluster, as far as the node knows.
     pub(crate) members: Vec<u64>,
+    /// The node's message version.
+    pub(crate) version: u8,
     pub(crate) state: StoreState,
     pub(crate) problem: Option<String>,
     pub(crate) eligibility: LeaderEligibility,
@@ -52,6 +51,8 @@ pub(crate) struct NodeStatus {
     /// How long a sync of the node's log takes. Nodes with message version 2 do not send this
     /// field.
     pub(crate) sync_delay: Duration,
+    /// The node's free disk space, or `u64::MAX` if its message version is below 6.
+    pub(crate) free_bytes: u64,
 }
 
 /// One node's view of another member.
@@ -103,7 +104,7 @@ impl NodeStatus {
         out.put_varint(self.cluster.into());
         out.put_varint(self.members.len() as u64);
         self.members.iter().for_each(|id| out.put_varint(*id));
-        out.put_varint(VERSION.into());
+        out.put_varint(self.version.into());
         put_text(&mut out, Some(self.state.as_str()));
         put_text(&mut out, self.problem.as_deref());
         out.push(self.eligibility as u8);
@@ -120,6 +121,7 @@ impl NodeStatus {
             put_log_id(&mut out, peer.durable.as_ref());
         }
         out.put_varint(u64::try_from(self.sync_delay.as_millis()).unwrap_or(u64::MAX));
+        out.put_varint(self.free_bytes);
         out.into()
     }
 
@@ -150,11 +152,8 @@ impl NodeStatus {
             members: (0..body.take_varint()?)
                 .map(|_| body.take_varint())
                 .collect::<Result<_, _>>()?,
-            // Skip the message version that precedes the state, because the version is already
-            // known from the handshake.
-            state: body
-                .take_varint()
-                .and_then(|_| take_text(body))?
+            version: u8::try_from(body.take_varint()?).unwrap_or(u8::MAX),
+            state: take_text(body)?
                 .and_then(|name| StoreState::from_name(&name))
                 .unwrap_or(StoreState::Unreachable),
             problem: take_text(body)?,
@@ -174,6 +173,7 @@ impl NodeStatus {
                 .map(|_| peer(body))
                 .collect::<Result<_, DecodeError>>()?,
             sync_delay: Duration::from_millis(body.take_varint().unwrap_or(0)),
+            free_bytes: body.take_varint().unwrap_or(u64::MAX),
         })
     }
 }

@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Instant};
 
 use futures_util::future::join_all;
 use kvstore_embedded::replication::Replica;
-use kvstore_storage::{DiskShortage, StoreState};
 use kvstore_types::Timestamp;
 use tokio::time::{sleep, timeout};
 
@@ -49,6 +48,7 @@ impl<E: Replica> LocalMember<E> {
 
     /// Runs one round of polls, and updates everything that is derived from the responses.
     pub(crate) async fn poll_round(&self) {
+        let logged_bytes = self.log.raft_log.stats().written_bytes();
         let (contacts, cluster) = (self.poll_all().await, self.cluster_number());
         let members = contacts
             .iter()
@@ -73,7 +73,7 @@ impl<E: Replica> LocalMember<E> {
         self.contacts
             .end_round(contacts.clone(), applied.fold(self.engine.applied().number, u64::max));
         self.correct_clock();
-        *self.quorum_shortage.lock() = self.quorum_disk_shortage(&contacts);
+        self.update_quorum_space(logged_bytes);
         self.exclusion.set(self.detect_exclusion(&contacts).await);
     }
 
@@ -101,28 +101,6 @@ impl<E: Replica> LocalMember<E> {
             stamp: self.engine.position().stamp.as_micros(),
         };
         self.clock.correct(&readings, Instant::now());
-    }
-
-    /// Reports a disk shortage if some voters are low on disk space and the other responding voters
-    /// do not form a majority. Further puts would fill a disk that the quorum needs, and then not
-    /// even deletes could commit.
-    fn quorum_disk_shortage(&self, contacts: &[Arc<MemberContact>]) -> Option<DiskShortage> {
-        let voters = self.voters();
-        let responding =
-            contacts.iter().map(|contact| &contact.node).filter(|node| voters.contains(&node.id));
-        let low = responding.clone().filter(|node| node.state == StoreState::DiskFull).count();
-        let with_space = 1 + responding
-            .filter(|node| {
-                node.state != StoreState::DiskFull && node.eligibility < LeaderEligibility::Excluded
-            })
-            .count();
-        let count = voters.len();
-        (low > 0 && with_space <= count / 2).then(|| {
-            DiskShortage::WriteDenied(format!(
-                "{low} of the cluster's {count} nodes are below their free-space threshold; \
-                 deletes are still accepted"
-            ))
-        })
     }
 
     /// Detects that the cluster is running without this node, either because the node was removed

@@ -13,7 +13,7 @@ use kvstore_storage::{
 use openraft::async_runtime::WatchReceiver as _;
 
 use super::node_status::{LeaderEligibility, NodeStatus, PeerReport};
-use crate::{member::LocalMember, raft::leader::KnownLeader};
+use crate::{member::LocalMember, raft::leader::KnownLeader, transport::messages::VERSION};
 
 impl<E: Replica> LocalMember<E> {
     /// Returns this node's state and a description of its problems.
@@ -256,6 +256,7 @@ impl<E: Replica> LocalMember<E> {
             cluster_time: self.local_writer().map(|writer| writer.time.underlying_time()),
             cluster: self.cluster_number(),
             members: self.membership().nodes().map(|(id, _)| *id).collect(),
+            version: VERSION,
             state,
             problem,
             eligibility: self.eligibility(),
@@ -265,6 +266,7 @@ impl<E: Replica> LocalMember<E> {
             durable: self.last_durable_entry(),
             peers: peers.collect(),
             sync_delay: self.log.raft_log.sync_delay(),
+            free_bytes: self.engine.disk_usage().map_or(u64::MAX, |disk| disk.free_bytes),
         }
     }
 }

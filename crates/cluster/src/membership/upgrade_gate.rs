@@ -7,6 +7,8 @@
 //! connections with older nodes from then on (`peer_connection.rs`). Rejecting connections is
 //! necessary because an older binary can still start on an empty directory, or on one that has not
 //! received the record.
+//!
+//! The `reserve` permission needs no such record, because an older node that returns only ignores it.
 
 use std::sync::atomic::Ordering;
 
@@ -17,12 +19,21 @@ use tokio::time::sleep;
 use crate::{
     member::LocalMember,
     raft::{codec::COLLECTIONS_META_KEY, timing::POLL_INTERVAL},
-    transport::messages::COLLECTIONS_VERSION,
+    transport::messages::{COLLECTIONS_VERSION, RESERVE_VERSION},
 };
 
 impl<E: Replica> LocalMember<E> {
     pub(crate) fn supports_collections(&self) -> bool {
         self.state.has_collections().load(Ordering::Acquire)
+    }
+
+    /// A member that is down counts with the version of its last reply, so that a failed node does
+    /// not block the recovery from a full disk.
+    pub(crate) fn supports_reserve(&self) -> bool {
+        self.membership().nodes().filter(|(id, _)| **id != self.id).all(|(id, node)| {
+            let last_known = || Some(self.contacts.last(*id)?.node.version);
+            self.peers.version(*id, &node.addr).or_else(last_known) >= Some(RESERVE_VERSION)
+        })
     }
 
     /// Tries to enable collections before a new leader serves its first request, so that a new

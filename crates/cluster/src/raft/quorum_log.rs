@@ -17,6 +17,7 @@ use kvstore_embedded::{
 use kvstore_storage::EngineError;
 use kvstore_types::{Outcome, WriteBatch};
 use openraft::{errors::ClientWriteError, impls::ProgressResponder};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -28,11 +29,20 @@ use super::{
     state_machine::Raft,
 };
 
+/// The least free space among the followers that a commit needs, as of the last poll.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplicaSpace {
+    pub(crate) free_bytes: u64,
+    /// The amount that this node's log had written by then.
+    pub(crate) logged_bytes: u64,
+}
+
 /// The commit log used by the engine of one cluster node.
 pub(crate) struct QuorumLog {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) raft_log: RaftLog,
     pub(crate) proposals: Arc<ProposalTracker>,
+    pub(crate) replica_space: Mutex<Option<ReplicaSpace>>,
     raft: OnceLock<(Raft, Handle)>,
     /// The term in which this node is the leader, if it is the leader.
     term: AtomicU64,
@@ -49,6 +59,7 @@ impl QuorumLog {
             feed,
             raft_log,
             proposals,
+            replica_space: Mutex::default(),
             raft: OnceLock::new(),
             term: AtomicU64::new(0),
             stop: CancellationToken::new(),
@@ -177,6 +188,14 @@ impl CommitLog for QuorumLog {
         self.raft_log
             .oldest_files_while(|file| shortfall_bytes > 0 || file.later_bytes >= retention.bytes)
             .is_some_and(|file| file.end > persisted)
+    }
+
+    fn replica_free_bytes(&self) -> u64 {
+        self.replica_space.lock().map_or(u64::MAX, |polled| {
+            // The followers log and flush everything that has been written since.
+            let since = self.stats().written_bytes().saturating_sub(polled.logged_bytes);
+            polled.free_bytes.saturating_sub(2 * since)
+        })
     }
 
     fn has_space(&self) -> bool {

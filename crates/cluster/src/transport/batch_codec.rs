@@ -1,7 +1,7 @@
 //! The wire format of writes that are forwarded to the leader, and of the leader's replies.
 
 use bytes::Bytes;
-use kvstore_storage::{RejectionClass, RejectionReason, StoreError};
+use kvstore_storage::{RejectionClass, RejectionReason, SpaceClass, StoreError};
 use kvstore_types::{
     Applied, Condition, DecodeError, FailedCondition, FailedPatch, IdempotencyKey, Item,
     ItemOutcome, Kind, Mutation, Outcome, RequestHash, RestoreBatch, RestoreItem, RestoreOutcome,
@@ -27,8 +27,11 @@ const FAILED: u8 = 2;
 
 /// Follows the items of a batch that may use the space below the free-space floor.
 const FREES_SPACE: u8 = 1;
+/// One of these follows `FREES_SPACE` unless the batch is a removal. Version 5 ignores them.
+const RESERVE: u8 = 1;
+const ESSENTIAL: u8 = 2;
 
-pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
+pub(crate) fn encode_batch(batch: &WriteBatch, class: SpaceClass) -> Bytes {
     let mut out = Vec::with_capacity(batch.weight() + 64);
     match batch.idempotency() {
         None => out.push(0),
@@ -72,12 +75,16 @@ pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
             }
         }
     }
-    // An older leader ignores this byte, and rejects the batch if it is low on disk space.
-    out.extend((batch.frees_space() && !batch.only_deletes()).then_some(FREES_SPACE));
+    match class {
+        SpaceClass::Reserve => out.extend([FREES_SPACE, RESERVE]),
+        SpaceClass::Essential => out.extend([FREES_SPACE, ESSENTIAL]),
+        SpaceClass::Removal if !batch.only_deletes() => out.push(FREES_SPACE),
+        _ => {}
+    }
     out.into()
 }
 
-pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<WriteBatch> {
+pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<(WriteBatch, SpaceClass)> {
     let body = &mut BodyReader::new(body);
     let idempotency = match body.tag()? {
         0 => None,
@@ -113,7 +120,13 @@ pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<WriteBatch> {
         Some((key, hash)) => WriteBatch::new(items, Some(key)).map(|batch| batch.for_request(hash)),
     };
     let batch = batch.map_err(|_| DecodeError::OutOfRange)?;
-    Ok(if body.rest.first() == Some(&FREES_SPACE) { batch.freeing_space() } else { batch })
+    let class = match body.rest {
+        [FREES_SPACE, RESERVE, ..] => SpaceClass::Reserve,
+        [FREES_SPACE, ESSENTIAL, ..] => SpaceClass::Essential,
+        [FREES_SPACE, ..] => SpaceClass::Removal,
+        _ => SpaceClass::of(&batch),
+    };
+    Ok((batch, class))
 }
 
 pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {

@@ -22,9 +22,11 @@ use crate::raft::{
     raft_types::{LogId, RaftVote, Types},
 };
 
-/// The message version of this node. It is compatible with version 4, with versions 2 and 3 until
-/// the cluster has enabled collections, and never with version 1.
-pub(crate) const VERSION: u8 = 5;
+/// The message version of this node. It is compatible with versions 4 and 5, with versions 2 and 3
+/// until the cluster has enabled collections, and never with version 1.
+pub(crate) const VERSION: u8 = 6;
+/// The first message version that supports the `reserve` permission.
+pub(crate) const RESERVE_VERSION: u8 = 6;
 /// The first message version that supports receipts and broadcasts.
 pub(crate) const RECEIPTS_VERSION: u8 = 5;
 /// The first message version that supports collections and forwarded requests.

@@ -41,11 +41,12 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
         match kind {
             WRITE | TIMED_WRITE => {
                 let receipts = Vec::from_iter(id.map(|id| (id, Receipt::Outcome)));
-                let batch = decode_batch(&body).map_err(malformed_request)?.with_receipts(receipts);
+                let (batch, class) = decode_batch(&body).map_err(malformed_request)?;
+                let batch = batch.with_receipts(receipts);
                 if let Some(wait) = self.write_gate.get().and_then(|gate| gate.wait_for(&batch)) {
                     wait.await;
                 }
-                let answer = self.write_locally(Arc::new(batch)).await;
+                let answer = self.write_locally(Arc::new(batch), class).await;
                 Ok(encode_write_reply(&answer, self.engine.applied().number))
             }
             RESTORE => {

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_embedded::replication::{EngineWriter, Replica};
-use kvstore_storage::{RejectionReason, StoreError, limits::QUEUE_WAIT_MS_MAX};
+use kvstore_storage::{RejectionReason, SpaceClass, StoreError, limits::QUEUE_WAIT_MS_MAX};
 use kvstore_types::{ForwardId, Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 use tokio::time::sleep;
 
@@ -16,8 +16,12 @@ const QUORUM_WAIT_MIN: Duration = Duration::from_millis(QUEUE_WAIT_MS_MAX + 50);
 const UNCONFIRMED: &str = "the write was proposed but not confirmed";
 
 impl<E: Replica> LocalMember<E> {
-    pub(crate) async fn write_locally(&self, batch: Arc<WriteBatch>) -> WriteReply<Outcome> {
-        self.with_writer(batch.frees_space(), |writer| async move {
+    pub(crate) async fn write_locally(
+        &self,
+        batch: Arc<WriteBatch>,
+        class: SpaceClass,
+    ) -> WriteReply<Outcome> {
+        self.with_writer(class, |writer| async move {
             let revoked =
                 if batch.receipts().is_empty() { None } else { Some(self.revoked.read().await) };
             let is_valid = |id: &ForwardId| {
@@ -27,7 +31,7 @@ impl<E: Replica> LocalMember<E> {
             if !batch.receipts().iter().all(|(id, _)| is_valid(id)) {
                 return Err(RejectionReason::NoLeader.into());
             }
-            writer.write(batch, &self.reads).await
+            writer.write(batch, class, &self.reads).await
         })
         .await
     }
@@ -49,19 +53,22 @@ impl<E: Replica> LocalMember<E> {
         &self,
         batch: Arc<RestoreBatch>,
     ) -> WriteReply<RestoreOutcome> {
-        self.with_writer(false, |writer| async move { writer.restore(batch).await }).await
+        self.with_writer(SpaceClass::Ordinary, |writer| async move { writer.restore(batch).await })
+            .await
     }
 
     async fn with_writer<T, F>(
         &self,
-        frees_space: bool,
+        class: SpaceClass,
         write: impl FnOnce(Arc<EngineWriter<E>>) -> F,
     ) -> WriteReply<T>
     where
         F: Future<Output = Result<T, StoreError>>,
     {
         let Some(writer) = self.local_writer() else { return WriteReply::NotLeader };
-        if let Some(shortage) = self.quorum_shortage.lock().clone().filter(|_| !frees_space) {
+        if class == SpaceClass::Ordinary
+            && let Some(shortage) = self.quorum_shortage.lock().clone()
+        {
             return WriteReply::Done(Err(shortage.into()));
         }
         // If a writer rejects a write because it is stopping, the write was not applied and can be

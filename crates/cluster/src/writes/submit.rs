@@ -6,7 +6,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_embedded::replication::{Replica, mutant};
-use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_storage::{RejectionReason, SpaceClass, StoreError};
 use kvstore_types::{
     DecodeError, Outcome, RestoreBatch, RestoreOutcome, WriteBatch, encoding::Reader as _,
 };
@@ -58,10 +58,14 @@ impl<T: WireOutcome> SubmissionResult for T {
 
 impl<E: Replica> LocalMember<E> {
     /// Submits a batch to the leader, which may be this node or another one.
-    pub(crate) async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+    pub(crate) async fn write(
+        &self,
+        batch: Arc<WriteBatch>,
+        class: SpaceClass,
+    ) -> Result<Outcome, StoreError> {
         if !batch.receipts().is_empty() {
             // Only the nodes that forwarded these transactions may repeat them.
-            return match self.write_locally(batch).await {
+            return match self.write_locally(batch, class).await {
                 WriteReply::Done(result) => result,
                 WriteReply::NotLeader => Err(RejectionReason::NoLeader.into()),
             };
@@ -69,11 +73,11 @@ impl<E: Replica> LocalMember<E> {
         let request = Submission {
             kind: WRITE,
             bytes: batch.weight(),
-            encode: &|| encode_batch(&batch),
+            encode: &|| encode_batch(&batch, class),
             is_idempotent: batch.idempotency().is_some(),
             is_abandoned: &|| false,
         };
-        self.submit(request, || self.write_locally(Arc::clone(&batch))).await
+        self.submit(request, || self.write_locally(Arc::clone(&batch), class)).await
     }
 
     /// Submits a restore batch to the leader. It is always safe to retry, because entries that

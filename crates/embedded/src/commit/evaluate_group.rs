@@ -28,17 +28,21 @@ pub(crate) struct GroupEvaluation {
     pub(crate) decided_at: Timestamp,
 }
 
+/// Evaluates the batches that `admit` accepts. Each other batch fails with its error.
 pub(crate) fn evaluate_group<S: AppliedState>(
     state: &S,
     proposals: &[WriteProposal],
     proposed_stamp: Timestamp,
+    mut admit: impl FnMut(&WriteProposal) -> Result<(), EngineError>,
 ) -> GroupEvaluation {
     let mut group = GroupBuilder::new(state);
     let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
     group.change_indexes.reserve(items);
     group.record.keys.reserve(items);
-    let outcomes: GroupOutcomes =
-        proposals.iter().map(|proposal| group.add(proposal, proposed_stamp)).collect();
+    let outcomes: GroupOutcomes = proposals
+        .iter()
+        .map(|proposal| admit(proposal).and_then(|()| group.add(proposal, proposed_stamp)))
+        .collect();
     GroupEvaluation { outcomes, record: group.record, decided_at: group.decided_at }
 }
 

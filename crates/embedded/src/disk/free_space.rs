@@ -1,13 +1,13 @@
-//! Monitors free disk space. The operating system is queried at most ten times per second, and
-//! every write compares the cached value with the free-space threshold.
+//! Monitors free disk space. Every write compares a cached measurement with the free-space
+//! threshold before it is queued. `durable/admission.rs` makes the exact check.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
-use kvstore_storage::DiskShortage;
+use kvstore_storage::{DiskShortage, limits::ESSENTIAL_FREE_BYTES_MIN};
 
 use crate::{engine::WriteAvailability, log::wal::SEGMENT_BYTES};
 
@@ -23,6 +23,18 @@ const FREE_INODES_MIN: u64 = 64;
 /// that, the threshold is higher than the floor.
 pub(crate) fn threshold_bytes(floor_bytes: u64, working_bytes: u64) -> u64 {
     floor_bytes.max(floor_bytes / 2 + working_bytes)
+}
+
+/// Raises a configured floor to the level below which only removals are accepted. A tiny volume
+/// keeps three quarters of its space usable, and a floor of 0 turns the protection off.
+fn effective_floor_bytes(path: &Path, floor_bytes: u64) -> u64 {
+    let volume_bytes =
+        rustix::fs::statvfs(path).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+    if floor_bytes == 0 {
+        0
+    } else {
+        floor_bytes.max(ESSENTIAL_FREE_BYTES_MIN.min(volume_bytes / 4))
+    }
 }
 
 /// Monitors the disk that contains the data directory.
@@ -42,8 +54,8 @@ pub(crate) struct FreeSpaceMonitor {
 impl FreeSpaceMonitor {
     pub(crate) fn new(path: PathBuf, floor_bytes: u64) -> Self {
         Self {
+            floor_bytes: effective_floor_bytes(&path, floor_bytes),
             path,
-            floor_bytes,
             started: Instant::now(),
             free: AtomicU64::new(u64::MAX),
             free_inodes: AtomicU64::new(u64::MAX),
@@ -91,6 +103,11 @@ impl FreeSpaceMonitor {
         {
             return self.free.load(Ordering::Relaxed);
         }
+        self.measure()
+    }
+
+    /// Returns the free space without using the cache.
+    pub(crate) fn measure(&self) -> u64 {
         match rustix::fs::statvfs(&self.path) {
             Ok(disk) => {
                 let free = disk.f_bavail.saturating_mul(disk.f_frsize);

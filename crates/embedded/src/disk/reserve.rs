@@ -1,5 +1,6 @@
 //! Reserves disk space and inodes for use when the disk is full. The reserve is released if startup
-//! needs the space to replay the log, or if a logged write cannot be applied.
+//! needs the space to replay the log, if a logged write cannot be applied, or if a delete cannot be
+//! logged.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -13,7 +14,7 @@ use rustix::{
 };
 
 use super::small_files::remove_if_exists;
-use crate::limits::LOG_BYTES_MAX;
+use crate::limits::{LOG_BYTES_MAX, RESERVE_GROWTH_FREE_BYTES_MIN};
 
 pub(crate) const FILE: &str = "RESERVE";
 /// The directory of empty files that reserve inodes.
@@ -33,7 +34,8 @@ fn free_bytes(disk: &StatVfs) -> u64 {
     disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
-/// Grows the reserve to `bytes`, but uses at most half of the free space.
+/// Grows the reserve to `bytes`, but uses at most half of the free space. Beyond its initial size, it
+/// also leaves the space that workers need.
 pub(crate) fn ensure(root: &Path, bytes: u64) {
     let reserved = statvfs(root).map_err(io::Error::from).and_then(|disk| {
         if disk.f_files > 0 && disk.f_favail > 2 * RESERVED_INODE_COUNT {
@@ -42,7 +44,9 @@ pub(crate) fn ensure(root: &Path, bytes: u64) {
         let file =
             OpenOptions::new().create(true).truncate(false).write(true).open(root.join(FILE))?;
         let reserved = file.metadata()?.len();
-        let bytes = bytes.min(reserved + free_bytes(&disk) / 2);
+        let free = free_bytes(&disk);
+        let spare = free.saturating_sub(RESERVE_GROWTH_FREE_BYTES_MIN);
+        let bytes = bytes.min(reserved + free / 2).min(STARTUP_BYTES.max(reserved + spare));
         if bytes > reserved {
             Ok(fallocate(&file, FallocateFlags::empty(), 0, bytes)?)
         } else {

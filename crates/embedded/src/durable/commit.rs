@@ -1,14 +1,19 @@
 //! Commits records to a `DatabaseGeneration`. The commit log makes each record durable and then
 //! applies it through the `AppliedState` trait.
 
-use kvstore_storage::{EngineError, Position};
-use kvstore_types::{Header, IdempotencyKey, IdempotencyRecord, Key, Revision, Timestamp, Value};
+use kvstore_storage::{EngineError, Position, mutant};
+use kvstore_types::{
+    Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Revision, Timestamp, Value,
+};
 use parking_lot::MutexGuard;
 
 use super::database::DatabaseGeneration;
 use crate::{
-    commit::recent_changes::RecentChanges,
-    engine::ReadTier,
+    commit::{
+        evaluate_group::{GroupEvaluation, evaluate_group},
+        recent_changes::RecentChanges,
+    },
+    engine::{ReadTier, WriteProposal},
     log::{
         commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry, is_out_of_line},
         wal::RecordId,
@@ -18,6 +23,36 @@ use crate::{
 };
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Evaluates and commits a group. The caller must hold the write lock.
+    pub(super) fn commit_group(
+        &self,
+        group: &[WriteProposal],
+        proposed_stamp: Timestamp,
+    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+        let mut space = self.space_budget(group);
+        let admit = |proposal: &_| space.as_mut().map_or(Ok(()), |space| space.admit(proposal));
+        let GroupEvaluation { outcomes, mut record, decided_at } =
+            evaluate_group(self, group, proposed_stamp, admit);
+        for (WriteProposal { batch, .. }, outcome) in group.iter().zip(&outcomes) {
+            // A batch without a net effect still has results, as when a pop cancels out a push.
+            if let Ok(outcome @ (Outcome::Applied(_) | Outcome::Unchanged)) = outcome
+                && !batch.receipts().is_empty()
+                && !(mutant::is_enabled("omits-unchanged-receipts")
+                    && *outcome == Outcome::Unchanged)
+            {
+                self.log.add_receipts(&mut record, batch, outcome);
+            }
+        }
+        let logs_rejections = self.log.logs_rejections();
+        if logs_rejections {
+            record.position.stamp = record.position.stamp.max(decided_at);
+        }
+        if logs_rejections || !record.is_empty() {
+            self.commit(record)?;
+        }
+        Ok(outcomes)
+    }
+
     /// Advances the revision counter so that the revisions of lost writes are not reused. `lost` is
     /// the position of the last write that is known to be lost. Later writes may have been lost
     /// too, so the counter skips another `revisions` as a margin.

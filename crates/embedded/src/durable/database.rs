@@ -22,6 +22,7 @@ use crate::{
     config::{ChangeRetention, EmbeddedConfig},
     data_dir::data_directory::DataDirectory,
     disk::{free_space::FreeSpaceMonitor, full_disk::FullDisk, reserve},
+    limits::{SHORT_SEGMENT_BYTES, SHORT_SEGMENT_FREE_BYTES},
     log::{
         CommitLog,
         archive_retention::ArchiveRetention,
@@ -184,8 +185,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Periodically deletes obsolete log files.
     pub(crate) fn maybe_purge_log(&self) {
         let logged_bytes = self.log.stats().written_bytes();
-        if logged_bytes
-            < self.last_purge_check_bytes.load(Ordering::Relaxed) + PURGE_CHECK_INTERVAL_BYTES
+        let unchecked =
+            logged_bytes.saturating_sub(self.last_purge_check_bytes.load(Ordering::Relaxed));
+        if unchecked < SHORT_SEGMENT_BYTES
+            || unchecked < PURGE_CHECK_INTERVAL_BYTES
+                && self.space.free_bytes() >= SHORT_SEGMENT_FREE_BYTES
         {
             return;
         }

@@ -4,6 +4,7 @@
 //! The committer is responsible for ordering writes. This module must not depend on a specific
 //! storage engine.
 
+mod admission;
 mod archive_source;
 mod commit;
 pub(crate) mod database;
@@ -34,7 +35,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{
     ArchiveSource, CompactionReporter, DiskShortage, EngineError, OpenError, Position,
-    ReservedRead, mutant,
+    ReservedRead, SpaceClass, limits::RESERVE_FREE_BYTES_MIN,
 };
 use kvstore_types::{
     Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
@@ -48,10 +49,7 @@ use self::{
     write_back::WriteBack,
 };
 use crate::{
-    commit::{
-        evaluate_group::{GroupEvaluation, evaluate_group},
-        restore::restore,
-    },
+    commit::restore::restore,
     config::EmbeddedConfig,
     data_dir::{
         data_directory::DataDirectory, identity::DirectoryOwner, open_errors::startup_error,
@@ -220,26 +218,14 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let _writer = self.lock_writer();
         let database = self.database.load();
-        let GroupEvaluation { outcomes, mut record, decided_at } =
-            evaluate_group(&**database, group, proposed_stamp);
-        for (WriteProposal { batch, .. }, outcome) in group.iter().zip(&outcomes) {
-            // A batch without a net effect still has results, as when a pop cancels out a push.
-            if let Ok(outcome @ (Outcome::Applied(_) | Outcome::Unchanged)) = outcome
-                && !batch.receipts().is_empty()
-                && !(mutant::is_enabled("omits-unchanged-receipts")
-                    && *outcome == Outcome::Unchanged)
-            {
-                database.log.add_receipts(&mut record, batch, outcome);
+        let has_removal = || group.iter().any(|proposal| proposal.class == SpaceClass::Removal);
+        match database.commit_group(group, proposed_stamp) {
+            Err(EngineError::NoSpace(_)) if has_removal() => {
+                database.free_disk_space();
+                database.commit_group(group, proposed_stamp)
             }
+            result => result,
         }
-        let logs_rejections = database.log.logs_rejections();
-        if logs_rejections {
-            record.position.stamp = record.position.stamp.max(decided_at);
-        }
-        if logs_rejections || !record.is_empty() {
-            database.commit(record)?;
-        }
-        Ok(outcomes)
     }
 
     fn reclaim(
@@ -410,8 +396,10 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
             return database.record_write_error(&error);
         }
         database.resume_if_space_available();
+        drop(writer);
+        // A follower admits no writes, so only this keeps the free space that it reports realistic.
+        database.flush_unless_free(RESERVE_FREE_BYTES_MIN);
         if needs_flush {
-            drop(writer);
             database.start_flush();
         }
         Ok(())

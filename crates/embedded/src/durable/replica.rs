@@ -98,6 +98,10 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         self.context.space.floor_bytes()
     }
 
+    fn release_reserve(&self) {
+        self.database.load().free_disk_space();
+    }
+
     fn retained_for_archive(&self) -> Option<RetainedLog> {
         self.context.archive.as_ref().map(|retention| retention.retained())
     }

@@ -57,6 +57,11 @@ pub trait CommitLog: Send + Sync {
     /// Returns whether the disk has space for a small record.
     fn has_space(&self) -> bool;
 
+    /// Estimates the least free space among the other cluster nodes that a commit needs.
+    fn replica_free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Runs `action` while holding the lock that a sync holds.
     #[cfg(test)]
     fn during_sync(&self, action: &mut dyn FnMut());

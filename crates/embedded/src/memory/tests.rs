@@ -10,13 +10,10 @@ use super::{records::IdempotencyRecords, *};
 fn put(key: &str, idempotency: Option<&str>) -> WriteProposal {
     let mutation = Mutation::Put { value: "value".into(), ttl: None };
     let item = Item { key: Key::new(key).unwrap(), mutation, condition: None };
-    WriteProposal {
-        batch: Arc::new(WriteBatch::one(
-            item,
-            idempotency.map(|key| IdempotencyKey::new(key).unwrap()),
-        )),
-        headers: None,
-    }
+    WriteProposal::new(
+        Arc::new(WriteBatch::one(item, idempotency.map(|key| IdempotencyKey::new(key).unwrap()))),
+        None,
+    )
 }
 
 fn apply(engine: &MemoryEngine, proposal: WriteProposal, at: i64) -> Outcome {

@@ -158,7 +158,9 @@ impl Reclaimer {
     fn relocate(&self, files: &FileSet, wanted: &[BlobFile]) -> Result<u64, CompactionError> {
         let room = self.room(files)?;
         let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
-        let limit = (spare / 3).clamp(RELOCATION_BYTES_MIN, RELOCATION_BYTES_MAX).min(room);
+        // Workers keep writing below the threshold, so most of the room is left to them.
+        let limit = (spare / 3).max(RELOCATION_BYTES_MIN.min(room / 4));
+        let limit = limit.min(RELOCATION_BYTES_MAX).min(room);
         let mut batch = wanted.iter().take(count_that_always_fits(&files.blobs, limit).max(1));
         let bytes = batch.clone().map(|file| file.live_bytes).sum();
         let last = batch.next_back().filter(|_| bytes <= room).ok_or(CompactionError::NoRoom)?;

@@ -270,6 +270,10 @@ impl StorageEngine for RocksStorage {
         self.maintenance.as_ref().map_or(0, |maintenance| maintenance.space().bytes())
     }
 
+    fn unflushed_bytes(&self) -> u64 {
+        property_sum(&self.db, "rocksdb.cur-size-all-mem-tables")
+    }
+
     fn compact(&self, reporter: CompactionReporter) {
         match self.healthy_maintenance() {
             Some(maintenance) => maintenance.request(reporter),

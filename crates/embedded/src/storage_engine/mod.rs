@@ -149,6 +149,11 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
         0
     }
 
+    /// Returns an upper bound on the disk space that the next flush needs.
+    fn unflushed_bytes(&self) -> u64 {
+        0
+    }
+
     /// Starts reclaiming the space of all deleted rows, if the engine does not free it at once.
     fn compact(&self, reporter: CompactionReporter) {
         reporter.finish(Ok(()));

@@ -193,6 +193,10 @@ impl DirtyQueue {
             .find_map(|set| set.idempotency_changes.get(*set.latest_idempotency_changes.get(key)?))
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.sets().map(WriteSet::bytes).sum()
+    }
+
     /// Returns the write sets, oldest first.
     fn sets(&self) -> impl DoubleEndedIterator<Item = &WriteSet> {
         self.in_flight.as_deref().into_iter().chain([&self.next])

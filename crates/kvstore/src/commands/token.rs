@@ -13,8 +13,8 @@ use crate::{
 
 /// Create, list and revoke API tokens
 ///
-/// The server needs a root token (`KVSTORE_TOKEN`), which has all permissions, before you can
-/// create other tokens.
+/// The server needs a root token (`KVSTORE_TOKEN`), which has all permissions except `reserve`,
+/// before you can create other tokens.
 #[derive(Debug, Args)]
 pub(super) struct TokenCommand {
     #[command(subcommand)]
@@ -89,6 +89,8 @@ enum PermissionArg {
     Admin,
     /// Read the metrics
     Metrics,
+    /// Keep writing on a nearly full disk, as the workers of a job queue must
+    Reserve,
 }
 
 impl PermissionArg {
@@ -179,7 +181,7 @@ fn parse_grant(text: &str) -> Result<Grant, String> {
     }
     let unknown = |name: &str| {
         format!(
-            "{name:?} is not one of read, write, admin or metrics; a grant looks like \
+            "{name:?} is not one of read, write, admin, metrics or reserve; a grant looks like \
              read,write=team/"
         )
     };

@@ -90,7 +90,7 @@ const SPECS: &[CommandSpec] = commands! {
         puts: |arguments, now, put| strings::expiring_put(expiry::PX, arguments, now, put);
     "setnx"         3 Write    First    Header  [] strings::setnx;
     "getset"        3 Write    First    Value   [] strings::getset;
-    "getdel"        2 Write    First    Value   [] strings::getdel;
+    "getdel"        2 Write    First    Value   [OnlyRemoves] strings::getdel;
     "getex"        -2 Write    First    Value   [] strings::getex;
     "mget"         -2 Read     All      Value   [Opaque Lookup] strings::mget;
     "mset"         -3 Write    Pairs    Nothing [] strings::mset, puts: strings::mset_puts;
@@ -120,8 +120,8 @@ const SPECS: &[CommandSpec] = commands! {
     "pfcount"      -2 Read     All      Value   [] hyperloglogs::pfcount, steps: hyperloglogs::steps;
     "pfmerge"      -2 Write    All      Value   [] hyperloglogs::pfmerge, steps: hyperloglogs::steps;
 
-    "del"          -2 Write    All      Header  [Deletes] keys::del;
-    "unlink"       -2 Write    All      Header  [Deletes] keys::del;
+    "del"          -2 Write    All      Header  [Deletes OnlyRemoves] keys::del;
+    "unlink"       -2 Write    All      Header  [Deletes OnlyRemoves] keys::del;
     "exists"       -2 Read     All      Header  [IgnoresValue] keys::exists;
     "touch"        -2 Read     All      Header  [IgnoresValue] keys::exists;
     "type"          2 Read     First    Value   [IgnoresValue Opaque] keys::type_of;
@@ -134,8 +134,8 @@ const SPECS: &[CommandSpec] = commands! {
     "keys"          2 Listing  None     Nothing [] scan::keys;
     "scan"         -2 Listing  None     Nothing [NodeLocal] scan::scan;
     "dbsize"        1 Listing  None     Nothing [] scan::dbsize;
-    "flushdb"      -1 Flush    None     Nothing [NodeLocal] |context, arguments| scan::flush(context, false, arguments);
-    "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal] |context, arguments| scan::flush(context, true, arguments);
+    "flushdb"      -1 Flush    None     Nothing [NodeLocal OnlyRemoves] |context, arguments| scan::flush(context, false, arguments);
+    "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] |context, arguments| scan::flush(context, true, arguments);
 
     "expire"       -3 Write    First    Value   [IgnoresValue] |context, arguments| expiry::expire(context, "expire", expiry::EX, arguments),
         patch: |arguments, now| expiry::patch(expiry::EX, arguments, now);
@@ -157,7 +157,7 @@ const SPECS: &[CommandSpec] = commands! {
     "hget"          3 Read     First    Value   [Hash] hashes::hget, member: (1, MemberUse::Read);
     "hmget"        -3 Read     First    Value   [Hash] hashes::hmget;
     "hgetall"       2 Read     First    Value   [Hash] hashes::hgetall;
-    "hdel"         -3 Write    First    Value   [Hash] hashes::hdel, member: (1, MemberUse::Edit);
+    "hdel"         -3 Write    First    Value   [Hash OnlyRemoves] hashes::hdel, member: (1, MemberUse::Edit);
     "hexists"       3 Read     First    Value   [Hash] hashes::hexists, member: (1, MemberUse::Lookup);
     "hlen"          2 Read     First    Value   [Hash] hashes::hlen;
     "hkeys"         2 Read     First    Value   [Hash] hashes::hkeys;
@@ -173,37 +173,37 @@ const SPECS: &[CommandSpec] = commands! {
     "rpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Right, false, arguments);
     "lpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Left, true, arguments);
     "rpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Right, true, arguments);
-    "lpop"             -2 Write    First        Value [] |context, arguments| lists::pop(context, Left, arguments);
-    "rpop"             -2 Write    First        Value [] |context, arguments| lists::pop(context, Right, arguments);
+    "lpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| lists::pop(context, Left, arguments);
+    "rpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| lists::pop(context, Right, arguments);
     "llen"              2 Read     First        Value [] |context, arguments| collections::length(context, List, arguments);
     "lindex"            3 Read     First        Value [] lists::lindex;
     "lrange"            4 Read     First        Value [] lists::lrange;
     "lpos"             -3 Read     First        Value [] lists::lpos;
     "lset"              4 Write    First        Value [] lists::lset;
     "linsert"           5 Write    First        Value [] lists::linsert;
-    "lrem"              4 Write    First        Value [] lists::lrem;
-    "ltrim"             4 Write    First        Value [RemovesRange] lists::ltrim;
+    "lrem"              4 Write    First        Value [OnlyRemoves] lists::lrem;
+    "ltrim"             4 Write    First        Value [RemovesRange OnlyRemoves] lists::ltrim;
     "lmove"             5 Write    FirstTwo     Value [] lists::lmove;
     "rpoplpush"         3 Write    FirstTwo     Value [] lists::rpoplpush;
-    "lmpop"            -4 Write    CountedFirst Value [] |context, arguments| lists::multi_pop(context, false, arguments);
-    "blpop"            -3 Blocking AllButLast   Value [] |context, arguments| lists::blocking_pop(context, Left, arguments),
+    "lmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| lists::multi_pop(context, false, arguments);
+    "blpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| lists::blocking_pop(context, Left, arguments),
         waits: |arguments| collections::wait(List, arguments.last());
-    "brpop"            -3 Blocking AllButLast   Value [] |context, arguments| lists::blocking_pop(context, Right, arguments),
+    "brpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| lists::blocking_pop(context, Right, arguments),
         waits: |arguments| collections::wait(List, arguments.last());
     "blmove"            6 Blocking FirstTwo     Value [] lists::lmove,
         waits: |arguments| collections::wait(List, arguments.last());
     "brpoplpush"        4 Blocking FirstTwo     Value [] lists::rpoplpush,
         waits: |arguments| collections::wait(List, arguments.last());
-    "blmpop"           -5 Blocking Counted      Value [] |context, arguments| lists::multi_pop(context, true, arguments),
+    "blmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| lists::multi_pop(context, true, arguments),
         waits: |arguments| collections::wait(List, arguments.first());
 
     "sadd"             -3 Write    First        Value [] sets::sadd, member: (1, MemberUse::Lookup);
-    "srem"             -3 Write    First        Value [] |context, arguments| collections::remove_members(context, Set, arguments),
+    "srem"             -3 Write    First        Value [OnlyRemoves] |context, arguments| collections::remove_members(context, Set, arguments),
         member: (1, MemberUse::Edit);
     "scard"             2 Read     First        Value [] |context, arguments| collections::length(context, Set, arguments);
     "sismember"         3 Read     First        Value [] sets::sismember, member: (1, MemberUse::Lookup);
     "smismember"       -3 Read     First        Value [] sets::smismember;
-    "spop"             -2 Write    First        Value [] sets::spop;
+    "spop"             -2 Write    First        Value [OnlyRemoves] sets::spop;
     "srandmember"      -2 Read     First        Value [] sets::srandmember, steps: sets::srandmember_steps;
     "smove"             4 Write    FirstTwo     Value [] sets::smove;
     "sunion"           -2 Read     All          Value [] sets::sunion;
@@ -221,7 +221,7 @@ const SPECS: &[CommandSpec] = commands! {
         member: (2, MemberUse::Edit);
     "zincrby"           4 Write    First        Value [] |context, arguments| sorted_sets::zadd(context, true, arguments),
         member: (2, MemberUse::Edit);
-    "zrem"             -3 Write    First        Value [] |context, arguments| collections::remove_members(context, SortedSet, arguments),
+    "zrem"             -3 Write    First        Value [OnlyRemoves] |context, arguments| collections::remove_members(context, SortedSet, arguments),
         member: (1, MemberUse::Edit);
     "zcard"             2 Read     First        Value [] |context, arguments| collections::length(context, SortedSet, arguments);
     "zscore"            3 Read     First        Value [] sorted_sets::zscore, member: (1, MemberUse::Lookup);
@@ -232,11 +232,11 @@ const SPECS: &[CommandSpec] = commands! {
         member: (1, MemberUse::Edit);
     "zscan"            -3 Read     First        Value [] |context, arguments| collections::scan(context, SortedSet, arguments),
         steps: collections::scan_steps, is_slow: collections::has_long_pattern;
-    "zpopmin"          -2 Write    First        Value [] |context, arguments| sorted_sets::zpop(context, false, arguments);
-    "zpopmax"          -2 Write    First        Value [] |context, arguments| sorted_sets::zpop(context, true, arguments);
-    "bzpopmin"         -3 Blocking AllButLast   Value [] |context, arguments| sorted_sets::bzpop(context, false, arguments),
+    "zpopmin"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, false, arguments);
+    "zpopmax"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, true, arguments);
+    "bzpopmin"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, false, arguments),
         waits: |arguments| collections::wait(SortedSet, arguments.last());
-    "bzpopmax"         -3 Blocking AllButLast   Value [] |context, arguments| sorted_sets::bzpop(context, true, arguments),
+    "bzpopmax"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, true, arguments),
         waits: |arguments| collections::wait(SortedSet, arguments.last());
     "zcount"            4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Score, arguments);
     "zlexcount"         4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Member, arguments);
@@ -246,13 +246,13 @@ const SPECS: &[CommandSpec] = commands! {
     "zrevrangebyscore" -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Score, true)), arguments);
     "zrangebylex"      -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, false)), arguments);
     "zrevrangebylex"   -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, true)), arguments);
-    "zremrangebyrank"   4 Write    First        Value [RemovesRange] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Rank, arguments);
-    "zremrangebyscore"  4 Write    First        Value [RemovesRange] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Score, arguments);
-    "zremrangebylex"    4 Write    First        Value [RemovesRange] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Member, arguments);
+    "zremrangebyrank"   4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Rank, arguments);
+    "zremrangebyscore"  4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Score, arguments);
+    "zremrangebylex"    4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Member, arguments);
     "zrangestore"      -5 Write    FirstTwo     Value [] sorted_ranges::zrangestore;
     "zrandmember"      -2 Read     First        Value [] sorted_sets::zrandmember, steps: sets::srandmember_steps;
-    "zmpop"            -4 Write    CountedFirst Value [] |context, arguments| sorted_sets::multi_pop(context, false, arguments);
-    "bzmpop"           -5 Blocking Counted      Value [] |context, arguments| sorted_sets::multi_pop(context, true, arguments),
+    "zmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, false, arguments);
+    "bzmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, true, arguments),
         waits: |arguments| collections::wait(SortedSet, arguments.first());
     "zunion"           -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zunion", (Union, Members), arguments);
     "zunionstore"      -4 Write    FirstAndCounted Value [] |context, arguments| combine(context, "zunionstore", (Union, Store), arguments);
@@ -263,9 +263,9 @@ const SPECS: &[CommandSpec] = commands! {
     "zintercard"       -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zintercard", (Inter, Card), arguments);
 
     "xadd"             -5 Write    First        Value [] streams::xadd;
-    "xtrim"            -4 Write    First        Value [RemovesRange] streams::xtrim;
+    "xtrim"            -4 Write    First        Value [RemovesRange OnlyRemoves] streams::xtrim;
     "xsetid"           -3 Write    First        Value [] streams::xsetid;
-    "xdel"             -3 Write    First        Value [] streams::xdel;
+    "xdel"             -3 Write    First        Value [OnlyRemoves] streams::xdel;
     "xlen"              2 Read     First        Value [] |context, arguments| collections::length(context, Stream, arguments);
     "xrange"           -4 Read     First        Value [] |context, arguments| streams::xrange(context, false, arguments);
     "xrevrange"        -4 Read     First        Value [] |context, arguments| streams::xrange(context, true, arguments);
@@ -273,7 +273,7 @@ const SPECS: &[CommandSpec] = commands! {
         waits: |arguments| Some((Stream, streams::StreamRead::parse(arguments, false).ok()?.block?));
     "xreadgroup"       -7 Blocking GroupStreams Value [] groups::delivery::xreadgroup,
         waits: |arguments| Some((Stream, streams::StreamRead::parse(arguments, true).ok()?.block?));
-    "xack"             -4 Write    First        Value [] groups::delivery::xack;
+    "xack"             -4 Write    First        Value [OnlyRemoves] groups::delivery::xack;
     "xclaim"           -6 Write    First        Value [] groups::delivery::xclaim;
     "xautoclaim"       -6 Write    First        Value [] groups::delivery::xautoclaim;
     "xpending"         -3 Read     First        Value [] groups::info::xpending;

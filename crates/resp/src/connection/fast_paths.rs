@@ -107,7 +107,7 @@ impl RespConnection<'_> {
                 Some(())
             })?;
         }
-        match session.put_all(&self.node.transactions, puts).await {
+        match session.put_all(&self.node.transactions, puts, requests.len() > 1).await {
             Err(error) if requests.len() > 1 && error.may_succeed_in_parts() => None,
             Err(error) => Some(Err(error.into())),
             Ok(is_done) => is_done.then_some(Ok(Reply::OK)),

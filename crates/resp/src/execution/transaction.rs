@@ -16,7 +16,6 @@ use crate::{
     handler::{
         command::{CommandCall, CommandContext, CommandOrigin, GroupState, RemovalBatch},
         deadline::Deadline,
-        properties::CommandKind,
     },
     limits::{
         GROUP_TIME_MAX, LOGGED_READ_BYTES_MAX, LOGGED_READ_BYTES_PER_WRITE,
@@ -123,21 +122,16 @@ impl TransactionPlan {
             let indexes = batch.indexes.into_iter().flatten().map(Reply::Integer);
             results.push(Ok(Reply::Array(indexes.collect())));
         }
+        if !context.state.has_added {
+            context.view.mark_as_removal();
+        }
         context.view.attach_receipt(self.forward_id, || receipt(&results));
         Ok(CommandResults { results, meter: std::mem::take(&mut context.state.meter) })
     }
 
-    /// Returns whether a full disk could accept some of the writes and reject others. A series of
-    /// the same command is judged as a whole, so that pops still share their commits.
+    /// Returns whether a full disk could accept some of the writes and reject others.
     fn is_divisible(&self) -> bool {
-        let mut writes = self.operations.iter().filter(|operation| operation.may_write());
-        let first = writes.next();
-        writes.any(|other| match (first, other) {
-            (Some(Operation::Command(first)), Operation::Command(other)) => {
-                !std::ptr::eq(first.spec, other.spec) || first.spec.kind == CommandKind::Script
-            }
-            _ => true,
-        })
+        self.operations.iter().filter(|operation| operation.may_write()).nth(1).is_some()
     }
 }
 

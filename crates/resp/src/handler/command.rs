@@ -263,6 +263,8 @@ pub(crate) struct GroupState {
     pub(crate) time_micros: Option<i64>,
     /// The number of commands that have written, including those that scripts called.
     pub(crate) writes: usize,
+    /// Whether one of those commands can do more than remove data.
+    pub(crate) has_added: bool,
     /// The size of the replies to the commands and scripts that only read.
     pub(crate) read_reply_bytes: usize,
 }
@@ -347,9 +349,12 @@ impl CommandContext<'_> {
             }
             spec.check_flush(self.client)?;
         }
+        // A script is judged by the commands that it calls.
+        let may_add = !spec.has(CommandFlag::OnlyRemoves) && spec.kind != CommandKind::Script;
         if spec.has(CommandFlag::Hash) {
             // The view may not see the write until the hash leaves the cache.
             self.state.writes += usize::from(spec.writes());
+            self.state.has_added |= may_add && spec.writes();
             return (spec.handler)(self, arguments);
         }
         // Write back the cached hashes before `atomically` takes its savepoint. Otherwise a failure
@@ -357,7 +362,9 @@ impl CommandContext<'_> {
         self.write_hashes_for(spec, arguments)?;
         let before = self.view.write_count();
         let result = self.atomically(|context| (spec.handler)(context, arguments));
-        self.state.writes += usize::from(spec.writes() && self.view.write_count() > before);
+        let has_written = self.view.write_count() > before;
+        self.state.writes += usize::from(spec.writes() && has_written);
+        self.state.has_added |= may_add && has_written;
         result
     }
 

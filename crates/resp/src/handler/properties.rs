@@ -77,6 +77,8 @@ pub(crate) enum CommandFlag {
     Lookup,
     /// Removes a range of elements, in batches if it is large.
     RemovesRange,
+    /// Adds no key or element, so it is accepted on a full disk.
+    OnlyRemoves,
     /// Deletes its keys, in batches if there are many.
     Deletes,
     /// Flushes all databases.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_storage::{RejectionReason, SpaceClass, StoreError};
 use kvstore_types::{
     CollectionKind, Condition, Consistency, Entry, Item, Key, MediaType, Mutation, Projection,
     RangeQuery, WriteBatch,
@@ -182,7 +182,7 @@ impl Service {
     /// Writes a batch of deletes. Returns `false` if its condition failed.
     async fn delete_parts(&self, items: Vec<Item>, parts: usize) -> Result<bool, ServiceError> {
         let batch = WriteBatch::new(items, None).map_err(|_| ServiceError::unexpected_outcome())?;
-        let outcome = self.write(&Arc::new(batch)).await?;
+        let outcome = self.write(&Arc::new(batch), SpaceClass::Removal).await?;
         if matches!(outcome, BatchWriteOutcome::Applied(_)) {
             counter!(DELETED_PARTS).increment(parts as u64);
         }

@@ -20,7 +20,7 @@ use kvstore_types::{
 
 use super::{collection::Collection, documents::is_hash_head, prefetch::MemberUse};
 use crate::{
-    Service, ServiceError, TransactionView, ViewError, limits::TRANSACTION_WAIT_MS_MAX,
+    ServiceError, Session, TransactionView, ViewError, limits::TRANSACTION_WAIT_MS_MAX,
     service::BatchWriteOutcome,
 };
 
@@ -31,7 +31,7 @@ struct PatchedHash {
     paged: Option<(Value, Vec<Item>)>,
 }
 
-impl Service {
+impl Session<'_> {
     /// Writes a batch that may contain patches.
     pub(crate) async fn write_with_patches(
         &self,
@@ -39,7 +39,7 @@ impl Service {
     ) -> Result<BatchWriteOutcome, ServiceError> {
         let mut deadline = None;
         loop {
-            let conflicts = match self.write(batch).await? {
+            let conflicts = match self.write(batch, self.caller.space_class(batch)).await? {
                 BatchWriteOutcome::PatchConflict(conflicts)
                     if conflicts.iter().all(|item| item.reason == PatchError::NotJson) =>
                 {
@@ -112,7 +112,8 @@ impl Service {
             item.condition = Some(Condition::Revision(revision));
             values.push((index, document));
         }
-        Ok(match self.write_ignoring_locks(&Arc::new(with_items(batch, items)?)).await? {
+        let claim = self.caller.space_class(batch).into();
+        Ok(match self.write_ignoring_locks(&Arc::new(with_items(batch, items)?), claim).await? {
             BatchWriteOutcome::Applied(mut applied) => {
                 applied.items.truncate(batch.items().len());
                 for (index, document) in &values {

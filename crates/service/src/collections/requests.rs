@@ -11,7 +11,7 @@ use kvstore_types::{CollectionKind, Consistency, ForwardId, Key, Projection, Rec
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use self::CollectionRequest::{Append, AppendWithGroups};
+use self::CollectionRequest::{Append, AppendWithGroups, AppendWithReserve};
 use super::{
     elements::{AppendElements, AppendOutcome, AppendStep, ElementsOutcome, read_page},
     head::CollectionHead,
@@ -25,6 +25,8 @@ enum CollectionRequest {
     Append(AppendStep),
     /// The same, under a name that keeps an earlier version from ignoring the groups.
     AppendWithGroups(AppendStep),
+    /// The same, for a caller with the `reserve` permission.
+    AppendWithReserve(AppendStep),
 }
 
 impl Session<'_> {
@@ -67,7 +69,13 @@ impl Session<'_> {
         let key = append.key.clone();
         self.caller.check_key(Permission::Write, &key)?;
         self.caller.check_key(Permission::Read, &key)?;
-        let variant = if append.groups.is_empty() { Append } else { AppendWithGroups };
+        let variant = if self.caller.may_use_reserve(key.as_str()) {
+            AppendWithReserve
+        } else if append.groups.is_empty() {
+            Append
+        } else {
+            AppendWithGroups
+        };
         let request = Arc::new(variant(append.into()));
         if !self.is_follower()
             && let Some(outcome) = self.run_locally(key.clone(), Arc::clone(&request), None).await?
@@ -107,17 +115,18 @@ impl Service {
         request: Arc<CollectionRequest>,
         id: Option<ForwardId>,
     ) -> Result<Option<AppendOutcome>, ServiceError> {
-        let (Append(append) | AppendWithGroups(append)) = &*request;
-        let (caller, steps) = (
-            Arc::clone(Caller::unrestricted()),
-            1 + append.groups.len() + append.elements.get().len() / 64,
-        );
+        let (Append(append) | AppendWithGroups(append) | AppendWithReserve(append)) = &*request;
+        let caller = match *request {
+            AppendWithReserve(_) => Arc::new(Caller::unrestricted_with_reserve()),
+            _ => Arc::clone(Caller::unrestricted()),
+        };
+        let steps = 1 + append.groups.len() + append.elements.get().len() / 64;
         let (store, was_follower) = (Arc::clone(&self.store), self.is_follower());
         self.transact_on_key((caller, key.clone()), steps, move |view| {
             if store.is_follower() && !was_follower {
                 return Ok(None);
             }
-            let (Append(append) | AppendWithGroups(append)) = &*request;
+            let (Append(append) | AppendWithGroups(append) | AppendWithReserve(append)) = &*request;
             let outcome = append.run(view, &key)?;
             view.attach_receipt(id, || {
                 encode(&outcome).map_or(Receipt::TooLarge, Receipt::Response)

@@ -1,13 +1,13 @@
-//! Compares one item of a batch with the stored entry.
+//! Compares the items of a batch with the stored entries.
 
 use kvstore_storage::{Store, StoreError};
 use kvstore_types::{
     CollectionKind, Condition, Consistency, Edit, Item, Key, MediaType, Mutation, Projection,
-    Timestamp,
+    Timestamp, WriteBatch,
 };
 
 use crate::{
-    collections::CollectionSize,
+    collections::{CollectionSize, is_part},
     limits::{LEASE_BYTES_MAX, LEASE_SECONDS_MAX},
     messages,
 };
@@ -15,7 +15,42 @@ use crate::{
 /// The approximate size of an entry's metadata.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
-pub(super) enum Comparison {
+#[derive(Default)]
+pub(super) struct BatchChanges {
+    pub(super) keys: Vec<KeyChange>,
+    /// The size of the values that are written again only because their expiry changes.
+    pub(super) rewritten_bytes: u64,
+}
+
+impl BatchChanges {
+    /// Returns `None` if the batch is certain to fail one of its conditions.
+    pub(super) async fn read(
+        store: &dyn Store,
+        batch: &WriteBatch,
+        now: Timestamp,
+    ) -> Result<Option<Self>, StoreError> {
+        let mut changes = Self::default();
+        let mut consistency = Consistency::Linearizable;
+        // The head of a collection accounts for its parts.
+        for item in batch.items().iter().filter(|item| !is_part(item.key.as_str())) {
+            match KeyChange::read(store, item, consistency, now).await? {
+                Comparison::Changed(change) => changes.keys.push(change),
+                Comparison::Rewritten(bytes) => changes.rewritten_bytes += bytes,
+                Comparison::Unchanged => {}
+                Comparison::Outdated => return Ok(None),
+            }
+            consistency = Consistency::Stale;
+        }
+        Ok(Some(changes))
+    }
+
+    /// Returns the change in the logical size of the data.
+    pub(super) fn growth(&self) -> i64 {
+        self.keys.iter().map(KeyChange::growth).sum()
+    }
+}
+
+enum Comparison {
     Changed(KeyChange),
     /// The expiry changes, which writes the same value of this length again.
     Rewritten(u64),
@@ -77,7 +112,7 @@ impl KeyContents {
 }
 
 impl KeyChange {
-    pub(super) async fn read(
+    async fn read(
         store: &dyn Store,
         item: &Item,
         consistency: Consistency,
@@ -152,7 +187,7 @@ impl KeyChange {
         }))
     }
 
-    pub(super) const fn growth(&self) -> i64 {
+    const fn growth(&self) -> i64 {
         self.after.bytes.cast_signed() - self.before.bytes.cast_signed()
     }
 

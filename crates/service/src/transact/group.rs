@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use foldhash::{HashSet, HashSetExt};
-use kvstore_storage::RejectionReason;
+use kvstore_storage::{RejectionReason, SpaceClass};
 use kvstore_types::{Consistency, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 use tokio::{runtime::Handle, time::Instant};
 
@@ -20,7 +20,8 @@ use super::{
     view::{TransactionView, ViewResources},
 };
 use crate::{
-    Caller, Service, ServiceError, limits::RETRY_DELAY_MS_MAX, service::BatchWriteOutcome,
+    Caller, Service, ServiceError, limits::RETRY_DELAY_MS_MAX, low_space::SpaceClaim,
+    service::BatchWriteOutcome,
 };
 
 /// The service, key locks and thread pools that all groups on a node share.
@@ -173,8 +174,10 @@ impl TransactionGroup {
                     snapshot.insert(view).failed_conditions(&batch).collect()
                 }
                 Some(batch) => {
-                    let is_divisible = jobs.iter().any(|job| job.transaction.is_divisible);
-                    match self.write(batch, has_multiple_jobs || is_divisible).await {
+                    let is_divisible =
+                        has_multiple_jobs || jobs.iter().any(|job| job.transaction.is_divisible);
+                    let claim = SpaceClaim { class: space_class(jobs, &batch), is_divisible };
+                    match self.write(batch, claim).await {
                         Err(error) if return_forwarded_jobs(jobs, &error) => continue,
                         changed => changed?,
                     }
@@ -296,15 +299,10 @@ impl TransactionGroup {
     async fn write(
         &self,
         batch: WriteBatch,
-        is_divisible: bool,
+        claim: SpaceClaim,
     ) -> Result<HashSet<Key>, ServiceError> {
         let (service, batch) = (&self.resources.service, Arc::new(batch));
-        // On a full disk, the error splits the group, so that a push is not accepted along with a pop.
-        let outcome = if is_divisible {
-            service.write_once(&batch).await?
-        } else {
-            service.write_ignoring_locks(&batch).await?
-        };
+        let outcome = service.write_ignoring_locks(&batch, claim).await?;
         let BatchWriteOutcome::ConditionFailed(failed) = outcome else {
             return Ok(HashSet::new());
         };
@@ -357,6 +355,19 @@ impl TransactionGroup {
         if !jobs.is_empty() {
             self.resources.start(self.resources.state.locks.requeue(jobs));
         }
+    }
+}
+
+/// Returns the class to which every job that contributes to the batch is entitled.
+fn space_class(jobs: &[TransactionJob], batch: &WriteBatch) -> SpaceClass {
+    let mut adding =
+        jobs.iter().filter(|job| job.usage.writes > 0 && !job.usage.only_removes).peekable();
+    if adding.peek().is_none() {
+        SpaceClass::Removal
+    } else if adding.all(|job| job.transaction.caller.space_class(batch) == SpaceClass::Reserve) {
+        SpaceClass::Reserve
+    } else {
+        SpaceClass::Ordinary
     }
 }
 

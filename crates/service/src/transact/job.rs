@@ -58,6 +58,12 @@ impl TransactionView {
         self.usage.writes
     }
 
+    /// Declares that all of the transaction's writes are deletes, pops or trims, which a full disk
+    /// does not stop. The batch does not show this, because a pop stores the pages that it changes.
+    pub const fn mark_as_removal(&mut self) {
+        self.usage.only_removes = true;
+    }
+
     /// Attaches the response of a forwarded request to the transaction's writes, if it has any.
     /// This must be the last step of a transaction that succeeds.
     pub fn attach_receipt(&mut self, id: Option<ForwardId>, receipt: impl FnOnce() -> Receipt) {

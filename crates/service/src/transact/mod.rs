@@ -36,7 +36,7 @@ pub use self::{
 };
 use crate::{
     BatchOutcome, Caller, Channel, Permission, Service, ServiceError, Session,
-    limits::COMBINED_STEPS_MAX, messages,
+    limits::COMBINED_STEPS_MAX, low_space::SpaceClaim, messages,
 };
 
 impl Session<'_> {
@@ -89,7 +89,7 @@ impl Session<'_> {
     /// Returns `false` without writing anything if the puts need a transaction. That is the case if
     /// a key is locked, because bypassing the lock could starve its holder. It is also the case if
     /// a put must be rejected individually, or if a key under `pubsub:` must be stored without
-    /// publishing it.
+    /// publishing it. For `is_divisible`, see [`TransactionSpec::is_divisible`].
     ///
     /// # Errors
     /// Fails if the store fails.
@@ -97,6 +97,7 @@ impl Session<'_> {
         &self,
         transactions: &TransactionManager,
         items: Vec<Item>,
+        is_divisible: bool,
     ) -> Result<bool, ServiceError> {
         let is_permitted = |item: &Item| {
             matches!(&item.mutation, Mutation::Put { value, .. } if self.check_value_size(value.len(), None).is_ok())
@@ -110,7 +111,8 @@ impl Session<'_> {
             return Ok(false);
         }
         let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
-        self.write_ignoring_locks(&Arc::new(batch)).await.map(|_| true)
+        let claim = SpaceClaim { class: self.caller.space_class(&batch), is_divisible };
+        self.write_ignoring_locks(&Arc::new(batch), claim).await.map(|_| true)
     }
 }
 

@@ -48,6 +48,8 @@ pub(super) struct KeyUsage {
     pub(super) has_read: bool,
     /// The number of writes, including those that were rolled back.
     pub(super) writes: usize,
+    /// Whether all of the job's writes are deletes, pops or trims.
+    pub(super) only_removes: bool,
     /// Set if the job has written on behalf of another node.
     pub(super) receipt: Option<(ForwardId, Receipt)>,
     /// Whether the job may have seen the pending writes of an earlier job in its group.

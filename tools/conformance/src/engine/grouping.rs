@@ -272,7 +272,7 @@ fn prefetched_proposal(
         Err(EngineError::WouldBlock) => harness.engine.prefetch(&batch, ReadTier::Disk)?,
         from_memory => from_memory?,
     };
-    Ok(WriteProposal { batch, headers: Some(prefetched) })
+    Ok(WriteProposal::new(batch, Some(prefetched)))
 }
 
 fn apply_one(harness: &EngineHarness, proposal: WriteProposal) -> Result<Outcome, CaseError> {

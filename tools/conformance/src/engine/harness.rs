@@ -168,5 +168,5 @@ pub(super) fn proposal(
     items: Vec<Item>,
     idempotency: Option<&str>,
 ) -> Result<WriteProposal, CaseError> {
-    Ok(WriteProposal { batch: test_store::batch(items, idempotency)?, headers: None })
+    Ok(WriteProposal::new(test_store::batch(items, idempotency)?, None))
 }

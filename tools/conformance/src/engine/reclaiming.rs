@@ -251,8 +251,7 @@ fn headers_prefetched_before_reclaiming_are_ignored(
     );
     // The time passed to `apply` is before the prefetched entry's expiration, but the store clock
     // is already past it.
-    let outcomes =
-        harness.engine.apply(&[WriteProposal { batch, headers: Some(prefetched) }], START)?;
+    let outcomes = harness.engine.apply(&[WriteProposal::new(batch, Some(prefetched))], START)?;
     let done = applied(
         outcomes.into_iter().next().ok_or_else(|| CaseError::Failed("no outcome".into()))??,
     )?;

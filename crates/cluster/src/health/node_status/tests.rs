@@ -19,6 +19,7 @@ fn node_status() -> NodeStatus {
         cluster_time: Some(Timestamp::from_micros(5)),
         cluster: 5,
         members: vec![7, 8],
+        version: 6,
         state: StoreState::DiskFull,
         problem: Some("full".into()),
         eligibility: LeaderEligibility::Impaired,
@@ -28,6 +29,7 @@ fn node_status() -> NodeStatus {
         durable: None,
         peers: vec![peer],
         sync_delay: Duration::from_millis(3),
+        free_bytes: 4,
     }
 }
 
@@ -40,11 +42,15 @@ fn fields_of_a_later_version_are_ignored() {
 }
 
 #[test]
-fn version_2_is_read_without_a_sync_delay() {
+fn earlier_versions_are_read_without_their_missing_fields() {
     let encoded = node_status().encode();
     assert_eq!(
         NodeStatus::decode(&encoded[..encoded.len() - 1]),
-        Ok(NodeStatus { sync_delay: Duration::ZERO, ..node_status() })
+        Ok(NodeStatus { free_bytes: u64::MAX, ..node_status() })
+    );
+    assert_eq!(
+        NodeStatus::decode(&encoded[..encoded.len() - 2]),
+        Ok(NodeStatus { sync_delay: Duration::ZERO, free_bytes: u64::MAX, ..node_status() })
     );
 }
 

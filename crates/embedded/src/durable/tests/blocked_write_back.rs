@@ -20,7 +20,7 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     let mut write = |groups: u32| {
         for _ in 0..groups {
             let batch = rng.batch(model.position().revision);
-            let group = [WriteProposal { batch, headers: None }];
+            let group = [WriteProposal::new(batch, None)];
             let found = engine.apply(&group, START).expect("the write should be logged");
             let expected = model.apply(&group, START).expect("the model should accept the write");
             assert_eq!(format!("{found:?}"), format!("{expected:?}"));
@@ -62,13 +62,13 @@ fn scans_and_multi_key_reads_include_dirty_data() {
 fn put(value: Value, request: Option<&str>) -> WriteProposal {
     let item =
         Item { key: test_key(0), mutation: Mutation::Put { value, ttl: None }, condition: None };
-    WriteProposal {
-        batch: Arc::new(WriteBatch::one(
+    WriteProposal::new(
+        Arc::new(WriteBatch::one(
             item,
             request.map(|key| IdempotencyKey::new(key).expect("a key")),
         )),
-        headers: None,
-    }
+        None,
+    )
 }
 
 /// Applies batches one by one while write-back is blocked, and returns which of them were

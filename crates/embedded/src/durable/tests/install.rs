@@ -18,7 +18,7 @@ fn item(key: u64, value: Option<u8>) -> Item {
 fn write(engine: &RocksEngine, items: Vec<Item>) {
     let batch = Arc::new(WriteBatch::new(items, None).expect("a batch"));
     let outcomes = engine
-        .apply(&[WriteProposal { batch, headers: None }], START)
+        .apply(&[WriteProposal::new(batch, None)], START)
         .expect("the write should be logged");
     assert!(matches!(outcomes[..], [Ok(Outcome::Applied(_))]), "{outcomes:?}");
 }
@@ -49,6 +49,7 @@ fn install_invalidates_cache_and_prefetched_headers() {
         .map(|item| {
             let batch = Arc::new(WriteBatch::one(item, None));
             WriteProposal {
+                class: kvstore_storage::SpaceClass::Ordinary,
                 headers: Some(engine.prefetch(&batch, ReadTier::Disk).expect("headers")),
                 batch,
             }

@@ -59,7 +59,8 @@ use self::{
 pub(crate) use self::{log_reader::RecordReader, record::RecordId, segment::SEGMENT_BYTES};
 use crate::{
     config::ChangeRetention,
-    disk::{file_system::overwrites_in_place, full_disk::is_disk_full},
+    disk::{file_system::overwrites_in_place, full_disk::is_disk_full, usage::free_bytes_at},
+    limits::{SHORT_SEGMENT_BYTES, SHORT_SEGMENT_FREE_BYTES},
 };
 
 /// Records up to this size are written over pre-zeroed space. Larger records are limited by disk
@@ -165,6 +166,9 @@ impl WriteAheadLog {
         let bytes = header.record_bytes();
         if self.offset > FIRST_RECORD && self.offset + bytes > SEGMENT_BYTES {
             self.next_segment().map_err(no_space)?;
+        } else if self.should_end_early(bytes) {
+            // If no file can be created, the current segment may still have space.
+            let _ = self.next_segment();
         }
         self.allocate(bytes).map_err(no_space)?;
         if let Err(error) = self.write(&header, entry_headers, values) {
@@ -203,6 +207,13 @@ impl WriteAheadLog {
     /// Returns a reader that can be used concurrently with appends.
     pub fn reader(&self) -> LogReader {
         LogReader::new(self.current.name.path.parent().unwrap_or(Path::new("")), &self.store)
+    }
+
+    /// Returns whether disk space is too low to keep the segment open for a record of this size.
+    fn should_end_early(&self, bytes: u64) -> bool {
+        self.offset > FIRST_RECORD
+            && self.offset % SHORT_SEGMENT_BYTES + bytes >= SHORT_SEGMENT_BYTES
+            && free_bytes_at(&self.current.name.path) < SHORT_SEGMENT_FREE_BYTES
     }
 
     fn next_name(&self) -> SegmentName {

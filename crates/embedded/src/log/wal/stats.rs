@@ -23,7 +23,7 @@ impl LogStats {
     }
 
     /// Returns the bytes appended since the log was opened.
-    pub(crate) fn written_bytes(&self) -> u64 {
+    pub fn written_bytes(&self) -> u64 {
         self.written_bytes.load(Ordering::Relaxed)
     }
 

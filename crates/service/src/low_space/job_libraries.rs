@@ -1,0 +1,144 @@
+//! Recognizes the writes that Celery, Sidekiq and BullMQ workers need on a full disk.
+//!
+//! This file exists only because released versions keep these workers running without a special
+//! token. **No library is added here**, and no other file knows about one. A retry and an enqueue
+//! are the same command on the same key, so these rules guess from the data, and they can be wrong
+//! in both directions. The `reserve` permission is the general solution.
+
+use std::borrow::Cow;
+
+use kvstore_types::{CollectionKind, Mutation, Timestamp, WriteBatch};
+
+use super::key_change::KeyChange;
+use crate::{
+    collections::is_part,
+    limits::{INLINE_READ_BYTES_MAX, LIBRARY_WRITE_BYTES_MAX},
+};
+
+/// A Sidekiq job of up to this age is assumed to come from a producer.
+const NEW_JOB_SECONDS_MAX: u64 = 1;
+/// Sidekiq 8 counts milliseconds since 1970, and earlier versions count seconds.
+const MILLISECOND_TIMES_START: f64 = 1e11;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LibraryWrite {
+    /// Rejecting the write would lose a job that has been popped, or would stop the worker.
+    KeepsJob,
+    /// A result, a progress report or a registration.
+    Record,
+}
+
+pub(super) fn recognize(
+    batch: &WriteBatch,
+    changes: &[KeyChange],
+    now: Timestamp,
+) -> Option<LibraryWrite> {
+    let are_collections = changes.iter().all(|change| change.after.kind.is_some());
+    if changes.is_empty() || batch.weight() > LIBRARY_WRITE_BYTES_MAX {
+        None
+    } else if changes.iter().any(is_needed_by_celery)
+        || are_collections && puts_job_back(batch, now)
+    {
+        Some(LibraryWrite::KeepsJob)
+    } else {
+        (is_worker_record(changes) || is_progress_report(batch, changes))
+            .then_some(LibraryWrite::Record)
+    }
+}
+
+/// Returns whether a Celery worker would exit without this change. It registers itself when it
+/// starts, and it records each job after popping it.
+fn is_needed_by_celery(change: &KeyChange) -> bool {
+    match change.after.kind.or(change.before.kind) {
+        Some(CollectionKind::SortedSet) => change.key.as_str().ends_with("unacked_index"),
+        Some(CollectionKind::Set) => change.key.as_str().contains("_kombu.binding."),
+        _ => false,
+    }
+}
+
+/// Returns whether the changes look like something that a worker stores apart from taking a job.
+fn is_worker_record(changes: &[KeyChange]) -> bool {
+    let all = |test: fn(&KeyChange) -> bool| changes.iter().all(test);
+    let is_sorted_set = |change: &KeyChange| change.after.kind == Some(CollectionKind::SortedSet);
+    let is_job_in_progress = matches!(changes, [a, b]
+        if is_sorted_set(a) && b.after.is_hash || a.after.is_hash && is_sorted_set(b));
+    // BullMQ takes a lease in the same script that registers its active jobs.
+    let is_registration = all(|change| change.after.is_small_set || change.is_lease);
+    let is_published_result =
+        all(|change| change.expires) && changes.iter().any(|change| change.is_message);
+    is_job_in_progress || is_registration || is_published_result
+}
+
+/// Returns whether a BullMQ job adds a line to its log, or reports its progress. A report adds an
+/// event, and it updates the job's hash unless the progress is the same as before.
+fn is_progress_report(batch: &WriteBatch, changes: &[KeyChange]) -> bool {
+    let is_appended = |change: &KeyChange| match change.after.kind {
+        Some(CollectionKind::Stream) => change.key.as_str().ends_with(":events"),
+        Some(CollectionKind::List) => change.key.as_str().ends_with(":logs"),
+        _ => false,
+    };
+    let uses_job = batch.items().iter().filter(|item| !is_part(item.key.as_str())).count() > 1;
+    uses_job
+        && changes.iter().any(is_appended)
+        && changes
+            .iter()
+            .all(|change| is_appended(change) || change.after.is_hash && change.before.length > 0)
+}
+
+/// Returns whether the batch writes a Celery retry, or Sidekiq jobs of which none is new. Its values
+/// are pages, single elements, or small collections, whose JSON escapes the quotes in the jobs.
+fn puts_job_back(batch: &WriteBatch, now: Timestamp) -> bool {
+    let mut texts = batch.items().iter().filter_map(|item| match &item.mutation {
+        Mutation::Put { value, .. } | Mutation::Update { value } => searchable_text(&value.bytes),
+        _ => None,
+    });
+    let newest = texts.clone().filter_map(|text| newest_sidekiq_job(&text)).max();
+    newest.is_some_and(|created| created.plus_seconds(NEW_JOB_SECONDS_MAX) < now)
+        || texts.any(|text| has_celery_retry(&text))
+}
+
+/// Only pages mix jobs with binary data, and they are small. A large binary value is therefore not
+/// converted, which would occupy an async worker for too long.
+fn searchable_text(bytes: &[u8]) -> Option<Cow<'_, str>> {
+    if bytes.len() <= INLINE_READ_BYTES_MAX {
+        Some(String::from_utf8_lossy(bytes))
+    } else {
+        str::from_utf8(bytes).ok().map(Cow::from)
+    }
+}
+
+fn has_celery_retry(text: &str) -> bool {
+    text.contains("\"delivery_tag") && numbers(text, "\"retries").any(|count| count > 0.0)
+}
+
+fn newest_sidekiq_job(text: &str) -> Option<Timestamp> {
+    let micros = numbers(text, "\"created_at")
+        .map(|time| (time * if time < MILLISECOND_TIMES_START { 1e6 } else { 1e3 }) as i64);
+    micros.max().filter(|_| text.contains("\"jid")).map(Timestamp::from_micros)
+}
+
+/// Returns the numeric values of a JSON field. `name` includes only the opening quote.
+fn numbers(text: &str, name: &str) -> impl Iterator<Item = f64> {
+    text.split(name).skip(1).filter_map(|rest| {
+        let value = rest.trim_start_matches('\\').strip_prefix("\":")?;
+        value.split([',', '}']).next()?.trim().parse().ok()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newest_job_is_found_in_each_stored_form() {
+        let expected = Some(Timestamp::from_micros(1_700_000_000_500_000));
+        for stored in [
+            r#"{"args":[{"created_at":"today"}],"jid":"a","created_at":1700000000.5}"#,
+            r#"["{\"jid\":\"a\",\"created_at\":1700000000500,\"retry\":true}"]"#,
+            "\u{fffd}{\"created_at\":1700000000.5,\"jid\":\"a\"}\0{\"jid\":\"b\",\"created_at\":1}",
+        ] {
+            assert_eq!(newest_sidekiq_job(stored), expected, "{stored}");
+        }
+        assert_eq!(newest_sidekiq_job(r#"{"created_at":1700000000.5}"#), None);
+    }
+}
