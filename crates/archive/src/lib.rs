@@ -95,6 +95,7 @@ mod archive;
 mod archiver;
 mod check;
 mod claim;
+mod clock_doubt;
 mod discard;
 mod divergence;
 mod error;

@@ -18,6 +18,7 @@ use kvstore_types::Timestamp;
 
 use crate::{
     archive::{ArchiveHandle, parts},
+    clock_doubt,
     divergence::{Ancestry, MissingWrites},
     error::ArchiveError,
     history::{ArchivedHistory, HistoryId, histories, minus},
@@ -47,6 +48,8 @@ pub struct ArchiveRestoreOutcome<S> {
     pub bytes: u64,
     /// Describes the missing or corrupt objects that the restore was able to avoid.
     pub avoided_errors: Vec<String>,
+    /// For a restore to a time, describes a sign that the server's clock may have been wrong.
+    pub clock_doubt: Option<String>,
 }
 
 /// The download progress of a restore. It restarts at 0 if the restore is planned again.
@@ -100,7 +103,12 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
             Ok((files, bytes)) => {
                 let (history, point) = (target.history.id(), restore_point(&target, &objects));
                 let records = target.record.number - plan.snapshot.last.number;
+                let clock_doubt = match request.at {
+                    Some(PointInTime::Time(at)) => clock_doubt::find(archive, &target, at).await,
+                    _ => None,
+                };
                 return Ok(ArchiveRestoreOutcome {
+                    clock_doubt,
                     sink: opened,
                     history,
                     point,

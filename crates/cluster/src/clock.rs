@@ -20,12 +20,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::Clock;
+use kvstore_storage::{Clock, limits::CLOCK_TOLERANCE_MICROS};
 use kvstore_types::Timestamp;
 use parking_lot::Mutex;
-
-/// Clocks that differ by at most this many microseconds are considered to agree.
-const TOLERANCE_MICROS: i64 = 5_000_000;
 
 pub(crate) struct ClusterClock {
     /// The local clock. Corrections are applied to its monotonic time.
@@ -71,6 +68,11 @@ impl ClusterClock {
         Some(state.latest)
     }
 
+    /// Returns how far the cluster time is ahead of this machine's system clock.
+    pub(crate) fn ahead_micros(&self) -> i64 {
+        self.now().map_or(0, |now| now.as_micros() - self.local_clock.wall().as_micros())
+    }
+
     /// Describes the problem with this machine's system clock, if there is one.
     pub(crate) fn problem(&self) -> Option<String> {
         self.state.lock().problem.clone()
@@ -85,6 +87,13 @@ impl ClusterClock {
             return;
         };
         self.local_clock.correct(time - now);
+        if state.corrected_at.is_some() && time - now > CLOCK_TOLERANCE_MICROS {
+            tracing::warn!(
+                seconds = (time - now) / 1_000_000,
+                "the cluster's time jumped forward with a majority of the system clocks, which \
+                 shortens all earlier TTLs"
+            );
+        }
         state.corrected_at = Some(at);
         metrics::gauge!("kvstore_clock_ahead_seconds").set((time - wall) as f64 / 1e6);
         // A clock that agrees with a majority is not at fault, even while the cluster clock is
@@ -92,9 +101,10 @@ impl ClusterClock {
         let agreeing = readings
             .voters
             .iter()
-            .filter(|(other, _)| (other - wall).abs() <= TOLERANCE_MICROS)
+            .filter(|(other, _)| (other - wall).abs() <= CLOCK_TOLERANCE_MICROS)
             .count();
-        let problem = ((wall - time).abs() > TOLERANCE_MICROS && agreeing < readings.majority)
+        let problem = ((wall - time).abs() > CLOCK_TOLERANCE_MICROS
+            && agreeing < readings.majority)
             .then(|| {
                 let seconds = (wall - time).abs() / 1_000_000;
                 format!(
@@ -127,8 +137,9 @@ impl ClockReadings {
         );
         let Some(elapsed) = elapsed else { return Some(lower.max(self.leader)?.max(self.stamp)) };
         let span = |clocks: &[i64]| Some(clocks.last()? - clocks.first()?);
-        let agree =
-            earliest.windows(self.majority).any(|clocks| span(clocks) <= Some(TOLERANCE_MICROS));
+        let agree = earliest
+            .windows(self.majority)
+            .any(|clocks| span(clocks) <= Some(CLOCK_TOLERANCE_MICROS));
         let slew = micros(elapsed.min(Duration::from_secs(1))) / 2;
         let ahead = lower
             .map(|lower| if agree { lower } else { lower.min(now + slew) })

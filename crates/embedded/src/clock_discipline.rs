@@ -3,23 +3,29 @@
 //!
 //! The store clock is based on `CLOCK_BOOTTIME`, a monotonic clock that keeps running while the
 //! machine is suspended. It is compared with the system clock once per second. If the store clock
-//! is behind by at most 15 minutes, it catches up immediately. A larger forward jump is logged and
-//! takes effect at the next startup. If the store clock is ahead, it runs at half speed until the
-//! two clocks agree, so it never stops and a TTL lasts at most twice as long as requested.
+//! is behind by at most 15 minutes, it catches up immediately. It follows a larger forward jump
+//! once that jump has been steady for 30 seconds. If the store clock is ahead, it runs at half speed
+//! until the two clocks agree, so it never stops and a TTL lasts at most twice as long as requested.
 //!
-//! The store cannot measure time while it is shut down. If the system clock is more than 15 minutes
-//! past the last write at startup, the system clock is put on *probation* for an hour. During
-//! probation, entries that expired in the gap are hidden but not deleted. If the system clock is
-//! set back during probation or before the next startup, it is assumed to have been wrong. The
-//! store clock then moves back too, and the hidden entries become visible again. This is the only
-//! case in which the store clock moves backward.
+//! The store cannot tell whether such a jump is right, and it cannot measure time while it is shut
+//! down. After a jump, or after a startup more than 15 minutes past the last write, the system clock
+//! is therefore on *probation* for an hour. During probation, entries that expired in the gap are
+//! hidden but not deleted. If the system clock is set back during probation or before the next
+//! startup, it is assumed to have been wrong. The store clock then moves back too, and the hidden
+//! entries whose TTL has not really passed become visible again. This is the only case in which the
+//! store clock moves backward.
+//!
+//! This module only decides. `store_clock.rs` makes each [`ClockStep`] durable and applies it.
 
 use std::sync::Arc;
 
 use kvstore_storage::{Clock, Position};
 use kvstore_types::{DecodeError, Revision, Timestamp, limits::CLOCK_DOUBT_SECONDS};
 
-use crate::{engine::ExpiredEntry, limits::CLOCK_PROBATION_SECONDS};
+use crate::{
+    engine::ExpiredEntry,
+    limits::{CLOCK_PROBATION_SECONDS, CLOCK_STEADY_SECONDS},
+};
 
 /// The metadata key under which the engine stores the [`ClockRecord`].
 pub(crate) const CLOCK_METADATA_KEY: &str = "clock";
@@ -27,6 +33,9 @@ pub(crate) const CLOCK_METADATA_KEY: &str = "clock";
 const MICROS_PER_SECOND: i64 = 1_000_000;
 const JUMP_THRESHOLD_MICROS: i64 = CLOCK_DOUBT_SECONDS as i64 * MICROS_PER_SECOND;
 const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS_PER_SECOND;
+const STEADY_MICROS: i64 = CLOCK_STEADY_SECONDS as i64 * MICROS_PER_SECOND;
+/// A jump is steady while its size changes by no more than this.
+const DRIFT_MICROS_MAX: u64 = 5_000_000;
 
 /// The clock state that is persisted alongside the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -60,17 +69,18 @@ impl ClockRecord {
     }
 }
 
-/// The result of comparing the store clock with the system clock.
+/// A change that must be durable before it takes effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ClockVerdict {
-    /// The caller has nothing to do.
-    NoAction,
-    /// Probation has ended, and the system clock is now trusted.
-    Trusted,
-    /// The system clock was wrong, so the store clock must move back to this time.
+pub(crate) enum ClockStep {
+    /// The store clock follows a forward jump to this time, which starts a probation.
+    Follow(Timestamp),
+    /// Probation ends, and the system clock is trusted.
+    Trust,
+    /// The system clock was wrong, so the store clock moves back to this time.
     Rewind(Timestamp),
 }
 
+#[derive(Clone)]
 pub struct ClockDiscipline {
     clock: Arc<dyn Clock>,
     probation: Option<ClockProbation>,
@@ -78,17 +88,29 @@ pub struct ClockDiscipline {
     latest: Timestamp,
     /// The store clock's time at the previous check.
     last_checked: Timestamp,
-    jump_was_logged: bool,
+    /// Set while the two clocks are far apart.
+    jump: Option<ClockJump>,
 }
 
+#[derive(Clone, Copy)]
+struct ClockJump {
+    /// How far the store clock is ahead of the system clock.
+    ahead_micros: i64,
+    /// The store clock's time when the difference took this size.
+    since: Timestamp,
+}
+
+#[derive(Clone, Copy)]
 struct ClockProbation {
     /// See [`ClockRecord::confirmed`].
     confirmed: Timestamp,
     /// Microseconds until the system clock is trusted.
     remaining_micros: i64,
-    /// The last revision before this startup. An entry with a later revision may be deleted during
-    /// probation, because the same clock set its expiry time and found it expired.
-    startup_revision: Revision,
+    /// The last revision before the latest jump or startup. An entry with a later revision may be
+    /// deleted during probation, because the same clock set its expiry time and found it expired.
+    revision_before: Revision,
+    /// Whether the clock was already on probation before that jump or startup.
+    is_continued: bool,
 }
 
 const fn micros_between(from: Timestamp, to: Timestamp) -> i64 {
@@ -119,7 +141,8 @@ impl ClockDiscipline {
         let probation = is_on_probation.then_some(ClockProbation {
             confirmed,
             remaining_micros: PROBATION_MICROS,
-            startup_revision: last.revision,
+            revision_before: last.revision,
+            is_continued: record.confirmed.is_some(),
         });
         let latest = if was_wrong { record.latest.max(last.stamp) } else { record.latest };
         if was_wrong {
@@ -137,7 +160,7 @@ impl ClockDiscipline {
                  Entries that expired since then are hidden and will be deleted in an hour"
             );
         }
-        (Self { last_checked: clock.now(), clock, probation, latest, jump_was_logged: false }, time)
+        (Self { last_checked: clock.now(), clock, probation, latest, jump: None }, time)
     }
 
     pub(crate) fn record(&self) -> ClockRecord {
@@ -151,67 +174,80 @@ impl ClockDiscipline {
         self.probation.is_some()
     }
 
-    /// Compares the store clock with the system clock and adjusts the store clock.
-    pub(crate) fn check(&mut self) -> ClockVerdict {
+    /// Returns whether entries that [`Self::may_remove`] protects can have timestamps from a clock
+    /// that is on probation.
+    pub(crate) fn protects_doubtful_writes(&self) -> bool {
+        self.probation.is_some_and(|probation| probation.is_continued)
+    }
+
+    /// Compares the two clocks and makes small corrections. It keeps returning a step until that step
+    /// has been taken.
+    pub(crate) fn check(&mut self) -> Option<ClockStep> {
         let now = self.clock.now();
         let elapsed = micros_between(self.last_checked, now).max(0);
-        let ahead = micros_between(self.clock.wall(), now);
+        let system_time = self.clock.wall();
+        let ahead = micros_between(system_time, now);
         metrics::gauge!("kvstore_clock_ahead_seconds").set(ahead as f64 / MICROS_PER_SECOND as f64);
-        let verdict = self.update_probation(elapsed, add_micros(now, -ahead), ahead);
-        if !matches!(verdict, ClockVerdict::Rewind(_)) {
-            self.correct(ahead, elapsed);
+        if let Some(probation) = &mut self.probation {
+            probation.confirmed = add_micros(probation.confirmed, elapsed);
+            probation.remaining_micros -= elapsed;
         }
-        self.last_checked = self.clock.now();
-        verdict
-    }
-
-    fn correct(&mut self, ahead: i64, elapsed: i64) {
-        let is_jump = ahead.saturating_abs() > JUMP_THRESHOLD_MICROS;
-        if is_jump && !self.jump_was_logged {
-            tracing::error!(
-                jump_seconds = -ahead / MICROS_PER_SECOND,
-                "the system clock jumped. A forward jump takes effect at the next startup. After \
-                 a backward jump, the store clock runs at half speed until the two agree. Check \
-                 the system clock"
-            );
-        }
-        self.jump_was_logged = is_jump;
+        self.track_jump(ahead, now);
+        let is_steady =
+            self.jump.is_some_and(|jump| micros_between(jump.since, now) >= STEADY_MICROS);
+        let step = match self.probation {
+            Some(probation) if ahead > JUMP_THRESHOLD_MICROS => {
+                Some(ClockStep::Rewind(system_time.max(probation.confirmed)))
+            }
+            Some(probation) if probation.remaining_micros <= 0 => Some(ClockStep::Trust),
+            _ => (ahead < 0 && is_steady).then_some(ClockStep::Follow(system_time)),
+        };
         if ahead > 0 {
             self.clock.correct(-ahead.min(elapsed / 2).min(MICROS_PER_SECOND / 2));
-        } else if !is_jump {
+        } else if self.jump.is_none() {
             self.clock.correct(-ahead);
         }
+        self.last_checked = self.clock.now();
+        step
     }
 
-    fn update_probation(
-        &mut self,
-        elapsed: i64,
-        system_time: Timestamp,
-        ahead: i64,
-    ) -> ClockVerdict {
-        let Some(probation) = &mut self.probation else { return ClockVerdict::NoAction };
-        probation.confirmed = add_micros(probation.confirmed, elapsed);
-        probation.remaining_micros -= elapsed;
-        if ahead > JUMP_THRESHOLD_MICROS {
-            return ClockVerdict::Rewind(system_time.max(probation.confirmed));
+    fn track_jump(&mut self, ahead_micros: i64, now: Timestamp) {
+        let is_jump = ahead_micros.saturating_abs() > JUMP_THRESHOLD_MICROS;
+        if is_jump && self.jump.is_none() {
+            tracing::error!(
+                jump_seconds = -ahead_micros / MICROS_PER_SECOND,
+                "the system clock jumped. The store clock follows a forward jump after \
+                 {CLOCK_STEADY_SECONDS} seconds. Check the system clock"
+            );
         }
-        if probation.remaining_micros > 0 {
-            return ClockVerdict::NoAction;
-        }
-        self.probation = None;
-        ClockVerdict::Trusted
+        let same =
+            self.jump.filter(|jump| jump.ahead_micros.abs_diff(ahead_micros) <= DRIFT_MICROS_MAX);
+        self.jump = is_jump.then(|| same.unwrap_or(ClockJump { ahead_micros, since: now }));
     }
 
-    /// Records that the store clock moves back, as requested by [`Self::check`]. `last` is the most
-    /// recently assigned timestamp.
-    pub(crate) fn rewind(&mut self, to: Timestamp, last: Timestamp) {
-        log_rewind(micros_between(to, self.clock.now()));
-        self.latest = self.latest.max(last);
-        self.last_checked = to;
-        self.probation = self
-            .probation
-            .take()
-            .filter(|probation| micros_between(probation.confirmed, to) > JUMP_THRESHOLD_MICROS);
+    /// Returns the state after `step`. `last` is the position of the last write.
+    pub(crate) fn after(&self, step: ClockStep, last: Position) -> Self {
+        let mut next = self.clone();
+        match step {
+            ClockStep::Follow(to) => {
+                next.probation = Some(ClockProbation {
+                    confirmed: self.confirmed(self.clock.now().max(last.stamp)),
+                    remaining_micros: PROBATION_MICROS,
+                    revision_before: last.revision,
+                    is_continued: self.is_on_probation(),
+                });
+                next.last_checked = to;
+            }
+            ClockStep::Trust => next.probation = None,
+            ClockStep::Rewind(to) => {
+                next.probation = self.probation.filter(|probation| {
+                    micros_between(probation.confirmed, to) > JUMP_THRESHOLD_MICROS
+                });
+                next.latest = self.latest.max(last.stamp);
+                next.last_checked = to;
+            }
+        }
+        next
     }
 
     /// Returns the latest time that is known to have really passed, which is `now` except during
@@ -224,8 +260,24 @@ impl ClockDiscipline {
     /// depends on a clock that is still on probation.
     pub(crate) fn may_remove(&self, entry: &ExpiredEntry) -> bool {
         self.probation.as_ref().is_none_or(|probation| {
-            entry.revision > probation.startup_revision || entry.expires_at <= probation.confirmed
+            entry.revision > probation.revision_before || entry.expires_at <= probation.confirmed
         })
+    }
+}
+
+impl ClockStep {
+    /// Logs that the step was taken when the store clock showed `from`.
+    pub(crate) fn log(self, from: Timestamp) {
+        match self {
+            Self::Follow(to) => tracing::warn!(
+                seconds = micros_between(from, to) / MICROS_PER_SECOND,
+                "the store clock followed a forward jump of the system clock, which shortens all \
+                 earlier TTLs. Entries that expired in the jump are hidden, and will be deleted \
+                 in an hour unless the clock is set back"
+            ),
+            Self::Trust => {}
+            Self::Rewind(to) => log_rewind(micros_between(to, from)),
+        }
     }
 }
 

@@ -20,7 +20,7 @@ use kvstore_storage::{EngineError, limits::RECLAIM_ITEMS_MAX, metrics};
 use parking_lot::Mutex;
 
 use crate::{
-    clock_discipline::{CLOCK_METADATA_KEY, ClockDiscipline, ClockVerdict},
+    clock_discipline::ClockDiscipline,
     commit::{committer::Committer, queue::EnqueueError},
     engine::{Engine, ExpiredEntry, ReclaimCounts},
     limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_PASS_ITEMS_MIN},
@@ -180,37 +180,19 @@ impl<E: Engine> SweeperThread<E> {
     /// Corrects the store clock and persists the clock state for the next startup.
     fn adjust_clock(&mut self) -> Option<()> {
         let Some(discipline) = &mut self.discipline else { return Some(()) };
-        let rewind_to = match discipline.check() {
-            ClockVerdict::NoAction => return Some(()),
-            ClockVerdict::Trusted => None,
-            ClockVerdict::Rewind(rewind_to) => Some(rewind_to),
-        };
-        let (engine, committer) = (self.engine.upgrade()?, self.committer.upgrade()?);
-        let last = engine.position().stamp;
-        if let Some(rewind_to) = rewind_to {
-            discipline.rewind(rewind_to, last);
+        let Some(step) = discipline.check() else { return Some(()) };
+        let discipline = discipline.clone();
+        let engine = self.engine.upgrade()?;
+        let committer = self.committer.upgrade()?;
+        let time = Arc::clone(&self.time);
+        match self
+            .run_on_committer(&committer, move || time.take_step(&*engine, &discipline, step))?
+        {
+            Ok(next) => self.discipline = Some(next),
+            // The next check repeats the step, and health reports why the store cannot write.
+            Err(error) => tracing::debug!(%error, "could not persist the clock state"),
         }
         self.last = None;
-        let is_on_probation = discipline.is_on_probation();
-        let (time, saved) = (Arc::clone(&self.time), discipline.record().encode());
-        let result = self.run_on_committer(&committer, move || {
-            let last = engine.position().stamp;
-            engine.set_stamp(
-                rewind_to.map_or(last, |rewind_to| rewind_to.min(last)),
-                &[(CLOCK_METADATA_KEY, &saved)],
-            )?;
-            if let Some(rewind_to) = rewind_to {
-                time.rewind(rewind_to);
-            }
-            Ok(())
-        })?;
-        // After a failed rewind, the store clock is still ahead.
-        if !is_on_probation && (result.is_ok() || rewind_to.is_none()) {
-            self.time.end_probation();
-        }
-        if let Err(error) = result {
-            tracing::warn!(%error, "could not persist the clock state");
-        }
         Some(())
     }
 

@@ -59,9 +59,11 @@ pub(crate) const CHANGES_SLICE_RECORDS_MIN: u64 = 64;
 /// How long one request may scan changes that do not match its prefix. The request then returns an
 /// empty page with an advanced cursor.
 pub(crate) const CHANGES_SEARCH_MS_MAX: u64 = 3_000;
-/// The probation period for a system clock that is far ahead of the last write at startup. Entries
-/// that expired according to that clock are deleted only afterward.
+/// The probation period for a system clock that is far ahead of the store clock. Entries that
+/// expired according to that clock are deleted only afterward.
 pub(crate) const CLOCK_PROBATION_SECONDS: u64 = 60 * 60;
+/// How long a forward jump of the system clock must last before the store clock follows it.
+pub(crate) const CLOCK_STEADY_SECONDS: u64 = 30;
 /// The free space that a compaction leaves for the log and for flushes.
 pub(crate) const COMPACTION_MARGIN_BYTES: u64 = 32 << 20;
 /// Less garbage than this is not reclaimed automatically.

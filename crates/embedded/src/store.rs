@@ -139,10 +139,8 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         key: &Key,
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
-        let time = &self.writer.time;
-        self.reads
-            .read(key, projection, if time.may_rewind() { Timestamp::ZERO } else { time.now() })
-            .await
+        let time = self.writer.time.settled_time().unwrap_or(Timestamp::ZERO);
+        self.reads.read(key, projection, time).await
     }
 
     fn applied_revision(&self) -> Revision {
@@ -167,6 +165,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
             applied: self.applied_revision(),
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_used_bytes: disk.map(|disk| disk.used_bytes),
+            clock_ahead_micros: self.writer.time.ahead_micros(),
             cache: None,
             cluster: None,
         }
@@ -186,7 +185,14 @@ impl<E: Engine> Store for EmbeddedStore<E> {
             changes.close();
         }
         let engine = Arc::clone(&self.engine);
-        let flush = tokio::task::spawn_blocking(move || engine.flush());
+        let time = Arc::clone(&self.writer.time);
+        let has_failed = self.writer.committer.failure().is_some();
+        let flush = tokio::task::spawn_blocking(move || {
+            if !has_failed && let Err(error) = time.save_before_shutdown(&*engine) {
+                tracing::debug!(%error, "could not persist the clock state");
+            }
+            engine.flush()
+        });
         match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
             Ok(Ok(flushed)) => {
                 flushed.map_err(|error| RejectionReason::StoreFailed.caused_by(error))

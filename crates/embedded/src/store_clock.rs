@@ -12,11 +12,12 @@ use std::sync::{
 };
 
 use kvstore_storage::{Clock, EngineError};
-use kvstore_types::Timestamp;
+use kvstore_types::{Projection, Timestamp};
 
 use crate::{
-    clock_discipline::{CLOCK_METADATA_KEY, ClockDiscipline, ClockRecord},
-    engine::{Engine, WriteAvailability},
+    clock_discipline::{CLOCK_METADATA_KEY, ClockDiscipline, ClockRecord, ClockStep},
+    engine::{Engine, ExpiredEntry, ReadTier, WriteAvailability},
+    limits::RECLAIM_PASS_ITEMS_MIN,
 };
 
 pub struct StoreClock {
@@ -55,7 +56,12 @@ impl StoreClock {
         let stamp = last.stamp.min(initial_time);
         if discipline.record() != saved && engine.write_availability() != WriteAvailability::Corrupt
         {
-            match engine.set_stamp(stamp, &[(CLOCK_METADATA_KEY, &discipline.record().encode())]) {
+            let deleted = if stamp < last.stamp {
+                delete_expired(engine, last.stamp, |entry| is_written_after(engine, entry, stamp))
+            } else {
+                Ok(())
+            };
+            match deleted.and_then(|()| save(engine, stamp, &discipline)) {
                 // This is not fatal, because the next startup computes the state again.
                 Err(EngineError::NoSpace(reason)) => {
                     tracing::warn!(reason, "could not persist the clock state")
@@ -73,21 +79,59 @@ impl StoreClock {
     }
 
     /// Returns whether the clock could still move back, which would make expired entries visible
-    /// again. Once this is false, it stays false.
+    /// again.
     pub(crate) fn may_rewind(&self) -> bool {
         self.may_rewind.load(Ordering::Acquire)
     }
 
-    pub(crate) fn end_probation(&self) {
-        self.may_rewind.store(false, Ordering::Release);
+    /// Returns the current time unless the clock could move back from it.
+    pub(crate) fn settled_time(&self) -> Option<Timestamp> {
+        // A probation can end or begin while the clock is being read.
+        (!self.may_rewind()).then(|| self.now()).filter(|_| !self.may_rewind())
     }
 
-    /// Moves the clock back to the correct time. Must run on the committer thread, between groups.
-    pub(crate) fn rewind(&self, to: Timestamp) {
+    /// Returns how far the store clock is ahead of the system clock.
+    pub(crate) fn ahead_micros(&self) -> i64 {
+        self.clock.now().as_micros().saturating_sub(self.clock.wall().as_micros())
+    }
+
+    /// Makes a step durable, applies it, and returns the resulting discipline. After an error, the
+    /// clock is unchanged. Must run on the committer thread, between groups.
+    pub(crate) fn take_step(
+        &self,
+        engine: &impl Engine,
+        discipline: &ClockDiscipline,
+        step: ClockStep,
+    ) -> Result<ClockDiscipline, EngineError> {
+        let now = self.begin_group();
+        let next = save_step(engine, discipline, step, now).inspect_err(|_| self.end_group(now))?;
+        self.may_rewind.fetch_or(next.is_on_probation(), Ordering::AcqRel);
+        let time = match step {
+            ClockStep::Follow(to) => to.max(now),
+            ClockStep::Trust => now,
+            ClockStep::Rewind(to) => to,
+        };
         // Correct the underlying clock first. Otherwise, a reader could see the rewound state, read
         // the uncorrected clock, and move the time forward again.
-        self.clock.correct(to.as_micros().saturating_sub(self.clock.now().as_micros()));
-        self.state.store(packed(to), Ordering::Release);
+        if let ClockStep::Follow(to) | ClockStep::Rewind(to) = step {
+            self.clock.correct(to.as_micros().saturating_sub(self.clock.now().as_micros()));
+        }
+        self.state.store(packed(time), Ordering::Release);
+        self.may_rewind.store(next.is_on_probation(), Ordering::Release);
+        step.log(now);
+        Ok(next)
+    }
+
+    /// Saves the time if an entry has expired since the last write. Otherwise, that entry would
+    /// return after a startup with a clock that is behind. The committer must have stopped.
+    pub(crate) fn save_before_shutdown(&self, engine: &impl Engine) -> Result<(), EngineError> {
+        let now = self.now();
+        if engine.expired_entries(None, now, 1)?.is_empty() {
+            return Ok(());
+        }
+        // The next startup resumes one microsecond after the saved timestamp.
+        let stamp = Timestamp::from_micros(now.as_micros() - 1);
+        engine.set_stamp(stamp.max(engine.position().stamp), &[])
     }
 
     /// Returns the time at which a read evaluates expiry.
@@ -140,6 +184,62 @@ impl StoreClock {
     pub fn advance_to(&self, stamp: Timestamp) {
         self.state.fetch_max(packed(stamp), Ordering::AcqRel);
     }
+}
+
+fn save_step(
+    engine: &impl Engine,
+    discipline: &ClockDiscipline,
+    step: ClockStep,
+    now: Timestamp,
+) -> Result<ClockDiscipline, EngineError> {
+    if let ClockStep::Rewind(to) = step {
+        delete_expired(engine, now, |entry| {
+            discipline.may_remove(entry)
+                || discipline.protects_doubtful_writes() && is_written_after(engine, entry, to)
+        })?;
+    }
+    let last = engine.position();
+    let next = discipline.after(step, last);
+    let stamp = match step {
+        // A later startup recognizes a corrected clock by comparing it with this timestamp.
+        ClockStep::Follow(to) => to.max(last.stamp),
+        ClockStep::Trust => last.stamp,
+        ClockStep::Rewind(to) => to.min(last.stamp),
+    };
+    save(engine, stamp, &next).map(|()| next)
+}
+
+fn save(
+    engine: &impl Engine,
+    stamp: Timestamp,
+    discipline: &ClockDiscipline,
+) -> Result<(), EngineError> {
+    engine.set_stamp(stamp, &[(CLOCK_METADATA_KEY, &discipline.record().encode())])
+}
+
+/// Deletes the selected entries among those that have expired at `now`. This precedes a rewind,
+/// because a lock that was taken and expired under the wrong clock would otherwise return.
+fn delete_expired(
+    engine: &impl Engine,
+    now: Timestamp,
+    is_selected: impl Fn(&ExpiredEntry) -> bool,
+) -> Result<(), EngineError> {
+    let mut last = None;
+    loop {
+        let mut expired = engine.expired_entries(last.as_ref(), now, RECLAIM_PASS_ITEMS_MIN)?;
+        last = expired.last().cloned();
+        if last.is_none() {
+            return Ok(());
+        }
+        expired.retain(&is_selected);
+        engine.reclaim(&expired, Timestamp::ZERO, now)?;
+    }
+}
+
+/// An unreadable entry counts as older, because it cannot become visible anyway.
+fn is_written_after(engine: &impl Engine, entry: &ExpiredEntry, time: Timestamp) -> bool {
+    let stored = engine.get(&entry.key, Projection::Header, Timestamp::ZERO, ReadTier::Disk);
+    matches!(stored, Ok(Some(stored)) if stored.header.updated_at > time)
 }
 
 #[cfg(test)]

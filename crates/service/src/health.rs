@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use kvstore_storage::{ArchiveHealth, StoreState, StoreStatus, job_health};
+use kvstore_storage::{
+    ArchiveHealth, StoreState, StoreStatus, job_health, limits::CLOCK_TOLERANCE_MICROS,
+};
 
 use crate::{BackupHealth, OtherNodes, Service};
 
@@ -13,8 +15,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub struct NodeHealth {
     pub status: StoreStatus,
-    /// Whether a background job keeps failing.
-    pub has_failing_jobs: bool,
+    /// Whether something needs attention although the store may accept writes. `status.problem`
+    /// describes it.
+    pub has_warning: bool,
+    /// How far the store clock is ahead of the system clock, if the two disagree.
+    pub clock_ahead_seconds: Option<i64>,
     /// The latency of the test read, or `None` if it failed or timed out.
     pub probe: Option<Duration>,
     /// The states of the other nodes at their last probe.
@@ -43,16 +48,30 @@ impl Service {
     /// Checks the store and returns the node's health. This takes at most two seconds.
     pub async fn health(&self) -> NodeHealth {
         let probe = tokio::time::timeout(PROBE_TIMEOUT, self.store.probe()).await;
-        let (mut status, job_problem) = (self.store.status(), job_health::problem());
-        let has_failing_jobs = job_problem.is_some();
-        status.problem = status.problem.or(job_problem);
+        let mut status = self.store.status();
+        let clock_ahead_seconds = (status.clock_ahead_micros.abs() > CLOCK_TOLERANCE_MICROS)
+            .then_some(status.clock_ahead_micros / 1_000_000);
+        let warnings = [clock_ahead_seconds.map(describe_clock_difference), job_health::problem()];
+        let has_warning = warnings.iter().any(Option::is_some);
+        let problems = status.problem.into_iter().chain(warnings.into_iter().flatten());
+        status.problem = problems.reduce(|all, next| format!("{all}; {next}"));
         NodeHealth {
             status,
-            has_failing_jobs,
+            has_warning,
+            clock_ahead_seconds,
             probe: probe.ok().and_then(Result::ok),
             others: self.others.clone(),
             backup: self.backup_tracker.health(),
             archive: self.archive.as_ref().and_then(|archive| archive.health()),
         }
     }
+}
+
+fn describe_clock_difference(ahead_seconds: i64) -> String {
+    let direction = if ahead_seconds > 0 { "ahead of" } else { "behind" };
+    format!(
+        "the store clock is {} seconds {direction} this machine's system clock, so expiry times \
+         and the timestamps of writes may be wrong. Check the time synchronization",
+        ahead_seconds.abs()
+    )
 }

@@ -43,8 +43,8 @@
 //!   does not change until the key is deleted.
 //! - C17. Once the store clock reaches `expires_at`, every read and write treats the key as
 //!   missing. A put without a TTL clears an existing expiry, and `Mutation::Update` preserves it.
-//!   The store clock moves back only if the system clock was wrong at startup and is corrected
-//!   within an hour.
+//!   The store clock moves back only if the system clock jumped far ahead, while the store was
+//!   running or stopped, and is corrected within an hour.
 //! - C18. Reclaiming an expired entry has no effect that a caller can observe, and never removes a
 //!   later entry with the same key.
 //!

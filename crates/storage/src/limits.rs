@@ -33,3 +33,5 @@ pub const JOB_FAILURES_PER_WARNING: u64 = 300;
 pub const RESERVE_FREE_BYTES_MIN: u64 = 64 << 20;
 /// With less free disk space, only deletes, pops and trims are accepted.
 pub const ESSENTIAL_FREE_BYTES_MIN: u64 = 48 << 20;
+/// Clocks that differ by at most this much are considered to agree.
+pub const CLOCK_TOLERANCE_MICROS: i64 = 5_000_000;

@@ -331,6 +331,8 @@ pub struct StoreStatus {
     pub disk_free_bytes: Option<u64>,
     /// The size of the data on disk, if it is known.
     pub disk_used_bytes: Option<u64>,
+    /// How far the store clock is ahead of this machine's system clock, or behind it if negative.
+    pub clock_ahead_micros: i64,
     /// The status of the cache in front of the store, if there is one.
     pub cache: Option<CacheStatus>,
     /// The status of the cluster, if the store is replicated.

@@ -23,7 +23,8 @@ use crate::{
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Health {
-    /// `healthy`, `degraded` or `unhealthy`. A degraded node serves reads but rejects some writes.
+    /// `healthy`, `degraded` or `unhealthy`. A degraded node serves reads, but has the problem that
+    /// `storage.problem` describes.
     #[cfg_attr(test, schema(example = "healthy"))]
     status: &'static str,
     cluster: Cluster,
@@ -216,10 +217,14 @@ struct Storage {
     /// `failed`.
     #[cfg_attr(test, schema(example = "ready"))]
     state: &'static str,
-    /// Explains why the store rejects writes, or which background job keeps failing. Omitted if
-    /// there is no problem.
+    /// Explains why the store rejects writes, or reports corrupt data, a wrong clock or a background
+    /// job that keeps failing. Omitted if there is no problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
+    /// How far the store clock is ahead of this machine's system clock, or behind it if negative.
+    /// Omitted if they agree to within 5 seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    clock_ahead_seconds: Option<i64>,
     /// The latency of a small test read in milliseconds, or null if the read failed.
     latency_ms: Option<f64>,
     applied_revision: u64,
@@ -345,7 +350,7 @@ pub(crate) async fn health(
     let health = api.session.health().await;
     let can_serve = health.can_serve();
     let (status_code, status) = match health.status.state {
-        StoreState::Ready if can_serve && !health.has_failing_jobs => (StatusCode::OK, "healthy"),
+        StoreState::Ready if can_serve && !health.has_warning => (StatusCode::OK, "healthy"),
         _ if can_serve => (StatusCode::OK, "degraded"),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "unhealthy"),
     };
@@ -356,6 +361,7 @@ pub(crate) async fn health(
             backend: health.status.backend,
             state: health.status.state.as_str(),
             problem: health.status.problem,
+            clock_ahead_seconds: health.clock_ahead_seconds,
             latency_ms: health.probe.map(millis),
             applied_revision: health.status.applied.0,
             disk_free_bytes: health.status.disk_free_bytes,
@@ -406,6 +412,7 @@ fn example(healthy: bool) -> Health {
             backend: "embedded",
             state,
             problem: None,
+            clock_ahead_seconds: None,
             latency_ms: healthy.then_some(0.012),
             applied_revision: 42,
             disk_free_bytes: Some(52_428_800_000),

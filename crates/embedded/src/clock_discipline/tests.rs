@@ -69,8 +69,8 @@ fn store_clock_is_correct_after_suspend() {
     let clock = SimulatedClock::at(START);
     let (mut discipline, _) = start(&clock, START);
     clock.advance(9 * HOUR);
-    assert_eq!(discipline.check(), ClockVerdict::NoAction);
-    assert_eq!((clock.now(), discipline.jump_was_logged), (clock.wall(), false));
+    assert_eq!(discipline.check(), None);
+    assert_eq!((clock.now(), discipline.jump.is_some()), (clock.wall(), false));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn system_clock_starts_at_wall_time_and_applies_corrections() {
 }
 
 #[test]
-fn follows_small_corrections_but_not_forward_jumps() {
+fn follows_small_corrections_at_once_and_jumps_once_they_are_steady() {
     let clock = SimulatedClock::at(START);
     let (mut discipline, _) = start(&clock, START);
     clock.shift_wall_clock(14 * 60);
@@ -99,9 +99,16 @@ fn follows_small_corrections_but_not_forward_jumps() {
     assert_eq!(
         since_start(&clock),
         14 * 60,
-        "a one-hour jump must not be followed, because it would expire new leases"
+        "a one-hour jump must not be followed at once, because it would expire new leases"
     );
-    assert!(discipline.jump_was_logged);
+    for shift in [HOUR, -HOUR, 60, -60] {
+        clock.advance(29);
+        assert_eq!(discipline.check(), None);
+        clock.shift_wall_clock(shift);
+        assert_eq!(discipline.check(), None);
+    }
+    clock.advance(30);
+    assert_eq!(discipline.check(), Some(ClockStep::Follow(clock.wall())));
 }
 
 /// If the store clock stopped, no entry would expire until the system clock had caught up.
@@ -157,13 +164,14 @@ fn clock_far_past_last_write_is_on_probation_for_an_hour() {
     );
     assert_eq!(discipline.record().confirmed, Some(START));
     clock.advance(60);
-    assert_eq!(discipline.check(), ClockVerdict::NoAction);
+    assert_eq!(discipline.check(), None);
     assert!(
         discipline.may_remove(&expired(7, 59)) && !discipline.may_remove(&expired(7, 61)),
         "the elapsed minute should count as confirmed"
     );
     clock.advance(HOUR);
-    assert_eq!(discipline.check(), ClockVerdict::Trusted);
+    assert_eq!(discipline.check(), Some(ClockStep::Trust));
+    let discipline = discipline.after(ClockStep::Trust, last(START));
     assert!(discipline.may_remove(&expired(7, HOUR * 23)));
     assert_eq!(discipline.record(), ClockRecord::default());
 }
@@ -175,8 +183,9 @@ fn correction_during_probation_rewinds_store_clock() {
     clock.advance(30);
     clock.shift_wall_clock(-2 * HOUR);
     let correct = add_micros(START, 30 * MICROS_PER_SECOND);
-    assert_eq!(discipline.check(), ClockVerdict::Rewind(correct));
-    discipline.rewind(correct, add_micros(START, 2 * HOUR * MICROS_PER_SECOND));
+    assert_eq!(discipline.check(), Some(ClockStep::Rewind(correct)));
+    let written = last(add_micros(START, 2 * HOUR * MICROS_PER_SECOND));
+    let discipline = discipline.after(ClockStep::Rewind(correct), written);
     assert_eq!(
         discipline.record(),
         ClockRecord { confirmed: None, latest: add_micros(START, 2 * HOUR * MICROS_PER_SECOND) }

@@ -150,6 +150,58 @@ async fn partial_clock_correction_continues_the_probation() {
     assert_eq!((harness.stored(), harness.time.may_rewind()), (1, true));
 }
 
+/// A jump is followed and then corrected, with or without restarts in between.
+#[tokio::test]
+async fn wrong_jump_deletes_no_live_entry_and_revives_no_expired_lock() {
+    for (restarts_while_wrong, is_corrected_while_stopped) in
+        [(false, false), (false, true), (true, false), (true, true)]
+    {
+        let dir = tempfile::TempDir::new().expect("a directory");
+        let (engine, clock) = (rocks(dir.path()), SimulatedClock::at(START));
+        let mut harness = SweeperHarness::open(&engine, &clock);
+        harness.put(one("session"), 600).await;
+        harness.put(one("old lock"), 35).await;
+        clock.shift_wall_clock(2 * HOUR);
+        harness.sweep();
+        assert!(harness.is_visible("session"));
+        clock.advance(30);
+        harness.sweep();
+        harness.put(one("new lock"), 5).await;
+        if restarts_while_wrong {
+            harness = SweeperHarness::open(&engine, &clock);
+        }
+        // The locks expire between two sweeps.
+        clock.advance(10);
+        let visible = |harness: &SweeperHarness<_>| {
+            ["session", "old lock", "new lock"].map(|key| harness.is_visible(key))
+        };
+        assert_eq!(visible(&harness), [false; 3]);
+        clock.shift_wall_clock(-2 * HOUR);
+        if is_corrected_while_stopped {
+            harness.time.save_before_shutdown(&*engine).expect("saved");
+            harness = SweeperHarness::open(&engine, &clock);
+        }
+        harness.sweep();
+        assert_eq!(
+            visible(&harness),
+            [true, false, false],
+            "{restarts_while_wrong} {is_corrected_while_stopped}"
+        );
+        assert_eq!(harness.time.ahead_micros(), 0);
+    }
+}
+
+#[tokio::test]
+async fn lock_that_expired_just_before_a_shutdown_does_not_return_with_a_slow_clock() {
+    let (engine, clock) = (Arc::new(MemoryEngine::default()), SimulatedClock::at(START));
+    let harness = SweeperHarness::open(&engine, &clock);
+    harness.put(one("lock"), 5).await;
+    clock.advance(6);
+    harness.time.save_before_shutdown(&*engine).expect("saved");
+    clock.shift_wall_clock(-2 * HOUR);
+    assert!(!SweeperHarness::open(&engine, &clock).is_visible("lock"));
+}
+
 fn rocks(dir: &std::path::Path) -> Arc<RocksEngine> {
     let config = EmbeddedConfig {
         memory: MemoryPlan::from_mb(64),

@@ -92,7 +92,8 @@ fn resolve(given: &SettingsArgs) -> anyhow::Result<(ServerSettings, Vec<String>)
 
 async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -> Vec<Diagnosis> {
     let mut diagnoses = diagnose_settings(settings, &unknown_variables);
-    let (port, is_serving) = port::diagnose(settings).await;
+    let (port, health) = port::diagnose(settings).await;
+    let is_serving = health.is_some();
     diagnoses.push(port);
     diagnoses.extend(port::diagnose_redis(settings, is_serving));
     diagnoses.push(access::diagnose(settings));
@@ -114,7 +115,7 @@ async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -
         StorageBackend::Embedded => kvstore_embedded::last_write(&settings.data_dir),
         StorageBackend::Postgres => None,
     };
-    diagnoses.push(clock::diagnose(last_write));
+    diagnoses.push(clock::diagnose(last_write, health.as_ref()));
     diagnoses
 }
 

@@ -391,6 +391,13 @@ pub(super) fn warn_about_point<S>(
         }
         _ => {}
     }
+    if let Some(doubt) = &outcome.clock_doubt {
+        warn(&format!(
+            "{doubt}. If you did not expect that, the server's clock may have been wrong, and \
+             revision {revision} may be from before or after --at. Check the data, or give --at a \
+             revision"
+        ))?;
+    }
     Ok(())
 }
 

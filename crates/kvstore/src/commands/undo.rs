@@ -174,7 +174,8 @@ impl UndoCommand {
                     outcome.point.abandoned.is_some()
                         || !matches!(self.at, Some(PointInTime::Time(at)) if at > end.stamp),
                     "the archive ends at {}, before --at, so nothing was copied. Wait for the next \
-                     upload (--archive-every) and try again, or use --at {} to copy its last state",
+                     upload (--archive-every) and try again, or use --at {} to copy its last state. \
+                     If the server's clock was behind, give --at a revision instead",
                     format_time(end.stamp),
                     end.revision
                 );

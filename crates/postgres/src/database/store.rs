@@ -355,6 +355,7 @@ impl Store for PostgresStore {
                 .max(Revision(self.shared.last_allocated.load(Ordering::Acquire))),
             disk_free_bytes: None,
             disk_used_bytes: *self.shared.table_bytes.lock(),
+            clock_ahead_micros: self.shared.time.ahead_micros(),
             cache: None,
             cluster: None,
             problem,

@@ -16,7 +16,7 @@ use std::sync::{
     atomic::{AtomicI64, Ordering},
 };
 
-use kvstore_storage::{Clock, StoreError};
+use kvstore_storage::{Clock, StoreError, SystemClock};
 use kvstore_types::Timestamp;
 use parking_lot::Mutex;
 use tokio_postgres::Row;
@@ -84,6 +84,15 @@ impl PostgresStoreClock {
     pub(super) fn estimate(&self) -> Option<Timestamp> {
         let (at, micros) = (*self.estimate.lock())?;
         Some(self.at(micros.saturating_add(rows::micros(at.elapsed()))).at)
+    }
+
+    /// Returns how far the store clock is ahead of this machine's system clock.
+    pub(super) fn ahead_micros(&self) -> i64 {
+        let system_time = match &self.source {
+            TimeSource::Database => SystemClock::default().wall(),
+            TimeSource::Injected(clock) => clock.wall(),
+        };
+        self.estimate().map_or(0, |now| now.as_micros().saturating_sub(system_time.as_micros()))
     }
 
     /// Corrects the estimate with a reading from a query that was sent at `sent_at`. The database's

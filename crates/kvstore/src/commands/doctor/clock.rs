@@ -2,10 +2,11 @@
 
 use std::process::Command;
 
+use kvstore_client::Health;
 use kvstore_storage::{Clock, SystemClock};
 use kvstore_types::{Timestamp, limits::CLOCK_DOUBT_SECONDS};
 
-use super::diagnosis::Diagnosis;
+use super::diagnosis::{Diagnosis, DiagnosisLevel};
 
 const CHECK: &str = "clock";
 /// 2026-01-01. Any earlier time predates this program and must be wrong.
@@ -13,10 +14,24 @@ const EARLIEST_MICROS: i64 = 1_767_225_600_000_000;
 /// 2100-01-01.
 const LATEST_MICROS: i64 = 4_102_444_800_000_000;
 
-/// `last_write` is the time of the last write to the store, if it is known.
-pub(super) fn diagnose(last_write: Option<Timestamp>) -> Diagnosis {
+/// `last_write` is the time of the last write to the store, if it is known. `health` is that of the
+/// running server, if there is one.
+pub(super) fn diagnose(last_write: Option<Timestamp>, health: Option<&Health>) -> Diagnosis {
     let now = SystemClock::default().now().as_micros();
-    evaluate(now, synchronized(), last_write.map(Timestamp::as_micros))
+    let diagnosis = evaluate(now, synchronized(), last_write.map(Timestamp::as_micros));
+    match health
+        .and_then(|health| health.document.pointer("/storage/clock_ahead_seconds")?.as_i64())
+    {
+        Some(seconds) if diagnosis.level != DiagnosisLevel::Problem => Diagnosis::warning(
+            CHECK,
+            format!(
+                "the server's store clock differs from the system clock by {} seconds",
+                seconds.unsigned_abs()
+            ),
+            "check the time synchronization; expiry times may be wrong until the two agree",
+        ),
+        _ => diagnosis,
+    }
 }
 
 fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<i64>) -> Diagnosis {
@@ -67,7 +82,6 @@ fn synchronized() -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::doctor::DiagnosisLevel;
 
     #[test]
     fn implausible_clock_is_a_problem() {
@@ -86,7 +100,7 @@ mod tests {
             "behind the last write"
         );
         assert_ne!(
-            diagnose(None).level,
+            diagnose(None, None).level,
             DiagnosisLevel::Problem,
             "this machine's clock should be plausible"
         );

@@ -15,13 +15,13 @@ const REDIS_CHECK: &str = "redis-port";
 /// Limits the wait for a health response, because the process that owns the port may never respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the diagnosis and whether a kvstore server is running at the address.
-pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, bool) {
+/// Returns the diagnosis and, if a kvstore server is running at the address, its health.
+pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, Option<Health>) {
     let listen = settings.listen;
     // `bind` sets `SO_REUSEADDR`, as the server does, so lingering connections of a stopped server
     // do not cause an error.
     let error = match TcpListener::bind(listen) {
-        Ok(_) => return (Diagnosis::ok(CHECK, format!("{listen} is free")), false),
+        Ok(_) => return (Diagnosis::ok(CHECK, format!("{listen} is free")), None),
         Err(error) => error,
     };
     let diagnosis = match error.kind() {
@@ -41,7 +41,7 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, bool) {
             "choose another address with --listen",
         ),
     };
-    (diagnosis, false)
+    (diagnosis, None)
 }
 
 /// Checks the address of the Redis listener, if there is one. `is_serving` is whether a kvstore
@@ -70,17 +70,27 @@ pub(super) fn diagnose_redis(settings: &ServerSettings, is_serving: bool) -> Opt
     })
 }
 
-async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, bool) {
+async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, Option<Health>) {
     let listen = settings.listen;
     let holder =
         proc::holder_of_port(listen.port()).map_or(String::new(), |process| format!(", {process}"));
     let health = tokio::time::timeout(RESPONSE_TIMEOUT, health(settings)).await.ok();
     match health {
-        Some(Ok(health)) if health.healthy => (
-            Diagnosis::ok(CHECK, format!("a healthy kvstore is running at {listen}{holder}")),
-            true,
-        ),
-        Some(Ok(_)) => {
+        Some(Ok(health)) if health.healthy => {
+            let text = |pointer| health.document.pointer(pointer)?.as_str();
+            let diagnosis = if text("/status") == Some("degraded") {
+                let detail = format!("a degraded kvstore is running at {listen}{holder}");
+                Diagnosis::warning(
+                    CHECK,
+                    detail,
+                    text("/storage/problem").unwrap_or("run `kvstore health`"),
+                )
+            } else {
+                Diagnosis::ok(CHECK, format!("a healthy kvstore is running at {listen}{holder}"))
+            };
+            (diagnosis, Some(health))
+        }
+        Some(Ok(health)) => {
             let detail = format!("an unhealthy kvstore is running at {listen}{holder}");
             (
                 Diagnosis::problem(
@@ -88,7 +98,7 @@ async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, bool) {
                     detail,
                     "check the server's log, and run `kvstore health`",
                 ),
-                true,
+                Some(health),
             )
         }
         Some(Err(_)) | None => {
@@ -99,7 +109,7 @@ async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, bool) {
                     detail,
                     "stop that process, or choose another address with --listen",
                 ),
-                false,
+                None,
             )
         }
     }

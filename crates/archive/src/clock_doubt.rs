@@ -1,0 +1,58 @@
+//! Looks for signs that a time selects the wrong record because the server's clock was wrong.
+//!
+//! The archive does not know the true time of a write, so a restore can only warn. A clock that was
+//! corrected leaves a jump between two timestamps, which looks like an idle period. A clock that
+//! stayed wrong disagrees with the upload times, which looks like an outage of the archive.
+
+use kvstore_types::{Timestamp, limits::CLOCK_DOUBT_SECONDS};
+
+use crate::{
+    archive::ArchiveHandle, object::ObjectKind, restorable_range::format_time,
+    selection::RestoreEndRecord,
+};
+
+/// Describes why the timestamps around `target` may not be the true times of their writes.
+pub(crate) async fn find(
+    archive: &ArchiveHandle,
+    target: &RestoreEndRecord<'_>,
+    at: Timestamp,
+) -> Option<String> {
+    let last = target.position.stamp;
+    let next = next_stamp(archive, target).await.unwrap_or(at);
+    // A store that has never been written to has no timestamp.
+    let start = if last == Timestamp::ZERO { at } else { last };
+    if are_far_apart(start, next) {
+        return Some(format!(
+            "the archive has no write between {} and {}",
+            format_time(start),
+            format_time(next)
+        ));
+    }
+    let dated = match target.object.kind {
+        ObjectKind::Snapshot { taken } => taken,
+        _ => target.object.position.stamp,
+    };
+    are_far_apart(dated, target.object.written).then(|| {
+        format!(
+            "the data that is dated {} was uploaded at {}",
+            format_time(dated),
+            format_time(target.object.written)
+        )
+    })
+}
+
+/// Returns the timestamp of the first record that the restore leaves out.
+async fn next_stamp(archive: &ArchiveHandle, target: &RestoreEndRecord<'_>) -> Option<Timestamp> {
+    let next = target.record.number + 1;
+    let object = target.history.objects().find(|object| {
+        matches!(object.kind, ObjectKind::Log { .. })
+            && (object.first()..=target.history.last_record_in(object).number).contains(&next)
+    })?;
+    // The restore may be avoiding this object because it is corrupt.
+    let records = archive.read_log(object).await.ok()?;
+    Some(records.iter().find(|record| record.id.number == next)?.position?.stamp)
+}
+
+fn are_far_apart(one: Timestamp, other: Timestamp) -> bool {
+    one.as_micros().abs_diff(other.as_micros()) > CLOCK_DOUBT_SECONDS * 1_000_000
+}
