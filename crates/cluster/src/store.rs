@@ -415,6 +415,7 @@ impl<E: Replica> Store for ClusterStore<E> {
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_used_bytes: disk.map(|disk| disk.used_bytes),
             clock_ahead_micros: self.member.clock.ahead_micros(),
+            damage: None,
             cache: None,
             cluster: Some(self.member.cluster_status()),
         }

@@ -320,6 +320,11 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
+    /// Describes corrupt data that does not stop writes, and what to do about it.
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
     /// Returns the free and used disk space, or `None` if the engine does not use a disk.
     fn disk_usage(&self) -> Option<DiskUsage> {
         None

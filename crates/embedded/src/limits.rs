@@ -75,7 +75,7 @@ pub(crate) const URGENT_GARBAGE_BYTES: u64 = 256 << 20;
 pub(crate) const BLOB_FILE_OVERHEAD_BYTES: u64 = 128 << 10;
 /// The size below which a blob file is small.
 pub(crate) const SMALL_BLOB_FILE_BYTES: u64 = 4 << 20;
-/// The amount of live blobs that one relocation copies if space is low.
+/// The amount of live blobs that one relocation copies if space is low but sufficient.
 pub(crate) const RELOCATION_BYTES_MIN: u64 = 64 << 20;
 /// The amount of live blobs that one relocation copies at most. Other compactions wait for it.
 pub(crate) const RELOCATION_BYTES_MAX: u64 = 1 << 30;
@@ -100,3 +100,5 @@ pub(crate) const REMAINING_FREE_BYTES_MIN: u64 = 32 << 20;
 pub(crate) const EARLY_FLUSH_BYTES_MIN: u64 = 8 << 20;
 /// The `RESERVE` file grows beyond its initial size only while this much space stays free.
 pub(crate) const RESERVE_GROWTH_FREE_BYTES_MIN: u64 = 96 << 20;
+/// The number of corrupt values that are tracked and logged at a time.
+pub(crate) const DAMAGED_VALUES_MAX: usize = 1_000;

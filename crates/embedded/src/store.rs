@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, NO_CHANGE_FEED,
     RejectionReason, ReservedRead, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot,
-    StoreStatus,
+    StoreState, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -166,6 +166,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_used_bytes: disk.map(|disk| disk.used_bytes),
             clock_ahead_micros: self.writer.time.ahead_micros(),
+            damage: self.engine.damage().filter(|_| state != StoreState::Corrupt),
             cache: None,
             cluster: None,
         }

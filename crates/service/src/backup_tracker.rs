@@ -30,6 +30,8 @@ struct BackupState {
     clock: Arc<dyn Clock>,
     last: Option<Timestamp>,
     has_failed: bool,
+    /// Whether an attempt since the last success has found the store's own data corrupt.
+    has_found_damage: bool,
     last_success_gauge: Gauge,
 }
 
@@ -45,21 +47,37 @@ impl BackupTracker {
         );
         let last_success_gauge = gauge!("kvstore_backup_last_success_timestamp_seconds");
         last_success_gauge.set(last.map_or(0.0, seconds));
-        *self.lock() = Some(BackupState { clock, last, has_failed: false, last_success_gauge });
+        *self.lock() = Some(BackupState {
+            clock,
+            last,
+            has_failed: false,
+            has_found_damage: false,
+            last_success_gauge,
+        });
     }
 
     /// Records a successful backup that started at `started_at`.
     pub(crate) fn succeeded(&self, started_at: Timestamp) {
         if let Some(state) = &mut *self.lock() {
             (state.last, state.has_failed) = (Some(started_at), false);
+            state.has_found_damage = false;
             state.last_success_gauge.set(seconds(started_at));
         }
     }
 
-    pub(crate) fn failed(&self) {
+    pub(crate) fn failed(&self, has_found_damage: bool) {
         if let Some(state) = &mut *self.lock() {
             state.has_failed = true;
+            state.has_found_damage |= has_found_damage;
         }
+    }
+
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.lock().as_ref()?.has_found_damage.then(|| {
+            "a scheduled backup found corrupt data in the store, so the earlier backups are kept. \
+             Check the disk, and see the log for details"
+                .to_owned()
+        })
     }
 
     pub(crate) fn health(&self) -> Option<BackupHealth> {

@@ -108,7 +108,8 @@ impl Service {
                     tracing::error!(%error, next_try_in_seconds, "scheduled backup failed; \
                         earlier backups are kept");
                     (failures, due) = (failures + 1, plus(clock.now(), wait));
-                    self.backup_tracker.failed();
+                    self.backup_tracker
+                        .failed(matches!(error, ScheduledBackupError::StoreCorrupt(_)));
                 }
             }
         }

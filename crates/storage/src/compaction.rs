@@ -14,6 +14,8 @@ pub enum CompactionError {
     CheckpointInUse,
     #[error("the compaction was interrupted because the store was closed")]
     Interrupted,
+    #[error("the compaction is incomplete: {0}")]
+    Damaged(String),
     #[error("the compaction failed: {0}")]
     Failed(String),
 }

@@ -326,6 +326,8 @@ pub struct StoreStatus {
     pub state: StoreState,
     /// If the store serves reads but rejects writes, the reason and how to fix it.
     pub problem: Option<String>,
+    /// Corrupt data that does not stop writes, and what to do about it.
+    pub damage: Option<String>,
     pub applied: Revision,
     /// The free space on the data disk, if the store uses a local disk.
     pub disk_free_bytes: Option<u64>,

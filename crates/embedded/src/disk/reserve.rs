@@ -1,6 +1,6 @@
 //! Reserves disk space and inodes for use when the disk is full. The reserve is released if startup
 //! needs the space to replay the log, if a logged write cannot be applied, or if a delete cannot be
-//! logged.
+//! logged or compacted.
 
 use std::{
     fs::{self, File, OpenOptions},

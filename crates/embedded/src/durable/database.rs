@@ -22,7 +22,7 @@ use crate::{
     config::{ChangeRetention, EmbeddedConfig},
     data_dir::data_directory::DataDirectory,
     disk::{free_space::FreeSpaceMonitor, full_disk::FullDisk, reserve},
-    limits::{SHORT_SEGMENT_BYTES, SHORT_SEGMENT_FREE_BYTES},
+    limits::{RESERVE_GROWTH_FREE_BYTES_MIN, SHORT_SEGMENT_BYTES, SHORT_SEGMENT_FREE_BYTES},
     log::{
         CommitLog,
         archive_retention::ArchiveRetention,
@@ -258,6 +258,18 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         if self.full_disk.rejection_reason().is_some() && self.log.has_space() {
             self.full_disk.record_success();
             reserve::ensure(&self.root, reserve::RUNNING_BYTES);
+        }
+    }
+
+    /// Restores a reserve that was released. This also grows the reserve of a cluster follower, which
+    /// never commits.
+    pub(crate) fn replenish_reserve(&self) {
+        if self.space.free_bytes() > RESERVE_GROWTH_FREE_BYTES_MIN + reserve::STARTUP_BYTES {
+            let is_small = self.log.stats().written_bytes() < PURGE_CHECK_INTERVAL_BYTES;
+            reserve::ensure(
+                &self.root,
+                if is_small { reserve::STARTUP_BYTES } else { reserve::RUNNING_BYTES },
+            );
         }
     }
 

@@ -383,6 +383,10 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
     fn maintain_disk(&self) -> Result<(), EngineError> {
         self.used_bytes.store(used_bytes_at(self.context.directory.root()), Ordering::Relaxed);
+        // A cluster node has intact copies on other nodes, so it stops writing and is replaced.
+        if self.context.directory.owner() == DirectoryOwner::Cluster && self.damage().is_some() {
+            self.database.load().storage.record_corruption("a blob file is corrupt");
+        }
         // A write that is in progress detects disk problems on its own.
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();
@@ -397,6 +401,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         }
         database.resume_if_space_available();
         drop(writer);
+        database.replenish_reserve();
         // A follower admits no writes, so only this keeps the free space that it reports realistic.
         database.flush_unless_free(RESERVE_FREE_BYTES_MIN);
         if needs_flush {
@@ -415,6 +420,10 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
     fn corruption(&self) -> Option<String> {
         self.database.load().storage.corruption().map(str::to_owned)
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.database.load().storage.damage()
     }
 
     fn disk_usage(&self) -> Option<DiskUsage> {

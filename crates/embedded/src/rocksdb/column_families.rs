@@ -15,6 +15,8 @@ pub(super) const COLUMN_FAMILIES: [&str; 5] = [ENTRIES, VALUES, EXPIRY, IDEMPOTE
 
 /// The property that holds the total size of all blob files.
 pub(super) const BLOB_BYTES: &str = "rocksdb.total-blob-file-size";
+/// The property that holds the size of the data that has not been flushed.
+pub(super) const MEMTABLE_BYTES: &str = "rocksdb.cur-size-all-mem-tables";
 
 /// Selects the element for `table` from an array that is ordered like [`COLUMN_FAMILIES`].
 pub(super) const fn select_for_table<T: Copy>(

@@ -13,10 +13,11 @@ use std::{
 };
 
 use kvstore_storage::{CompactionError, CompactionReporter};
-use rocksdb::DB;
+use rocksdb::{DB, Error};
 
 use super::{
     column_families::{BLOB_BYTES, VALUES, property},
+    damage::KnownDamage,
     file_set::FileSet,
     options::BLOB_BYTES_MIN,
     reclaim::{Reclaimer, Urgency},
@@ -46,9 +47,10 @@ impl Maintenance {
     pub(super) fn start(
         db: &Arc<DB>,
         space: WorkingSpace,
+        damage: KnownDamage,
         directory: &DataDirectory,
     ) -> io::Result<Self> {
-        space.update(db);
+        space.update(db, &damage);
         // The sizes of values that were deleted before this startup are unknown, so assume that
         // each one frees an average blob file.
         let values = FileSet::read(db, VALUES);
@@ -57,6 +59,8 @@ impl Maintenance {
         let reclaimer = Arc::new(Reclaimer {
             db: Arc::clone(db),
             space,
+            damage,
+            root: directory.root().to_owned(),
             checkpoints: directory.checkpoints(),
             deleted_blob_bytes: deleted.into(),
             stop: Default::default(),
@@ -82,6 +86,21 @@ impl Maintenance {
 
     pub(super) fn space(&self) -> &WorkingSpace {
         &self.reclaimer.space
+    }
+
+    pub(super) fn damage(&self) -> Option<String> {
+        self.reclaimer.damage.description()
+    }
+
+    /// See [`KnownDamage::record`].
+    pub(super) fn record_damage(&self, error: &Error, value_key: Option<&[u8]>) {
+        let Reclaimer { db, space, damage, .. } = &*self.reclaimer;
+        let had_tables = damage.has_tables();
+        damage.record(error, value_key);
+        if damage.has_tables() != had_tables {
+            // The next flush could start a compaction before the next measurement.
+            space.update(db, damage);
+        }
     }
 
     pub(super) fn request(&self, reporter: CompactionReporter) {
@@ -121,11 +140,11 @@ impl Drop for Maintenance {
     }
 }
 
-fn measure(Reclaimer { db, space, stop, .. }: &Reclaimer) {
+fn measure(Reclaimer { db, space, damage, stop, .. }: &Reclaimer) {
     let mut pause = TICK;
     while stop.wait(pause) {
         let started = Instant::now();
-        space.update(db);
+        space.update(db, damage);
         // Listing the files of a large database takes a while.
         pause = (started.elapsed() * 20).clamp(TICK, 8 * TICK);
     }
@@ -154,7 +173,7 @@ fn reclaim(
             ..=IDLE_WRITE_BYTES_PER_SECOND_MAX => Urgency::Idle,
             _ => Urgency::Busy,
         });
-        // A lack of space has its own reports, and the other errors are temporary.
+        // A lack of space and corrupt data have their own reports, and the other errors are temporary.
         if let Ok(_) | Err(CompactionError::Failed(_)) = result {
             kvstore_storage::job_health::record("reclaim the space of deleted data", &result);
         }

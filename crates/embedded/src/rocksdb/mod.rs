@@ -2,9 +2,11 @@
 //! its files, and the migration from data format 1. No other module uses the `rocksdb` crate.
 
 mod backpressure;
+mod blob_checksums;
 mod check;
 mod column_families;
 mod corruption;
+mod damage;
 mod errors;
 mod file_set;
 mod files;

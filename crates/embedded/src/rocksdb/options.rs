@@ -56,8 +56,8 @@ pub(crate) struct SstFileOptions {
     keep_preallocated: bool,
     /// The size that the data directory could reach, as of startup.
     capacity_bytes: u64,
-    /// Whether a compaction might not fit on the disk. None may then start before
-    /// `working_space.rs` has checked it.
+    /// Whether a compaction might not fit on the disk, or might read a corrupt file. None may then
+    /// start before `working_space.rs` has checked it.
     pub(super) starts_paused: bool,
 }
 

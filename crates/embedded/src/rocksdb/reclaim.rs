@@ -25,14 +25,16 @@ use kvstore_storage::{CompactionError, CompactionReporter};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
 use super::{
-    column_families::{VALUES, flush, property, set_option},
+    column_families::{ENTRIES, MEMTABLE_BYTES, VALUES, flush, property, property_sum, set_option},
+    damage::KnownDamage,
     file_set::{BlobFile, FileSet, total_bytes},
     working_space::WorkingSpace,
 };
 use crate::{
+    disk::reserve,
     limits::{
-        BLOB_FILE_OVERHEAD_BYTES, GARBAGE_BYTES_MIN, RELOCATION_BYTES_MAX, RELOCATION_BYTES_MIN,
-        SMALL_BLOB_FILE_BYTES, URGENT_GARBAGE_BYTES,
+        BLOB_FILE_OVERHEAD_BYTES, COMPACTION_MARGIN_BYTES, GARBAGE_BYTES_MIN, RELOCATION_BYTES_MAX,
+        RELOCATION_BYTES_MIN, SMALL_BLOB_FILE_BYTES, URGENT_GARBAGE_BYTES,
     },
     stop_signal::StopSignal,
 };
@@ -76,6 +78,9 @@ impl Urgency {
 pub(super) struct Reclaimer {
     pub(super) db: Arc<DB>,
     pub(super) space: WorkingSpace,
+    pub(super) damage: KnownDamage,
+    /// The data directory.
+    pub(super) root: PathBuf,
     pub(super) checkpoints: PathBuf,
     /// An estimate of the size of the blobs that were deleted since the last sweep.
     pub(super) deleted_blob_bytes: AtomicU64,
@@ -86,6 +91,7 @@ impl Reclaimer {
     /// Runs the sweeps that are due and at most one relocation, so that a long series of
     /// relocations cannot delay a sweep. Returns whether it relocated anything.
     pub(super) fn run_round(&self, urgency: Urgency) -> Result<bool, CompactionError> {
+        self.damage.forget_removed(&self.db);
         let mut errors = Vec::new();
         for files in FileSet::read_all(&self.db) {
             if self.is_sweep_due(&files, urgency) {
@@ -107,6 +113,7 @@ impl Reclaimer {
 
     /// Reclaims the space of all data that was deleted before this call.
     pub(super) fn run_fully(&self, reporter: &CompactionReporter) -> Result<(), CompactionError> {
+        self.damage.forget_removed(&self.db);
         let all = FileSet::read_all(&self.db);
         let total = all.iter().map(|files| files.table_bytes() + files.live_blob_bytes()).sum();
         reporter.set_total(total);
@@ -125,7 +132,8 @@ impl Reclaimer {
     }
 
     fn is_sweep_due(&self, files: &FileSet, urgency: Urgency) -> bool {
-        let unflushed = property(&self.db, files.family, "rocksdb.num-deletes-active-mem-table");
+        let unflushed = property(&self.db, files.family, "rocksdb.num-deletes-active-mem-table")
+            + property(&self.db, files.family, "rocksdb.num-deletes-imm-mem-tables");
         let (tombstones, bytes) = (files.tombstones() + unflushed, files.table_bytes());
         let in_tables = files.deleted_share(bytes, tombstones);
         let in_blobs = self.deleted_blob_bytes.load(Ordering::Relaxed).min(files.live_blob_bytes());
@@ -136,7 +144,8 @@ impl Reclaimer {
     fn sweep(&self, family: &str, advance: &mut dyn FnMut(u64)) -> Result<(), CompactionError> {
         let swept_blob_bytes =
             if family == VALUES { self.deleted_blob_bytes.load(Ordering::Relaxed) } else { 0 };
-        self.check_may_run()?;
+        self.check_may_run(&FileSet::read(&self.db, family))?;
+        self.release_reserve_if_full();
         self.flush()?;
         let (planned, sizes) = (FileSet::read(&self.db, family), self.space.sizes);
         let files_per_step = (sizes.compaction_bytes / sizes.file_bytes) as usize;
@@ -145,29 +154,49 @@ impl Reclaimer {
         for step in planned.last_level().chunks(files_per_step).chain([&[][..]]) {
             self.room(&FileSet::read(&self.db, family))?;
             let until = step.last().and_then(|file| file.end_key.as_deref());
-            self.compact(family, from, until, step.iter().any(|file| file.num_deletions > 0));
+            self.compact(family, from, until, step.iter().any(|file| file.num_deletions > 0))?;
             advance(total_bytes(step));
             from = until;
         }
         self.deleted_blob_bytes.fetch_sub(swept_blob_bytes, Ordering::Relaxed);
-        // The binding discards the error of a compaction, but the next flush fails with it.
+        // A compaction does not start after an earlier failure, which only a flush reveals.
         self.flush()
     }
 
     /// Relocates as many of the `wanted` blob files as fit, and returns the bytes that it copied.
     fn relocate(&self, files: &FileSet, wanted: &[BlobFile]) -> Result<u64, CompactionError> {
+        self.release_reserve_if_full();
         let room = self.room(files)?;
         let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
         // Workers keep writing below the threshold, so most of the room is left to them.
-        let limit = (spare / 3).max(RELOCATION_BYTES_MIN.min(room / 4));
+        let limit = (spare / 3).max(RELOCATION_BYTES_MIN.min(room / 8));
         let limit = limit.min(RELOCATION_BYTES_MAX).min(room);
         let mut batch = wanted.iter().take(count_that_always_fits(&files.blobs, limit).max(1));
         let bytes = batch.clone().map(|file| file.live_bytes).sum();
         let last = batch.next_back().filter(|_| bytes <= room).ok_or(CompactionError::NoRoom)?;
+        self.check_blobs(files, last.number)?;
         self.space.relocation_bytes.store(bytes, Ordering::Relaxed);
         let result = self.empty_blob_files_until(last.number);
         self.space.relocation_bytes.store(0, Ordering::Relaxed);
         result.map(|()| bytes)
+    }
+
+    /// Makes sure that relocating the blob files up to number `last` will read no corrupt value.
+    fn check_blobs(&self, files: &FileSet, last: u64) -> Result<(), CompactionError> {
+        self.damage.check()?;
+        // Once these files are empty, RocksDB may continue with as many of the following ones.
+        let count = 2 * blobs_until(files, last).len();
+        if files
+            .blobs
+            .iter()
+            .take(count)
+            .all(|file| self.stop.is_stopped() || self.damage.is_intact(file))
+        {
+            return Ok(());
+        }
+        self.damage.check_values(&self.db, &self.stop)?;
+        // Only deleted values are corrupt, and a sweep drops them without reading them.
+        self.sweep(VALUES, &mut |_| ())
     }
 
     /// Rewrites each SST file that refers to a blob file up to number `last`.
@@ -189,19 +218,52 @@ impl Reclaimer {
             // The cutoff is a fraction of the number of files, and RocksDB rounds the product down.
             let cutoff = ((blobs.len() as f64 + 0.5) / files.blobs.len() as f64).min(1.0);
             set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", cutoff);
-            self.compact(VALUES, table.start_key.as_deref(), table.end_key.as_deref(), true);
+            let result =
+                self.compact(VALUES, table.start_key.as_deref(), table.end_key.as_deref(), true);
             set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", 0);
+            result?;
         }
     }
 
     /// Moves a range to the last level. `rewrites_all` includes the files that are already there.
-    fn compact(&self, family: &str, from: Option<&[u8]>, until: Option<&[u8]>, rewrites_all: bool) {
+    fn compact(
+        &self,
+        family: &str,
+        from: Option<&[u8]>,
+        until: Option<&[u8]>,
+        rewrites_all: bool,
+    ) -> Result<(), CompactionError> {
+        // The binding discards the error of a compaction, so it shows only in this counter.
+        let errors = || property(&self.db, ENTRIES, "rocksdb.background-errors");
+        let errors_before = errors();
         let mut options = CompactOptions::default();
         if rewrites_all {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
         if let Some(family) = self.db.cf_handle(family) {
             self.db.compact_range_cf_opt(family, from, until, &options);
+        }
+        if self.stop.is_stopped() {
+            return Err(CompactionError::Interrupted);
+        }
+        if errors() == errors_before {
+            return Ok(());
+        }
+        // A flush fails with the same error, unless the compaction only ran out of space. RocksDB
+        // then demands twice the usual room for compactions until it is reopened.
+        self.flush()?;
+        Err(CompactionError::Failed(
+            "the disk ran out of space or inodes; free some, and restart the server if compactions \
+             keep failing"
+                .into(),
+        ))
+    }
+
+    /// If another program has filled the disk, deleted data can be dropped only in the reserved space.
+    fn release_reserve_if_full(&self) {
+        if self.space.free_bytes() < COMPACTION_MARGIN_BYTES {
+            // If this fails, the compaction reports that it has no room.
+            let _ = reserve::release(&self.root);
         }
     }
 
@@ -211,14 +273,20 @@ impl Reclaimer {
 
     /// Checks that the next step may run, and returns the space that it may use for blobs.
     fn room(&self, files: &FileSet) -> Result<u64, CompactionError> {
-        self.check_may_run()?;
-        let room = || self.space.room_beside(files, self.space.free_bytes());
+        self.check_may_run(files)?;
+        let room = || {
+            let unflushed = property_sum(&self.db, MEMTABLE_BYTES);
+            self.space.room_beside(files, self.space.free_bytes().saturating_sub(unflushed))
+        };
         // RocksDB deletes the input of the previous step in the background.
         let retry = || self.stop.wait(Duration::from_secs(1)).then(room).flatten();
         room().or_else(retry).ok_or(CompactionError::NoRoom)
     }
 
-    fn check_may_run(&self) -> Result<(), CompactionError> {
+    fn check_may_run(&self, files: &FileSet) -> Result<(), CompactionError> {
+        if self.damage.affects(files) {
+            self.damage.check()?;
+        }
         if self.stop.is_stopped() {
             return Err(CompactionError::Interrupted);
         }

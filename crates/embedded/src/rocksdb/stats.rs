@@ -3,7 +3,7 @@
 use rocksdb::{DB, statistics::Ticker};
 
 use super::{
-    column_families::{BLOB_BYTES, property_sum},
+    column_families::{BLOB_BYTES, MEMTABLE_BYTES, property_sum},
     options::SharedResources,
 };
 use crate::engine::EngineStats;
@@ -12,7 +12,7 @@ use crate::engine::EngineStats;
 /// them.
 const SUMMED_PROPERTIES: [(&str, &str); 5] = [
     ("engine_blob_files_bytes", BLOB_BYTES),
-    ("engine_memtable_bytes", "rocksdb.cur-size-all-mem-tables"),
+    ("engine_memtable_bytes", MEMTABLE_BYTES),
     ("engine_table_files_bytes", "rocksdb.total-sst-files-size"),
     ("engine_pending_compaction_bytes", "rocksdb.estimate-pending-compaction-bytes"),
     ("engine_table_readers_bytes", "rocksdb.estimate-table-readers-mem"),

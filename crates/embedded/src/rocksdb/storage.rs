@@ -12,10 +12,11 @@ use rocksdb::{
 use super::{
     backpressure::{self, CompactionDebt},
     column_families::{
-        self, BLOB_BYTES, COLUMN_FAMILIES, ENTRIES, VALUES, column_families, column_family,
-        property, property_sum, select_for_table,
+        self, BLOB_BYTES, COLUMN_FAMILIES, ENTRIES, MEMTABLE_BYTES, VALUES, column_families,
+        column_family, property, property_sum, select_for_table,
     },
     corruption::{CorruptionState, data_file_in_error},
+    damage::KnownDamage,
     errors::{is_corruption, open_error, read_error, write_error},
     files::{check_blob_files, check_manifest_exists, contains_data_files},
     format_1,
@@ -52,13 +53,28 @@ impl RocksStorage {
         self.maintenance.as_ref().filter(|_| self.corruption.description().is_none())
     }
 
-    /// Converts a read error. A standalone node keeps accepting writes despite an unreadable block.
-    /// A cluster member records the corruption and leaves writes to the healthy nodes.
-    fn read_error(&self, error: Error) -> EngineError {
-        if self.owner == DirectoryOwner::Cluster && is_corruption(&error) {
-            self.corruption.record(&error);
+    fn read_error(&self, error: Error, value_key: Option<&[u8]>) -> EngineError {
+        if is_corruption(&error) {
+            self.record_damage(&error, value_key);
         }
         read_error(error)
+    }
+
+    fn write_error(&self, error: &Error) -> EngineError {
+        if is_corruption(error) {
+            self.record_damage(error, None);
+        }
+        self.corruption.write_error(error)
+    }
+
+    /// A standalone node keeps accepting writes despite an unreadable block. A cluster member records
+    /// the corruption and leaves writes to the healthy nodes.
+    fn record_damage(&self, error: &Error, value_key: Option<&[u8]>) {
+        if self.owner == DirectoryOwner::Cluster {
+            self.corruption.record(error);
+        } else if let Some(maintenance) = &self.maintenance {
+            maintenance.record_damage(error, value_key);
+        }
     }
 }
 
@@ -78,12 +94,14 @@ impl StorageEngine for RocksStorage {
         {
             check_manifest_exists(path)?;
         }
+        let damage = KnownDamage::load(path);
         let resources = match predecessor {
             Some(predecessor) => Arc::clone(&predecessor.resources),
-            None => Arc::new(
-                SharedResources::new(config.memory, SstFileOptions::detect(directory.root()))
-                    .map_err(open_error)?,
-            ),
+            None => {
+                let mut files = SstFileOptions::detect(directory.root());
+                files.starts_paused |= damage.has_tables();
+                Arc::new(SharedResources::new(config.memory, files).map_err(open_error)?)
+            }
         };
         // Cluster nodes and archive restores never use format 1, which predates them.
         let may_have_format_1 =
@@ -103,7 +121,7 @@ impl StorageEngine for RocksStorage {
         let maintenance = corruption
             .description()
             .is_none()
-            .then(|| Maintenance::start(&db, space, directory))
+            .then(|| Maintenance::start(&db, space, damage, directory))
             .transpose()
             .map_err(|error| OpenError::Other(error.to_string()))?;
         Ok(Self {
@@ -156,7 +174,7 @@ impl StorageEngine for RocksStorage {
                 key,
                 &read_options(snapshot, mode),
             )
-            .map_err(|error| self.read_error(error))
+            .map_err(|error| self.read_error(error, matches!(table, Table::Values).then_some(key)))
     }
 
     fn get_many(
@@ -175,7 +193,7 @@ impl StorageEngine for RocksStorage {
         self.db
             .batched_multi_get_cf_opt(family, keys, false, &read_options(snapshot, mode))
             .into_iter()
-            .map(|result| result.map_err(|error| self.read_error(error)))
+            .map(|result| result.map_err(|error| self.read_error(error, None)))
             .collect()
     }
 
@@ -212,7 +230,7 @@ impl StorageEngine for RocksStorage {
             if reverse { cursor.prev() } else { cursor.next() }
         }
         // Iteration stopped either at the end of the span or because a read failed.
-        cursor.status().map(|()| None).map_err(|error| self.read_error(error))
+        cursor.status().map(|()| None).map_err(|error| self.read_error(error, None))
     }
 
     fn write(&self, changes: &WriteSet) -> Result<(), EngineError> {
@@ -226,9 +244,7 @@ impl StorageEngine for RocksStorage {
         let deleted =
             maintenance.map_or(0, |maintenance| maintenance.blob_bytes_deleted_by(changes));
         self.compaction_debt.add(bytes);
-        self.db
-            .write_opt(batch, &without_wal())
-            .map_err(|error| self.corruption.write_error(&error))?;
+        self.db.write_opt(batch, &without_wal()).map_err(|error| self.write_error(&error))?;
         if let Some(maintenance) = maintenance {
             maintenance.record_write(bytes, deleted);
         }
@@ -252,7 +268,7 @@ impl StorageEngine for RocksStorage {
                 key,
                 &options,
             )
-            .map_err(|error| self.read_error(error))
+            .map_err(|error| self.read_error(error, None))
     }
 
     fn checkpoint(&self, path: &Path) -> Result<(), EngineError> {
@@ -271,7 +287,7 @@ impl StorageEngine for RocksStorage {
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        property_sum(&self.db, "rocksdb.cur-size-all-mem-tables")
+        property_sum(&self.db, MEMTABLE_BYTES)
     }
 
     fn compact(&self, reporter: CompactionReporter) {
@@ -290,6 +306,10 @@ impl StorageEngine for RocksStorage {
 
     fn corruption(&self) -> Option<&str> {
         self.corruption.description()
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.maintenance.as_ref()?.damage()
     }
 
     fn record_corruption(&self, error: &str) {

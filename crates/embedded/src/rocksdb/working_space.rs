@@ -19,7 +19,9 @@ use std::{
 use parking_lot::Mutex;
 use rocksdb::DB;
 
-use super::{column_families::set_option, file_set::FileSet, options::CompactionSizes};
+use super::{
+    column_families::set_option, damage::KnownDamage, file_set::FileSet, options::CompactionSizes,
+};
 use crate::{
     disk::{free_space::threshold_bytes, usage::free_bytes_at},
     limits::COMPACTION_MARGIN_BYTES,
@@ -56,18 +58,18 @@ impl WorkingSpace {
     }
 
     /// Measures the working space, and pauses or resumes the compactions of each column family.
-    pub(super) fn update(&self, db: &DB) {
+    pub(super) fn update(&self, db: &DB, damage: &KnownDamage) {
         let mut paused = self.paused.lock();
         let (free, mut largest, mut backlog) = (self.free_bytes(), 0, 0);
         for files in FileSet::read_all(db) {
             // A blob file is freed only after all of its live values have been copied.
             let blob_bytes = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
             largest = largest.max(self.input_bytes(&files) + blob_bytes);
-            let fits = self.room_beside(&files, free).is_some();
-            if fits == paused.contains(&files.family) {
-                set_option(db, files.family, "disable_auto_compactions", !fits);
+            let may_run = self.room_beside(&files, free).is_some() && !damage.affects(&files);
+            if may_run == paused.contains(&files.family) {
+                set_option(db, files.family, "disable_auto_compactions", !may_run);
                 paused.retain(|family| *family != files.family);
-                paused.extend((!fits).then_some(files.family));
+                paused.extend((!may_run).then_some(files.family));
             }
             backlog = backlog.max(files.level_0_compaction_bytes());
         }

@@ -169,6 +169,11 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
         None
     }
 
+    /// Describes corrupt data that does not stop writes, and what to do about it.
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
     /// Records corruption that was found in a checkpoint, so that
     /// [`corruption`](StorageEngine::corruption) reports it. This applies to engines whose
     /// checkpoints share files with the database.

@@ -356,6 +356,7 @@ impl Store for PostgresStore {
             disk_free_bytes: None,
             disk_used_bytes: *self.shared.table_bytes.lock(),
             clock_ahead_micros: self.shared.time.ahead_micros(),
+            damage: None,
             cache: None,
             cluster: None,
             problem,

@@ -1,0 +1,173 @@
+//! Tracks corrupt data that does not stop writes, and keeps compactions away from it. RocksDB rejects
+//! all writes once a compaction has read corrupt data (`corruption.rs`).
+//!
+//! - A value in a blob file is read only by a relocation, which checks its files first. Relocations
+//!   are suspended until each corrupt value has been deleted or overwritten.
+//! - An SST file is read by every compaction of its keys, and cannot be repaired. The compactions of
+//!   its column family are therefore paused. The file `DAMAGED` keeps them paused after a restart.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use kvstore_storage::CompactionError;
+use kvstore_types::Key;
+use parking_lot::Mutex;
+use rocksdb::{DB, Error, IteratorMode, ReadOptions};
+
+use super::{
+    blob_checksums,
+    column_families::VALUES,
+    corruption::data_file_in_error,
+    errors::is_corruption,
+    file_set::{BlobFile, FileSet},
+    options::BLOB_BYTES_MIN,
+};
+use crate::{
+    limits::DAMAGED_VALUES_MAX,
+    stop_signal::StopSignal,
+    storage_engine::layout::{EntryRecord, parse_value_key, value_key},
+};
+
+/// Each line names an SST file and the time of its last change, so it does not apply to a file that
+/// has been replaced with an intact copy.
+const MARKER: &str = "DAMAGED";
+
+pub(super) struct KnownDamage {
+    dir: PathBuf,
+    /// The storage keys of corrupt values in blob files.
+    values: Mutex<BTreeSet<Vec<u8>>>,
+    /// The names of corrupt SST files.
+    tables: Mutex<BTreeSet<String>>,
+}
+
+impl KnownDamage {
+    pub(super) fn load(dir: &Path) -> Self {
+        let marker = fs::read_to_string(dir.join(MARKER)).unwrap_or_default();
+        let tables = marker.split_inclusive('\n').filter_map(|line| {
+            let (name, _) = line.split_once(' ')?;
+            (marker_line(dir, name)? == line).then(|| name.to_owned())
+        });
+        Self { dir: dir.to_owned(), values: Mutex::default(), tables: Mutex::new(tables.collect()) }
+    }
+
+    /// Records an error if it shows corruption. `value_key` is set if it comes from a read of one
+    /// large value.
+    pub(super) fn record(&self, error: &Error, value_key: Option<&[u8]>) {
+        if !is_corruption(error) {
+            return;
+        }
+        if let Some(file) = data_file_in_error(error.as_ref()).filter(|file| file.ends_with(".sst"))
+        {
+            if self.tables.lock().insert(file.to_owned()) {
+                tracing::error!(%error, "found a corrupt data file; restore a backup");
+                self.save_tables();
+            }
+        } else if let Some(stored_key) = value_key {
+            let mut values = self.values.lock();
+            if values.len() < DAMAGED_VALUES_MAX && values.insert(stored_key.to_vec()) {
+                let key =
+                    parse_value_key(stored_key).map(|(key, _)| key.to_string()).unwrap_or_default();
+                tracing::error!(key, %error, "found a corrupt value");
+            }
+        }
+    }
+
+    fn save_tables(&self) {
+        let tables = self.tables.lock().clone();
+        let lines: String = tables.iter().filter_map(|name| marker_line(&self.dir, name)).collect();
+        // If the marker is lost, the compaction only finds the damage again.
+        let _ = fs::write(self.dir.join(MARKER), lines);
+    }
+
+    /// Describes the damage and its cure. It names no key, because health needs no token.
+    pub(super) fn description(&self) -> Option<String> {
+        if let Some(file) = self.tables.lock().first() {
+            return Some(format!(
+                "the file {file} is corrupt, so some keys cannot be read, and the store will grow \
+                 and slow down. Check the disk, and restore a backup"
+            ));
+        }
+        (!self.values.lock().is_empty()).then(|| {
+            "a large value is corrupt, so the space of other large values is not fully reclaimed. \
+             Check the disk, search the log for \"found a corrupt value\", and delete or overwrite \
+             each key that it names"
+                .to_owned()
+        })
+    }
+
+    pub(super) fn has_tables(&self) -> bool {
+        !self.tables.lock().is_empty()
+    }
+
+    /// Returns whether one of these SST files is corrupt.
+    pub(super) fn affects(&self, files: &FileSet) -> bool {
+        let tables = self.tables.lock();
+        files.tables.iter().any(|file| tables.contains(file.name.trim_start_matches('/')))
+    }
+
+    /// Fails if any damage is known.
+    pub(super) fn check(&self) -> Result<(), CompactionError> {
+        self.description().map_or(Ok(()), |damage| Err(CompactionError::Damaged(damage)))
+    }
+
+    /// Forgets the values and files that are gone.
+    pub(super) fn forget_removed(&self, db: &DB) {
+        let values = self.values.lock().clone();
+        // The search ends at the first value that is still corrupt, because reading it is expensive.
+        for key in values.iter().take_while(|key| read_value(db, key).is_ok()) {
+            self.values.lock().remove(key);
+        }
+        let tables = self.tables.lock().clone();
+        for name in tables.iter().filter(|name| !self.dir.join(name).exists()) {
+            self.tables.lock().remove(name);
+        }
+    }
+
+    /// Returns whether a blob file is intact, including the values that have been deleted.
+    pub(super) fn is_intact(&self, file: &BlobFile) -> bool {
+        blob_checksums::verify(&self.dir.join(format!("{:06}.blob", file.number)))
+            .unwrap_or_else(|error| error.kind() == io::ErrorKind::NotFound)
+    }
+
+    /// Reads every value that is stored in a blob file, and fails if any of them is corrupt.
+    pub(super) fn check_values(&self, db: &DB, stop: &StopSignal) -> Result<(), CompactionError> {
+        let failed = |error: Error| CompactionError::Failed(error.to_string());
+        for row in db.iterator_opt(IteratorMode::Start, uncached()) {
+            if stop.is_stopped() {
+                return Err(CompactionError::Interrupted);
+            }
+            let (key, record) =
+                row.inspect_err(|error| self.record(error, None)).map_err(failed)?;
+            if let (Ok(key), Ok(record)) = (Key::from_stored(&key), EntryRecord::decode(&record))
+                && record.header.value_len >= BLOB_BYTES_MIN
+            {
+                let stored_key = value_key(&key, record.header.revision);
+                match read_value(db, &stored_key) {
+                    Err(error) if is_corruption(&error) => self.record(&error, Some(&stored_key)),
+                    result => result.map_err(failed)?,
+                }
+            }
+        }
+        self.check()
+    }
+}
+
+fn marker_line(dir: &Path, name: &str) -> Option<String> {
+    let file = fs::metadata(dir.join(name)).ok()?;
+    Some(format!("{name} {}.{:09}\n", file.mtime(), file.mtime_nsec()))
+}
+
+fn read_value(db: &DB, stored_key: &[u8]) -> Result<(), Error> {
+    let Some(values) = db.cf_handle(VALUES) else { return Ok(()) };
+    db.get_pinned_cf_opt(values, stored_key, &uncached()).map(drop)
+}
+
+fn uncached() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options
+}
