@@ -2,12 +2,15 @@
 //!
 //! The archive does not know the true time of a write, so a restore can only warn. A clock that was
 //! corrected leaves a jump between two timestamps, which looks like an idle period. A clock that
-//! stayed wrong disagrees with the upload times, which looks like an outage of the archive.
+//! stayed wrong disagrees with the upload times, which looks like an outage of the archive. A
+//! clock that was set back makes a snapshot older than the writes in it.
 
 use kvstore_types::{Timestamp, limits::CLOCK_DOUBT_SECONDS};
 
 use crate::{
-    archive::ArchiveHandle, object::ObjectKind, restorable_range::format_time,
+    archive::ArchiveHandle,
+    object::{ArchiveObject, ObjectKind},
+    restorable_range::format_time,
     selection::RestoreEndRecord,
 };
 
@@ -28,10 +31,19 @@ pub(crate) async fn find(
             format_time(next)
         ));
     }
-    let dated = match target.object.kind {
-        ObjectKind::Snapshot { taken } => taken,
-        _ => target.object.position.stamp,
-    };
+    let is_before = |snapshot: &&ArchiveObject| snapshot.last.number <= target.record.number;
+    let neighbors = [
+        target.history.snapshots().rfind(is_before),
+        target.history.snapshots().find(|snapshot| !is_before(snapshot)),
+    ];
+    if let Some(snapshot) = neighbors.into_iter().flatten().find(|snapshot| shows_setback(snapshot))
+    {
+        return Some(format!(
+            "the server's system clock was far behind its store clock at {}",
+            format_time(snapshot.position.stamp)
+        ));
+    }
+    let dated = target.object.taken().unwrap_or(target.object.position.stamp);
     are_far_apart(dated, target.object.written).then(|| {
         format!(
             "the data that is dated {} was uploaded at {}",
@@ -39,6 +51,15 @@ pub(crate) async fn find(
             format_time(target.object.written)
         )
     })
+}
+
+/// Returns whether the system clock is far behind the timestamp of a write.
+pub(crate) fn is_set_back(system_time: Timestamp, last_write: Timestamp) -> bool {
+    system_time < last_write && are_far_apart(system_time, last_write)
+}
+
+pub(crate) fn shows_setback(snapshot: &ArchiveObject) -> bool {
+    snapshot.taken().is_some_and(|taken| is_set_back(taken, snapshot.position.stamp))
 }
 
 /// Returns the timestamp of the first record that the restore leaves out.

@@ -55,6 +55,8 @@ pub struct PostgresOptions {
     pub sync_mode: SyncMode,
     /// Additional `postgresql.conf` settings, such as `("max_connections", "20")`.
     pub settings: Vec<(String, String)>,
+    /// Environment variables for the server, each as `NAME=VALUE`.
+    pub environment: Vec<String>,
     /// The server certificate. Without one, TLS is disabled.
     pub certificate: Option<ServerCertificate>,
 }
@@ -181,6 +183,8 @@ impl PostgresServer {
 
     fn command(&self) -> Result<Vec<String>> {
         let mut command = run_as_postgres_prefix()?;
+        command.push("env".into());
+        command.extend(self.options.environment.iter().cloned());
         command.push(binary("postgres")?.display().to_string());
         command.extend([
             "-D".into(),

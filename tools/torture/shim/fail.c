@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
+#include <sys/time.h>
 #include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
@@ -118,5 +119,14 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
         syscall(SYS_close, file);
     }
     errno = saved;
+    return result;
+}
+
+/* PostgreSQL reads the time with this call. */
+int gettimeofday(struct timeval *restrict time, void *restrict zone) {
+    (void)zone;
+    struct timespec now;
+    int result = clock_gettime(CLOCK_REALTIME, &now);
+    *time = (struct timeval){.tv_sec = now.tv_sec, .tv_usec = now.tv_nsec / 1000};
     return result;
 }

@@ -23,6 +23,7 @@ use super::{
     snapshot::take_snapshot,
 };
 use crate::{
+    clock_doubt::{is_set_back, shows_setback},
     error::ArchiveError,
     history::minus,
     limits::{
@@ -167,7 +168,8 @@ fn snapshot_trigger(
     store: &Arc<str>,
     allows_size_trigger: bool,
 ) -> Option<SnapshotTrigger> {
-    let (end, now) = (context.source.last_applied().0.number, context.options.clock.wall());
+    let (end, position) = context.source.last_applied();
+    let now = context.options.clock.wall();
     let status = context.status.lock();
     let Some(base) = &status.base else {
         return (!status.has_open_gap).then_some(SnapshotTrigger::Other);
@@ -181,8 +183,10 @@ fn snapshot_trigger(
         .newest
         .taken()
         .is_some_and(|taken| taken <= minus(now, DAY) || now <= minus(taken, DAY));
-    let is_outdated =
-        end > base.newest.last.number && is_old || status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
+    // Only a snapshot records the system clock, so one is needed for a restore to warn about it.
+    let has_new_setback = is_set_back(now, position.stamp) && !shows_setback(&base.newest);
+    let is_outdated = end.number > base.newest.last.number && (is_old || has_new_setback)
+        || status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
     if is_outdated || base.newest.store != *store || status.is_snapshot_requested() {
         return Some(SnapshotTrigger::Other);
     }

@@ -5,6 +5,7 @@ mod archive;
 mod backup;
 mod cli;
 mod clients;
+mod clocks;
 mod cluster;
 mod compat;
 mod docs;

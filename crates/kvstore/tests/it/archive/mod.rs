@@ -84,7 +84,7 @@ impl ArchiveFixture {
     }
 
     /// Returns the archive objects in all directories named `dir_name`, sorted by file name.
-    fn objects(&self, dir_name: &str) -> Vec<PathBuf> {
+    pub(crate) fn objects(&self, dir_name: &str) -> Vec<PathBuf> {
         let children = |dir: PathBuf| {
             fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("an entry").path())
         };
@@ -110,10 +110,7 @@ impl ArchiveFixture {
 
 /// Returns the `archive` field of the health response.
 fn archive_health(server: &ServerProcess) -> Value {
-    let response = server.http_get("/kv-store/v1/health/");
-    let archive_health: Value =
-        serde_json::from_str(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
-    archive_health.get("archive").cloned().unwrap_or_default()
+    server.health("/archive")
 }
 
 #[track_caller]

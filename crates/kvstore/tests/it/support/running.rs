@@ -164,6 +164,14 @@ impl ServerProcess {
         text(&bytes)
     }
 
+    /// Returns a field of the health response, such as `/storage/problem`, or null if it is missing.
+    pub(crate) fn health(&self, pointer: &str) -> serde_json::Value {
+        let response = self.http_get("/kv-store/v1/health/");
+        let body = response.split_once("\r\n\r\n").expect("a body").1;
+        let health: serde_json::Value = serde_json::from_str(body).expect("JSON");
+        health.pointer(pointer).cloned().unwrap_or_default()
+    }
+
     /// Returns the value of a metric, or `None` if the server has not exported it yet.
     pub(crate) fn metric(&self, name: &str) -> Option<f64> {
         let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();

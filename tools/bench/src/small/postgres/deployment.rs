@@ -103,7 +103,7 @@ fn start_postgres() -> Result<PostgresServer> {
     let postgres = PostgresServer::start(PostgresOptions {
         sync_mode: SyncMode::On,
         settings,
-        certificate: None,
+        ..PostgresOptions::default()
     })?;
     for setting in ["fsync", "synchronous_commit", "full_page_writes"] {
         let value = postgres.sql("postgres", &format!("SHOW {setting}"))?;
