@@ -9,9 +9,9 @@ use clap::{Parser, Subcommand, ValueEnum};
 use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, print_line};
 use crate::{
-    archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
-    mixed_pipelines, model, postgres, power_loss, queues, random, refill, soak, stalled_sync,
-    sync_order,
+    archive, cluster, disk_pressure, full_cache, full_disk, ha, histories, io_errors, kill,
+    kill_pipelines, mixed_pipelines, model, postgres, power_loss, queues, random, refill, soak,
+    stalled_sync, sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -53,7 +53,8 @@ enum TortureSubcommand {
         /// Number of times to fill the disk under load.
         #[arg(long, default_value_t = 100)]
         full_disks: u32,
-        /// Number of times to delete half of a full disk and fill it again.
+        /// Number of times to delete half of a full disk and fill it again, and of rounds in which
+        /// a full cache is refreshed.
         #[arg(long, default_value_t = 20)]
         refills: u32,
         /// Number of failure rounds for each archive type (bucket and directory). 22 rounds cover
@@ -101,6 +102,7 @@ enum TortureTest {
     FullDisk,
     DiskPressure,
     Refill,
+    FullCache,
     Archive,
     ArchiveDirectory,
 }
@@ -242,6 +244,11 @@ async fn run_single_node_tests(
     }
     if is_selected(TortureTest::Refill) {
         summary.add("filling and freeing the disk", refill::run(setup, repetitions.refills).await);
+    }
+    if is_selected(TortureTest::FullCache) {
+        for (name, nodes) in [("full cache on a single node", 1), ("full cache on a cluster", 3)] {
+            summary.add(name, full_cache::run(setup, nodes, repetitions.refills).await);
+        }
     }
     if let Some(cuts) = repetitions.power_cuts.filter(|_| is_selected(TortureTest::PowerLoss)) {
         summary.add("power loss", power_loss::run(setup, cuts).await);

@@ -23,6 +23,7 @@ mod command;
 mod disk_pressure;
 mod feed;
 mod filler;
+mod full_cache;
 mod full_disk;
 mod ha;
 mod histories;

@@ -33,7 +33,7 @@ pub(crate) fn start_filled_server(data: &Path, arguments: &[&str]) -> ServerProc
     server
 }
 
-pub(super) fn checkpoint_count(data: &Path) -> usize {
+pub(crate) fn checkpoint_count(data: &Path) -> usize {
     std::fs::read_dir(data.join("checkpoints")).map_or(0, Iterator::count)
 }
 

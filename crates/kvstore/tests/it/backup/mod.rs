@@ -2,6 +2,6 @@
 
 mod check;
 pub(crate) mod create;
-pub(crate) mod full_disk;
+mod full_disk;
 mod restore;
 mod scheduled;

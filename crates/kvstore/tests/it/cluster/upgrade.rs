@@ -96,6 +96,37 @@ fn upgrade_one_node_at_a_time(variable: &str) {
 
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
+fn reserve_token_needs_every_member_upgraded_and_survives_a_downgrade() {
+    let nodes = ClusterLayout::new(3);
+    let start = |binary: Command, node| {
+        let mut command = nodes.command_with_binary(binary.get_program().as_ref(), node, &ALL);
+        command.args(REDIS).env("KVSTORE_TOKEN", "root-secret");
+        ServerProcess::start_command(command)
+    };
+    let released = || binary_in("KVSTORE_TEST_EARLIER_BINARY", &[]);
+    let upgraded = [0, 1].map(|node| start(kvstore(&[]), node));
+    let create = || {
+        let mut command = kvstore(&["token", "create", "worker", "--rights", "read,write,reserve"]);
+        command.env("KVSTORE_URL", &upgraded[0].url).env("KVSTORE_TOKEN", "root-secret");
+        run(command, b"")
+    };
+    let last = start(released(), 2);
+    wait_for_reply(&last, "AUTH root-secret; SET k v", "+OK; +OK");
+    assert!(text(&create().stderr).contains("every cluster member has been upgraded"));
+    last.stop();
+
+    let last = start(kvstore(&[]), 2);
+    let mut token = String::new();
+    eventually("the token is created", || {
+        token = text(&create().stdout).trim().to_owned();
+        !token.is_empty()
+    });
+    last.stop();
+    wait_for_reply(&start(released(), 2), &format!("AUTH {token}; SET k v"), "+OK; +OK");
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn collections_are_enabled_only_after_every_member_has_been_upgraded() {
     let nodes = ClusterLayout::new(3);
     let mut running = Vec::from(ALL.map(|node| start(&nodes, earlier(&[]), node)));

@@ -9,20 +9,22 @@ use tempfile::TempDir;
 use super::wire::{LISTEN, RespClient, assert_starts_with, port, split_command};
 use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
+pub(crate) const ROOT_TOKEN: &str = "first-secret";
+
 pub(super) fn start_with_root_token(dir: &TempDir) -> ServerProcess {
     ServerProcess::start_with(
         &dir.path().join("data"),
         &[&LISTEN[..], &["--log", "info,requests=debug"]].concat(),
-        &[("KVSTORE_TOKEN", "first-secret")],
+        &[("KVSTORE_TOKEN", ROOT_TOKEN)],
     )
 }
 
-pub(super) fn run_token_command(server: &ServerProcess, arguments: &str) -> String {
+pub(crate) fn run_token_command(server: &ServerProcess, arguments: &str) -> String {
     let mut command = kvstore(&["token"]);
     command
         .args(arguments.split(' '))
         .env("KVSTORE_URL", &server.url)
-        .env("KVSTORE_TOKEN", "first-secret");
+        .env("KVSTORE_TOKEN", ROOT_TOKEN);
     expect_exit(&run(command, b""), 0).trim().to_owned()
 }
 

@@ -3,13 +3,11 @@
 use std::{path::Path, process::Command};
 
 use super::wire::{LISTEN, RespClient, start};
-use crate::{
-    backup::full_disk::start_on_own_disk,
-    support::{
-        cluster_nodes::{ClusterLayout, wait_for_leader},
-        noise::noise,
-        running::{ServerProcess, eventually, expect_exit, run, text},
-    },
+use crate::support::{
+    cluster_nodes::{ClusterLayout, wait_for_leader},
+    noise::noise,
+    running::{ServerProcess, eventually, expect_exit, run, text},
+    volume::SmallVolume,
 };
 
 const MIB: usize = 1 << 20;
@@ -87,18 +85,35 @@ fn compact_reclaims_small_amounts_and_health_counts_all_files() {
 
 #[test]
 fn ttl_changes_use_an_allowance_that_each_full_disk_renews() {
-    let disk = tempfile::tempdir().unwrap();
-    let (server, mounted) = start_on_own_disk(disk.path());
+    let (server, volume) = SmallVolume::start(&[("KVSTORE_FREE_SPACE_FLOOR_MB", "640")]);
     let mut wire = RespClient::connect(&server);
     wire.call(&[b"SET", b"large", &noise(1, MIB)]);
     for _ in 0..2 {
-        std::fs::write(mounted.join("other"), vec![0; 384 * MIB]).unwrap();
+        std::fs::write(volume.path.join("other"), vec![0; 384 * MIB]).unwrap();
         eventually("the disk is full", || wire.query("INCR probe").starts_with("-OOM"));
         let accepted = (900..940).filter(|ttl| wire.query(&format!("EXPIRE large {ttl}")) == ":1");
         assert_eq!(accepted.count(), 16);
-        std::fs::remove_file(mounted.join("other")).unwrap();
+        std::fs::remove_file(volume.path.join("other")).unwrap();
         eventually("writes resume", || wire.query("INCR probe").starts_with(':'));
     }
+}
+
+/// RocksDB treats this failure as temporary, so flushes keep working.
+#[test]
+fn compact_reports_a_compaction_that_ran_out_of_space() {
+    let (server, volume) = SmallVolume::start(&[]);
+    let half = store(&server, &noise(1, 4 * MIB), 2_000);
+    compact(&server);
+    RespClient::connect(&server).query(&format!("DEL {}", half.join(" ")));
+    // A backup flushes the deletes, so that only the compaction needs a new file.
+    assert!(server.http_get("/kv-store/v1/backup/").starts_with("HTTP/1.1 200"));
+    eventually("the checkpoint is removed", || {
+        crate::backup::create::checkpoint_count(&volume.path.join("data")) == 0
+    });
+    let create = |number: &u32| std::fs::File::create(volume.path.join(number.to_string())).is_ok();
+    assert!((0..).take_while(create).count() > 0);
+    let output = server.client(&["compact"], b"");
+    assert!(!output.status.success() && text(&output.stderr).contains("space"), "{output:?}");
 }
 
 /// With this much memory, the write buffers never fill up and trigger a flush.

@@ -1,13 +1,14 @@
 //! Tests the Redis protocol: differential tests against a real Redis, invalid input, tokens, every
 //! backend, crashes, and real client libraries.
 
-mod access;
+pub(crate) mod access;
 mod backends;
 mod bad_input;
 mod channels;
 mod collection_templates;
 mod collections;
 mod contention;
+mod damage;
 mod differential;
 mod disk_space;
 mod durability;
@@ -15,6 +16,7 @@ mod exact_imports;
 mod extremes;
 mod family_templates;
 mod flush;
+mod free_space;
 mod generator;
 mod hashes;
 mod idle;
@@ -30,6 +32,7 @@ mod over_http;
 mod postgres_channels;
 mod postgres_clock;
 mod programs;
+mod reserve;
 mod script_library;
 mod scripts;
 mod shared_entries;

@@ -6,3 +6,4 @@ pub(crate) mod cluster_nodes;
 pub(crate) mod noise;
 pub(crate) mod preload;
 pub(crate) mod running;
+pub(crate) mod volume;
