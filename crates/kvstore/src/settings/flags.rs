@@ -263,14 +263,15 @@ pub(crate) struct ServerSettings {
 
     /// Free-space threshold in MiB, below which new data is rejected with 507 or OOM
     ///
-    /// Reads, deletes and the workers of job queues continue. Compactions may use half of this
-    /// space, and the server raises the threshold while they need more.
+    /// Reads, deletes, pops and tokens with the `reserve` permission continue. Compactions may use
+    /// half of this space, and the server raises the threshold while they need more. A value from 1
+    /// to 47 counts as 48, unless the volume is smaller than 192 MiB.
     ///
-    /// If another program or a quota exhausts the disk completely, deletes can fail too. In its
-    /// data directory, the server reserves disk space with a file named
-    /// `RESERVE`, and inodes with a directory named `RESERVED_INODES/`. When the disk is full, the
-    /// server releases this reserve so that it can still start and apply the writes in its log. If
-    /// it has too little space to start even then, it exits with code 3 without losing data.
+    /// In its data directory, the server reserves disk space with a file named `RESERVE`, and inodes
+    /// with a directory named `RESERVED_INODES/`. If another program or a quota exhausts the disk,
+    /// the server releases them so that it can still start, apply the writes in its log and accept
+    /// deletes. If it has too little space to start even then, it exits with code 3 without losing
+    /// data.
     #[arg(long, env = "KVSTORE_FREE_SPACE_FLOOR_MB", value_name = "MIB", default_value_t = limits::FREE_SPACE_FLOOR_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) free_space_floor_mb: u64,
@@ -364,7 +365,7 @@ pub(crate) struct ServerSettings {
     #[arg(long, env = "KVSTORE_SLOW_LOG_MS", value_name = "MS", default_value_t = kvstore_service::SLOW_LOG_MS_DEFAULT, help_heading = GENERAL)]
     pub(crate) slow_log_ms: u32,
 
-    /// Root token, which enables authentication and has all permissions
+    /// Root token, which enables authentication and has all permissions except `reserve`
     ///
     /// Clients send it as a bearer token. Prefer the environment variable, because other local
     /// users can see flags.
