@@ -353,8 +353,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.supports_collections()
     }
 
-    fn supports_reserve(&self) -> bool {
-        self.member.supports_reserve()
+    async fn supports_reserve(&self) -> bool {
+        self.member.supports_reserve().await
     }
 
     fn may_collect_garbage(&self) -> bool {

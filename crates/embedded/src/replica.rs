@@ -80,6 +80,9 @@ pub trait Replica: Engine {
     /// Returns the free-space threshold below which only deletes are accepted.
     fn min_free_bytes(&self) -> u64;
 
+    /// Returns the free disk space, without waiting for the storage engine.
+    fn free_bytes(&self) -> u64;
+
     /// Deletes the file that reserves disk space, so that the log can grow again.
     fn release_reserve(&self);
 

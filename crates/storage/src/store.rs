@@ -239,7 +239,7 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Returns whether every cluster member is known to honor the `reserve` permission.
-    fn supports_reserve(&self) -> bool {
+    async fn supports_reserve(&self) -> bool {
         true
     }
 

@@ -22,7 +22,7 @@ use crate::{
     filler::{DiskFiller, FreeSpace},
     mount::LoopDisk,
     random,
-    server::ServerUnderTest,
+    server::{ServerUnderTest, wait_for_leader},
     setup::TortureSetup,
     summary::{TestReport, not_run},
 };
@@ -94,6 +94,9 @@ impl FullCacheTest {
         let jobs = self.rounds * JOBS_PER_ROUND;
         let _: u32 = root.rpush("queue", Vec::from_iter(0..jobs)).await?;
 
+        if self.servers.len() > 1 {
+            self.fill_leader(&worker).await?;
+        }
         let (refreshed, least) = self
             .watch_space(async {
                 self.fill(ROOT_TOKEN).await?;
@@ -214,6 +217,25 @@ impl FullCacheTest {
         }
     }
 
+    /// Checks that a worker can write if all nodes are low on space, but only the leader has too little.
+    async fn fill_leader(&self, token: &str) -> anyhow::Result<()> {
+        let fillers: Vec<_> =
+            self.disks.iter().map(|disk| DiskFiller::new(&disk.path)).collect::<Result<_, _>>()?;
+        try_join_all(fillers.iter().map(|filler| filler.fill(FreeSpace::Bytes(200 << 20)))).await?;
+        let clients: Vec<_> =
+            self.servers.iter().map(|server| &server.client).enumerate().collect();
+        let leader = fillers.get(wait_for_leader(&clients).await?.index).context("no such node")?;
+        leader.fill(FreeSpace::Bytes(55 << 20)).await?;
+        self.wait_for_write(token).await.context("the full leader kept its leadership")?;
+        try_join_all(fillers.iter().map(DiskFiller::release)).await?;
+        self.wait_for_write(ROOT_TOKEN).await
+    }
+
+    async fn wait_for_write(&self, token: &str) -> anyhow::Result<()> {
+        eventually("a write", async || Ok(self.connect(0, token).await?.rpush("probe", 1).await?))
+            .await
+    }
+
     async fn delete_without_space(&self) -> anyhow::Result<()> {
         for disk in &self.disks {
             DiskFiller::new(&disk.path)?.fill(FreeSpace::Bytes(0)).await?;
@@ -223,10 +245,7 @@ impl FullCacheTest {
             Ok(self.connect(0, ROOT_TOKEN).await?.del::<_, u32>(keys).await?)
         })
         .await?;
-        eventually("writes to resume", async || {
-            Ok(self.connect(0, ROOT_TOKEN).await?.set("new", 1).await?)
-        })
-        .await
+        self.wait_for_write(ROOT_TOKEN).await.context("the deleted space did not return")
     }
 }
 

@@ -72,8 +72,10 @@ pub(crate) struct PeerReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LeaderEligibility {
     Eligible = 0,
-    /// The node can append to its log, but clients cannot reach it or it accepts only deletes.
+    /// The node can append to its log, but clients cannot reach it or it rejects new data.
     Impaired = 30,
+    /// The node lacks the space even for workers. Version 5 reads this as `CannotWrite`.
+    BelowReserve = 40,
     /// The node's disk is full, stalled or corrupt, or the node is shutting down.
     CannotWrite = 60,
     /// The node was removed or has diverged.
@@ -162,7 +164,8 @@ impl NodeStatus {
                 // eligible, because a slow disk affects eligibility only once it counts as stalled.
                 0 | 20 => LeaderEligibility::Eligible,
                 1..=30 => LeaderEligibility::Impaired,
-                31..=60 => LeaderEligibility::CannotWrite,
+                31..=40 => LeaderEligibility::BelowReserve,
+                41..=60 => LeaderEligibility::CannotWrite,
                 _ => LeaderEligibility::Excluded,
             },
             term: body.take_varint()?,

@@ -9,6 +9,7 @@ use kvstore_embedded::{
 };
 use kvstore_storage::{
     ClusterStatus, MemberRole, MemberStatus, RejectionReason, StoreError, StoreState,
+    limits::RESERVE_FREE_BYTES_MIN,
 };
 use openraft::async_runtime::WatchReceiver as _;
 
@@ -111,7 +112,12 @@ impl<E: Replica> LocalMember<E> {
                 full("no disk space for the Raft log; free up disk space".to_owned())
             }
             (WriteAvailability::Low(shortage), _) => {
-                (StoreState::DiskFull, LeaderEligibility::Impaired, Some(shortage.to_string()))
+                let eligibility = if self.engine.free_bytes() < RESERVE_FREE_BYTES_MIN {
+                    LeaderEligibility::BelowReserve
+                } else {
+                    LeaderEligibility::Impaired
+                };
+                (StoreState::DiskFull, eligibility, Some(shortage.to_string()))
             }
             _ if delay >= self.timing.stall() => {
                 (StoreState::Stalled, LeaderEligibility::CannotWrite, slow)
@@ -266,7 +272,7 @@ impl<E: Replica> LocalMember<E> {
             durable: self.last_durable_entry(),
             peers: peers.collect(),
             sync_delay: self.log.raft_log.sync_delay(),
-            free_bytes: self.engine.disk_usage().map_or(u64::MAX, |disk| disk.free_bytes),
+            free_bytes: self.engine.free_bytes(),
         }
     }
 }

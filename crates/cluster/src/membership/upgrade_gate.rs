@@ -29,10 +29,12 @@ impl<E: Replica> LocalMember<E> {
 
     /// A member that is down counts with the version of its last reply, so that a failed node does
     /// not block the recovery from a full disk.
-    pub(crate) fn supports_reserve(&self) -> bool {
-        self.membership().nodes().filter(|(id, _)| **id != self.id).all(|(id, node)| {
-            let last_known = || Some(self.contacts.last(*id)?.node.version);
-            self.peers.version(*id, &node.addr).or_else(last_known) >= Some(RESERVE_VERSION)
+    pub(crate) async fn supports_reserve(&self) -> bool {
+        // A new node learns the members from the log.
+        let _ = self.wait_for_read_barrier().await;
+        self.poll_all().await;
+        self.membership().nodes().filter(|(id, _)| **id != self.id).all(|(id, _)| {
+            self.contacts.last(*id).is_some_and(|last| last.node.version >= RESERVE_VERSION)
         })
     }
 

@@ -72,7 +72,7 @@ impl SnapshotInbox {
         let margin = (self.replica.min_free_bytes() / 2).max(reserve::STARTUP_BYTES);
         let needed = body.take_varint().map_err(invalid_data)?.saturating_add(margin);
         drop(self.transfers.lock().end());
-        let free = self.free_bytes();
+        let free = self.replica.free_bytes();
         let previous = std::mem::replace(
             &mut *self.rejected_offer.lock(),
             (free < needed).then(|| (needed, Instant::now())),
@@ -100,7 +100,7 @@ impl SnapshotInbox {
     pub(crate) fn shortfall_bytes(&self) -> u64 {
         let rejected_offer =
             self.rejected_offer.lock().filter(|(_, at)| at.elapsed() < CHUNK_TIMEOUT);
-        rejected_offer.map_or(0, |(needed, _)| needed.saturating_sub(self.free_bytes()))
+        rejected_offer.map_or(0, |(needed, _)| needed.saturating_sub(self.replica.free_bytes()))
     }
 
     /// Writes one chunk of a file. Blocks.
@@ -167,10 +167,6 @@ impl SnapshotInbox {
         {
             drop(transfers.end());
         }
-    }
-
-    fn free_bytes(&self) -> u64 {
-        self.replica.disk_usage().map_or(u64::MAX, |disk| disk.free_bytes)
     }
 
     fn session_dir(&self, body: &mut &[u8]) -> io::Result<PathBuf> {

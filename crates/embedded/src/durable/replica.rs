@@ -98,6 +98,10 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         self.context.space.floor_bytes()
     }
 
+    fn free_bytes(&self) -> u64 {
+        self.context.space.free_bytes()
+    }
+
     fn release_reserve(&self) {
         self.database.load().free_disk_space();
     }
