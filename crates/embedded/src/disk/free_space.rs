@@ -22,7 +22,9 @@ const FREE_INODES_MIN: u64 = 64;
 /// and the other half is left for the log and for flushes. If they need more `working_bytes` than
 /// that, the threshold is higher than the floor.
 pub(crate) fn threshold_bytes(floor_bytes: u64, working_bytes: u64) -> u64 {
-    floor_bytes.max(floor_bytes / 2 + working_bytes)
+    // Half of a low floor would be too little for the log and for flushes.
+    let kept_bytes = (floor_bytes / 2).max(floor_bytes.min(ESSENTIAL_FREE_BYTES_MIN));
+    floor_bytes.max(kept_bytes + working_bytes)
 }
 
 /// Raises a configured floor to the level below which only removals are accepted. A tiny volume

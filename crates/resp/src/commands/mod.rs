@@ -277,7 +277,8 @@ const SPECS: &[CommandSpec] = commands! {
     "xclaim"           -6 Write    First        Value [] groups::delivery::xclaim;
     "xautoclaim"       -6 Write    First        Value [] groups::delivery::xautoclaim;
     "xpending"         -3 Read     First        Value [] groups::info::xpending;
-    "xgroup"           -2 Write    Second       Value [] groups::admin::xgroup, subcommands: &groups::admin::XGROUP;
+    "xgroup"           -2 Write    Second       Value [] groups::admin::xgroup, subcommands: &groups::admin::XGROUP,
+        only_removes: groups::admin::only_removes;
     "xinfo"            -2 Read     Second       Value [] groups::info::xinfo, subcommands: &groups::info::XINFO;
 
     "multi"         1 Mode     None     Nothing [Unmetered] not_in_transaction, action: Action::Multi;

@@ -349,8 +349,12 @@ impl CommandContext<'_> {
             }
             spec.check_flush(self.client)?;
         }
+        let only_removes = spec
+            .options
+            .only_removes
+            .map_or(spec.has(CommandFlag::OnlyRemoves), |test| test(arguments));
         // A script is judged by the commands that it calls.
-        let may_add = !spec.has(CommandFlag::OnlyRemoves) && spec.kind != CommandKind::Script;
+        let may_add = !only_removes && spec.kind != CommandKind::Script;
         if spec.has(CommandFlag::Hash) {
             // The view may not see the write until the hash leaves the cache.
             self.state.writes += usize::from(spec.writes());

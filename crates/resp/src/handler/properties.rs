@@ -139,6 +139,8 @@ pub(crate) struct CommandOptions {
     pub(crate) steps: Option<FromArguments<usize>>,
     /// Whether a read can take as long as a listing.
     pub(crate) is_slow: Option<FromArguments<bool>>,
+    /// Replaces the flag `OnlyRemoves`.
+    pub(crate) only_removes: Option<FromArguments<bool>>,
     /// Returns `None` if the call does not block, or has an error that its handler will report.
     pub(crate) waits: Option<FromArguments<Option<BlockingWait>>>,
     /// Produces the puts of a call that is valid, does not depend on stored data and replies `OK`.
@@ -159,6 +161,7 @@ impl CommandOptions {
         needs: None,
         steps: None,
         is_slow: None,
+        only_removes: None,
         waits: None,
         puts: None,
         patch: None,

@@ -145,7 +145,7 @@ fn check_levels(floor_mib: &str, levels_mib: &[u64]) {
 
 #[test]
 fn random_commands_respect_the_levels() {
-    check_levels("256", &[30, 140, 70, 56, 44]);
+    check_levels("256", &[30, 140, 70, 56, 38]);
 }
 
 #[test]
@@ -157,7 +157,8 @@ fn low_floor_setting_does_not_lower_the_last_level() {
 fn each_class_of_writes_stops_at_its_level() {
     let (server, volume) = SmallVolume::start(&[("KVSTORE_TOKEN", ROOT_TOKEN)]);
     let mut root = authenticate(&server, ROOT_TOKEN);
-    root.query("RPUSH list 1 2 3 4 5 6 7 8");
+    root.query("RPUSH list 1 2 3 4 5 6 7 8; XGROUP CREATE stream group 0 MKSTREAM");
+    root.query("XGROUP CREATECONSUMER stream group me");
     volume.set_free_bytes(52 * MIB);
     let mut worker = authenticate(
         &server,
@@ -180,6 +181,10 @@ fn each_class_of_writes_stops_at_its_level() {
             "{free_mib} MiB: {replies:?}"
         );
     }
+    assert_eq!(
+        root.query("XGROUP DELCONSUMER stream group me; XGROUP DESTROY stream group"),
+        ":0; :1"
+    );
     run_token_command(&server, "revoke worker");
 }
 

@@ -26,6 +26,12 @@ pub(crate) const XGROUP: Subcommands = Subcommands {
     ],
 };
 
+pub(crate) fn only_removes(arguments: &[Bytes]) -> bool {
+    arguments
+        .first()
+        .is_some_and(|action| matches!(keyword(action).as_str(), "destroy" | "delconsumer"))
+}
+
 pub(crate) fn xgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     XGROUP.check(subcommand, arguments.len() + 2)?;
