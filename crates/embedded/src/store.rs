@@ -143,6 +143,10 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.reads.read(key, projection, time).await
     }
 
+    fn may_revive_entries(&self) -> bool {
+        self.writer.time.may_rewind()
+    }
+
     fn applied_revision(&self) -> Revision {
         self.engine.position().revision
     }

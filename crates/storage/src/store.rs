@@ -259,6 +259,12 @@ pub trait Store: Send + Sync + 'static {
         self.read(key, projection, Consistency::Linearizable).await
     }
 
+    /// Returns whether expired entries could become visible again because the clock may be wrong.
+    /// This is cheap.
+    fn may_revive_entries(&self) -> bool {
+        false
+    }
+
     /// Returns the revision up to which a stale read on this node reflects all changes.
     fn applied_revision(&self) -> Revision;
 

@@ -4,8 +4,8 @@
 use foldhash::HashMap;
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{
-    Change, Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Timestamp, Value,
-    evaluate, next_stamp,
+    Change, Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Mutation, Outcome,
+    Timestamp, Value, evaluate, next_stamp,
 };
 
 use super::recent_changes::RecentChanges;
@@ -99,15 +99,14 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
             position.revision,
             position.stamp,
         )?;
+        if matches!(outcome, Outcome::Unchanged | Outcome::Applied(_)) {
+            self.reclaim_deleted(proposal, &current_headers, position.stamp);
+        }
         if changes.is_empty() && record.is_none() {
             return Ok(outcome);
         }
         for Change { item, before, after } in changes {
-            let before = before.map(|header| PreviousEntry {
-                revision: header.revision,
-                expires_at: header.expires_at,
-                is_out_of_line: is_out_of_line(header.value_len),
-            });
+            let before = before.map(previous_entry);
             self.change_indexes.insert(&item.key, self.record.keys.len());
             let after = after.map_or(NewState::Deleted(position.revision), |(header, value)| {
                 NewState::Put(header, value)
@@ -130,6 +129,32 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         }
         self.record.position = position;
         Ok(outcome)
+    }
+
+    /// Reclaims the expired entries that a batch deletes. They could otherwise return if the clock
+    /// moves back.
+    fn reclaim_deleted(
+        &mut self,
+        proposal: &'a WriteProposal,
+        headers: &[Option<Header>],
+        now: Timestamp,
+    ) {
+        for (item, header) in proposal.batch.items().iter().zip(headers) {
+            if matches!(item.mutation, Mutation::Delete)
+                && let Some(expires_at) = header.and_then(|header| header.expires_at)
+                && expires_at <= now
+            {
+                // A restore to a time before the expiry must not include this record.
+                self.record.position.stamp = self.record.position.stamp.max(expires_at);
+                self.change_indexes.insert(&item.key, self.record.keys.len());
+                let before = header.map(previous_entry);
+                self.record.keys.push(KeyChange {
+                    key: item.key.clone(),
+                    before,
+                    after: NewState::Expired,
+                });
+            }
+        }
     }
 
     /// Returns the current header of each item's key, including the group's changes so far.
@@ -190,5 +215,13 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
                 && recent.unchanged_since(key, prefetched.as_of)
         };
         proposal.headers.as_ref().filter(is_valid)
+    }
+}
+
+fn previous_entry(header: Header) -> PreviousEntry {
+    PreviousEntry {
+        revision: header.revision,
+        expires_at: header.expires_at,
+        is_out_of_line: is_out_of_line(header.value_len),
     }
 }

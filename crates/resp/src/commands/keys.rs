@@ -26,6 +26,8 @@ pub(super) fn del(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandR
         if context.view.contains(&key, Permission::Write)? {
             context.view.delete(&key)?;
             deleted += 1;
+        } else {
+            context.view.delete_if_hidden(&key)?;
         }
     }
     Ok(Reply::Integer(deleted))

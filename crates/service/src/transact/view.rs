@@ -2,6 +2,7 @@
 //! checks the caller's permissions on every access, and it is finally converted into the batch that
 //! commits the transaction.
 
+mod clock;
 mod parts;
 mod store_reads;
 mod validation;
@@ -350,7 +351,7 @@ impl TransactionView {
 
     /// Records the stored entry for a key.
     pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
-        self.now = entry.iter().fold(self.now, |now, entry| now.max(entry.header.updated_at));
+        entry.iter().for_each(|entry| self.advance_time(entry.header.updated_at));
         self.has_paged_heads |= entry.as_ref().is_some_and(is_paged_entry);
         self.push_slot(KeySlot::new(key.clone(), Some(entry)));
     }

@@ -55,7 +55,7 @@ impl ClockCase {
         let (during, after) = self.expected_errors();
         if self.starts != BeforeFirstStart {
             deployment.start();
-            deployment.query("SET session 1 EX 3600");
+            deployment.query("SET session 1 EX 3600; SET logged-out 1 EX 3600");
             expire_lock(&deployment, "old-lock");
         }
 
@@ -65,6 +65,7 @@ impl ClockCase {
         if self.kind != Postgres || during == self.error {
             expire_lock(&deployment, "new-lock");
         }
+        deployment.query("DEL logged-out");
         let mistake_during = make_mistake(&deployment, during > self.error);
 
         change_clock(&mut deployment, self.ends, 0);
@@ -73,7 +74,7 @@ impl ClockCase {
         let mistake_after = make_mistake(&deployment, after > 0);
         let keeps_session = u8::from(self.starts != BeforeFirstStart && after == 0);
         let expected = format!(":0; :{keeps_session}; :1");
-        let keys = "EXISTS old-lock new-lock; EXISTS session; EXISTS new-session";
+        let keys = "EXISTS old-lock new-lock logged-out; EXISTS session; EXISTS new-session";
         assert_eq!(deployment.query(keys), expected);
 
         change_clock(&mut deployment, Stopped, 0);
@@ -92,8 +93,9 @@ impl ClockCase {
     /// Waits until the store clock has the expected error, and checks the TTLs and the reports.
     fn check_clock(self, deployment: &ShiftedDeployment, store_error: i64, system_error: i64) {
         let ttl_after = |option: String| {
-            let replies = deployment.query(&format!("SET probe 1 {option}; TTL probe"));
-            replies.trim_start_matches("+OK; :").parse::<i64>().expect("a TTL")
+            // The key `later` may have a timestamp from a wrong clock, which must not affect others.
+            let replies = deployment.query(&format!("GET later; SET probe 1 {option}; TTL probe"));
+            replies.rsplit(':').next().and_then(|ttl| ttl.parse::<i64>().ok()).expect("a TTL")
         };
         eventually("an absolute expiry time has the expected error", || {
             let ttl = ttl_after(format!("EXAT {}", Timestamp::now().as_second() + 86_400));
