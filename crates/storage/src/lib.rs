@@ -62,5 +62,6 @@ pub use snapshot::StoreSnapshot;
 pub use space_class::SpaceClass;
 pub use store::{
     CacheStatus, NO_CHANGE_FEED, PART_PREFIX, Store, StoreCapabilities, StoreStatus, ValueVisitor,
+    owner_record_of,
 };
 pub use store_state::StoreState;

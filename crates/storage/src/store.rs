@@ -325,6 +325,14 @@ pub struct StoreCapabilities {
 /// The prefix of the hidden entries of collections. A change feed may omit their changes.
 pub const PART_PREFIX: &str = "\u{10ffff}\u{10ffff}kv-part:";
 
+/// For a page or an element of a collection, returns the hidden key whose value is the key of that
+/// collection. The service's `part_keys.rs` defines these names.
+#[must_use]
+pub fn owner_record_of(part: &str) -> Option<String> {
+    let tree = part.strip_prefix(PART_PREFIX)?.strip_prefix('t')?.split_once('.')?.0;
+    Some(format!("{PART_PREFIX}o{tree}"))
+}
+
 #[derive(Debug, Clone)]
 pub struct StoreStatus {
     /// The name of the backend: `embedded`, `memory` or `postgres`.

@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kvstore_storage::CompactionError;
+use kvstore_storage::{CompactionError, owner_record_of};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 use rocksdb::{DB, Error, IteratorMode, ReadOptions};
@@ -56,7 +56,7 @@ impl KnownDamage {
 
     /// Records an error if it shows corruption. `value_key` is set if it comes from a read of one
     /// large value.
-    pub(super) fn record(&self, error: &Error, value_key: Option<&[u8]>) {
+    pub(super) fn record(&self, db: &DB, error: &Error, value_key: Option<&[u8]>) {
         if !is_corruption(error) {
             return;
         }
@@ -69,9 +69,8 @@ impl KnownDamage {
         } else if let Some(stored_key) = value_key {
             let mut values = self.values.lock();
             if values.len() < DAMAGED_VALUES_MAX && values.insert(stored_key.to_vec()) {
-                let key =
-                    parse_value_key(stored_key).map(|(key, _)| key.to_string()).unwrap_or_default();
-                tracing::error!(key, %error, "found a corrupt value");
+                drop(values);
+                tracing::error!(key = visible_key(db, stored_key), %error, "found a corrupt value");
             }
         }
     }
@@ -79,11 +78,11 @@ impl KnownDamage {
     fn save_tables(&self) {
         let tables = self.tables.lock().clone();
         let lines: String = tables.iter().filter_map(|name| marker_line(&self.dir, name)).collect();
-        // If the marker is lost, the compaction only finds the damage again.
+        // If the marker is lost, the compaction only finds the corruption again.
         let _ = fs::write(self.dir.join(MARKER), lines);
     }
 
-    /// Describes the damage and its cure. It names no key, because health needs no token.
+    /// Describes the corruption and its cure. It names no key, because health needs no token.
     pub(super) fn description(&self) -> Option<String> {
         if let Some(file) = self.tables.lock().first() {
             return Some(format!(
@@ -141,19 +140,29 @@ impl KnownDamage {
                 return Err(CompactionError::Interrupted);
             }
             let (key, record) =
-                row.inspect_err(|error| self.record(error, None)).map_err(failed)?;
+                row.inspect_err(|error| self.record(db, error, None)).map_err(failed)?;
             if let (Ok(key), Ok(record)) = (Key::from_stored(&key), EntryRecord::decode(&record))
                 && record.header.value_len >= BLOB_BYTES_MIN
             {
                 let stored_key = value_key(&key, record.header.revision);
                 match read_value(db, &stored_key) {
-                    Err(error) if is_corruption(&error) => self.record(&error, Some(&stored_key)),
+                    Err(error) if is_corruption(&error) => {
+                        self.record(db, &error, Some(&stored_key))
+                    }
                     result => result.map_err(failed)?,
                 }
             }
         }
         self.check()
     }
+}
+
+/// Returns the key that a user must delete, which for an element is the key of its collection.
+fn visible_key(db: &DB, stored_key: &[u8]) -> Option<String> {
+    let key = parse_value_key(stored_key).ok()?.0.as_str().to_owned();
+    let Some(owner) = owner_record_of(&key) else { return Some(key) };
+    let record = db.get_pinned(owner).ok()??;
+    Some(String::from_utf8_lossy(EntryRecord::decode(&record).ok()?.inline?).into_owned())
 }
 
 fn marker_line(dir: &Path, name: &str) -> Option<String> {

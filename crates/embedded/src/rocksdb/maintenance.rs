@@ -96,7 +96,7 @@ impl Maintenance {
     pub(super) fn record_damage(&self, error: &Error, value_key: Option<&[u8]>) {
         let Reclaimer { db, space, damage, .. } = &*self.reclaimer;
         let had_tables = damage.has_tables();
-        damage.record(error, value_key);
+        damage.record(db, error, value_key);
         if damage.has_tables() != had_tables {
             // The next flush could start a compaction before the next measurement.
             space.update(db, damage);

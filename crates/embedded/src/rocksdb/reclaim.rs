@@ -111,7 +111,7 @@ impl Reclaimer {
             .map_or(result, Err)
     }
 
-    /// Reclaims the space of all data that was deleted before this call.
+    /// Reclaims the space of all data that was deleted before this call, and verifies the blob files.
     pub(super) fn run_fully(&self, reporter: &CompactionReporter) -> Result<(), CompactionError> {
         self.damage.forget_removed(&self.db);
         let all = FileSet::read_all(&self.db);
@@ -121,6 +121,7 @@ impl Reclaimer {
         for files in all.iter().rev() {
             result = result.and(self.sweep(files.family, &mut |bytes| reporter.advance(bytes)));
         }
+        self.check_blobs(FileSet::read(&self.db, VALUES).blobs.iter())?;
         let mut files = FileSet::read(&self.db, VALUES);
         let wanted = Urgency::Requested.blobs_to_relocate(&files.blobs, files.table_bytes());
         let last = wanted.last().map_or(0, |file| file.number);
@@ -174,24 +175,21 @@ impl Reclaimer {
         let mut batch = wanted.iter().take(count_that_always_fits(&files.blobs, limit).max(1));
         let bytes = batch.clone().map(|file| file.live_bytes).sum();
         let last = batch.next_back().filter(|_| bytes <= room).ok_or(CompactionError::NoRoom)?;
-        self.check_blobs(files, last.number)?;
+        self.damage.check()?;
+        // Once these files are empty, RocksDB may continue with as many of the following ones.
+        self.check_blobs(files.blobs.iter().take(2 * blobs_until(files, last.number).len()))?;
         self.space.relocation_bytes.store(bytes, Ordering::Relaxed);
         let result = self.empty_blob_files_until(last.number);
         self.space.relocation_bytes.store(0, Ordering::Relaxed);
         result.map(|()| bytes)
     }
 
-    /// Makes sure that relocating the blob files up to number `last` will read no corrupt value.
-    fn check_blobs(&self, files: &FileSet, last: u64) -> Result<(), CompactionError> {
-        self.damage.check()?;
-        // Once these files are empty, RocksDB may continue with as many of the following ones.
-        let count = 2 * blobs_until(files, last).len();
-        if files
-            .blobs
-            .iter()
-            .take(count)
-            .all(|file| self.stop.is_stopped() || self.damage.is_intact(file))
-        {
+    /// Makes sure that no compaction can read a corrupt value from these files.
+    fn check_blobs<'a>(
+        &self,
+        mut files: impl Iterator<Item = &'a BlobFile>,
+    ) -> Result<(), CompactionError> {
+        if files.all(|file| self.stop.is_stopped() || self.damage.is_intact(file)) {
             return Ok(());
         }
         self.damage.check_values(&self.db, &self.stop)?;

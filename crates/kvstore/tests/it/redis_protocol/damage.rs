@@ -20,7 +20,7 @@ fn store_values(server: &ServerProcess, size: usize) {
     }
 }
 
-/// Flips one bit of the value of `key0`.
+/// Flips one bit of the value whose seed is 0, which is normally that of `key0`.
 fn damage_first_value(data: &Path) {
     let start = noise(0, 32);
     let files = fs::read_dir(data.join("db-000001")).expect("a database").flatten();
@@ -112,4 +112,33 @@ fn scheduled_backup_reports_a_corrupt_value_and_keeps_the_good_backup() {
     assert_eq!(complete(), good);
     RespClient::connect(&server).query("DEL key0");
     eventually("a backup succeeds again", || server.health("/status") == "healthy");
+}
+
+#[test]
+fn compact_names_the_collection_of_a_corrupt_element() {
+    for command in ["RPUSH owner a", "XADD owner * field", "SADD owner a"] {
+        let (server, dir) = start(&[]);
+        let data = dir.path().join("data");
+        let value = noise(0, 200_000);
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).chain([&value[..]]).collect();
+        RespClient::connect(&server).call(&words);
+        server.stop();
+        damage_first_value(&data);
+        let server = ServerProcess::start(&data, &LISTEN);
+        assert!(!server.client(&["compact"], b"").status.success(), "{command}");
+        server.wait_for(r#""key":"owner""#);
+    }
+}
+
+#[test]
+fn automatic_relocation_finds_a_corrupt_value_without_stopping_writes() {
+    let (server, dir) = start(&[]);
+    let data = dir.path().join("data");
+    store_values(&server, 1_000_000);
+    server.stop();
+    damage_first_value(&data);
+    let server = ServerProcess::start(&data, &LISTEN);
+    RespClient::connect(&server).query("DEL key1 key2 key3 key4 key5 key6");
+    eventually("the damage is reported", || server.health("/status") == "degraded");
+    assert_degraded_but_writable(&server);
 }
