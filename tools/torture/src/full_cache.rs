@@ -6,8 +6,8 @@
 //! 2. The cache then uses that token too, which drives the disk down to the level for workers.
 //! 3. Another program takes all remaining space, and the cache's keys are deleted.
 //!
-//! Until the last step, every disk must keep 32 MiB free. Afterward, writes must resume without a
-//! restart.
+//! Every disk must keep 32 MiB free in the first step. In the second, a majority must, because one
+//! full node does not stop a cluster. After the third, writes must resume without a restart.
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
@@ -98,13 +98,13 @@ impl FullCacheTest {
             self.fill_leader(&worker).await?;
         }
         let (refreshed, least) = self
-            .watch_space(async {
+            .watch_space(0, async {
                 self.fill(ROOT_TOKEN).await?;
                 Ok(tokio::try_join!(self.refresh(ROOT_TOKEN), self.drain(&worker, jobs))?.0)
             })
             .await?;
         let (refreshed_with_reserve, least_with_reserve) = self
-            .watch_space(async {
+            .watch_space(self.disks.len() / 2, async {
                 Ok(tokio::try_join!(self.refresh(&worker), self.fill(&worker))?.0)
             })
             .await?;
@@ -129,18 +129,23 @@ impl FullCacheTest {
         .await
     }
 
-    /// Returns the result of `work`, and the least free space of any disk during it, in MiB.
+    /// Returns the result of `work`, and the least free space during it in MiB. Each sample leaves
+    /// out the `ignored` fullest disks.
     async fn watch_space<T>(
         &self,
+        ignored: usize,
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<(T, u64)> {
         let mut work = std::pin::pin!(work);
         let mut least = u64::MAX;
         loop {
+            let mut free = Vec::new();
             for disk in &self.disks {
                 let space = rustix::fs::statvfs(&disk.path)?;
-                least = least.min((space.f_bavail * space.f_frsize) >> 20);
+                free.push((space.f_bavail * space.f_frsize) >> 20);
             }
+            free.sort_unstable();
+            least = free.into_iter().skip(ignored).fold(least, u64::min);
             ensure!(least >= FREE_MIB_MIN, "only {least} MiB was free");
             if let Ok(result) = tokio::time::timeout(SAMPLE_INTERVAL, &mut work).await {
                 return Ok((result?, least));

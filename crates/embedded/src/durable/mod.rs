@@ -35,7 +35,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{
     ArchiveSource, CompactionReporter, DiskShortage, EngineError, OpenError, Position,
-    ReservedRead, SpaceClass, limits::RESERVE_FREE_BYTES_MIN,
+    ReservedRead, SpaceClass,
 };
 use kvstore_types::{
     Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
@@ -402,8 +402,6 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         database.resume_if_space_available();
         drop(writer);
         database.replenish_reserve();
-        // A follower admits no writes, so only this keeps the free space that it reports realistic.
-        database.flush_unless_free(RESERVE_FREE_BYTES_MIN);
         if needs_flush {
             database.start_flush();
         }

@@ -4,7 +4,7 @@
 use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
-use kvstore_storage::EngineError;
+use kvstore_storage::{EngineError, limits::RESERVE_FREE_BYTES_MIN};
 use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     data_dir::identity::allow_collections,
-    limits::CHECK_MEMORY_MB,
+    limits::{CHECK_MEMORY_MB, EXACT_SPACE_CHECK_BYTES},
     log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
     replica::{Replica, SnapshotOrigin},
     state::AppliedState as _,
@@ -53,6 +53,10 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
         let database = self.database.load();
         database.storage.wait_for_capacity();
+        // The leader judges this node by its free space, which unflushed data would overstate.
+        if database.space.free_bytes() < EXACT_SPACE_CHECK_BYTES {
+            database.flush_unless_free(RESERVE_FREE_BYTES_MIN);
+        }
         database.apply(id, record)
     }
 
