@@ -25,7 +25,9 @@ use super::{
 };
 use crate::{
     data_dir::data_directory::DataDirectory,
-    limits::{DELETED_VALUE_SAMPLES_MAX, IDLE_WRITE_BYTES_PER_SECOND_MAX},
+    limits::{
+        DELETED_VALUE_SAMPLES_MAX, IDLE_WRITE_BYTES_PER_SECOND_MAX, RESERVE_GROWTH_FREE_BYTES_MIN,
+    },
     storage_engine::layout::EntryRecord,
     write_back::write_set::WriteSet,
 };
@@ -173,11 +175,14 @@ fn reclaim(
             ..=IDLE_WRITE_BYTES_PER_SECOND_MAX => Urgency::Idle,
             _ => Urgency::Busy,
         });
-        // A lack of space and corrupt data have their own reports, and the other errors are temporary.
+        // Low space and corruption have their own reports, and the other errors are temporary.
         if let Ok(_) | Err(CompactionError::Failed(_)) = result {
             kvstore_storage::job_health::record("reclaim the space of deleted data", &result);
         }
         let has_room = result != Err(CompactionError::NoRoom);
+        if !has_room {
+            reclaimer.release_reserve_below(RESERVE_GROWTH_FREE_BYTES_MIN);
+        }
         if had_room && !has_room {
             tracing::warn!("{}", CompactionError::NoRoom);
         }

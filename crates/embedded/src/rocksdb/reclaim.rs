@@ -146,7 +146,8 @@ impl Reclaimer {
         let swept_blob_bytes =
             if family == VALUES { self.deleted_blob_bytes.load(Ordering::Relaxed) } else { 0 };
         self.check_may_run(&FileSet::read(&self.db, family))?;
-        self.release_reserve_if_full();
+        // If this flush failed, RocksDB would reject deletes until it has recovered.
+        self.release_reserve_below(COMPACTION_MARGIN_BYTES);
         self.flush()?;
         let (planned, sizes) = (FileSet::read(&self.db, family), self.space.sizes);
         let files_per_step = (sizes.compaction_bytes / sizes.file_bytes) as usize;
@@ -166,10 +167,9 @@ impl Reclaimer {
 
     /// Relocates as many of the `wanted` blob files as fit, and returns the bytes that it copied.
     fn relocate(&self, files: &FileSet, wanted: &[BlobFile]) -> Result<u64, CompactionError> {
-        self.release_reserve_if_full();
         let room = self.room(files)?;
         let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
-        // Workers keep writing below the threshold, so most of the room is left to them.
+        // Workers keep writing below the threshold, so most of the space is left to them.
         let limit = (spare / 3).max(RELOCATION_BYTES_MIN.min(room / 8));
         let limit = limit.min(RELOCATION_BYTES_MAX).min(room);
         let mut batch = wanted.iter().take(count_that_always_fits(&files.blobs, limit).max(1));
@@ -257,10 +257,10 @@ impl Reclaimer {
         ))
     }
 
-    /// If another program has filled the disk, deleted data can be dropped only in the reserved space.
-    fn release_reserve_if_full(&self) {
-        if self.space.free_bytes() < COMPACTION_MARGIN_BYTES {
-            // If this fails, the compaction reports that it has no room.
+    /// Gives the reserved space to compactions, because only they can free more.
+    pub(super) fn release_reserve_below(&self, free_bytes: u64) {
+        if self.space.free_bytes() < free_bytes {
+            // If this fails, the compaction reports a lack of space.
             let _ = reserve::release(&self.root);
         }
     }

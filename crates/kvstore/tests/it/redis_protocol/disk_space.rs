@@ -98,6 +98,22 @@ fn ttl_changes_use_an_allowance_that_each_full_disk_renews() {
     }
 }
 
+/// Every blob file keeps most of its values, so no space returns without copying them.
+#[test]
+fn scattered_deletes_are_reclaimed_with_any_amount_of_free_space() {
+    let data = noise(1, 48 * MIB);
+    for free_mib in [0, 20, 33] {
+        let (server, volume) = SmallVolume::start(&[]);
+        let half = store(&server, &data, MIB / 4);
+        compact(&server);
+        eventually("all data is flushed", || data_bytes(&server) >= 48 * MIB);
+        volume.set_free_bytes(free_mib << 20);
+        let keys: Vec<_> = half.into_iter().step_by(4).collect();
+        assert_eq!(RespClient::connect(&server).query(&format!("DEL {}", keys.join(" "))), ":24");
+        eventually("space is reclaimed", || data_bytes(&server) < 47 * MIB);
+    }
+}
+
 /// RocksDB treats this failure as temporary, so flushes keep working.
 #[test]
 fn compact_reports_a_compaction_that_ran_out_of_space() {
