@@ -383,10 +383,6 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
     fn maintain_disk(&self) -> Result<(), EngineError> {
         self.used_bytes.store(used_bytes_at(self.context.directory.root()), Ordering::Relaxed);
-        // A cluster node has intact copies on other nodes, so it stops writing and is replaced.
-        if self.context.directory.owner() == DirectoryOwner::Cluster && self.damage().is_some() {
-            self.database.load().storage.record_corruption("a blob file is corrupt");
-        }
         // A write that is in progress detects disk problems on its own.
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();

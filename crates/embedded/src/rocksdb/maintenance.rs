@@ -62,6 +62,7 @@ impl Maintenance {
             db: Arc::clone(db),
             space,
             damage,
+            owner: directory.owner(),
             root: directory.root().to_owned(),
             checkpoints: directory.checkpoints(),
             deleted_blob_bytes: deleted.into(),

@@ -31,6 +31,7 @@ use super::{
     working_space::WorkingSpace,
 };
 use crate::{
+    data_dir::identity::DirectoryOwner,
     disk::reserve,
     limits::{
         BLOB_FILE_OVERHEAD_BYTES, COMPACTION_MARGIN_BYTES, GARBAGE_BYTES_MIN, RELOCATION_BYTES_MAX,
@@ -79,6 +80,7 @@ pub(super) struct Reclaimer {
     pub(super) db: Arc<DB>,
     pub(super) space: WorkingSpace,
     pub(super) damage: KnownDamage,
+    pub(super) owner: DirectoryOwner,
     /// The data directory.
     pub(super) root: PathBuf,
     pub(super) checkpoints: PathBuf,
@@ -184,12 +186,15 @@ impl Reclaimer {
         result.map(|()| bytes)
     }
 
-    /// Makes sure that no compaction can read a corrupt value from these files.
+    /// Makes sure that no compaction on a single node can read a corrupt value from these files.
     fn check_blobs<'a>(
         &self,
         mut files: impl Iterator<Item = &'a BlobFile>,
     ) -> Result<(), CompactionError> {
-        if files.all(|file| self.stop.is_stopped() || self.damage.is_intact(file)) {
+        // A cluster node has intact copies on other nodes, so it fails and is replaced.
+        if self.owner == DirectoryOwner::Cluster
+            || files.all(|file| self.stop.is_stopped() || self.damage.is_intact(file))
+        {
             return Ok(());
         }
         self.damage.check_values(&self.db, &self.stop)?;
