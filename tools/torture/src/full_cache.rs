@@ -1,7 +1,7 @@
 //! Keeps refreshing the values of a cache that has filled its disk, on one node or on a cluster. About
 //! half of these overwrites shrink their value. The servers run with default settings.
 //!
-//! 1. A worker with the `reserve` permission drains a queue meanwhile, and retries each job once.
+//! 1. A worker with the `reserve` permission concurrently drains a queue, and retries each job once.
 //!    None of its writes may be rejected.
 //! 2. The cache then uses that token too, which drives the disk down to the level for workers.
 //! 3. Another program takes all remaining space, and the cache's keys are deleted.

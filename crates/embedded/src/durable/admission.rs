@@ -50,7 +50,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     }
 
     /// Flushes now if a later flush could leave less than `bytes` free. The size of unflushed data
-    /// is only an upper bound, so a write must not be rejected on that figure alone.
+    /// is only an upper bound, so it is no reason to reject a write.
     pub(super) fn flush_unless_free(&self, bytes: u64) {
         let unflushed = self.unflushed_bytes();
         if unflushed > EARLY_FLUSH_BYTES_MIN

@@ -108,7 +108,7 @@ impl KnownDamage {
         files.tables.iter().any(|file| tables.contains(file.name.trim_start_matches('/')))
     }
 
-    /// Fails if any damage is known.
+    /// Fails if a value or file is known to be corrupt.
     pub(super) fn check(&self) -> Result<(), CompactionError> {
         self.description().map_or(Ok(()), |damage| Err(CompactionError::Damaged(damage)))
     }

@@ -61,7 +61,7 @@ impl ClockCase {
 
         change_clock(&mut deployment, self.starts, self.error);
         self.check_clock(&deployment, during, self.error);
-        // The store clock of PostgreSQL stands still while the database's clock is behind it.
+        // On PostgreSQL, the store clock stops until the database clock has caught up.
         if self.kind != Postgres || during == self.error {
             expire_lock(&deployment, "new-lock");
         }

@@ -107,7 +107,7 @@ fn scheduled_backup_reports_a_corrupt_value_and_keeps_the_good_backup() {
 
     damage_first_value(&data);
     let server = ServerProcess::start(&data, &flags);
-    eventually("the damage is reported", || server.health("/status") == "degraded");
+    eventually("health is degraded", || server.health("/status") == "degraded");
     assert_degraded_but_writable(&server);
     assert_eq!(complete(), good);
     RespClient::connect(&server).query("DEL key0");
@@ -139,6 +139,6 @@ fn automatic_relocation_finds_a_corrupt_value_without_stopping_writes() {
     damage_first_value(&data);
     let server = ServerProcess::start(&data, &LISTEN);
     RespClient::connect(&server).query("DEL key1 key2 key3 key4 key5 key6");
-    eventually("the damage is reported", || server.health("/status") == "degraded");
+    eventually("health is degraded", || server.health("/status") == "degraded");
     assert_degraded_but_writable(&server);
 }

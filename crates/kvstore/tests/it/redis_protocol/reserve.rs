@@ -1,4 +1,4 @@
-//! Tests that the `reserve` permission applies to every way of writing, and to nobody else. A floor
+//! Tests that the `reserve` permission covers every kind of write, but only by its token. A floor
 //! above the size of the disk simulates a full disk.
 
 use std::io::{Read as _, Write as _};
