@@ -87,8 +87,14 @@ pub(crate) const SPARE_CURSORS_MAX: usize = 4_096;
 pub(crate) const KEYS_BYTES_MAX: usize = 16 << 20;
 /// A pattern longer than this can take a long time to match against a large hash.
 pub(crate) const SHORT_PATTERN_BYTES_MAX: usize = 64;
-/// The maximum size of a pattern or a client name.
-pub(crate) const PATTERN_BYTES_MAX: usize = 1 << 10;
+/// A page of `SCAN` ends once it has read long names of this total size.
+pub(crate) const SCAN_NAME_BYTES_MAX: usize = 4 << 20;
+/// The maximum size of a pattern.
+pub(crate) const PATTERN_BYTES_MAX: usize = 16 << 10;
+/// A pattern's subscribers are disconnected if it takes longer than this to match a channel name.
+pub(crate) const DELIVERY_MATCH_TIME_MAX: Duration = Duration::from_secs(1);
+/// The maximum size of a client name.
+pub(crate) const CLIENT_NAME_BYTES_MAX: usize = 1 << 10;
 
 /// The largest offset that `BITFIELD` accepts. It is the last bit of Redis's largest string.
 pub(crate) const BIT_OFFSET_MAX: usize = u32::MAX as usize;

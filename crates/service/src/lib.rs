@@ -24,10 +24,12 @@ mod grant;
 mod health;
 mod limits;
 mod load;
+mod long_names;
 mod low_space;
 mod manage_tokens;
 mod members;
 mod messages;
+mod name_collector;
 mod nodes;
 mod patch_value;
 mod permission;
@@ -77,6 +79,7 @@ pub use kvstore_storage::{
     RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreState, StoreStatus, mutant,
 };
 pub use limits::{SLOW_LOG_ENTRIES_MAX, SLOW_LOG_MS_DEFAULT, USAGE_RANKED_KEYS_MAX};
+pub use long_names::LongName;
 pub use messages::Channel;
 pub use nodes::{NodeProbeState, OtherNodes};
 pub use patch_value::{PatchOutcome, PatchValue};

@@ -153,3 +153,11 @@ pub const USAGE_RANKED_KEYS_MAX: usize = 10;
 pub(crate) const USAGE_HEADS_PER_READ: usize = 200;
 /// A batch that deletes this many keys gets an audit line.
 pub(crate) const AUDITED_DELETES_MIN: usize = 100;
+/// The maximum number of long key names that are read at once.
+pub(crate) const NAMES_PER_READ_MAX: usize = 256;
+/// The number of long key names that the garbage collector checks at the same time.
+pub(crate) const COLLECTED_NAMES_MAX: usize = 128;
+/// While it finds no garbage among those names, it rests this many times as long as it works.
+pub(crate) const NAME_COLLECTOR_REST_FACTOR: u32 = 20;
+/// A long name outlives its key by this time, or by two rounds of the garbage collector.
+pub(crate) const NAME_GRACE_SECONDS_MIN: u64 = 3;

@@ -9,33 +9,60 @@
 //! An HTTP write to an ordinary key that matches the pattern also publishes its value, and so does
 //! `PUBLISH` on a node of an earlier version. A transaction that only wants to store such a key
 //! adds the *silence marker* to its batch. Subscribers then skip the batch's ordinary keys.
+//!
+//! A channel name that does not fit into a key is shortened to its beginning and a hash. The batch
+//! then also has the entry `pubsub:<hash>`, followed by U+FDD0, whose value is the whole name.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
-use kvstore_types::{ChangeEvent, Entry, Key, Ttl, limits::KEY_CHARS_MAX};
+use bytes::Bytes;
+use kvstore_types::{
+    ChangeEvent, Entry, Item, Key, Mutation, Ttl, Value, escape,
+    limits::{KEY_CHARS_MAX, REDIS_NAME_BYTES_MAX},
+};
 
 pub(crate) const PREFIX: &str = "pubsub:";
 const RESERVED_SUFFIX: char = '\u{fdd0}';
 /// This key has no colon after the prefix, so no version treats it as a message.
 const SILENCE_MARKER: &str = "pubsub:\u{fdd0}";
+/// The key of a message must also fit the prefix, a colon, four digits and the reserved suffix.
+const NAME_CHARS_MAX: usize = KEY_CHARS_MAX - PREFIX.len() - 6;
+/// Separates the beginning of a shortened name from its hash.
+const HASH_MARKER: char = '~';
+const HASH_DIGITS: usize = 32;
 
 /// A channel that messages are published to.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct Channel(Key);
+pub struct Channel {
+    key: Key,
+    /// The whole name, if the key has a shortened one.
+    long_name: Option<Bytes>,
+}
 
 impl Channel {
-    /// The maximum length of a channel name. The key must also fit the prefix, a colon, four digits
-    /// and the reserved suffix.
-    pub const NAME_CHARS_MAX: usize = KEY_CHARS_MAX - PREFIX.len() - 6;
+    /// The maximum size of a name. It allows for a key name of any size and a prefix.
+    pub const NAME_BYTES_MAX: usize = REDIS_NAME_BYTES_MAX + 1_024;
 
-    /// Returns `None` if the name is too long or contains NUL.
+    /// Returns `None` if the name is too long.
     #[must_use]
-    pub fn new(name: &str) -> Option<Self> {
-        Key::new(&format!("{PREFIX}{name}:"))
-            .ok()
-            .filter(|_| name.chars().count() <= Self::NAME_CHARS_MAX)
-            .map(Self)
+    pub fn new(name: &[u8]) -> Option<Self> {
+        if name.len() > Self::NAME_BYTES_MAX {
+            return None;
+        }
+        // A character has at most four bytes, so this much shows whether the name fits.
+        let text = escape::to_text(name.get(..=NAME_CHARS_MAX * 4).unwrap_or(name));
+        if text.chars().count() <= NAME_CHARS_MAX {
+            return Self::with_stored_name(&text);
+        }
+        let hash = blake3::hash(name).to_hex();
+        let beginning = text.chars().take(NAME_CHARS_MAX - 1 - HASH_DIGITS);
+        let shortened: String =
+            beginning.chain([HASH_MARKER]).chain(hash.chars().take(HASH_DIGITS)).collect();
+        Some(Self {
+            long_name: Some(Bytes::copy_from_slice(name)),
+            ..Self::with_stored_name(&shortened)?
+        })
     }
 
     /// Returns the messages among a page of changes, each with its channel.
@@ -45,47 +72,77 @@ impl Channel {
                 if let ChangeEvent::Put(entry) = event { Some(entry) } else { None }
             })
         };
-        let silent: HashSet<_> = puts()
-            .filter(|entry| entry.key.as_str() == SILENCE_MARKER)
-            .map(|entry| entry.header.revision)
-            .collect();
-        puts()
-            .filter(move |entry| {
-                is_reserved(entry.key.as_str()) || !silent.contains(&entry.header.revision)
+        // These are the silence markers and the long names.
+        let notes: HashMap<_, _> = puts()
+            .filter(|entry| {
+                is_reserved(entry.key.as_str())
+                    && entry.key.as_str().rfind(':') < Some(PREFIX.len())
             })
-            .filter_map(|entry| Some((Self::from_key(&entry.key)?, entry)))
+            .map(|entry| ((entry.header.revision, entry.key.as_str()), &entry.value))
+            .collect();
+        puts().filter_map(move |entry| {
+            let revision = entry.header.revision;
+            if !is_reserved(entry.key.as_str()) && notes.contains_key(&(revision, SILENCE_MARKER)) {
+                return None;
+            }
+            let channel = Self::from_key(&entry.key)?;
+            let long_name = channel.name_key().and_then(|key| {
+                notes.get(&(revision, key.as_str()))?.as_deref().map(Bytes::copy_from_slice)
+            });
+            Some((Self { long_name, ..channel }, entry))
+        })
     }
 
     /// Returns the channel's name.
     #[must_use]
-    pub fn name(&self) -> &str {
-        self.0
-            .as_str()
-            .strip_prefix(PREFIX)
-            .and_then(|rest| rest.strip_suffix(':'))
-            .unwrap_or_default()
+    pub fn name(&self) -> Bytes {
+        self.long_name.clone().unwrap_or_else(|| escape::to_bytes(self.stored_name()).into())
     }
 
     /// Returns the key `pubsub:<channel>:`. A token needs permission for this key to use the
     /// channel.
     #[must_use]
     pub const fn permission_key(&self) -> &Key {
-        &self.0
+        &self.key
     }
 
     /// Returns the channel to which a write to `key` would publish, if any.
     pub(crate) fn from_key(key: &Key) -> Option<Self> {
         let (name, _) = key.as_str().strip_prefix(PREFIX)?.rsplit_once(':')?;
-        Key::new(&format!("{PREFIX}{name}:")).ok().map(Self)
+        Self::with_stored_name(name)
     }
 
     /// Returns the key of a message. `number` distinguishes the messages of one batch.
     pub(crate) fn message_key(&self, number: usize) -> Option<Key> {
-        Key::new(&format!("{}{number}{RESERVED_SUFFIX}", self.0.as_str())).ok()
+        Key::new(&format!("{}{number}{RESERVED_SUFFIX}", self.key.as_str())).ok()
+    }
+
+    /// Returns the key and the value of the entry that carries a long name.
+    pub(crate) fn name_entry(&self) -> Option<(Key, Bytes)> {
+        let name = self.long_name.clone()?;
+        Some((self.name_key()?, name))
+    }
+
+    fn name_key(&self) -> Option<Key> {
+        let (_, hash) = self.stored_name().rsplit_once(HASH_MARKER)?;
+        (hash.len() == HASH_DIGITS)
+            .then(|| Key::new(&format!("{PREFIX}{hash}{RESERVED_SUFFIX}")).ok())?
+    }
+
+    fn with_stored_name(name: &str) -> Option<Self> {
+        Some(Self { key: Key::new(&format!("{PREFIX}{name}:")).ok()?, long_name: None })
+    }
+
+    fn stored_name(&self) -> &str {
+        self.key
+            .as_str()
+            .strip_prefix(PREFIX)
+            .and_then(|rest| rest.strip_suffix(':'))
+            .unwrap_or_default()
     }
 }
 
-/// Returns whether `key` belongs to a message or to the silence marker.
+/// Returns whether `key` belongs to a message, a long name or the silence marker.
 pub(crate) fn is_reserved(key: &str) -> bool {
     key.starts_with(PREFIX) && key.ends_with(RESERVED_SUFFIX)
 }
@@ -115,6 +172,12 @@ pub(crate) fn silence_marker_for(key: &Key) -> Option<Key> {
     Channel::from_key(key).and_then(|_| Key::new(SILENCE_MARKER).ok())
 }
 
+/// Like [`silence_marker_for`], but returns the write of the marker.
+pub(crate) fn silence_item_for(key: &Key) -> Option<Item> {
+    let mutation = Mutation::Put { value: Value::default(), ttl: ttl() };
+    silence_marker_for(key).map(|key| Item { key, mutation, condition: None })
+}
+
 /// Returns the TTL of reserved entries.
 pub(crate) fn ttl() -> Option<Ttl> {
     Ttl::from_seconds(1).ok()
@@ -129,7 +192,7 @@ pub(crate) fn for_watcher(mut event: ChangeEvent, prefix: &str) -> Option<Change
     | ChangeEvent::Expired { key, .. }) = &mut event;
     if is_reserved(key.as_str()) {
         Channel::from_key(key).filter(|channel| {
-            prefix.starts_with(PREFIX) && channel.0.as_str().starts_with(prefix)
+            prefix.starts_with(PREFIX) && channel.key.as_str().starts_with(prefix)
         })?;
         *key = Key::new(key.as_str().strip_suffix(RESERVED_SUFFIX)?).ok()?;
     }

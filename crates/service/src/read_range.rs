@@ -1,9 +1,12 @@
 //! Reads one page of a key range.
 
+use bytes::Bytes;
 use kvstore_storage::{Reservation, ReservedRead};
-use kvstore_types::{Consistency, Page, RangeQuery};
+use kvstore_types::{Consistency, Key, Page, RangeQuery};
 
-use crate::{Permission, ServiceError, Session, read_page::read_page};
+use crate::{
+    Permission, Service, ServiceError, Session, long_names::read_names, read_page::read_page,
+};
 
 /// A page and its memory reservation.
 #[derive(Debug)]
@@ -33,5 +36,19 @@ impl Session<'_> {
             page.next = Some(last);
         }
         Ok(ReadRangeResult { page, reservation })
+    }
+}
+
+impl Service {
+    /// Returns the original Redis name, if there is one, for each of the first keys. It covers at
+    /// least one key, and checks no permissions.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted or the store fails.
+    pub async fn original_names(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, ServiceError> {
+        // The caller has read the keys from this node, so the node also has their records.
+        let is_local = self.store.capabilities().store_wide_order;
+        let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
+        Ok(read_names(&*self.store, keys, consistency).await?)
     }
 }

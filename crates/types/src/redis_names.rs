@@ -5,7 +5,7 @@
 //! Binary names are [escaped](crate::escape). A name that does not fit into a key is shortened to
 //! its beginning and a hash of the whole name. A shortened name has exactly the maximum length, so
 //! it is not shortened again. A client can therefore use either the original name or the shortened
-//! one to access the entry.
+//! one to access the entry. The server stores the original name separately, for listings.
 
 use std::borrow::Cow;
 
@@ -21,6 +21,12 @@ const PREFIXES: [&str; REDIS_DATABASES as usize] = [
 /// Separates the beginning of a shortened name from its hash.
 const HASH_MARKER: &str = "~blake3:";
 const HASH_DIGITS: usize = 32;
+/// Stands for the empty name. No other name maps to it, because the two bytes that it escapes are
+/// valid UTF-8 together, and are therefore never escaped.
+const EMPTY_NAME: &str = "\u{10FEC2}\u{10FEA0}empty";
+
+/// The number of characters that a shortened key keeps from its database prefix and its name.
+pub const KEPT_CHARS: usize = KEY_CHARS_MAX - HASH_MARKER.len() - HASH_DIGITS;
 
 /// Returns the prefix of the keys in a database, or `None` if there is no such database.
 #[must_use]
@@ -40,14 +46,14 @@ pub fn split_database(key: &str) -> (u8, &str) {
         .unwrap_or((0, key))
 }
 
-/// Returns the stored key for a name, or `None` if the database does not exist or the name is empty
-/// or longer than [`REDIS_NAME_BYTES_MAX`].
+/// Returns the stored key for a name, or `None` if the database does not exist or the name is
+/// longer than [`REDIS_NAME_BYTES_MAX`].
 #[must_use]
 #[inline]
 pub fn stored_key(database: u8, name: &[u8]) -> Option<Cow<'_, str>> {
     let prefix = database_prefix(database)?;
     if !(1..=REDIS_NAME_BYTES_MAX).contains(&name.len()) {
-        return None;
+        return name.is_empty().then(|| [prefix, EMPTY_NAME].concat().into());
     }
     let limit = KEY_CHARS_MAX - prefix.len();
     // A character has at most four bytes, so this much shows whether the name fits.
@@ -58,16 +64,31 @@ pub fn stored_key(database: u8, name: &[u8]) -> Option<Cow<'_, str>> {
     Some(if prefix.is_empty() { text } else { [prefix, &text].concat().into() })
 }
 
+/// Reverses [`stored_key`] for a key without its database prefix, except that a shortened name
+/// stays shortened.
+#[must_use]
+#[inline]
+pub fn name_of(text: &str) -> Vec<u8> {
+    if text == EMPTY_NAME { Vec::new() } else { escape::to_bytes(text) }
+}
+
+/// Returns whether `key` is the shortened form of `name` in the database that contains the key.
+#[must_use]
+pub fn is_original_name(key: &str, name: &[u8]) -> bool {
+    let (database, text) = split_database(key);
+    is_shortened(key) && name_of(text) != name && stored_key(database, name).as_deref() == Some(key)
+}
+
 #[cold]
 fn shorten(prefix: &str, text: &str, name: &[u8]) -> String {
-    let beginning =
-        prefix.chars().chain(text.chars()).take(KEY_CHARS_MAX - HASH_MARKER.len() - HASH_DIGITS);
+    let beginning = prefix.chars().chain(text.chars()).take(KEPT_CHARS);
     let hash = blake3::hash(name).to_hex();
     beginning.chain(HASH_MARKER.chars()).chain(hash.chars().take(HASH_DIGITS)).collect()
 }
 
 /// Returns whether a stored key has the form of a shortened name.
 #[must_use]
+#[inline]
 pub fn is_shortened(key: &str) -> bool {
     key.len() >= KEY_CHARS_MAX
         && key.rsplit_once(HASH_MARKER).is_some_and(|(_, hash)| hash.len() == HASH_DIGITS)
@@ -92,12 +113,13 @@ mod tests {
             [b"k", "é".as_bytes(), "😀".as_bytes(), b"\xff", "\u{10FE80}".as_bytes()];
         for (database, unit) in [0, 1, 15].into_iter().flat_map(|d| units.map(|unit| (d, unit))) {
             let mut keys = std::collections::HashSet::new();
-            for count in (1..300).chain([1_020, 1_021, 100_000]) {
+            for count in (0..300).chain([1_020, 1_021, 100_000]) {
                 let name = unit.repeat(count);
                 let key = stored_key(database, &name).expect("a key").into_owned();
                 Key::new(&key).expect("a valid key");
                 let (found, text) = split_database(&key);
-                let listed = escape::to_bytes(text);
+                let listed = name_of(text);
+                assert_eq!(is_original_name(&key, &name), listed != name);
                 assert_eq!(is_shortened(&key), listed != name, "{key}");
                 assert_eq!(stored_key(found, &listed).as_deref(), Some(&*key));
                 assert!(keys.insert(key), "{count} repetitions of {unit:?} collide");

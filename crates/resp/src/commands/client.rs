@@ -13,7 +13,7 @@ use crate::{
         command::{CommandContext, CommandResult},
         subcommands::Subcommands,
     },
-    limits::PATTERN_BYTES_MAX,
+    limits::CLIENT_NAME_BYTES_MAX,
     node::client::ReplyMode,
     protocol::{
         numbers::integer,
@@ -152,10 +152,11 @@ pub(super) fn readwrite(context: &mut CommandContext<'_>, _: &[Bytes]) -> Comman
 
 /// Validates a string that will appear in the output of `CLIENT LIST`.
 fn parse_label(description: &str, text: &[u8]) -> Result<Box<str>, CommandError> {
-    if text.len() > PATTERN_BYTES_MAX {
-        return Err(
-            format!("ERR {description} cannot be longer than {PATTERN_BYTES_MAX} bytes").into()
-        );
+    if text.len() > CLIENT_NAME_BYTES_MAX {
+        return Err(format!(
+            "ERR {description} cannot be longer than {CLIENT_NAME_BYTES_MAX} bytes"
+        )
+        .into());
     }
     if !text.iter().all(u8::is_ascii_graphic) {
         return Err(format!(

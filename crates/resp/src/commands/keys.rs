@@ -109,7 +109,9 @@ pub(super) fn renamenx(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
 
 pub(super) fn move_key(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, database], _) = split(arguments)?;
-    let (to, from) = (DatabaseNumber::parse(database)?.key(name)?, context.key(name)?);
+    let database = DatabaseNumber::parse(database)?;
+    context.keep_name(database, name)?;
+    let (to, from) = (database.key(name)?, context.key(name)?);
     if from == to {
         return Err(SAME_KEY);
     }
@@ -127,6 +129,7 @@ pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
             _ => return Err(SYNTAX),
         }
     }
+    context.keep_name(database, to)?;
     let (from, to) = (context.key(from)?, database.key(to)?);
     if from == to {
         return Err(SAME_KEY);

@@ -14,6 +14,7 @@ mod hyperloglogs;
 mod info;
 mod keys;
 mod lists;
+mod matching_names;
 mod other_clients;
 mod publish;
 mod reply_limit;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvstore_service::{DeletionAudit, Permission, TransactionValue};
 use kvstore_types::{Key, Projection, limits::PAGE_ENTRIES_MAX};
 
-use super::values::type_name;
+use super::{matching_names::MatchingNames, values::type_name};
 use crate::{
     data::{databases::DatabaseNumber, glob::Glob, listing::KeyListing},
     error::{CommandError, SYNTAX},
@@ -14,7 +14,7 @@ use crate::{
         arguments::{keyword, parse_integer, split},
         command::{CommandContext, CommandResult},
     },
-    limits::{KEYS_BYTES_MAX, SCAN_KEYS_MIN, SCAN_PAGES_MAX},
+    limits::{SCAN_KEYS_MIN, SCAN_NAME_BYTES_MAX, SCAN_PAGES_MAX},
     node::{keyspace::KeyCount, state::RespSettings},
     protocol::reply::Reply,
 };
@@ -101,36 +101,32 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     )?;
     let projection =
         if options.type_name.is_some() { Projection::Full } else { Projection::Header };
-    let (mut names, mut remaining) =
-        (Vec::new(), options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX));
-    let deadline = context.deadline;
+    let mut remaining = options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX);
+    let mut matches = MatchingNames::new(options.pattern, context);
     // Several pages may be needed, because a page ends at the end of each permitted prefix and when
     // it runs into another database's keys.
     for _ in 0..SCAN_PAGES_MAX {
         let has_read_page =
             visit_page(context, &mut listing, (remaining, projection), |key, content| {
                 remaining = remaining.saturating_sub(1);
-                let name = database.name(key);
-                if options.pattern.matches_with_deadline(&name, deadline)?
-                    && options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content))
-                {
-                    names.push(Reply::bulk(name));
-                }
-                Ok(())
+                let is_wanted =
+                    options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content));
+                if is_wanted { matches.add(key) } else { Ok(()) }
             })?;
         if !has_read_page || remaining < SCAN_KEYS_MIN / 2 {
             break;
         }
     }
+    let last = matches.add_long_names(context, SCAN_NAME_BYTES_MAX)?.or(listing.into_cursor());
     let issue = |key| context.node.cursors.lock().issue(context.client.id, key);
-    let next = listing.into_cursor().map_or(0, issue);
-    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(names)]))
+    let next = last.map_or(0, issue);
+    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), matches.into_reply()]))
 }
 
 pub(super) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([pattern], _) = split(arguments)?;
-    let (pattern, database, deadline) =
-        (Glob::new(pattern)?, context.client.database, context.deadline);
+    let pattern = Glob::new(pattern)?;
+    let database = context.client.database;
     let mut listing = KeyListing::new(
         context.view.caller(),
         Permission::Read,
@@ -138,23 +134,12 @@ pub(super) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         &pattern.prefix(),
         None,
     )?;
-    let (mut names, mut name_bytes, mut charged) = (Vec::new(), 0, 0);
-    while visit_page(context, &mut listing, KEYS_ONLY, |key, _| {
-        let name = database.name(key);
-        if pattern.matches_with_deadline(&name, deadline)? {
-            name_bytes += name.len();
-            names.push(Reply::bulk(name));
-        }
-        if name_bytes > KEYS_BYTES_MAX {
-            Err(CommandError::Limit("too many keys match; use SCAN for more than 16 MiB of names"))
-        } else {
-            Ok(())
-        }
-    })? {
-        let memory_bytes = name_bytes + names.len() * size_of::<Reply>();
-        context.charge(memory_bytes - std::mem::replace(&mut charged, memory_bytes))?;
+    let mut matches = MatchingNames::new(pattern, context);
+    while visit_page(context, &mut listing, KEYS_ONLY, |key, _| matches.add(key))? {
+        matches.add_long_names(context, usize::MAX)?;
+        matches.charge(context)?;
     }
-    Ok(Reply::Array(names))
+    Ok(matches.into_reply())
 }
 
 pub(super) fn count(
@@ -192,9 +177,11 @@ pub(super) fn randomkey(context: &mut CommandContext<'_>, _: &[Bytes]) -> Comman
     let mut listing = KeyListing::new(context.view.caller(), Permission::Read, database, "", None)?;
     let mut keys = Vec::new();
     while keys.is_empty() && collect_page(context, &mut listing, &mut keys)? {}
-    Ok(keys
-        .get(rand::random_range(0..keys.len().max(1)))
-        .map_or(Reply::Null, |key| Reply::bulk(database.name(key))))
+    let Some(key) = keys.get(rand::random_range(0..keys.len().max(1))) else {
+        return Ok(Reply::Null);
+    };
+    let original = context.view.original_names(std::slice::from_ref(key))?.pop().flatten();
+    Ok(original.map_or_else(|| Reply::bulk(database.name(key)), Reply::Bulk))
 }
 
 /// Returns the databases that `FLUSHDB` or `FLUSHALL` empties. Fails if one of them is protected.

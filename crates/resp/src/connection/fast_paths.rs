@@ -93,12 +93,16 @@ impl RespConnection<'_> {
         requests: &[RespRequest<'_>],
     ) -> Option<CommandResult> {
         let (mut puts, mut arguments) = (Vec::with_capacity(requests.len()), Vec::new());
+        let mut names = Vec::new();
         let now_ms = session.store_clock().as_micros() / 1_000;
         for request in requests {
             arguments.clear();
             arguments.extend(request.arguments());
             request.spec?.options.puts?(&arguments, now_ms, &mut |name, value, ttl| {
                 let mutation = Mutation::Put { value: value.clone().into(), ttl };
+                if let Some(name) = self.client.database.name_for_write(name) {
+                    names.push(name);
+                }
                 puts.push(Item {
                     key: self.client.database.key(name).ok()?,
                     mutation,
@@ -107,7 +111,7 @@ impl RespConnection<'_> {
                 Some(())
             })?;
         }
-        match session.put_all(&self.node.transactions, puts, requests.len() > 1).await {
+        match session.put_all(&self.node.transactions, puts, &names, requests.len() > 1).await {
             Err(error) if requests.len() > 1 && error.may_succeed_in_parts() => None,
             Err(error) => Some(Err(error.into())),
             Ok(is_done) => is_done.then_some(Ok(Reply::OK)),

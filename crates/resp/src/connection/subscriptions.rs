@@ -61,7 +61,9 @@ impl RespConnection<'_> {
         for name in names {
             match subscription_kind {
                 // The permission for a notification depends on its key.
-                SubscriptionKind::Channel if is_notification_topic(name) => drop(Glob::new(name)?),
+                SubscriptionKind::Channel if is_notification_topic(name) => {
+                    drop(parse_channel(name)?)
+                }
                 SubscriptionKind::Channel | SubscriptionKind::ShardChannel => {
                     caller.check_key(Permission::Read, parse_channel(name)?.permission_key())?
                 }

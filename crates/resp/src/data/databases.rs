@@ -2,7 +2,8 @@
 
 use std::{borrow::Cow, sync::Once};
 
-use kvstore_types::{Key, escape, limits::REDIS_NAME_BYTES_MAX, redis_names};
+use kvstore_service::LongName;
+use kvstore_types::{Key, limits::REDIS_NAME_BYTES_MAX, redis_names};
 
 use crate::{
     error::{CommandError, NOT_INTEGER},
@@ -10,13 +11,23 @@ use crate::{
     protocol::numbers::integer,
 };
 
-fn warn_if_shortened(key: &str) {
+/// A name of up to this size fits into a key in every database, because escaping turns each byte
+/// into at most one character.
+const SHORT_NAME_BYTES_MAX: usize = redis_names::KEPT_CHARS;
+
+#[cold]
+fn warn_if_in_other_database(name: &[u8]) {
     static WARNED: Once = Once::new();
-    if redis_names::is_shortened(key) {
+    if WARNED.is_completed() {
+        return;
+    }
+    let beginning = String::from_utf8_lossy(name.get(.."db15:".len()).unwrap_or(name));
+    if let (database @ 1.., _) = redis_names::split_database(&beginning) {
         WARNED.call_once(|| {
             tracing::warn!(
-                "a long Redis key name was shortened, so KEYS and SCAN patterns cannot match its \
-                 end; this is logged only once"
+                "a Redis client in database 0 wrote a name that starts with db{database}:, which \
+                 is a key of database {database} and is listed only there; if that is not \
+                 intended, use another prefix or database (this is logged only once)"
             );
         });
     }
@@ -48,9 +59,9 @@ impl DatabaseNumber {
 
     /// Converts a Redis key name to the string form of the stored key.
     pub(crate) fn key_text(self, name: &[u8]) -> Result<Cow<'_, str>, CommandError> {
-        redis_names::stored_key(self.0, name).inspect(|key| warn_if_shortened(key)).ok_or_else(|| {
+        redis_names::stored_key(self.0, name).ok_or_else(|| {
             let bytes = name.len();
-            format!("ERR the key is {bytes} bytes long, but keys must have 1 to {REDIS_NAME_BYTES_MAX} bytes").into()
+            format!("ERR the key is {bytes} bytes long, but keys can have at most {REDIS_NAME_BYTES_MAX} bytes").into()
         })
     }
 
@@ -58,9 +69,22 @@ impl DatabaseNumber {
         Key::new(&self.key_text(name)?).map_err(|error| format!("ERR {error}").into())
     }
 
-    /// Converts a stored key in this database to its Redis key name.
+    /// Must be called for each name that a command may write. Returns the name if it must be stored
+    /// with its key, and warns if the key belongs to another database.
+    #[inline]
+    pub(crate) fn name_for_write(self, name: &[u8]) -> Option<LongName> {
+        if let (0, [b'd', b'b', b'1'..=b'9', ..]) = (self.0, name) {
+            warn_if_in_other_database(name);
+        }
+        if name.len() <= SHORT_NAME_BYTES_MAX {
+            return None;
+        }
+        LongName::new(&self.key(name).ok()?, name)
+    }
+
+    /// Converts a stored key in this database to its Redis key name, which may be a shortened one.
     pub(crate) fn name(self, key: &Key) -> Vec<u8> {
-        escape::to_bytes(key.as_str().strip_prefix(self.prefix()).unwrap_or_default())
+        redis_names::name_of(key.as_str().strip_prefix(self.prefix()).unwrap_or_default())
     }
 
     /// Returns the database that a key belongs to. For a prefix, returns the database of all keys

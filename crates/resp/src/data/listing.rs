@@ -3,7 +3,9 @@
 //! database, they skip all of them with a single seek. The caller executes the queries.
 
 use kvstore_service::{Caller, Permission};
-use kvstore_types::{Key, KeyRange, Projection, RangeQuery, escape, limits::KEY_CHARS_MAX};
+use kvstore_types::{
+    Key, KeyRange, Projection, RangeQuery, escape, limits::KEY_CHARS_MAX, redis_names::KEPT_CHARS,
+};
 
 use crate::{data::databases::DatabaseNumber, error::CommandError};
 
@@ -19,7 +21,7 @@ pub(crate) struct KeyListing {
 }
 
 impl KeyListing {
-    /// Lists the keys whose names start with `name_prefix` and for which the caller has
+    /// Lists the keys whose names may start with `name_prefix` and for which the caller has
     /// `permission`.
     pub(crate) fn new(
         caller: &Caller,
@@ -28,13 +30,11 @@ impl KeyListing {
         name_prefix: &str,
         after: Option<Key>,
     ) -> Result<Self, CommandError> {
-        Self::with_prefix(
-            caller,
-            permission,
-            Some(database),
-            &[database.prefix(), &escape::to_text(name_prefix.as_bytes())].concat(),
-            after,
-        )
+        // A shortened key contains only the beginning of its name.
+        let text = escape::to_text(name_prefix.as_bytes());
+        let prefix: String =
+            database.prefix().chars().chain(text.chars()).take(KEPT_CHARS).collect();
+        Self::with_prefix(caller, permission, Some(database), &prefix, after)
     }
 
     /// Lists the keys that a flush of `database` deletes.

@@ -169,7 +169,12 @@ impl Executor<'_> {
 
     async fn apply_patch(&self, name: &[u8], patch: Patch) -> CommandResult {
         let is_increment = patch.edit != Edit::Keep;
-        match self.session.patch_key(self.client.database.key(name)?, patch).await? {
+        let database = self.client.database;
+        match self
+            .session
+            .patch_key(database.key(name)?, database.name_for_write(name), patch)
+            .await?
+        {
             result if !is_increment => Ok(matches!(result, BatchOutcome::Committed { .. }).into()),
             BatchOutcome::Committed { items, .. } => match items.first() {
                 Some(BatchItemOutcome::Stored(entry)) => {

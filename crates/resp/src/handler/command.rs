@@ -313,6 +313,15 @@ impl CommandContext<'_> {
         self.client.database.key(name)
     }
 
+    /// Stores a long name with its key if the transaction writes that key.
+    pub(crate) fn keep_name(
+        &mut self,
+        database: DatabaseNumber,
+        name: &[u8],
+    ) -> Result<(), CommandError> {
+        database.name_for_write(name).map_or(Ok(()), |name| Ok(self.view.keep_name(name)?))
+    }
+
     /// Returns the store clock in milliseconds since the Unix epoch.
     pub(crate) const fn now_ms(&self) -> i64 {
         self.view.now().as_micros() / 1_000
@@ -348,6 +357,10 @@ impl CommandContext<'_> {
                 _ => return Err(CommandError::NeedsOrigin),
             }
             spec.check_flush(self.client)?;
+        }
+        if spec.writes() && !spec.has(CommandFlag::Deletes) {
+            let database = self.client.database;
+            spec.key_names(arguments).try_for_each(|name| self.keep_name(database, name))?;
         }
         let only_removes = spec
             .options

@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_service::{Budget, Caller, Channel, Reservation, ServiceError, Session, Watcher};
-use kvstore_types::{Key, Revision, escape};
+use kvstore_types::{Key, Revision};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker, task_tracker::TaskTrackerToken};
@@ -24,7 +24,7 @@ use crate::{
     data::glob::Glob,
     error::CommandError,
     handler::deadline::Deadline,
-    limits::WATCH_LINGER,
+    limits::{DELIVERY_MATCH_TIME_MAX, WATCH_LINGER},
     node::{
         event_flags::EventFlags,
         mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, MessageRoute, PubSubMessage},
@@ -47,11 +47,8 @@ const MEMORY_WAIT: Duration = Duration::from_secs(2);
 const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
 
 pub(crate) fn parse_channel(name: &[u8]) -> Result<Channel, CommandError> {
-    let channel = (name.len() <= Channel::NAME_CHARS_MAX * 4)
-        .then(|| Channel::new(&escape::to_text(name)))
-        .flatten();
-    channel.ok_or_else(|| {
-        format!("ERR channel name must not exceed {} characters", Channel::NAME_CHARS_MAX).into()
+    Channel::new(name).ok_or_else(|| {
+        format!("ERR channel name must not exceed {} bytes", Channel::NAME_BYTES_MAX).into()
     })
 }
 
@@ -320,13 +317,33 @@ impl Channels {
         } else {
             let all: Vec<Bytes> = registry.patterns.keys().cloned().collect();
             MutexGuard::unlocked(&mut registry, || {
-                tokio::task::block_in_place(|| matching_patterns(all.iter(), name, deadline))
+                tokio::task::block_in_place(|| match deadline {
+                    Some(_) => matching_patterns(all.iter(), name, deadline),
+                    None => Ok(all
+                        .into_iter()
+                        .filter(|pattern| self.matches_in_time(pattern, name))
+                        .collect()),
+                })
             })?
         };
         let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
         let by_name = [registry.channels.get(name), registry.shard_channels.get(name)];
         let all = by_name.into_iter().flatten().chain(by_pattern).flat_map(HashMap::values);
         Ok(all.filter(|subscription| subscription.caller.may_read(key)).cloned().collect())
+    }
+
+    /// Matches a pattern during the delivery. If that takes so long that it holds up all other
+    /// subscribers, the subscribers of the pattern are disconnected.
+    fn matches_in_time(&self, pattern: &Bytes, name: &[u8]) -> bool {
+        let deadline = Deadline::at(Instant::now() + DELIVERY_MATCH_TIME_MAX);
+        let result =
+            Glob::new(pattern).and_then(|glob| glob.matches_with_deadline(name, &deadline));
+        if result.is_err()
+            && let Some(subscriptions) = self.registry.lock().patterns.get(pattern)
+        {
+            subscriptions.values().for_each(|subscription| subscription.mailbox.fail());
+        }
+        result.unwrap_or(false)
     }
 
     /// Delivers messages until no subscribers remain or the change feed fails with a non-retryable
@@ -373,7 +390,7 @@ impl Channels {
                 continue;
             };
             for (channel, entry) in Channel::messages(&page.events) {
-                let name = Bytes::from(escape::to_bytes(channel.name()));
+                let name = channel.name();
                 let mut receivers =
                     self.receivers(&name, channel.permission_key(), None).unwrap_or_default();
                 receivers.retain(|subscription| subscription.covers(entry.header.revision));

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_service::{Service, ServiceError, Watcher};
-use kvstore_types::{ChangeEvent, CollectionKind, Revision};
+use kvstore_types::{ChangeEvent, CollectionKind, Key, Revision};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
@@ -33,24 +33,23 @@ impl Channels {
         let watcher = service.watch_headers().await?;
         let mut current = self.notification_task.lock();
         Ok(current.upgrade().unwrap_or_else(|| {
-            let task =
-                Arc::new(AbortOnDropHandle::new(tokio::spawn(Arc::clone(self).notify(watcher))));
+            let task = Arc::new(AbortOnDropHandle::new(tokio::spawn(
+                Arc::clone(self).notify(service.clone(), watcher),
+            )));
             *current = Arc::downgrade(&task);
             task
         }))
     }
 
-    async fn notify(self: Arc<Self>, mut watcher: Watcher) {
+    async fn notify(self: Arc<Self>, service: Service, mut watcher: Watcher) {
         // The rounds must differ from those of published messages.
         for round in 1 << 63.. {
             match watcher.next(FEED_WAIT).await {
                 Ok(Some(page)) => {
                     // Wait for the subscriptions that may start within this page.
                     drop(self.subscribing.write().await);
-                    for event in
-                        page.events.iter().filter(|event| !event.key().is_of_access_document())
-                    {
-                        self.notify_of(event, round).await;
+                    if self.notify_of_all(&service, &page.events, round).await.is_err() {
+                        break;
                     }
                     tokio::task::yield_now().await;
                 }
@@ -68,7 +67,32 @@ impl Channels {
         }
     }
 
-    async fn notify_of(&self, event: &ChangeEvent, round: u64) {
+    async fn notify_of_all(
+        &self,
+        service: &Service,
+        events: &[ChangeEvent],
+        round: u64,
+    ) -> Result<(), ServiceError> {
+        let keys: Vec<Key> = events.iter().map(|event| event.key().clone()).collect();
+        let mut events = events.iter();
+        while let Some(rest @ [_, ..]) = keys.get(keys.len() - events.len()..) {
+            let names = match service.original_names(rest).await {
+                Err(error) if error.is_retryable() => {
+                    tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await;
+                    continue;
+                }
+                names => names?,
+            };
+            for (name, event) in names.into_iter().zip(&mut events) {
+                if !event.key().is_of_access_document() {
+                    self.notify_of(event, name, round).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn notify_of(&self, event: &ChangeEvent, original_name: Option<Bytes>, round: u64) {
         let (name, classes) = match event {
             ChangeEvent::Deleted { .. } => ("del", "g"),
             ChangeEvent::Expired { .. } => ("expired", "x"),
@@ -91,7 +115,8 @@ impl Channels {
         };
         let (flags, key) = (*self.event_flags.lock(), event.key());
         let database = DatabaseNumber::containing(key.as_str());
-        let (key_name, name) = (&database.name(key)[..], name.as_bytes());
+        let key_name = original_name.unwrap_or_else(|| database.name(key).into());
+        let (key_name, name) = (&*key_name, name.as_bytes());
         for (flag, kind, subject, payload) in
             [("K", "space", key_name, name), ("E", "event", name, key_name)]
         {

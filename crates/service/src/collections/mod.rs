@@ -55,6 +55,6 @@ pub use self::{
 pub(crate) use self::{
     documents::is_hash_head,
     head::{CollectionSize, check_inline_head, is_paged_head},
-    part_keys::{AFTER_PARTS, BEFORE_PARTS, is_part},
+    part_keys::{AFTER_PARTS, BEFORE_PARTS, is_part, name_record_key, name_record_keys},
     watched::{AssembledPage, WatchedDocuments},
 };

@@ -5,7 +5,8 @@
 //! - `oID` for the owner record of a tree, whose value is the key of its head,
 //! - `tID.N` for a page or an overflow value,
 //! - `tID:HASH` for the index entry of a member, whose value is the member's sort key,
-//! - `iHASH` for the idempotency record of an append.
+//! - `iHASH` for the idempotency record of an append,
+//! - `nHASH` for the [original name](crate::long_names) of a shortened key.
 //!
 //! The prefix is specific enough that no key from an earlier version has it by accident.
 
@@ -100,6 +101,15 @@ pub(super) fn owner_keys() -> KeyRange {
 
 pub(super) fn idempotency_record_key(idempotency_key: &str) -> Key {
     key(&format!("{PREFIX}i{:032x}", hash(idempotency_key.as_bytes())))
+}
+
+pub(crate) fn name_record_key(shortened: &Key) -> Key {
+    key(&format!("{PREFIX}n{:032x}", hash(shortened.as_bytes())))
+}
+
+/// Returns the range of all name records.
+pub(crate) fn name_record_keys() -> KeyRange {
+    KeyRange::prefix(&[PREFIX, "n"].concat())
 }
 
 /// Returns a hash that is strong enough to stand in for the bytes.

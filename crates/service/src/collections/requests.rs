@@ -100,11 +100,12 @@ impl Service {
         CollectionHead::decode(kind, &entry.value?).ok().map(|head| head.len())
     }
 
-    /// Runs the garbage collector and handles other nodes' requests until `shutdown` is canceled.
+    /// Runs the garbage collectors and handles other nodes' requests until `shutdown` is canceled.
     pub async fn run_collection_tasks(self, shutdown: CancellationToken) {
         let respond = |request| self.clone().respond(request);
         let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, respond);
-        tokio::join!(serve, shutdown.run_until_cancelled(self.run_collector()));
+        let collect = async { tokio::join!(self.run_collector(), self.run_name_collector()) };
+        tokio::join!(serve, shutdown.run_until_cancelled(collect));
     }
 
     /// Runs a request under the key's lock. The caller must have checked the permissions.

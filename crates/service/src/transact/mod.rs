@@ -23,7 +23,7 @@ mod view_error;
 use std::sync::Arc;
 
 use kvstore_storage::RejectionReason;
-use kvstore_types::{Item, Key, Mutation, Patch, Value, WriteBatch, limits::TRANSACTION_KEYS_MAX};
+use kvstore_types::{Item, Key, Mutation, Patch, WriteBatch, limits::TRANSACTION_KEYS_MAX};
 use tokio::sync::oneshot;
 
 pub use self::{
@@ -35,7 +35,7 @@ pub use self::{
     view_error::ViewError,
 };
 use crate::{
-    BatchOutcome, Caller, Channel, Permission, Service, ServiceError, Session,
+    BatchOutcome, Caller, Channel, LongName, Permission, Service, ServiceError, Session,
     limits::COMBINED_STEPS_MAX, low_space::SpaceClaim, messages,
 };
 
@@ -73,14 +73,18 @@ impl Session<'_> {
     ///
     /// # Errors
     /// Fails if a permission is missing or the store fails.
-    pub async fn patch_key(&self, key: Key, patch: Patch) -> Result<BatchOutcome, ServiceError> {
-        let mutation = Mutation::Put { value: Value::default(), ttl: messages::ttl() };
-        let marker = messages::silence_marker_for(&key)
-            .filter(|_| self.has_change_feed())
-            .map(|key| Item { key, mutation, condition: None });
+    pub async fn patch_key(
+        &self,
+        key: Key,
+        name: Option<LongName>,
+        patch: Patch,
+    ) -> Result<BatchOutcome, ServiceError> {
+        let marker = messages::silence_item_for(&key).filter(|_| self.has_change_feed());
         let item = Item { key, mutation: Mutation::Patch(patch), condition: None };
         self.check_item(0, &item)?;
-        let batch = WriteBatch::last_of_each([item].into_iter().chain(marker).collect());
+        let name = name.and_then(|name| name.to_item(&*self.store));
+        let batch =
+            WriteBatch::last_of_each([item].into_iter().chain(marker).chain(name).collect());
         self.write_checked(batch.map_err(|_| ServiceError::unexpected_outcome())?).await
     }
 
@@ -96,7 +100,8 @@ impl Session<'_> {
     pub async fn put_all(
         &self,
         transactions: &TransactionManager,
-        items: Vec<Item>,
+        mut items: Vec<Item>,
+        names: &[LongName],
         is_divisible: bool,
     ) -> Result<bool, ServiceError> {
         let is_permitted = |item: &Item| {
@@ -110,6 +115,7 @@ impl Session<'_> {
         {
             return Ok(false);
         }
+        items.extend(names.iter().filter_map(|name| name.to_item(&*self.store)));
         let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
         let claim = SpaceClaim { class: self.caller.space_class(&batch), is_divisible };
         self.write_ignoring_locks(&Arc::new(batch), claim).await.map(|_| true)

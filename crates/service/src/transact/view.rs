@@ -3,11 +3,14 @@
 //! commits the transaction.
 
 mod clock;
+mod names;
 mod parts;
+mod publishing;
 mod store_reads;
 mod validation;
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Instant,
 };
@@ -32,9 +35,9 @@ use super::{
     view_error::ViewError,
 };
 use crate::{
-    Caller, Channel, CollectionSettings, Permission, ServiceError,
+    Caller, CollectionSettings, LongName, Permission, ServiceError,
     collections::{is_paged_head, is_part},
-    limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX, MESSAGES_MAX, UNRESERVED_BYTES_MAX},
+    limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX, UNRESERVED_BYTES_MAX},
     messages,
 };
 
@@ -120,6 +123,8 @@ pub struct TransactionView {
     /// The index of each slot after the first few, which are searched directly.
     slot_indexes: HashMap<Key, usize>,
     undo_log: UndoLog,
+    /// The names to store with those of these keys that are written.
+    long_names: BTreeMap<Key, LongName>,
 }
 
 impl TransactionView {
@@ -162,6 +167,7 @@ impl TransactionView {
             slots: Vec::with_capacity(keys),
             slot_indexes: HashMap::with_capacity(keys.saturating_sub(UNINDEXED_SLOTS)),
             undo_log: UndoLog::default(),
+            long_names: BTreeMap::new(),
         }
     }
 
@@ -269,23 +275,6 @@ impl TransactionView {
         self.store_key(key, TransactionValue { bytes, ..content })
     }
 
-    /// Publishes a message when the transaction commits.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
-    pub fn publish(&mut self, channel: &Channel, payload: Bytes) -> Result<(), ViewError> {
-        self.caller.check_key(Permission::Write, channel.permission_key())?;
-        let key = channel.message_key(self.messages).filter(|_| self.messages < MESSAGES_MAX);
-        self.messages += 1;
-        self.has_reached_limit |= key.is_none();
-        let content = TransactionValue {
-            bytes: self.admit(payload)?,
-            media_type: None,
-            ttl: messages::ttl(),
-        };
-        self.change(&key.ok_or(ViewError::TooManyKeys)?, Some(content))
-    }
-
     /// Changes the expiry of a key if it exists.
     ///
     /// # Errors
@@ -389,20 +378,6 @@ impl TransactionView {
             self.usage.keys.push(key.clone());
         }
         Ok((index, slot))
-    }
-
-    /// Writes an ordinary key, and makes sure that the write publishes no message.
-    fn store_key(&mut self, key: &Key, content: TransactionValue) -> Result<(), ViewError> {
-        let has_feed = || {
-            !matches!(self.resources.store.check_change_feed(), Err(StoreError::NotSupported(_)))
-        };
-        if let Some(marker) = messages::silence_marker_for(key).filter(|_| has_feed()) {
-            self.change(
-                &marker,
-                Some(TransactionValue { ttl: messages::ttl(), ..TransactionValue::default() }),
-            )?;
-        }
-        self.change(key, Some(content))
     }
 
     /// Checks that a value or an element of a collection does not exceed `max_value_bytes`.

@@ -22,6 +22,7 @@ mod hashes;
 mod idle;
 mod listings;
 mod log_growth;
+mod long_names;
 mod messages;
 mod migration;
 mod monitor_command;

@@ -7,3 +7,8 @@ pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
     bytes
 }
+
+/// Returns the seed of the property tests, which `make test-random` varies.
+pub(crate) fn seed() -> u64 {
+    std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().expect("a number"))
+}

@@ -46,7 +46,9 @@ impl TransactionView {
     /// from a single snapshot are already linearizable. That is not true for a collection's parts.
     pub(in crate::transact) fn into_batch(self) -> Option<WriteBatch> {
         let is_snapshot = self.slots.len() == self.snapshot_slot_count;
-        let items: Vec<Item> = self.slots.into_iter().filter_map(KeySlot::into_item).collect();
+        let mut names = self.name_writes();
+        let mut items: Vec<Item> = self.slots.into_iter().filter_map(KeySlot::into_item).collect();
+        items.append(&mut names);
         let needs_nothing = (self.snapshot.is_some()
             || !self.has_read_parts && (is_snapshot || items.len() == 1))
             && items.iter().all(|item| item.mutation == Mutation::Check);

@@ -114,7 +114,7 @@ pub(super) fn query_patiently(wire: &mut RespClient, command: &str) -> String {
 
 /// Returns the elements of an array reply.
 #[track_caller]
-pub(super) fn items(reply: WireReply) -> Vec<WireReply> {
+pub(crate) fn items(reply: WireReply) -> Vec<WireReply> {
     let items = if let WireReply::List(_, items) = reply { Ok(items) } else { Err(reply) };
     items.expect("an array")
 }
@@ -156,7 +156,7 @@ pub(crate) fn http(server: &ServerProcess, method: &str, path: &str, body: &str)
 }
 
 /// Returns the name and revision of every stored part, one per line.
-pub(super) fn stored_parts(database: &TestDatabase) -> String {
+pub(crate) fn stored_parts(database: &TestDatabase) -> String {
     database.sql(&format!(
         "SELECT substr(key, 11), revision FROM kv \
          WHERE value IS NOT NULL AND starts_with(key, '{PART_PREFIX}') ORDER BY key"

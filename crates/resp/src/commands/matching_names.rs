@@ -1,0 +1,96 @@
+//! Builds the reply of `KEYS` and `SCAN` from the listed keys whose original names match a pattern.
+
+use bytes::Bytes;
+use kvstore_types::{Key, redis_names::is_shortened};
+
+use crate::{
+    data::{databases::DatabaseNumber, glob::Glob},
+    error::CommandError,
+    handler::{command::CommandContext, deadline::Deadline},
+    limits::KEYS_BYTES_MAX,
+    protocol::reply::Reply,
+};
+
+pub(super) struct MatchingNames<'a> {
+    pattern: Glob<'a>,
+    database: DatabaseNumber,
+    deadline: &'a Deadline,
+    names: Vec<Reply>,
+    name_bytes: usize,
+    charged_bytes: usize,
+    /// A shortened key and all keys after it, which wait so that a scan can end at any of them.
+    waiting: Vec<Key>,
+}
+
+impl<'a> MatchingNames<'a> {
+    pub(super) fn new<'c: 'a>(pattern: Glob<'a>, context: &CommandContext<'c>) -> Self {
+        Self {
+            pattern,
+            database: context.client.database,
+            deadline: context.deadline,
+            names: Vec::new(),
+            name_bytes: 0,
+            charged_bytes: 0,
+            waiting: Vec::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, key: &Key) -> Result<(), CommandError> {
+        if self.waiting.is_empty() && !is_shortened(key.as_str()) {
+            return self.add_name(self.database.name(key));
+        }
+        self.waiting.push(key.clone());
+        Ok(())
+    }
+
+    /// Reads and matches the names of the waiting keys. If it stops because it has read `bytes_max`,
+    /// it returns the last key that it has covered.
+    pub(super) fn add_long_names(
+        &mut self,
+        context: &mut CommandContext<'_>,
+        bytes_max: usize,
+    ) -> Result<Option<Key>, CommandError> {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        // The keys that this transaction has written are listed after the others.
+        waiting.sort_unstable();
+        let mut keys = waiting.iter();
+        let mut bytes = 0;
+        while keys.len() > 0 {
+            context.check_deadline()?;
+            for (name, key) in
+                context.view.original_names(keys.as_slice())?.into_iter().zip(&mut keys)
+            {
+                let name = name.unwrap_or_else(|| self.database.name(key).into());
+                bytes += name.len();
+                self.add_name(name)?;
+                if bytes >= bytes_max {
+                    return Ok(Some(key.clone()));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Charges the names so far to the reply budget.
+    pub(super) fn charge(&mut self, context: &mut CommandContext<'_>) -> Result<(), CommandError> {
+        let bytes = self.name_bytes + self.names.len() * size_of::<Reply>();
+        context.charge(bytes - std::mem::replace(&mut self.charged_bytes, bytes))
+    }
+
+    pub(super) fn into_reply(self) -> Reply {
+        Reply::Array(self.names)
+    }
+
+    fn add_name(&mut self, name: impl AsRef<[u8]> + Into<Bytes>) -> Result<(), CommandError> {
+        if self.pattern.matches_with_deadline(name.as_ref(), self.deadline)? {
+            self.name_bytes += name.as_ref().len();
+            self.names.push(Reply::bulk(name));
+        }
+        if self.name_bytes > KEYS_BYTES_MAX {
+            return Err(CommandError::Limit(
+                "too many keys match; use SCAN for more than 16 MiB of names",
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! The original names of Redis keys that are stored under a [shortened](redis_names) name.
+//!
+//! A *name record* is a hidden entry whose value is the database number, as one byte, followed by
+//! the name. Every write that uses the original name stores the record in the same batch. It does
+//! not check first whether the record exists, so it cannot race with the collector, and its cost is
+//! proportional to the size of the request. Only listings and notifications read the record. A key
+//! without a record is listed under its shortened name.
+
+use bytes::Bytes;
+use kvstore_storage::{Store, StoreError};
+use kvstore_types::{
+    Consistency, Entry, Item, Key, Mutation, Value,
+    redis_names::{self, is_shortened},
+};
+
+use crate::{collections::name_record_key, limits::NAMES_PER_READ_MAX};
+
+/// A shortened key and its original name.
+#[derive(Debug, Clone)]
+pub struct LongName {
+    pub(crate) key: Key,
+    record: Bytes,
+}
+
+impl LongName {
+    /// Returns `None` unless `key` is the shortened form of `name`.
+    #[must_use]
+    #[inline]
+    pub fn new(key: &Key, name: &[u8]) -> Option<Self> {
+        let text = key.as_str();
+        (is_shortened(text) && redis_names::is_original_name(text, name)).then(|| Self {
+            key: key.clone(),
+            record: [&[redis_names::split_database(text).0], name].concat().into(),
+        })
+    }
+
+    #[must_use]
+    pub fn name(&self) -> Bytes {
+        self.record.slice(1..)
+    }
+
+    pub(crate) fn from_record(entry: &Entry) -> Result<Self, StoreError> {
+        let decode = || {
+            let record = entry.value.clone()?;
+            let (database, name) = record.split_first()?;
+            let key = Key::new(&redis_names::stored_key(*database, name)?).ok()?;
+            (name_record_key(&key) == entry.key).then_some(Self { key, record })
+        };
+        decode().ok_or_else(|| {
+            StoreError::Corrupt(format!("the name record {:?} is invalid", entry.key))
+        })
+    }
+
+    pub(crate) fn record(&self) -> Value {
+        self.record.clone().into()
+    }
+
+    /// Returns the write of the record, unless an older node of the cluster would expose it.
+    pub(crate) fn to_item(&self, store: &dyn Store) -> Option<Item> {
+        store.supports_collections().then(|| Item {
+            key: name_record_key(&self.key),
+            mutation: Mutation::Put { value: self.record(), ttl: None },
+            condition: None,
+        })
+    }
+}
+
+/// Returns the original name, if there is one, for each of the first keys. It covers as many keys
+/// as one read can, and at least one.
+pub(crate) async fn read_names(
+    store: &dyn Store,
+    keys: &[Key],
+    consistency: Consistency,
+) -> Result<Vec<Option<Bytes>>, StoreError> {
+    let mut count = NAMES_PER_READ_MAX;
+    let records = loop {
+        let shortened = keys.iter().filter(|key| is_shortened(key.as_str()));
+        let record_keys: Vec<Key> = shortened.take(count).map(name_record_key).collect();
+        if record_keys.is_empty() {
+            break Vec::new();
+        }
+        match store.read_many(&record_keys, consistency).await {
+            Err(StoreError::TooLarge { .. }) if count > 1 => count = record_keys.len().div_ceil(4),
+            read => break read?.value,
+        }
+    };
+    let mut records = records.into_iter();
+    keys.iter()
+        .map_while(|key| if is_shortened(key.as_str()) { records.next() } else { Some(None) })
+        .map(|record| record.map(|record| Ok(LongName::from_record(&record)?.name())).transpose())
+        .collect()
+}
