@@ -15,7 +15,7 @@ use crate::{
         command::{CommandContext, CommandResult},
     },
     limits::{SCAN_KEYS_MIN, SCAN_NAME_BYTES_MAX, SCAN_PAGES_MAX},
-    node::{keyspace::KeyCount, state::RespSettings},
+    node::{keyspace::KeyCount, scan_cursors::ScanPosition, state::RespSettings},
     protocol::reply::Reply,
 };
 
@@ -89,9 +89,10 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let ([cursor], options) = split(arguments)?;
     let (cursor, options, database) =
         (parse_cursor(cursor)?, ScanOptions::parse(options)?, context.client.database);
-    let after = (cursor != 0)
-        .then(|| context.node.cursors.lock().resolve(cursor).ok_or(UNKNOWN_CURSOR))
-        .transpose()?;
+    let now = context.node.service.store_clock();
+    let position =
+        context.node.cursors.lock().position(cursor, now, context.node.started_at.elapsed());
+    let ScanPosition { after, has_restarted } = position.ok_or(UNKNOWN_CURSOR)?;
     let mut listing = KeyListing::new(
         context.view.caller(),
         Permission::Read,
@@ -118,7 +119,9 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         }
     }
     let last = matches.add_long_names(context, SCAN_NAME_BYTES_MAX)?.or(listing.into_cursor());
-    let issue = |key| context.node.cursors.lock().issue(context.client.id, key);
+    let issue = |key| {
+        context.node.cursors.lock().issue(context.client.id, key, has_restarted.then_some(now))
+    };
     let next = last.map_or(0, issue);
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), matches.into_reply()]))
 }

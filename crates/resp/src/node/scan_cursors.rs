@@ -3,10 +3,16 @@
 //!
 //! A client may continue a scan on another connection, repeat a page or abandon the scan. Cursors
 //! that are probably no longer needed are kept apart, so that they cannot evict the others.
+//!
+//! Programs save cursors and expect them to work after a restart, a failover or an import. `SCAN` may
+//! return duplicates, so an unknown cursor restarts the scan. A scan that alternates between nodes
+//! would then never end, so the cursors that follow are *marked*, and an unknown marked cursor is an
+//! error. It still restarts the scan if it is older than this process, or if the client repeats it
+//! after the error. No saved cursor can therefore fail forever.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
-use kvstore_types::Key;
+use kvstore_types::{Key, Timestamp};
 
 use crate::{
     limits::{CONNECTION_CURSORS_MAX, OPEN_CURSORS_BYTES_MAX, OPEN_CURSORS_MAX, SPARE_CURSORS_MAX},
@@ -15,6 +21,19 @@ use crate::{
 
 /// Cursors stay below this value so that JavaScript and Lua do not lose precision.
 const CURSOR_LIMIT: u64 = 100_000_000_000_000;
+/// A marked cursor is this number, plus its time in ticks times `MARKED_PER_TICK`, plus a random
+/// number. The ticks wrap around after 11 days.
+const FIRST_MARKED: u64 = CURSOR_LIMIT - TICKS * MARKED_PER_TICK;
+const MARKED_PER_TICK: u64 = 1_000_000;
+const TICKS: u64 = 10_000_000;
+const TICK_MICROS: u64 = 100_000;
+
+/// The point at which a scan continues.
+#[derive(Default)]
+pub(crate) struct ScanPosition {
+    pub(crate) after: Option<Key>,
+    pub(crate) has_restarted: bool,
+}
 
 pub(crate) struct ScanCursors {
     /// The newest unused cursors of each connection.
@@ -22,6 +41,8 @@ pub(crate) struct ScanCursors {
     /// All other cursors.
     spare: LruCache<u64, Key>,
     by_connection: LruCache<u64, VecDeque<u64>>,
+    /// The unknown cursors that have caused an error.
+    rejected: LruCache<u64, ()>,
 }
 
 impl Default for ScanCursors {
@@ -29,15 +50,49 @@ impl Default for ScanCursors {
         Self {
             open: LruCache::new(OPEN_CURSORS_MAX, OPEN_CURSORS_BYTES_MAX),
             spare: LruCache::new(SPARE_CURSORS_MAX, usize::MAX),
+            rejected: LruCache::new(SPARE_CURSORS_MAX, usize::MAX),
             by_connection: LruCache::new(SPARE_CURSORS_MAX, usize::MAX),
         }
     }
 }
 
 impl ScanCursors {
-    /// Returns a new cursor that continues after `key`.
-    pub(crate) fn issue(&mut self, connection: u64, key: Key) -> u64 {
-        let (cursor, bytes) = (rand::random_range(1..CURSOR_LIMIT), key.as_bytes().len());
+    /// Returns the position of a cursor, or `None` if the client must get an error.
+    pub(crate) fn position(
+        &mut self,
+        cursor: u64,
+        now: Timestamp,
+        uptime: Duration,
+    ) -> Option<ScanPosition> {
+        if cursor == 0 {
+            return Some(ScanPosition::default());
+        }
+        let is_marked = (FIRST_MARKED..CURSOR_LIMIT).contains(&cursor);
+        if let Some(key) = self.resolve(cursor) {
+            return Some(ScanPosition { after: Some(key), has_restarted: is_marked });
+        }
+        if is_marked && self.rejected.get(&cursor).is_none() {
+            let age_ticks = (tick(now) + TICKS - (cursor - FIRST_MARKED) / MARKED_PER_TICK) % TICKS;
+            if Duration::from_micros((age_ticks + 1) * TICK_MICROS) < uptime {
+                self.rejected.insert(cursor, (), 0);
+                return None;
+            }
+        }
+        Some(ScanPosition { after: None, has_restarted: true })
+    }
+
+    /// Returns a new cursor that continues after `key`. It is marked if `marked_at` is set.
+    pub(crate) fn issue(&mut self, connection: u64, key: Key, marked_at: Option<Timestamp>) -> u64 {
+        let start = marked_at.map(|now| FIRST_MARKED + tick(now) * MARKED_PER_TICK);
+        let cursor = loop {
+            let cursor = rand::random_range(
+                start.map_or(1..FIRST_MARKED, |start| start..start + MARKED_PER_TICK),
+            );
+            if self.open.get(&cursor).or(self.spare.get(&cursor)).is_none() {
+                break cursor;
+            }
+        };
+        let bytes = key.as_bytes().len();
         let mut issued = self.by_connection.remove(&connection).unwrap_or_default();
         issued.retain(|cursor| self.open.get(cursor).is_some());
         if issued.len() >= CONNECTION_CURSORS_MAX
@@ -52,12 +107,16 @@ impl ScanCursors {
     }
 
     /// Returns the key of a cursor, and marks the cursor as used.
-    pub(crate) fn resolve(&mut self, cursor: u64) -> Option<Key> {
+    fn resolve(&mut self, cursor: u64) -> Option<Key> {
         if let Some(key) = self.open.remove(&cursor) {
             self.spare.insert(cursor, key, 0);
         }
         self.spare.get(&cursor)
     }
+}
+
+const fn tick(time: Timestamp) -> u64 {
+    time.as_micros().unsigned_abs() / TICK_MICROS % TICKS
 }
 
 #[cfg(test)]
@@ -67,11 +126,11 @@ mod tests {
     #[test]
     fn finished_and_abandoned_scans_do_not_evict_a_waiting_cursor() {
         let (mut cursors, key) = (ScanCursors::default(), Key::new("k").unwrap());
-        let waiting = cursors.issue(1, key.clone());
+        let waiting = cursors.issue(1, key.clone(), None);
         for _ in 0..=OPEN_CURSORS_MAX {
-            let used = cursors.issue(1, key.clone());
+            let used = cursors.issue(1, key.clone(), None);
             assert!(cursors.resolve(used).and(cursors.resolve(used)).is_some());
-            cursors.issue(2, key.clone());
+            cursors.issue(2, key.clone(), None);
         }
         assert_eq!(cursors.resolve(waiting), Some(key));
     }

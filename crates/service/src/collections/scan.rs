@@ -27,7 +27,8 @@ use crate::{
 
 /// The number of a hash's leading bits in a cursor. More would lose precision in Lua on Redis.
 const POSITION_BITS: u32 = 45;
-/// Lower cursors start the scan, including those that an earlier version has returned.
+/// Cursors range from this number to twice this number. Any other cursor starts the scan, because it
+/// comes from Redis or from an earlier version.
 const FIRST_CURSOR: u64 = 1 << POSITION_BITS;
 
 /// A member's hash and sort key.
@@ -48,13 +49,10 @@ impl Collection {
         if let Some(head) = self.head.paged()
             && (cursor != 0 || head.length > count as u64 || head.bytes > SCAN_BYTES_MAX)
         {
-            return match cursor.saturating_sub(FIRST_CURSOR) {
-                FIRST_CURSOR.. => Ok((Vec::new(), 0)),
-                position => {
-                    let start = u128::from(position) << (u128::BITS - POSITION_BITS);
-                    self.paged(view, *head).scan(start, count.min(SCAN_MEMBERS_MAX))
-                }
-            };
+            let position =
+                cursor.checked_sub(FIRST_CURSOR).filter(|position| *position < FIRST_CURSOR);
+            let start = u128::from(position.unwrap_or(0)) << (u128::BITS - POSITION_BITS);
+            return self.paged(view, *head).scan(start, count.min(SCAN_MEMBERS_MAX));
         }
         let mut elements = Vec::new();
         self.visit(view, 0..self.len(), false, |_, element| {
