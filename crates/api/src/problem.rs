@@ -313,6 +313,7 @@ impl From<ServiceError> for ApiProblem {
     fn from(error: ServiceError) -> Self {
         match error {
             ServiceError::ValueTooLarge { item, .. } => {
+                kvstore_service::log_setting_once("--max-value-bytes", &error);
                 invalid_value(ProblemKind::TooLarge, item, &error)
             }
             ServiceError::InvalidCollection { item, .. } => {

@@ -5,6 +5,7 @@ use std::{borrow::Cow, io};
 
 use kvstore_service::{
     AuthenticationFailure, Rejection, RejectionClass, RejectionReason, ServiceError, ViewError,
+    log_limit_once, log_setting_once,
 };
 
 use crate::protocol::reply::Reply;
@@ -28,8 +29,8 @@ pub(crate) const REPLY_TOO_LARGE: CommandError = CommandError::Limit(
     "the reply is too large; request less data at a time (the limit is 64 MiB, or less with \
      a small --memory-mb)",
 );
-pub(crate) const ABANDONED: CommandError =
-    CommandError::Limit("the command was stopped because the client closed the connection");
+pub(crate) const ABANDONED: CommandError = CommandError::Limit(ABANDONED_TEXT);
+const ABANDONED_TEXT: &str = "the command was stopped because the client closed the connection";
 
 /// The reason why a command failed.
 #[derive(Debug, Clone)]
@@ -61,6 +62,18 @@ impl CommandError {
         Self::Text(Cow::Borrowed(text))
     }
 
+    /// Returns the error for a fixed limit that affects only this command, and logs it once.
+    pub(crate) fn over_limit(name: &'static str, text: String) -> Self {
+        log_limit_once(name, &text);
+        text.into()
+    }
+
+    /// Returns Redis's error for a string that would grow too large, and logs it once.
+    pub(crate) fn string_too_large() -> Self {
+        log_setting_once("--max-value-bytes", &"a string would exceed max_value_bytes");
+        Self::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
+    }
+
     pub(crate) fn arity(name: &str) -> Self {
         format!("ERR wrong number of arguments for '{name}' command").into()
     }
@@ -77,6 +90,7 @@ impl CommandError {
 
     /// Returns the error message. If the error is a rejection, this also counts and logs it.
     pub(crate) fn into_text(self) -> String {
+        self.log_if_over_limit();
         let error = match self {
             Self::Text(text) => return text.into_owned(),
             Self::Limit(text) => return format!("ERR {text}"),
@@ -101,6 +115,26 @@ impl CommandError {
             }
             error => format!("ERR {error}"),
         }
+    }
+
+    fn log_if_over_limit(&self) {
+        let error = match self {
+            Self::Limit(text) if *text != ABANDONED_TEXT => return log_limit_once(text, text),
+            Self::Rejected(error) => &**error,
+            _ => return,
+        };
+        let setting = match error {
+            ViewError::TooManyKeys => return log_limit_once("transaction keys", error),
+            ViewError::TooManyBytes(_) => "--max-body-bytes",
+            ViewError::Service(ServiceError::ValueTooLarge { .. }) => "--max-value-bytes",
+            _ if self.is_too_large_to_read() => "--memory-mb",
+            _ => match self.reason() {
+                Some(RejectionReason::MemoryFull) => "--memory-mb",
+                Some(RejectionReason::TooManyConnections) => "--max-connections",
+                _ => return,
+            },
+        };
+        log_setting_once(setting, error);
     }
 
     pub(crate) fn into_reply(self) -> Reply {

@@ -22,6 +22,7 @@ mod error;
 mod forwarding;
 mod grant;
 mod health;
+mod limit_log;
 mod limits;
 mod load;
 mod long_names;
@@ -76,8 +77,10 @@ pub use health::NodeHealth;
 pub use kvstore_storage::{
     ArchiveHealth, Budget, ClusterStatus, CompactionProgress, DiskShortage, ForwardTopic,
     ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection, RejectionClass,
-    RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreState, StoreStatus, mutant,
+    RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreState, StoreStatus,
+    metrics::reclaimed_entries, mutant,
 };
+pub use limit_log::{log_limit_once, log_setting_once};
 pub use limits::{SLOW_LOG_ENTRIES_MAX, SLOW_LOG_MS_DEFAULT, USAGE_RANKED_KEYS_MAX};
 pub use long_names::LongName;
 pub use messages::Channel;

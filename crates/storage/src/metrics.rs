@@ -1,6 +1,7 @@
 //! Metrics of the storage layer. They are no-ops unless the binary installs a recorder.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
@@ -52,6 +53,14 @@ impl CommitterMetrics {
 
 pub fn record_reclaimed(entries: usize) {
     counter!("kvstore_reclaimed_entries_total").increment(entries as u64);
+    RECLAIMED_ENTRIES.fetch_add(entries as u64, Ordering::Relaxed);
+}
+
+static RECLAIMED_ENTRIES: AtomicU64 = AtomicU64::new(0);
+
+/// Returns the number of expired entries that this process has removed.
+pub fn reclaimed_entries() -> u64 {
+    RECLAIMED_ENTRIES.load(Ordering::Relaxed)
 }
 
 pub struct QueuedBatchGuard<'a>(&'a CommitterMetrics);

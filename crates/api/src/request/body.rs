@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::{HeaderMap, header};
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt;
-use kvstore_service::{RejectionReason, Reservation, Upload};
+use kvstore_service::{RejectionReason, Reservation, Upload, log_setting_once};
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 use tokio::time::Instant;
 
@@ -221,6 +221,8 @@ fn too_large(limit: BodyLimit, declared: Option<u64>) -> ApiProblem {
         Some(length) => format!("The body has {length} bytes; the limit is {bytes} ({name})."),
         None => format!("The body exceeds the limit of {bytes} bytes ({name})."),
     };
+    let setting = if name == "max_value_bytes" { "--max-value-bytes" } else { "--max-body-bytes" };
+    log_setting_once(setting, &detail);
     ApiProblem::new(ProblemKind::TooLarge, detail).close()
 }
 
@@ -234,6 +236,7 @@ fn over_budget(api: &RequestContext<'_>) -> ApiProblem {
         "The body exceeds the {limit} bytes that the memory budget for in-flight requests allows \
          (one eighth of memory_mb)."
     );
+    log_setting_once("--memory-mb", &detail);
     ApiProblem::new(ProblemKind::TooLarge, detail).close()
 }
 

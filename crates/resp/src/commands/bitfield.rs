@@ -66,9 +66,7 @@ fn execute(
     context.view.contains(&key, Permission::Write)?;
     let length = previous.bytes.len().max(end);
     if length > context.node.service.limits().value_bytes_max {
-        return Err(CommandError::text(
-            "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
-        ));
+        return Err(CommandError::string_too_large());
     }
     if length - previous.bytes.len() > INLINE_PADDING_BYTES_MAX {
         context.view.require_thread()?;

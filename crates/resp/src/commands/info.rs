@@ -15,7 +15,11 @@ use crate::{
         command::{CommandContext, CommandResult},
         subcommands::Subcommands,
     },
-    node::{channels::SubscriptionKind, keyspace::KeyCount},
+    node::{
+        channels::SubscriptionKind,
+        keyspace::KeyCount,
+        metrics::{RECEIVED_BYTES, SENT_BYTES},
+    },
     protocol::reply::Reply,
 };
 
@@ -62,17 +66,19 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let uptime = node.started_at.elapsed().as_secs();
     let server = format!(
         "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\n\
-         uptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
+         run_id:{}\nuptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
         env!("CARGO_PKG_VERSION"),
         usize::BITS,
         std::process::id(),
         node.port,
+        node.run_id,
         uptime / 86_400,
     );
     let stats = format!(
         "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\nevicted_keys:0\n\
          keyspace_hits:{}\nkeyspace_misses:{}\npubsub_channels:{}\n\
-         pubsub_patterns:{}\npubsubshard_channels:{}\ntotal_error_replies:{}\n",
+         pubsub_patterns:{}\npubsubshard_channels:{}\ntotal_error_replies:{}\n\
+         expired_keys:{}\ntotal_net_input_bytes:{}\ntotal_net_output_bytes:{}\n",
         node.stats.connections.load(Ordering::Relaxed),
         node.metrics.total(),
         node.stats.rejected_connections.load(Ordering::Relaxed),
@@ -82,6 +88,9 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         node.channels.name_count(SubscriptionKind::Pattern),
         node.channels.name_count(SubscriptionKind::ShardChannel),
         node.stats.errors.load(Ordering::Relaxed),
+        kvstore_service::reclaimed_entries(),
+        RECEIVED_BYTES.load(Ordering::Relaxed),
+        SENT_BYTES.load(Ordering::Relaxed),
     );
     let mut sections = vec![
         ("Server", server),

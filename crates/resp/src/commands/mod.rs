@@ -316,6 +316,7 @@ const SPECS: &[CommandSpec] = commands! {
     "reset"         1 Mode     None     Nothing [NoAuth] not_in_transaction, action: Action::Reset;
     "ping"         -1 Plain    None     Nothing [] server::ping, action: Action::Ping;
     "echo"          2 Plain    None     Nothing [] server::echo;
+    "role"          1 Plain    None     Nothing [] server::role;
     "time"          1 Plain    None     Nothing [] server::time;
     "wait"          3 Plain    None     Nothing [] server::wait;
     "waitaof"       4 Plain    None     Nothing [] server::waitaof;

@@ -1,4 +1,4 @@
-//! Server commands: `PING`, `ECHO`, `TIME`, `COMMAND` and `CONFIG GET`.
+//! Server commands: `PING`, `ECHO`, `TIME`, `ROLE`, `COMMAND` and `CONFIG GET`.
 
 use bytes::Bytes;
 
@@ -253,4 +253,9 @@ fn command_info(spec: &CommandSpec) -> Reply {
             .chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4))
             .collect(),
     )
+}
+
+/// Every node accepts writes, so it reports itself as a master without replicas, as `INFO` does.
+pub(super) fn role(_: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
+    Ok(Reply::Array(vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
 }

@@ -336,9 +336,7 @@ fn overwrite(
 ) -> CommandResult {
     let length = previous.bytes.len().max(offset.saturating_add(bytes.len()));
     if length > context.node.service.limits().value_bytes_max {
-        return Err(CommandError::text(
-            "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
-        ));
+        return Err(CommandError::string_too_large());
     }
     let mut new = Vec::with_capacity(length);
     new.extend_from_slice(&previous.bytes);

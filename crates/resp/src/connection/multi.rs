@@ -100,7 +100,10 @@ impl RespConnection<'_> {
         let watched = self.watched();
         let had_failed = std::mem::replace(&mut watched.has_failed, true);
         if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
-            return Err(format!("ERR a connection can watch at most {BATCH_ITEMS_MAX} keys").into());
+            return Err(CommandError::over_limit(
+                "watched keys",
+                format!("ERR a connection can watch at most {BATCH_ITEMS_MAX} keys"),
+            ));
         }
         let keys: Vec<Key> =
             names.iter().map(|name| database.key(name)).collect::<Result<_, _>>()?;

@@ -320,10 +320,12 @@ impl RespConnection<'_> {
         if self.monitor.is_some() {
             Box::pin(self.send_monitor_lines()).await?;
         }
-        match protocol_error {
-            Some(ProtocolError::Malformed(text)) if !self.is_closing => {
-                Box::pin(self.close_with_error(text.into())).await?
-            }
+        match protocol_error.inspect(|error| self.log_if_over_limit(error)) {
+            Some(
+                ProtocolError::Malformed(text)
+                | ProtocolError::TooManyArguments(text)
+                | ProtocolError::TooLarge(text),
+            ) if !self.is_closing => Box::pin(self.close_with_error(text.into())).await?,
             Some(_) => self.is_closing = true,
             None => {}
         }
@@ -341,5 +343,19 @@ impl RespConnection<'_> {
         self.socket.input.clear();
         self.wait_for_barriers().await?;
         self.socket.send(error.into_reply(), self.client.version).await
+    }
+
+    fn log_if_over_limit(&self, error: &ProtocolError) {
+        match error {
+            // A client that has not authenticated has lower limits, which no setting raises.
+            _ if !self.socket.is_authenticated() => {}
+            ProtocolError::TooLarge(text) => {
+                kvstore_service::log_setting_once("--max-body-bytes", text)
+            }
+            ProtocolError::TooManyArguments(text) => {
+                kvstore_service::log_limit_once("arguments", text)
+            }
+            _ => {}
+        }
     }
 }

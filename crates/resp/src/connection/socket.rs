@@ -6,7 +6,7 @@ use std::{
     io,
     mem::MaybeUninit,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll, ready},
 };
 
@@ -23,6 +23,7 @@ use crate::{
         DISCONNECT_CHECK_INTERVAL, ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT,
         SEND_TIMEOUT_WITHOUT_MEMORY,
     },
+    node::metrics::{RECEIVED_BYTES, SENT_BYTES},
     protocol::reply::{Reply, ReplyBody, RespVersion, write_value},
 };
 
@@ -92,6 +93,10 @@ impl RespSocket {
         }
     }
 
+    pub(crate) const fn is_authenticated(&self) -> bool {
+        self.read_ahead_bytes > 0
+    }
+
     /// Resolves when the client disconnects. Until then, this buffers the commands that it sends,
     /// up to the limit of one iteration.
     pub(crate) async fn disconnected(&mut self) -> io::Error {
@@ -132,6 +137,7 @@ impl RespSocket {
         let mut buffer = ReadBuf::uninit(&mut space);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
         self.input.extend_from_slice(buffer.filled());
+        RECEIVED_BYTES.fetch_add(buffer.filled().len() as u64, Ordering::Relaxed);
         self.received += buffer.filled().len();
         Poll::Ready(if buffer.filled().is_empty() {
             Err(io::ErrorKind::UnexpectedEof.into())
@@ -314,7 +320,10 @@ fn poll_write_all(
     while bytes.has_remaining() {
         match ready!(Pin::new(&mut *stream).poll_write(cx, bytes.chunk()))? {
             0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-            written => bytes.advance(written),
+            written => {
+                SENT_BYTES.fetch_add(written as u64, Ordering::Relaxed);
+                bytes.advance(written);
+            }
         }
     }
     Poll::Ready(Ok(()))

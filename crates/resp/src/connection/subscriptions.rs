@@ -52,13 +52,14 @@ impl RespConnection<'_> {
         names: &[Bytes],
     ) -> Result<Vec<CommandResult>, CommandError> {
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
-            return Err(format!(
-                "ERR a connection cannot have more than {SUBSCRIPTIONS_MAX} subscriptions"
-            )
-            .into());
+            return Err(CommandError::over_limit(
+                "subscriptions",
+                format!("ERR a connection cannot have more than {SUBSCRIPTIONS_MAX} subscriptions"),
+            ));
         }
         session.check(Permission::Read)?;
         for name in names {
+            self.node.unsupported.log_if_missing_event(name);
             match subscription_kind {
                 // The permission for a notification depends on its key.
                 SubscriptionKind::Channel if is_notification_topic(name) => {

@@ -42,7 +42,9 @@ impl DatabaseNumber {
         let number = u8::try_from(integer(argument).ok_or(NOT_INTEGER)?)
             .ok()
             .filter(|number| *number < DATABASES);
-        number.map(Self).ok_or(CommandError::text("ERR DB index is out of range"))
+        number.map(Self).ok_or_else(|| {
+            CommandError::over_limit("databases", "ERR DB index is out of range".into())
+        })
     }
 
     pub(crate) fn all() -> impl Iterator<Item = Self> {
@@ -61,7 +63,7 @@ impl DatabaseNumber {
     pub(crate) fn key_text(self, name: &[u8]) -> Result<Cow<'_, str>, CommandError> {
         redis_names::stored_key(self.0, name).ok_or_else(|| {
             let bytes = name.len();
-            format!("ERR the key is {bytes} bytes long, but keys can have at most {REDIS_NAME_BYTES_MAX} bytes").into()
+            CommandError::over_limit("key name", format!("ERR the key is {bytes} bytes long, but keys can have at most {REDIS_NAME_BYTES_MAX} bytes"))
         })
     }
 

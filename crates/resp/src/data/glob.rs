@@ -13,7 +13,10 @@ impl<'a> Glob<'a> {
 
     pub(crate) fn new(pattern: &'a [u8]) -> Result<Self, CommandError> {
         if pattern.len() > PATTERN_BYTES_MAX {
-            return Err(format!("ERR pattern must not exceed {PATTERN_BYTES_MAX} bytes").into());
+            return Err(CommandError::over_limit(
+                "pattern size",
+                format!("ERR pattern must not exceed {PATTERN_BYTES_MAX} bytes"),
+            ));
         }
         Ok(Self(pattern))
     }

@@ -47,7 +47,10 @@ pub(crate) enum ScriptAccess {
 /// validate it.
 pub(crate) fn compile(source: &[u8]) -> Result<CompiledScript, CommandError> {
     if source.len() > SCRIPT_BYTES_MAX {
-        return Err(format!("ERR script must not exceed {SCRIPT_BYTES_MAX} bytes").into());
+        return Err(CommandError::over_limit(
+            "script size",
+            format!("ERR script must not exceed {SCRIPT_BYTES_MAX} bytes"),
+        ));
     }
     let (shebang, body) = source.split_at(if source.starts_with(b"#!") {
         memchr::memchr(b'\n', source).unwrap_or(source.len())

@@ -48,7 +48,10 @@ const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
 
 pub(crate) fn parse_channel(name: &[u8]) -> Result<Channel, CommandError> {
     Channel::new(name).ok_or_else(|| {
-        format!("ERR channel name must not exceed {} bytes", Channel::NAME_BYTES_MAX).into()
+        CommandError::over_limit(
+            "channel name",
+            format!("ERR channel name must not exceed {} bytes", Channel::NAME_BYTES_MAX),
+        )
     })
 }
 

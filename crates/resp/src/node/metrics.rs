@@ -11,6 +11,10 @@ use std::{
 
 use metrics::{Counter, Histogram, Unit, counter, describe_counter, describe_histogram, histogram};
 
+/// The traffic of the Redis port, for `INFO stats`.
+pub(crate) static RECEIVED_BYTES: AtomicU64 = AtomicU64::new(0);
+pub(crate) static SENT_BYTES: AtomicU64 = AtomicU64::new(0);
+
 /// The metric handles of one command. They are created lazily, because most commands are never
 /// used.
 #[derive(Default)]

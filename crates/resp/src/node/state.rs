@@ -80,6 +80,8 @@ pub(crate) struct RespNode {
     pub(crate) keyspace: Keyspace,
     pub(crate) unsupported: UnsupportedCommands,
     pub(crate) port: u16,
+    /// Changes at each startup, from which clients learn that their scripts are gone.
+    pub(crate) run_id: String,
     pub(crate) started_at: Instant,
     pub(crate) time: UniqueTime,
     /// The settings of each connection, keyed by connection ID.
@@ -117,6 +119,7 @@ impl RespNode {
             settings,
             unsupported: UnsupportedCommands::default(),
             port,
+            run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
             started_at: Instant::now(),
             time: UniqueTime::default(),
             clients: Mutex::default(),

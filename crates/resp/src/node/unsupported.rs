@@ -1,7 +1,9 @@
-//! Logs each unsupported command once, because many applications hide the error from their users.
+//! Logs each unsupported command and keyspace event once, because many applications hide the
+//! problem from their users.
 
 use std::collections::HashSet;
 
+use kvstore_types::glob;
 use parking_lot::Mutex;
 
 use crate::limits::{COMMAND_NAME_BYTES_MAX, LOGGED_COMMANDS_MAX};
@@ -21,15 +23,41 @@ impl UnsupportedCommands {
             return;
         }
         let command = String::from_utf8_lossy(&words.join(&b' ')).to_ascii_uppercase();
-        let mut logged = self.0.lock();
-        if logged.len() < LOGGED_COMMANDS_MAX && logged.insert(command.clone()) {
+        // Libraries send this to every server, and work without it.
+        if command != "CLIENT MAINT_NOTIFICATIONS" && self.is_first(&command) {
             tracing::warn!(
                 command,
                 "a client sent an unsupported Redis command; check whether the application needs it"
             );
-            if logged.len() == LOGGED_COMMANDS_MAX {
-                tracing::warn!("further unsupported commands are not logged until a restart");
-            }
         }
+    }
+
+    /// Logs a subscription to keyspace events that are never sent.
+    pub(crate) fn log_if_missing_event(&self, topic: &[u8]) {
+        let event = topic
+            .strip_prefix(b"__keyevent@")
+            .and_then(|rest| rest.splitn(2, |byte| *byte == b':').nth(1));
+        let Some(event) = event.filter(|event| event.len() <= COMMAND_NAME_BYTES_MAX) else {
+            return;
+        };
+        let is_sent =
+            ["set", "del", "expired"].iter().any(|sent| glob::matches(event, sent.as_bytes()));
+        let event = String::from_utf8_lossy(event);
+        if !is_sent && self.is_first(&format!("event {event}")) {
+            tracing::warn!(
+                event = &*event,
+                "a client subscribed to a keyspace event that is never sent; the only events are \
+                 set, del and expired"
+            );
+        }
+    }
+
+    fn is_first(&self, name: &str) -> bool {
+        let mut logged = self.0.lock();
+        let is_first = logged.len() < LOGGED_COMMANDS_MAX && logged.insert(name.to_owned());
+        if is_first && logged.len() == LOGGED_COMMANDS_MAX {
+            tracing::warn!("further unsupported commands are not logged until a restart");
+        }
+        is_first
     }
 }

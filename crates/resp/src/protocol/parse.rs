@@ -21,6 +21,10 @@ pub(crate) struct CommandLimits {
 pub(crate) enum ProtocolError {
     /// Contains the error message, which follows the wording of Redis.
     Malformed(String),
+    /// The command has too many arguments.
+    TooManyArguments(String),
+    /// The command has too many bytes.
+    TooLarge(String),
     /// An HTTP request. It gets no reply, because a malicious web page can make a browser send one.
     Http,
 }
@@ -87,8 +91,8 @@ impl RespParser {
         };
         let (mut next, before) = ((at, usize::try_from(count).unwrap_or(0)), arguments.len());
         if next.1 > limits.arguments {
-            return Err(malformed(&format!(
-                "invalid multibulk length; the limit is {} arguments per command",
+            return Err(ProtocolError::TooManyArguments(format!(
+                "ERR Protocol error: invalid multibulk length; the limit is {} arguments per command",
                 limits.arguments
             )));
         }
@@ -166,8 +170,8 @@ fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usi
     let end =
         start.saturating_add(usize::try_from(bytes).map_err(|_| malformed("invalid bulk length"))?);
     if end > limits.bytes {
-        return Err(malformed(&format!(
-            "invalid bulk length; the limit is {} bytes per command",
+        return Err(ProtocolError::TooLarge(format!(
+            "ERR Protocol error: invalid bulk length; the limit is {} bytes per command",
             limits.bytes
         )));
     }

@@ -90,3 +90,25 @@ fn info_all_reuses_the_count_of_many_keys() {
     });
     assert!(wire.query("INFO keyspace").contains("db0:keys=20001,"));
 }
+
+#[test]
+fn role_and_info_have_what_client_libraries_read() {
+    let [(server, _dir), (other, _other_dir)] = [(); 2].map(|()| start(&[]));
+    let field = |server, name: &str| {
+        let info = RespClient::connect(server).query("INFO");
+        info.lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+            .expect(name)
+            .to_owned()
+    };
+    let mut wire = RespClient::connect(&server);
+    assert_eq!(wire.query("ROLE"), "[master :0 []]");
+    wire.query(&format!("SET k {}; GET k; GET k; PEXPIRE k 50", "v".repeat(100_000)));
+    let traffic = ["total_net_input_bytes", "total_net_output_bytes"];
+    assert_eq!(traffic.map(|name| field(&server, name).parse::<u64>().unwrap() / 100_000), [1, 2]);
+    crate::support::running::eventually("the key expires", || {
+        field(&server, "expired_keys") == "1"
+    });
+    assert_eq!(field(&server, "run_id").len(), 40);
+    assert_ne!(field(&server, "run_id"), field(&other, "run_id"));
+}
