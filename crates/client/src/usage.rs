@@ -18,8 +18,12 @@ pub struct UsagePage {
     pub folders: Vec<FolderUsage>,
     /// The ten keys with the most bytes.
     pub largest: Vec<KeyUsage>,
-    /// The ten collections with the most elements.
+    /// The ten longest collections of each type, with the longest first.
     pub longest: Vec<KeyUsage>,
+    /// The most recently changed lists, sorted sets and streams that have at least 100 elements or
+    /// pending entries. There are up to ten of each type, with the latest change first.
+    #[serde(default)]
+    pub active: Vec<KeyUsage>,
     /// The cursor of the next page, or `None` on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
@@ -65,10 +69,16 @@ pub struct KeyUsage {
     /// `string`, `json`, `list`, `set`, `zset`, `stream` or `hash`. A small hash is `json`.
     #[serde(rename = "type")]
     pub type_name: String,
-    /// The uncompressed size of the key and its value or elements.
+    /// The uncompressed size of the key and its value, or its elements and consumer groups.
     pub bytes: u64,
     /// The number of elements of a collection.
     pub length: Option<u64>,
+    /// The number of unacknowledged entries of a stream that has consumer groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pending: Option<u64>,
+    /// The time of the last change, in UTC with six fractional digits. Only `active` has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub updated_at: Option<String>,
 }
 
 impl Client {

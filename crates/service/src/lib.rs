@@ -65,8 +65,9 @@ pub use caller_cache::CallerCache;
 pub use changes::{ChangesPage, ChangesQuery, Watcher};
 pub use collections::{
     AppendElements, AppendOutcome, Collection, CollectionSettings, Consumer, ConsumerGroup,
-    Element, ElementsOutcome, ElementsPage, MemberFilter, MemberUse, PendingEntry, StreamCounters,
-    StreamGroups, format_double, format_stream_id, parse_score, parse_stream_id, score_key,
+    Element, ElementsOutcome, ElementsPage, GroupsSize, MemberFilter, MemberUse, PendingEntry,
+    StreamCounters, StreamGroups, format_double, format_stream_id, parse_score, parse_stream_id,
+    score_key,
 };
 pub use delete_range::DeletedRange;
 pub use delete_value::{DeleteOutcome, DeleteValue};

@@ -147,10 +147,14 @@ pub(crate) const GROUP_RECORDS_MAX: usize = 1_000;
 pub const SLOW_LOG_ENTRIES_MAX: usize = 128;
 /// The slow log's threshold. It is higher than Redis's, because a write waits for the disk.
 pub const SLOW_LOG_MS_DEFAULT: u32 = 100;
-/// The number of largest keys, and of longest collections, that a usage page names.
+/// The number of largest keys, and of collections of each type, that a usage page ranks.
 pub const USAGE_RANKED_KEYS_MAX: usize = 10;
 /// The number of collections whose heads a usage scan holds at a time.
 pub(crate) const USAGE_HEADS_PER_READ: usize = 200;
+/// A usage page ends after this many consumer groups, because each one needs further reads.
+pub(crate) const USAGE_GROUPS_MAX: u64 = 250;
+/// A shorter queue is not ranked as active, so that rate limiters and the like cannot hide a backlog.
+pub(crate) const USAGE_ACTIVE_LENGTH_MIN: u64 = 100;
 /// A batch that deletes this many keys gets an audit line.
 pub(crate) const AUDITED_DELETES_MIN: usize = 100;
 /// The maximum number of long key names that are read at once.

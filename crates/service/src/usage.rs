@@ -1,16 +1,16 @@
 //! Measures the space that one page of keys uses. The client adds up the pages, so the server keeps
-//! no state for a scan. Only headers and the heads of collections are read.
-
-use std::cmp::Reverse;
+//! no state for a scan. Only headers, the heads of collections and their consumer groups are read.
 
 use kvstore_types::{
-    CollectionKind, Consistency, Entry, Key, KeyRange, MediaType, Projection, RangeQuery,
+    CollectionKind, Consistency, Entry, Key, KeyRange, MediaType, Projection, RangeQuery, Timestamp,
 };
 
 use crate::{
     Permission, ServiceError, Session,
-    collections::CollectionSize,
-    limits::{USAGE_HEADS_PER_READ, USAGE_RANKED_KEYS_MAX},
+    collections::{CollectionSize, GroupsSize},
+    limits::{
+        USAGE_ACTIVE_LENGTH_MIN, USAGE_GROUPS_MAX, USAGE_HEADS_PER_READ, USAGE_RANKED_KEYS_MAX,
+    },
     read_page::read_page,
 };
 
@@ -21,7 +21,10 @@ pub struct UsagePage {
     /// The folders' prefixes and totals, in key order.
     pub folders: Vec<(String, UsageTotals)>,
     pub largest: Vec<KeyUsage>,
+    /// The longest collections of each type.
     pub longest: Vec<KeyUsage>,
+    /// The most recently changed queues of each type, which longer collections cannot hide.
+    pub active: Vec<KeyUsage>,
     pub next: Option<Key>,
 }
 
@@ -42,7 +45,13 @@ pub struct KeyUsage {
     pub bytes: u64,
     /// The number of elements of a collection.
     pub length: Option<u64>,
+    /// The number of pending entries of a stream that has consumer groups.
+    pub pending: Option<u64>,
+    pub updated_at: Timestamp,
 }
+
+/// The sizes of a collection's elements and of its consumer groups.
+type CollectionSizes = (Option<CollectionSize>, GroupsSize);
 
 impl Session<'_> {
     /// Measures the next page of those keys with `prefix` that the caller may read. A folder ends
@@ -73,11 +82,15 @@ impl Session<'_> {
             };
             let read = read_page(&*self.store, &query, Consistency::Linearizable).await?;
             let entries = &read.value.entries;
-            for (entry, size) in entries.iter().zip(self.collection_sizes(entries).await?) {
+            let sizes = self.collection_sizes(entries).await?;
+            let early_end = entries.iter().take(sizes.len()).next_back();
+            let early_end = early_end.filter(|_| sizes.len() < entries.len());
+            for (entry, size) in entries.iter().zip(sizes) {
                 usage.add(entry, size, folder(entry.key.as_str(), prefix, delimiter));
             }
             let last = scopes.peek().and(entries.last()).map(|entry| entry.key.clone());
-            usage.next = read.value.next.clone().or(last);
+            usage.next =
+                early_end.map(|entry| &entry.key).or(read.value.next.as_ref()).cloned().or(last);
         }
         Ok(usage)
     }
@@ -95,29 +108,43 @@ impl Session<'_> {
         if scopes.is_empty() { Err(forbidden) } else { Ok(scopes) }
     }
 
-    /// Returns a size for each entry that is still a collection.
+    /// Returns a size for each entry that is still a collection. The result ends early if the
+    /// entries have many consumer groups.
     async fn collection_sizes(
         &self,
         entries: &[Entry],
-    ) -> Result<Vec<Option<CollectionSize>>, ServiceError> {
-        let mut sizes: Vec<_> = entries.iter().map(|_| None).collect();
-        let mut heads: Vec<_> = (entries.iter().zip(&mut sizes))
-            .filter(|(entry, _)| CollectionKind::of(entry.media_type.as_ref()).is_some())
+    ) -> Result<Vec<CollectionSizes>, ServiceError> {
+        let mut sizes = Vec::with_capacity(entries.len());
+        let mut group_count = 0;
+        let heads: Vec<_> = (entries.iter().enumerate())
+            .filter(|(_, entry)| CollectionKind::of(entry.media_type.as_ref()).is_some())
             .collect();
-        for heads in heads.chunks_mut(USAGE_HEADS_PER_READ) {
-            let keys: Vec<_> = heads.iter().map(|(entry, _)| entry.key.clone()).collect();
+        for heads in heads.chunks(USAGE_HEADS_PER_READ) {
+            let keys: Vec<_> = heads.iter().map(|(_, entry)| entry.key.clone()).collect();
             let read = self.store.read_many(&keys, Consistency::Linearizable).await?;
-            for ((_, size), head) in heads.iter_mut().zip(&read.value) {
-                **size = head.as_ref().and_then(CollectionSize::of_entry);
+            for ((index, _), head) in heads.iter().zip(&read.value) {
+                let Some(head) = head else { continue };
+                let size = CollectionSize::of_entry(head);
+                let mut groups = GroupsSize::default();
+                if size.as_ref().is_some_and(|size| size.grouped_last_id.is_some()) {
+                    groups = self.groups_size(head).await?;
+                    group_count += groups.groups.max(1);
+                }
+                sizes.resize_with(*index, CollectionSizes::default);
+                sizes.push((size, groups));
+                if group_count >= USAGE_GROUPS_MAX {
+                    return Ok(sizes);
+                }
             }
             tokio::task::yield_now().await;
         }
+        sizes.resize_with(entries.len(), CollectionSizes::default);
         Ok(sizes)
     }
 }
 
 impl UsagePage {
-    fn add(&mut self, entry: &Entry, size: Option<CollectionSize>, folder: Option<&str>) {
+    fn add(&mut self, entry: &Entry, (size, groups): CollectionSizes, folder: Option<&str>) {
         let media_type = entry.media_type.as_ref();
         let kind = CollectionKind::of(media_type);
         let value_bytes = size.as_ref().map_or(entry.header.value_len, |size| match kind {
@@ -132,8 +159,10 @@ impl UsagePage {
         let usage = KeyUsage {
             key: entry.key.clone(),
             type_name: kind.map_or(plain, CollectionKind::name),
-            bytes: entry.key.as_bytes().len() as u64 + value_bytes,
+            bytes: entry.key.as_bytes().len() as u64 + value_bytes + groups.bytes,
             length: size.map(|size| size.length),
+            pending: (groups.groups > 0).then_some(groups.pending),
+            updated_at: entry.header.updated_at,
         };
         if let Some(folder) = folder
             && self.folders.last().is_none_or(|(last, _)| last != folder)
@@ -146,17 +175,34 @@ impl UsagePage {
             totals.bytes += usage.bytes;
             totals.keys_without_ttl += u64::from(entry.header.expires_at.is_none());
         }
-        rank(&mut self.largest, &usage, |usage| Some(usage.bytes));
-        rank(&mut self.longest, &usage, |usage| usage.length);
+        rank(&mut self.largest, &usage, |_| true, |usage| usage.bytes);
+        let Some(length) = usage.length else { return };
+        let has_same_type = |other: &KeyUsage| other.type_name == usage.type_name;
+        rank(&mut self.longest, &usage, has_same_type, |usage| usage.length);
+        if !matches!(kind, Some(CollectionKind::Set | CollectionKind::Hash))
+            && length.max(groups.pending) >= USAGE_ACTIVE_LENGTH_MIN
+        {
+            rank(&mut self.active, &usage, has_same_type, |usage| usage.updated_at);
+        }
     }
 }
 
-fn rank(ranking: &mut Vec<KeyUsage>, usage: &KeyUsage, measure: fn(&KeyUsage) -> Option<u64>) {
-    if measure(usage) > ranking.get(USAGE_RANKED_KEYS_MAX - 1).and_then(measure) {
-        ranking.push(usage.clone());
-        ranking.sort_by_key(|usage| Reverse(measure(usage)));
-        ranking.truncate(USAGE_RANKED_KEYS_MAX);
+/// Inserts a key into a descending ranking, in which it competes for a place only with its rivals.
+fn rank<T: Ord>(
+    ranking: &mut Vec<KeyUsage>,
+    usage: &KeyUsage,
+    is_rival: impl Fn(&KeyUsage) -> bool,
+    measure: fn(&KeyUsage) -> T,
+) {
+    let place = ranking.partition_point(|other| measure(other) >= measure(usage));
+    let mut rivals = ranking.iter().enumerate().filter(|(_, other)| is_rival(other));
+    if let Some((last, _)) = rivals.nth(USAGE_RANKED_KEYS_MAX - 1) {
+        if last < place {
+            return;
+        }
+        ranking.remove(last);
     }
+    ranking.insert(place, usage.clone());
 }
 
 fn folder<'a>(key: &'a str, prefix: &str, delimiter: Option<&str>) -> Option<&'a str> {

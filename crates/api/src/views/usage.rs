@@ -5,7 +5,10 @@ use http::StatusCode;
 use kvstore_service::UsageTotals;
 use serde::Serialize;
 
-use super::{read_range::key_parameter, tokens::json_response};
+use super::{
+    read_range::key_parameter,
+    tokens::{format_timestamp, json_response},
+};
 use crate::{
     problem::ApiProblem, request::query::Query, response::Response, state::RequestContext,
 };
@@ -24,8 +27,11 @@ struct UsagePage {
     folders: Vec<FolderUsage>,
     /// The ten keys with the most bytes.
     largest: Vec<KeyUsage>,
-    /// The ten collections with the most elements.
+    /// The ten longest collections of each type, with the longest first.
     longest: Vec<KeyUsage>,
+    /// The most recently changed lists, sorted sets and streams that have at least 100 elements or
+    /// pending entries. There are up to ten of each type, with the latest change first.
+    active: Vec<KeyUsage>,
     /// Whether more keys may follow.
     has_more: bool,
     /// The cursor of the next page.
@@ -55,10 +61,16 @@ struct KeyUsage {
     key: String,
     /// `string`, `json`, `list`, `set`, `zset`, `stream` or `hash`. A small hash is `json`.
     r#type: &'static str,
-    /// The uncompressed size of the key and its value or elements.
+    /// The uncompressed size of the key and its value, or its elements and consumer groups.
     bytes: u64,
     /// The number of elements of a collection.
     length: Option<u64>,
+    /// The number of unacknowledged entries of a stream that has consumer groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pending: Option<u64>,
+    /// The time of the last change, in UTC with six fractional digits. Only `active` has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    updated_at: Option<String>,
 }
 
 impl From<kvstore_service::UsagePage> for UsagePage {
@@ -68,6 +80,12 @@ impl From<kvstore_service::UsagePage> for UsagePage {
             r#type: usage.type_name,
             bytes: usage.bytes,
             length: usage.length,
+            pending: usage.pending,
+            updated_at: None,
+        };
+        let active = |usage: kvstore_service::KeyUsage| KeyUsage {
+            updated_at: Some(format_timestamp(usage.updated_at)),
+            ..key(usage)
         };
         let folder = |(prefix, UsageTotals { keys, bytes, keys_without_ttl, .. })| FolderUsage {
             prefix,
@@ -82,6 +100,7 @@ impl From<kvstore_service::UsagePage> for UsagePage {
             folders: page.folders.into_iter().map(folder).collect(),
             largest: page.largest.into_iter().map(key).collect(),
             longest: page.longest.into_iter().map(key).collect(),
+            active: page.active.into_iter().map(active).collect(),
             has_more: page.next.is_some(),
             next_cursor: page.next.map(|key| key.as_str().into()),
         }
@@ -107,7 +126,7 @@ impl From<kvstore_service::UsagePage> for UsagePage {
             "keys": 1, "bytes": 4104, "keys_without_ttl": 1,
             "folders": [{ "prefix": "upload:", "keys": 1, "bytes": 4104, "keys_without_ttl": 1 }],
             "largest": [{ "key": "upload:1", "type": "string", "bytes": 4104, "length": null }],
-            "longest": [], "has_more": false
+            "longest": [], "active": [], "has_more": false
         }))),
     ))),
 ))]

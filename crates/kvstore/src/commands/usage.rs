@@ -2,6 +2,7 @@
 
 use std::{
     cmp::Reverse,
+    collections::HashMap,
     io::{self, Write},
 };
 
@@ -112,8 +113,20 @@ impl UsageCommand {
         sum.largest.extend(page.largest);
         keep_largest(&mut sum.largest, USAGE_RANKED_KEYS_MAX, |key| key.bytes);
         sum.longest.extend(page.longest);
-        keep_largest(&mut sum.longest, USAGE_RANKED_KEYS_MAX, |key| key.length.unwrap_or(0));
+        keep_highest_of_each_type(&mut sum.longest, |key| key.length);
+        sum.active.extend(page.active);
+        keep_highest_of_each_type(&mut sum.active, |key| key.updated_at.clone());
     }
+}
+
+fn keep_highest_of_each_type<T: Ord>(keys: &mut Vec<KeyUsage>, measure: fn(&KeyUsage) -> T) {
+    keys.sort_by_key(|key| Reverse(measure(key)));
+    let mut counts = HashMap::new();
+    keys.retain(|key| {
+        let count = counts.entry(key.type_name.clone()).or_insert(0);
+        *count += 1;
+        *count <= USAGE_RANKED_KEYS_MAX
+    });
 }
 
 fn keep_largest<T>(items: &mut Vec<T>, count: usize, measure: fn(&T) -> u64) {
@@ -143,6 +156,10 @@ fn print_report(sum: &UsagePage) -> io::Result<()> {
     output::print_rows(["FOLDER", "SIZE", "SHARE", "KEYS", "WITHOUT TTL"], rows)?;
     let row = |key: &KeyUsage| {
         let length = key.length.map(|length| HumanCount(length).to_string()).unwrap_or_default();
+        let length = match key.pending {
+            Some(pending @ 1..) => format!("{length} ({} pending)", HumanCount(pending)),
+            _ => length,
+        };
         [
             show_binary(escape(key.key.as_bytes())),
             key.type_name.clone(),
@@ -150,7 +167,11 @@ fn print_report(sum: &UsagePage) -> io::Result<()> {
             length,
         ]
     };
-    for (title, keys) in [("LARGEST KEYS", &sum.largest), ("LONGEST COLLECTIONS", &sum.longest)] {
+    for (title, keys) in [
+        ("LARGEST KEYS", &sum.largest),
+        ("LONGEST COLLECTIONS", &sum.longest),
+        ("RECENTLY CHANGED QUEUES", &sum.active),
+    ] {
         if !keys.is_empty() {
             writeln!(io::stdout())?;
             output::print_rows([title, "TYPE", "SIZE", "ELEMENTS"], keys.iter().map(row))?;

@@ -195,7 +195,9 @@ pub(super) fn memory(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let mut size = key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES;
     size += context.view.value_len(&key)?.unwrap_or(0);
     if let Some(kind) = CollectionKind::of(content.media_type.as_ref()) {
-        size += Collection::open(context.view, key, kind)?.paged_bytes().unwrap_or(0);
+        let mut collection = Collection::open(context.view, key, kind)?;
+        size += collection.paged_bytes().unwrap_or(0);
+        size += collection.groups(context.view).size()?.bytes;
     }
     Ok(size.into())
 }

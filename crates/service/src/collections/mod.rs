@@ -23,6 +23,7 @@ mod documents;
 mod element;
 mod elements;
 mod group_records;
+mod group_size;
 mod group_tables;
 mod groups;
 mod head;
@@ -45,6 +46,7 @@ pub use self::{
     collection::Collection,
     element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
     elements::{AppendElements, AppendOutcome, ElementsOutcome, ElementsPage},
+    group_size::GroupsSize,
     group_tables::StreamGroups,
     groups::{Consumer, ConsumerGroup, PendingEntry},
     head::StreamCounters,

@@ -10,7 +10,7 @@ import { Meter } from "../rows.js";
 import { counted, size, visible } from "../words.js";
 import { Panel, Table, compact, keyLink } from "./parts.js";
 import { usePoll } from "./poll.js";
-import { ROWS, add, useScan } from "./usage.js";
+import { ROWS, add, placeInType, useScan } from "./usage.js";
 
 /** @import { RankedKey, Totals } from "./usage.js" */
 /** @typedef {{minute: number, lengths: Map<string, number>}} Reading */
@@ -36,20 +36,33 @@ async function readLengths(keys, readings = []) {
 }
 
 /**
- * @param {{longest: RankedKey[], scope: unknown, isScanning: boolean}} properties
+ * @param {{longest: RankedKey[], active?: RankedKey[], scope: unknown, isScanning: boolean}} properties
  * @returns {unknown}
  */
-function Queues({ longest, scope, isScanning }) {
+function Queues({ longest, active = [], scope, isScanning }) {
+  const watched = [...longest, ...active.filter(({ key }) => !longest.some((other) => other.key === key))];
   // Hashes are not polled, because reading the key of a hash returns all its fields.
-  const keys = longest.filter(({ type }) => type !== "hash").map(({ key }) => key);
+  const keys = watched.filter(({ type }) => type !== "hash").map(({ key }) => key);
   const { value: readings = [], error } = usePoll((/** @type {Reading[] | undefined} */ earlier) => readLengths(keys, earlier), [JSON.stringify(keys)]);
   const [first, last] = [readings.at(0), readings.at(-1)];
+  const perMinute = (/** @type {string} */ key) => {
+    if (!first || !last?.lengths.has(key) || first === last) return undefined;
+    return Math.round(((last.lengths.get(key) ?? 0) - (first.lengths.get(key) ?? 0)) / (last.minute - first.minute)) || 0;
+  };
   const growth = (/** @type {string} */ key) => {
-    if (!first || !last?.lengths.has(key) || first === last) return "–";
-    const rate = Math.round(((last.lengths.get(key) ?? 0) - (first.lengths.get(key) ?? 0)) / (last.minute - first.minute)) || 0;
+    const rate = perMinute(key);
+    if (rate === undefined) return "–";
     return rate > 0 ? html`<strong class="growing">+${compact(rate)}</strong>` : compact(rate);
   };
-  const rows = longest.map(({ key, type, length }) => [keyLink(key), typeName(type), (last?.lengths.get(key) ?? length)?.toLocaleString("en"), growth(key)]);
+  const gain = (/** @type {RankedKey} */ { key }) => Math.max(0, perMinute(key) ?? 0);
+  const backlog = (/** @type {RankedKey} */ { length, pending }) => Math.max(length ?? 0, pending ?? 0);
+  const ranking = [...watched].sort((one, other) => gain(other) - gain(one) || backlog(other) - backlog(one));
+  // Every growing collection is shown. The types take turns in the remaining rows, so that none hides another.
+  const others = ranking.filter((key) => !gain(key)).sort((one, other) => placeInType(one, ranking) - placeInType(other, ranking));
+  const hidden = others.slice(ROWS);
+  const rows = ranking.filter((key) => !hidden.includes(key)).map(({ key, type, length, pending }) => [
+    keyLink(key), typeName(type), [(last?.lengths.get(key) ?? length)?.toLocaleString("en"), pending ? html`<div class="quiet">${compact(pending)} pending</div>` : ""], growth(key),
+  ]);
   return html`<${Panel} id="queues" title="Longest queues and collections" aside=${scope} error=${error}>
     <${Table} columns=${{ Key: "subject", Type: "optional", Length: "figure", "Per minute": "figure" }} rows=${rows} empty=${!isScanning && "No collections were found."} />
   <//>`;
@@ -80,7 +93,7 @@ export function Space() {
       <${Table} columns=${{ Folder: "subject", Share: "share optional", Size: "figure", Keys: "figure", "No TTL": "figure" }} rows=${rows} empty=${empty} />
     <//>
     <div class="panels">
-      <${Queues} longest=${usage.longest} scope=${scope} isScanning=${isRunning} />
+      <${Queues} longest=${usage.longest} active=${usage.active} scope=${scope} isScanning=${isRunning} />
       <${Panel} id="largest" title="Largest keys" aside=${scope}>
         <${Table} columns=${{ Key: "subject", Type: "optional", Size: "figure" }} empty=${empty}
           rows=${usage.largest.map(({ key, type, bytes }) => [keyLink(key), typeName(type), size(bytes)])} />

@@ -7,8 +7,8 @@ import { useEffect, useState } from "../preact.js";
 /** @import { Kind } from "../collections/heads.js" */
 /** @typedef {{keys: number, bytes: number, keys_without_ttl: number}} Totals */
 /** @typedef {Totals & {prefix: string}} Folder */
-/** @typedef {{key: string, type: Kind | "string" | "json", bytes: number, length: number | null}} RankedKey */
-/** @typedef {Totals & {folders: Folder[], largest: RankedKey[], longest: RankedKey[], has_more: boolean, next_cursor?: string | null}} Usage */
+/** @typedef {{key: string, type: Kind | "string" | "json", bytes: number, length: number | null, pending?: number, updated_at?: string}} RankedKey */
+/** @typedef {Totals & {folders: Folder[], largest: RankedKey[], longest: RankedKey[], active?: RankedKey[], has_more: boolean, next_cursor?: string | null}} Usage */
 /** @typedef {{prefix: string, usage: Usage, keysMax: number, error?: Error}} Scan */
 
 export const ROWS = 10;
@@ -32,6 +32,12 @@ export const add = (one, other, sign = 1) => ({
 /** @type {(one: {bytes: number}, other: {bytes: number}) => number} */
 const largestFirst = (one, other) => other.bytes - one.bytes;
 
+/** @type {(key: RankedKey, ranking: RankedKey[]) => number} */
+export const placeInType = (key, ranking) => ranking.filter(({ type }) => type === key.type).indexOf(key);
+
+/** @type {(ranking: RankedKey[]) => RankedKey[]} */
+const firstOfEachType = (ranking) => ranking.filter((key) => placeInType(key, ranking) < ROWS);
+
 /**
  * Keeps the largest folders and those of the new page. No other folder can grow, because the keys of a folder are adjacent.
  * @param {Usage} usage
@@ -47,7 +53,8 @@ function addPage(usage, page) {
     ...add(usage, page),
     folders: [...folders.values()].sort(largestFirst),
     largest: [...usage.largest, ...page.largest].sort(largestFirst).slice(0, ROWS),
-    longest: [...usage.longest, ...page.longest].sort((one, other) => (other.length ?? 0) - (one.length ?? 0)).slice(0, ROWS),
+    longest: firstOfEachType([...usage.longest, ...page.longest].sort((one, other) => (other.length ?? 0) - (one.length ?? 0))),
+    active: firstOfEachType([...usage.active ?? [], ...page.active ?? []].sort((one, other) => (other.updated_at ?? "").localeCompare(one.updated_at ?? ""))),
   };
 }
 

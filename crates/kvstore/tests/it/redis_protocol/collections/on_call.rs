@@ -36,13 +36,53 @@ fn tools_work_on_a_single_node() {
 }
 
 #[test]
+fn consumer_groups_are_measured_on_a_single_node() {
+    let (server, _dir) = start(&[]);
+    consumer_groups_are_measured(&[&server]);
+}
+
+#[test]
+fn longer_collections_do_not_hide_a_queue() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    // The folders `a:` and `z:` are on different pages.
+    wire.fill((0..10_000).map(|number| format!("many:{number}")));
+    let create = |wire: &mut RespClient, kind: &str, length: usize| {
+        for (number, folder) in (0..22).zip(["a", "z"].iter().cycle()) {
+            succeed(wire, &add(kind, &format!("{folder}:{kind}:{length}:{number}"), 0..length));
+        }
+    };
+    let ranked = |ranking: &str, kind: &str| -> Vec<Value> {
+        let found = fields(&server, "usage", ranking);
+        let keys = found[0].as_array().expect(ranking).iter();
+        keys.filter(|key| key["type"] == kind).map(|key| key["key"].clone()).collect()
+    };
+    create(&mut wire, "set", 200);
+    for (kind, queue) in [("list", "a:jobs"), ("zset", "z:delayed"), ("stream", "a:events")] {
+        succeed(&mut wire, &add(kind, queue, 0..100));
+        assert_eq!(ranked("/longest", kind), [queue]);
+        create(&mut wire, kind, 110);
+        succeed(&mut wire, &add(kind, queue, 100..101));
+        create(&mut wire, kind, 1);
+        let active = ranked("/active", kind);
+        assert_eq!((ranked("/longest", kind).len(), active.len()), (10, 10));
+        assert_eq!(active[0], queue);
+        assert!(cli(&server, "usage", 0).contains(queue));
+    }
+}
+
+#[test]
 fn tools_work_on_cluster_nodes() {
-    on_a_cluster(&[usage_counts_values_elements_and_ttls, clients_are_unblocked_and_killed]);
+    on_a_cluster(&[
+        usage_counts_values_elements_and_ttls,
+        clients_are_unblocked_and_killed,
+        consumer_groups_are_measured,
+    ]);
 }
 
 #[test]
 fn tools_work_on_postgres_nodes() {
-    on_postgres(&[usage_counts_values_elements_and_ttls]);
+    on_postgres(&[usage_counts_values_elements_and_ttls, consumer_groups_are_measured]);
 }
 
 fn usage_counts_values_elements_and_ttls(nodes: &[&ServerProcess]) {
@@ -89,6 +129,34 @@ fn usage_counts_values_elements_and_ttls(nodes: &[&ServerProcess]) {
     }
     cli(server, "expire loose -o json 1h", 0);
     assert_eq!(wire.query("LLEN c/list; HLEN c/hash"), format!(":500; :{PAGED_LENGTH}"));
+}
+
+fn consumer_groups_are_measured(nodes: &[&ServerProcess]) {
+    let server = nodes.last().expect("a node");
+    let mut wire = RespClient::connect(server);
+    succeed(&mut wire, &add("stream", "g:capped", 0..300));
+    for group in ["a", "b"] {
+        succeed(&mut wire, &format!("XGROUP CREATE g:capped {group} 0"));
+        succeed(&mut wire, &format!("XREADGROUP GROUP {group} worker STREAMS g:capped >"));
+    }
+    for (command, pending, bytes) in [
+        ("XTRIM g:capped MAXLEN 1", json!(600), 30_000..40_000),
+        ("XGROUP DESTROY g:capped a", json!(300), 15_000..20_000),
+        ("XGROUP DELCONSUMER g:capped b worker", json!(0), 1..1_000),
+        ("XGROUP DESTROY g:capped b", json!(null), 1..1_000),
+    ] {
+        succeed(&mut wire, command);
+        assert_eq!(fields(server, "usage -p g:", "/longest/0/pending"), json!([pending]));
+        let usage = fields(server, "usage -p g:", "/bytes").to_string();
+        for size in [usage, wire.query("MEMORY USAGE g:capped")] {
+            let size: u64 = size.trim_matches(['[', ']', ':']).parse().expect("a size");
+            assert!(bytes.contains(&size), "{size} bytes after {command}");
+        }
+    }
+    // So many groups end a page early, which must neither skip nor repeat a key.
+    let create = |number| format!("XGROUP CREATE g:{number} a 0 MKSTREAM; SET g:{number}x 1");
+    succeed(&mut wire, &(0..300).map(create).collect::<Vec<_>>().join("; "));
+    assert_eq!(fields(server, "usage -p g:", "/keys"), json!([601]));
 }
 
 fn clients_are_unblocked_and_killed(nodes: &[&ServerProcess]) {

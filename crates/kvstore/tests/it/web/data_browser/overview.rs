@@ -95,6 +95,34 @@ fn page_shows_space_growth_and_slow_clients_with_markup_as_text() {
 }
 
 #[test]
+fn growing_queue_is_listed_before_longer_collections() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start(dir.path(), &["--redis-listen", "127.0.0.1:0"]);
+    // The queue and the sets are on different pages of the scan.
+    import(&server, (0..10_000).map(|number| format!("many/{number}")));
+    let mut wire = RespClient::connect(&server);
+    let members: String = (0..3_000).map(|number| format!(" {number}")).collect();
+    for number in 0..11 {
+        wire.query(&format!("SADD set:{number}{members}; RPUSH done:{number}{members}"));
+    }
+    wire.query(
+        "XADD events * a 1; XGROUP CREATE events g 0; XREADGROUP GROUP g c STREAMS events >",
+    );
+    wire.query(&format!("RPUSH jobs{}", " job".repeat(100)));
+    let browser = open_overview(&server);
+    wait_in(&browser, "#queues", "set:0 set 3,000");
+    wait_in(&browser, "#queues", "events stream 1 1 pending");
+    eventually("the growing queue is in the first row", || {
+        wire.query("RPUSH jobs job");
+        browser.run("return document.querySelector('#queues tbody a').innerText") == "jobs"
+    });
+    browser.screenshot("overview-queues");
+    assert_no_errors_or_external_requests(&browser, &server, "");
+    drop((browser, wire));
+    server.stop();
+}
+
+#[test]
 fn console_runs_commands_and_asks_before_a_flush() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = ServerProcess::start(dir.path(), &[]);

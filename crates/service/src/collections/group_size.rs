@@ -1,0 +1,65 @@
+//! Estimates the size of a stream's consumer groups from their counts, without reading their
+//! consumers or pending entries.
+
+use std::sync::Arc;
+
+use kvstore_types::{CollectionKind, Entry};
+
+use super::{collection::Collection, group_tables::StreamGroups, groups::STREAM};
+use crate::{Caller, Service, ServiceError, TransactionView, ViewError, limits::GROUP_RECORDS_MAX};
+
+/// The typical size of a pending entry, which has a row in its group and another in its consumer.
+const PENDING_ENTRY_BYTES: u64 = 56;
+/// The typical size of a group or a consumer, including its row in a directory.
+const RECORD_BYTES: u64 = 64;
+
+/// The totals of all consumer groups of a stream.
+#[derive(Debug, Default, Clone, Copy)]
+#[non_exhaustive]
+pub struct GroupsSize {
+    pub groups: u64,
+    pub pending: u64,
+    pub bytes: u64,
+}
+
+impl StreamGroups<'_> {
+    /// Measures the groups. If there are very many, it extrapolates from a sample.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn size(&mut self) -> Result<GroupsSize, ViewError> {
+        let groups = self.stream.group_count();
+        if groups == 0 {
+            return Ok(GroupsSize::default());
+        }
+        let sample = self.children(STREAM, 0, GROUP_RECORDS_MAX as u64)?;
+        let (mut pending, mut records) = (0, 0);
+        for id in &sample {
+            let group = self.read_group(*id)?.ok_or_else(|| self.inconsistency())?;
+            pending += group.pending_count();
+            records += 1 + self.consumer_count(&group)?;
+        }
+        let total = |sampled: u64| sampled.saturating_mul(groups) / sample.len().max(1) as u64;
+        let bytes = total(pending * PENDING_ENTRY_BYTES + records * RECORD_BYTES);
+        Ok(GroupsSize { groups, pending: total(pending), bytes })
+    }
+}
+
+impl Service {
+    /// Measures the groups of the stream with this head. It checks no permissions.
+    pub(crate) async fn groups_size(&self, head: &Entry) -> Result<GroupsSize, ServiceError> {
+        let key = head.key.clone();
+        let read = move |view: &mut TransactionView| {
+            match Collection::open(view, key.clone(), CollectionKind::Stream) {
+                // The stream has been replaced since its head was read.
+                Err(ViewError::WrongType) => Ok(GroupsSize::default()),
+                stream => stream?.groups(view).size(),
+            }
+        };
+        if let Some(size) = self.read_parts_of(head.clone(), read.clone()).await? {
+            return Ok(size);
+        }
+        let caller = Arc::clone(Caller::unrestricted());
+        Ok(self.read_snapshot(caller, vec![head.key.clone()], u32::MAX, read).await??)
+    }
+}
