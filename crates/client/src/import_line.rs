@@ -35,7 +35,7 @@ pub struct ImportLine<'a> {
     /// Whether the entry had already expired at the time given in [`Lines::Puts`]. Such an entry
     /// should be skipped.
     pub has_expired: bool,
-    /// Whether the TTL exceeded the maximum and was reduced to it.
+    /// Whether the expiry time was after the start of the year 9999 and was reduced to it.
     pub expires_earlier: bool,
     /// Whether unknown fields from a newer version were ignored. They are allowed only in a line
     /// that has a `revision`, as exported lines do.
@@ -111,20 +111,23 @@ impl<'a> ImportLine<'a> {
             parsed.expires_at.map(|raw| parse_timestamp("expires_at", raw)).transpose()?;
         match lines {
             Lines::Puts(now) => {
-                let mut seconds = ttl.map(|raw| parse_integer("ttl", raw)).transpose()?;
+                let seconds = ttl.map(|raw| parse_integer("ttl", raw)).transpose()?;
                 let has_expired = expires_at.is_some_and(|at| at <= now);
-                if let Some(at) = expires_at.filter(|_| !has_expired) {
-                    if seconds.is_some() {
-                        return Err(line_error(
-                            "it has both ttl and expires_at; specify only one".into(),
-                        ));
-                    }
-                    seconds = Some(at.as_micros().abs_diff(now.as_micros()).div_ceil(1_000_000));
+                let expires_at = expires_at.filter(|_| !has_expired);
+                if expires_at.is_some() && seconds.is_some() {
+                    return Err(line_error(
+                        "it has both ttl and expires_at; specify only one".into(),
+                    ));
                 }
-                let expires_earlier = seconds.is_some_and(|seconds| seconds > TTL_SECONDS_MAX);
-                let ttl = seconds
-                    .map(|seconds| Ttl::from_seconds(seconds.min(TTL_SECONDS_MAX)))
-                    .transpose();
+                // The server limits a TTL to ten years, but accepts a later expiry time.
+                let long_ttl = seconds.filter(|seconds| *seconds > TTL_SECONDS_MAX);
+                let wanted = expires_at.or(long_ttl.map(|seconds| {
+                    let micros = seconds.saturating_mul(1_000_000);
+                    Timestamp::from_micros(now.as_micros().saturating_add_unsigned(micros))
+                }));
+                let expires_at = wanted.and_then(|at| Ttl::until(at).deadline());
+                let expires_earlier = expires_at < wanted;
+                let ttl = seconds.filter(|_| long_ttl.is_none()).map(Ttl::from_seconds).transpose();
                 let ttl = ttl.map_err(|error| line_error(error.to_string()))?;
                 let is_base64 = parsed.encoding.is_some();
                 Ok(Self {
@@ -139,7 +142,6 @@ impl<'a> ImportLine<'a> {
                         content_type: parsed.content_type,
                         ttl,
                         expires_at: expires_at
-                            .filter(|_| !has_expired && !expires_earlier)
                             .and_then(|at| jiff::Timestamp::from_microsecond(at.as_micros()).ok()),
                     },
                 })
@@ -312,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn expiry_time_is_kept_unless_it_exceeds_the_maximum_ttl() {
+    fn expiry_time_is_kept_unless_it_exceeds_the_maximum() {
         let expiring = |at: &str| format!(r#"{{"key":"k","value":"v","expires_at":"{at}"}}"#);
         assert_eq!(
             item(&expiring("2026-11-22T21:01:00.000001Z")).as_deref(),
@@ -322,9 +324,12 @@ mod tests {
         assert!(
             ImportLine::parse(expired.as_bytes(), Lines::Puts(NOW)).expect("an item").has_expired
         );
-        let (late, longest) =
-            (expiring("2126-11-22T21:00:00Z"), r#"{"key":"k","value":"v","ttl":315360000}"#);
-        assert_eq!(item(&late).as_deref(), Ok(longest), "the TTL should be capped at the maximum");
+        let (late, longest) = (expiring("9999-11-22T21:00:00Z"), expiring("9999-01-01T00:00:00Z"));
+        assert_eq!(
+            item(&late).as_deref(),
+            Ok(&*longest),
+            "the time should be capped at the maximum"
+        );
         assert!(
             ImportLine::parse(late.as_bytes(), Lines::Puts(NOW)).expect("an item").expires_earlier
         );

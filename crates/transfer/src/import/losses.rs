@@ -8,9 +8,9 @@ use kvstore_types::Key;
 use super::key_display::display_key;
 use crate::{limits::IMPORT_LOSSES_SHOWN_MAX, wording};
 
-/// The warning for a TTL that was reduced to the maximum.
+/// The warning for an expiry time that was reduced to the maximum.
 pub(super) const TTL_CLAMPED: &str =
-    "had a TTL above the maximum of ten years, so the TTL was reduced";
+    "had an expiry time after 9999-01-01, and will expire on that day";
 /// The warning for an entry that was exported by a newer server.
 pub(super) const UNKNOWN_FIELDS: &str = "had fields unknown to this version, which were dropped";
 /// The warning for a row that overwrites an earlier row with the same key.

@@ -116,7 +116,7 @@ impl ConsulItem {
 struct RedisDumpItem<'a> {
     db: u64,
     key: String,
-    /// The TTL in seconds, or -1 if the key does not expire.
+    /// The TTL in seconds. It is -1 if the key does not expire, and -2 if it has expired.
     ttl: i64,
     r#type: String,
     #[serde(borrow)]
@@ -209,8 +209,11 @@ pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
             }
             let text: String = serde_json::from_str(value.get())
                 .map_err(|error| TranslateError::Invalid(format!("invalid value: {error}")))?;
-            let item =
-                json!({ "key": key, "value": text, "ttl": (ttl >= 0).then_some(ttl.max(1)) });
+            let item = if ttl == -2 {
+                json!({ "key": key, "value": text, "expires_at": "1970-01-01T00:00:00Z" })
+            } else {
+                json!({ "key": key, "value": text, "ttl": (ttl >= 0).then_some(ttl.max(1)) })
+            };
             Ok(TranslatedItem { item: item.to_string(), data_loss: None })
         }
         ForeignItem::Deno(DenoItem { key, value, .. }) => {

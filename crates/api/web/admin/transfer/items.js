@@ -7,6 +7,7 @@ const KEY_CHARS_MAX = 255;
 const EXAMPLES_MAX = 5;
 const EXAMPLE_CHARS_MAX = 60;
 const TTL_SECONDS_MAX = 315_360_000;
+const EXPIRES_AT_MAX = Date.UTC(9999, 0);
 export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", "version", "revision", "created_at", "updated_at", "paged"];
 
 export const quoted = JSON.stringify;
@@ -215,7 +216,8 @@ export class Items {
     if (end !== null && !time?.hasZone) throw new Error(`"expires_at" is not a timestamp such as 2026-11-22T21:00:00Z: ${quoted(end)}`);
     const ttl = time ? (time.time - Date.now()) / 1000 : seconds(given);
     if (ttl <= TTL_SECONDS_MAX) return time ? { expiresAt: time.time } : { ttl };
-    this.warn("had a TTL of more than ten years, and will expire after ten years");
-    return { ttl: TTL_SECONDS_MAX };
+    const expiresAt = time ? time.time : Date.now() + 1000 * ttl;
+    if (expiresAt > EXPIRES_AT_MAX) this.warn("had an expiry time after 9999-01-01, and will expire on that day");
+    return { expiresAt: Math.min(expiresAt, EXPIRES_AT_MAX) };
   }
 }

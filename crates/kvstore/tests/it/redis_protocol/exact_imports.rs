@@ -72,19 +72,37 @@ fn base_of_an_append_only_file_needs_skip_invalid() {
 #[test]
 fn expiry_times_are_stored_exactly() {
     let (server, _dir) = start(&[]);
-    let millis = (jiff::Timestamp::now().as_second() + 86_400) * 1_000 + 123;
-    let time = jiff::Timestamp::from_millisecond(millis).unwrap();
-    for input in [
-        format!(r#"{{"key":"k","value":"v","expires_at":"{time}"}}"#),
-        format!(
-            r#"{{"key":"k","append":{{"type":"set","elements":["a"]}},"expires_at":"{time}"}}"#
-        ),
-        format!("Key,Value,Expires At\nk,v,{time}\n"),
-        format!("key,value,expiresAt\nk,v,{time}\n"),
-    ] {
-        import(&server, &["-"], input.as_bytes(), 0);
-        let replies = RespClient::connect(&server).query("PEXPIRETIME k; DEL k");
-        assert_eq!(replies, format!(":{millis}; :1"), "{input}");
+    let mut wire = RespClient::connect(&server);
+    for days in [1, 33 * 365, 1_000 * 365] {
+        let millis = (jiff::Timestamp::now().as_second() + days * 86_400) * 1_000 + 123;
+        let time = jiff::Timestamp::from_millisecond(millis).unwrap();
+        let texts = [
+            format!(r#"{{"key":"k","value":"v","expires_at":"{time}"}}"#),
+            format!(r#"{{"key":"k","value":{{"a":"1"}},"expires_at":"{time}","paged":true}}"#),
+            format!(
+                r#"{{"key":"k","append":{{"type":"set","elements":["a"]}},"expires_at":"{time}"}}"#
+            ),
+            format!(r#"{{"k":{{"type":"list","value":["a"],"expireat":{millis}e-3}}}}"#),
+            format!("Key,Value,Expires At\nk,v,{time}\n"),
+            format!("key,value,expiresAt\nk,v,{time}\n"),
+        ];
+        let dump = rdb(&[b"REDIS0009\xfc", &millis.to_le_bytes(), b"\0\x01k\x01v"]);
+        for input in texts.map(String::into_bytes).into_iter().chain([dump]) {
+            import(&server, &["-"], &input, 0);
+            let replies = wire.query("PEXPIRETIME k; DEL k");
+            assert_eq!(replies, format!(":{millis}; :1"), "{}", input.escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn key_that_expired_during_a_dump_is_not_stored() {
+    let (server, _dir) = start(&[]);
+    let expired = r#"{"db":0,"key":"a","ttl":-2,"type":"string","value":"1"}"#;
+    let other = r#"{"key":"b","value":"1"}"#;
+    for lines in [[expired, other], [other, expired]] {
+        let (stdout, _) = import(&server, &["-"], lines.join("\n").as_bytes(), 0);
+        assert_eq!(stdout, "1 entry stored, 1 had expired\n");
     }
 }
 

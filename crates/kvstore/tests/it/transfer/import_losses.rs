@@ -17,12 +17,11 @@ fn server() -> (ServerProcess, TempDir) {
 #[test]
 fn ttl_above_the_maximum_is_capped_with_a_warning() {
     let (server, _dir) = server();
-    let lines = b"{\"key\":\"remember:2\",\"value\":\"v\",\"ttl\":999999999}\n{\"key\":\"remember:3\",\"value\":\"v\",\"expires_at\":\"2199-01-01T00:00:00Z\"}\n";
+    let lines = b"{\"key\":\"remember:2\",\"value\":\"v\",\"ttl\":999999999999}\n{\"key\":\"remember:3\",\"value\":\"v\",\"expires_at\":\"9999-06-01T00:00:00Z\"}\n";
     let output = server.client(&["import", "--format=ndjson", "-"], lines);
     expect_exit(&output, 0);
     let stderr = text(&output.stderr);
-    let warning =
-        "above the maximum of ten years, so the TTL was reduced: \"remember:2\", \"remember:3\"";
+    let warning = "after 9999-01-01, and will expire on that day: \"remember:2\", \"remember:3\"";
     assert!(stderr.contains(warning), "{stderr}");
     let entry = expect_exit(&server.client(&["get", "remember:3", "--json"], b""), 0);
     let entry: Value = serde_json::from_str(&entry).expect("JSON");

@@ -30,7 +30,7 @@ struct DumpedKey<'a> {
     r#type: String,
     #[serde(borrow)]
     value: &'a RawValue,
-    /// The TTL in seconds. It is negative or missing if the key does not expire.
+    /// The TTL in seconds. It is -1 or missing if the key does not expire, and -2 if it has expired.
     ttl: Option<f64>,
     /// The expiry time as a Unix timestamp in seconds.
     expireat: Option<f64>,
@@ -170,7 +170,7 @@ fn write_key(dumped: Option<DumpedKey<'_>>, writer: &mut RedisWriter<'_>) -> any
     let millis = |seconds: f64| (seconds * 1_000.0).round() as i64;
     // redis-dump writes 0 for a key that has less than a second left.
     let after_ttl = ttl
-        .filter(|seconds| *seconds >= 0.0)
+        .filter(|seconds| *seconds >= 0.0 || millis(*seconds) == -2_000)
         .map(|seconds| writer.now_millis().saturating_add(millis(seconds)));
     let key = RedisKey {
         database: db.unwrap_or(0),
