@@ -269,6 +269,7 @@ impl DenoValue<'_> {
     }
 
     /// Converts the value to a JSON document. Fails if any nested value has no JSON equivalent.
+    /// As in `JSON.stringify`, an undefined field is omitted and an undefined element becomes null.
     fn document(&self, depth: usize) -> Result<String, TranslateError> {
         let invalid =
             |error: serde_json::Error| TranslateError::Invalid(format!("invalid value: {error}"));
@@ -279,6 +280,7 @@ impl DenoValue<'_> {
             "string" | "bigint" | "KvU64" | "Date" | "number" | "boolean" | "null" => {
                 Ok(self.raw().to_owned())
             }
+            "undefined" => Ok("null".to_owned()),
             "Array" => {
                 let elements: Vec<DenoValue<'_>> =
                     serde_json::from_str(self.raw()).map_err(invalid)?;
@@ -294,7 +296,8 @@ impl DenoValue<'_> {
                 let field = |(name, value): (String, DenoValue<'_>)| {
                     Ok(format!("{}:{}", Value::from(name), value.document(depth + 1)?))
                 };
-                let fields = fields.into_iter().map(field).collect::<Result<Vec<_>, _>>()?;
+                let defined = fields.into_iter().filter(|(_, value)| value.r#type != "undefined");
+                let fields = defined.map(field).collect::<Result<Vec<_>, _>>()?;
                 Ok(format!("{{{}}}", fields.join(",")))
             }
             other => Err(unsupported_type(other)),

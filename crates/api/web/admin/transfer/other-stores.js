@@ -42,11 +42,13 @@ function redisDump(entry) {
 /** Deno writes each value as its type and its JSON. */
 const typed = (json) => ({ type: parsed(members(json), "type"), json: members(json).get("value") ?? "null" });
 
+const isDefined = (json) => typed(json).type !== "undefined";
+
 function denoDocument({ type, json }) {
   if (DENO_SCALARS.includes(type)) return json;
-  if (type === "Array") return `[${elements(json).map((element) => denoDocument(typed(element))).join()}]`;
+  if (type === "Array") return `[${elements(json).map((element) => (isDefined(element) ? denoDocument(typed(element)) : "null")).join()}]`;
   if (type !== "object") throw new Error(`the value has the Deno type ${type}, which is not supported`);
-  return object([...members(json)].sort(([one], [other]) => (one < other ? -1 : 1)).map(([name, member]) => [name, denoDocument(typed(member))]));
+  return object([...members(json)].filter(([, member]) => isDefined(member)).sort(([one], [other]) => (one < other ? -1 : 1)).map(([name, member]) => [name, denoDocument(typed(member))]));
 }
 
 function deno(entry) {
