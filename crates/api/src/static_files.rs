@@ -45,7 +45,7 @@ macro_rules! web_asset {
     };
 }
 
-pub(crate) static ASSETS: [Asset; 90] = [
+pub(crate) static ASSETS: [Asset; 91] = [
     web_asset!("admin/access.js", JAVASCRIPT),
     web_asset!("admin/account.js", JAVASCRIPT),
     web_asset!("admin/admin.css", CSS),
@@ -118,6 +118,7 @@ pub(crate) static ASSETS: [Asset; 90] = [
     web_asset!("admin/transfer/table-header.js", JAVASCRIPT),
     web_asset!("admin/transfer/table-import.js", JAVASCRIPT),
     web_asset!("admin/transfer/unknown-format.js", JAVASCRIPT),
+    web_asset!("admin/transfer/wrapped-map.js", JAVASCRIPT),
     web_asset!("admin/tree.js", JAVASCRIPT),
     web_asset!("admin/unsaved.js", JAVASCRIPT),
     asset("admin/uplot.css", CSS, include_bytes!("../web/vendor/uplot/uplot.css")),

@@ -35,7 +35,7 @@ pub(super) enum DetectedFormat {
     Lines,
     IndentedItems,
     Rows(RowSource),
-    Map,
+    Map { warning: Option<String> },
     Etcd,
     Consul,
     Csv(CsvHeader),
@@ -128,7 +128,7 @@ fn validate_map(reader: &mut dyn BufRead) -> anyhow::Result<DetectedFormat> {
         .read(&mut json, None)
         .and_then(|()| json.end())
         .context("the input is not a single JSON object of keys and values")?;
-    Ok(DetectedFormat::Map)
+    Ok(DetectedFormat::Map { warning: None })
 }
 
 fn detect_from_object(
@@ -169,6 +169,11 @@ fn detect_from_object(
         .is_some_and(|end| end.eq_ignore_ascii_case("ndjson") || end.eq_ignore_ascii_case("jsonl"));
     let other = match outline.paginated_rows_field() {
         _ if !is_only_object && outline.is_incomplete_item() => return Ok(items),
+        _ if json.peek()?.is_some_and(|byte| byte.is_ascii_alphabetic()) => bail!(
+            "line {}: the JSON object is followed by other text, such as a tool's status message; \
+             remove that text",
+            json.line()
+        ),
         _ if !is_only_object => bail!(
             "the input has several objects, and the first one lacks \"key\" or \"value\"; if they \
              are rows, {KEY_FIELD_HINT}; if they are key-value entries, use --format ndjson"
@@ -179,7 +184,9 @@ fn detect_from_object(
             "a row or an item that lacks \"key\" or \"value\"".to_owned()
         }
         None if has_ndjson_extension && !outline.spans_lines => "a single row".to_owned(),
-        None => return Ok(DetectedFormat::Map),
+        None => {
+            return Ok(DetectedFormat::Map { warning: outline.shape.warning(outline.rows_field()) });
+        }
     };
     Err(anyhow!(
         "the input could be an object of keys and values, or {other}; use --format map for the \

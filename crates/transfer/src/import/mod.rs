@@ -33,6 +33,7 @@ mod state;
 mod suspect_keys;
 mod table;
 mod unknown_format;
+mod wrapped_map;
 
 use std::{
     path::PathBuf,
@@ -408,7 +409,10 @@ fn read_input(
         DetectedFormat::Rows(source) => {
             objects::read_rows(&mut JsonReader::new(input.reader())?, source, lines, batcher)
         }
-        DetectedFormat::Map => {
+        DetectedFormat::Map { warning } => {
+            if let Some(warning) = warning {
+                batcher.note(warning.clone())?;
+            }
             objects::read_map(&mut JsonReader::new(input.reader())?, lines, batcher)
         }
         DetectedFormat::Etcd => foreign::read_etcd(&mut JsonReader::new(input.reader())?, batcher),

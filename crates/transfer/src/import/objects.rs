@@ -58,6 +58,7 @@ pub(super) fn read_rows(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut pages_without_rows = 0;
+    let mut next_page_field = None;
     let mut read_next = |json: &mut JsonReader<'_>| {
         if json.peek()? != Some(b'[') {
             return push_item(source.item(json.value()?), parse_mode(), batcher);
@@ -75,12 +76,13 @@ pub(super) fn read_rows(
         };
         json.open(b'{')?;
         let mut has_rows = false;
+        next_page_field = None;
         while let Some(name) = json.next_field()? {
             if name == *rows_field {
                 has_rows = true;
                 read_next(json)?;
-            } else {
-                json.value()?;
+            } else if announces_next_page(&name, json.value()?) {
+                next_page_field = Some(name);
             }
         }
         pages_without_rows += u64::from(!has_rows);
@@ -89,7 +91,19 @@ pub(super) fn read_rows(
         let pages = wording::counted(pages_without_rows, "page", "pages");
         batcher.note(format!("skipped {pages} without the field {name:?}"))?;
     }
+    if let Some(name) = next_page_field {
+        batcher.note(format!(
+            "the field {name:?} of the last page shows that more rows follow; import the remaining \
+             pages too"
+        ))?;
+    }
     Ok(())
+}
+
+fn announces_next_page(name: &str, json: &str) -> bool {
+    let names = ["hasmore", "next", "nextcursor", "nexttoken", "nextpagetoken", "lastevaluatedkey"];
+    names.contains(&name.to_ascii_lowercase().replace('_', "").as_str())
+        && !["null", "false", "0", "\"\""].contains(&json)
 }
 
 /// Splits a field name or JSON pointer into the path of a row's key.

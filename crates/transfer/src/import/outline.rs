@@ -1,7 +1,10 @@
 //! Summarizes the structure of the first JSON object in an input, with just enough detail for
 //! format detection.
 
-use super::json_reader::{JsonReadError, JsonReader};
+use super::{
+    json_reader::{JsonReadError, JsonReader},
+    wrapped_map::MapShape,
+};
 use crate::json::RawFields;
 
 /// The field names that occur in kvstore items and in the items of other supported programs.
@@ -69,6 +72,7 @@ pub(super) struct ObjectOutline {
     /// Whether the object has the key field that was passed to `read`.
     pub(super) has_row_key_field: bool,
     pub(super) spans_lines: bool,
+    pub(super) shape: MapShape,
 }
 
 impl ObjectOutline {
@@ -88,6 +92,7 @@ impl ObjectOutline {
                 continue;
             }
             let value = json.value()?;
+            self.shape.record_value(value);
             self.has_append |= name == "append"
                 && RawFields::parse(value).is_some_and(|append| append.get("elements").is_some());
             let is_etcd = |header: RawFields<'_>| {
@@ -142,6 +147,7 @@ impl ObjectOutline {
     }
 
     fn record_field(&mut self, name: &str) {
+        self.shape.record_name(name);
         self.has_key |= name == "key";
         self.has_value |= name == "value";
         self.first_field_is_key_or_value |=

@@ -8,6 +8,7 @@ import { counted } from "../words.js";
 import { at, ITEM_MEMBERS, keyWarning, quoted } from "./items.js";
 import { isNumber } from "./numbers.js";
 import { entriesOfEtcd, fromEtcd, isOfConsulApi, isOfEtcd, isRedisDumpObject, OTHER_MEMBERS, translated } from "./other-stores.js";
+import { mapWarnings } from "./wrapped-map.js";
 
 /** What APIs put beside the rows of a page, in small letters and without underscores. */
 const OF_PAGES = ["page", "perpage", "count", "total", "totalitems", "totalcount", "totalrows", "offset", "hasmore", "next", "nextcursor", "nextpagetoken"];
@@ -37,6 +38,13 @@ function rowsOfPage(entry) {
   const name = arrayOfRows(entry);
   const hasPaging = [...entry.keys()].some((other) => OF_PAGES.includes(other.toLowerCase().replaceAll("_", "")));
   return hasPaging || name?.toLowerCase() === "items" ? name : undefined;
+}
+
+/** Returns a warning if the last page of a file announces another page. */
+function missingPages({ json }) {
+  const announces = ([name, value]) => /^(?:hasmore|next(?:cursor|token|pagetoken)?|lastevaluatedkey)$/iu.test(name.replaceAll("_", "")) && !["null", "false", "0", '""'].includes(value);
+  const found = isObject(json) && [...members(json)].findLast(announces);
+  return found ? [`The field ${quoted(found[0])} of the last page shows that more rows follow. Import the remaining pages too.`] : [];
 }
 
 /** The objects of a file, out of the arrays or the pages that hold them. */
@@ -73,6 +81,7 @@ export function formOfJson(text, fileName) {
     const objects = objectsOf(parts, within);
     const lacking = within === undefined ? 0 : parts.filter((part) => isObject(part.json) && !members(part.json).has(within)).length;
     const notes = lacking ? [`Skipped ${counted(lacking, "page", "pages")} without the field ${quoted(within)}.`] : [];
+    if (within !== undefined) notes.push(...missingPages(parts.at(-1)));
     const entry = objects.length && isObject(objects[0].json) ? members(objects[0].json) : null;
     if (!entry || isItem(entry) || (resemblesItem(entry) && !foreignMembers(entry).length)) return { form: "items", objects, notes };
     const mayBeMap = Boolean(isBatch) && parts.length === 1;
@@ -86,8 +95,9 @@ export function formOfJson(text, fileName) {
   const within = rowsOfPage(first);
   const isLines = /\.(?:ndjson|jsonl)$/iu.test(fileName) && !json.includes("\n");
   const other = within !== undefined ? `a page with rows in ${quoted(within)}` : (resemblesItem(first) || isLines) && "a single row";
-  if (!other) return { form: "map", whole: json };
-  return { ...ofRows(objectsOf(parts, within), `The file may be an object of keys and values, or ${other}. Choose where the keys are.`, true), whole: json };
+  if (!other) return { form: "map", whole: json, notes: mapWarnings(first, arrayOfRows(first)) };
+  const notes = within === undefined ? [] : missingPages(parts[0]);
+  return { ...ofRows(objectsOf(parts, within), `The file may be an object of keys and values, or ${other}. Choose where the keys are.`, true), whole: json, notes };
 }
 
 const keyPath = (key) => (key.startsWith("/") ? key.slice(1).split("/").map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~")) : [key]);
@@ -114,7 +124,7 @@ function fieldsOfItem(json) {
 export function readJson({ form, objects, whole, notes = [] }, { key, keyField, isMap }, items) {
   if (form === "map" || isMap) {
     for (const [name, json] of memberList(whole)) at(`Key ${quoted(name)}`, () => items.put(name, json, `Key ${quoted(name)}`));
-    return [];
+    return isMap ? [] : notes;
   }
   const [dropped, ...nested] = form === "rows" && keyField === "drop" ? keyPath(key) : [];
   if (nested.length) throw new Error("The import cannot remove a nested field, so keep the key field.");

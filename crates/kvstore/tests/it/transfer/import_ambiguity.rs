@@ -62,7 +62,7 @@ fn ambiguous_input_stores_nothing() {
         ),
         ("array.json", br#"[{"id":"1","name":"Ann"}]"#, &[], &["item 1", "--key id"]),
         ("cut.json", truncated.as_bytes(), &[], &["may be truncated"]),
-        ("followed.json", with_trailing_data.as_bytes(), &["--skip-invalid"], &["several objects"]),
+        ("followed.json", with_trailing_data.as_bytes(), &["--skip-invalid"], &["other text"]),
         ("bad.json", b"{\"a\": 1,\n \"b\": [1,\n x]}", &[], &["line 3: expected value"]),
         ("table.csv", b"key,name,age\nuser:1,Ann,31\n", &[], &["no column `value`", "--key"]),
         ("dump.rdb", b"REDIS0011\xfa\x09redis-ver", &[], &["the RDB file"]),
