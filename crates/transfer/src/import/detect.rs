@@ -10,6 +10,7 @@ use std::{
 use anyhow::{Context, anyhow, bail, ensure};
 
 use super::{
+    binary_input::{BINARY, is_binary, is_rdb},
     input::ImportInput,
     json_reader::{JsonReadError, JsonReader},
     objects::{RowSource, key_path},
@@ -41,22 +42,6 @@ pub(super) enum DetectedFormat {
     Csv(CsvHeader),
 }
 
-/// The magic bytes of unsupported binary files, each with a description and a hint.
-const SIGNATURES: [(&[u8], &str); 5] = [
-    (
-        b"PK\x03\x04",
-        "an Excel workbook or another ZIP archive; save the sheet as \"CSV UTF-8\", or unpack the \
-         archive",
-    ),
-    (b"\xd0\xcf\x11\xe0", "an Excel workbook; save the sheet as \"CSV UTF-8\""),
-    (b"REDIS00", "a Redis dump; omit --format, --key and the CSV options"),
-    (b"VALKEY0", "a Valkey dump; omit --format, --key and the CSV options"),
-    (
-        b"SQLite format 3\0",
-        "an SQLite database; export a table with `sqlite3 -csv -header` and import the result \
-         with --key",
-    ),
-];
 const KEY_FIELD_HINT: &str = "specify the key field, for example --key id";
 
 /// Detects the format of the input without consuming it.
@@ -185,7 +170,9 @@ fn detect_from_object(
         }
         None if has_ndjson_extension && !outline.spans_lines => "a single row".to_owned(),
         None => {
-            return Ok(DetectedFormat::Map { warning: outline.shape.warning(outline.rows_field()) });
+            return Ok(DetectedFormat::Map {
+                warning: outline.shape.warning(outline.rows_field()),
+            });
         }
     };
     Err(anyhow!(
@@ -204,15 +191,15 @@ fn detect_from_text(
         .take(IMPORT_HEADER_BYTES_MAX as u64)
         .read_to_end(&mut beginning)
         .map_err(JsonReadError::Read)?;
-    if let Some((_, description)) =
-        SIGNATURES.iter().find(|(signature, _)| beginning.starts_with(signature))
-    {
-        bail!("the input is {description}");
-    }
+    ensure!(
+        !is_rdb(&beginning),
+        "the input is a Redis dump; omit --format, --key and the CSV options"
+    );
     let (key, delimiter) = (args.key.as_deref(), args.dialect.delimiter);
     if let Some(header) = CsvHeader::find(&beginning, key, delimiter) {
         return Ok(DetectedFormat::Csv(header));
     }
+    ensure!(!is_binary(&beginning), "the input is {BINARY}");
     let is_csv = format == Some(ImportFormat::Csv) || key.is_some() || args.has_csv_options();
     let has_items =
         || strip_bom(&beginning).split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"));

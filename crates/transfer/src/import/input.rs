@@ -11,9 +11,10 @@ use std::{
     },
 };
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use tempfile::SpooledTempFile;
 
+use super::binary_input::unsupported_type;
 use crate::{
     compression::Compression,
     files::read_error_message,
@@ -53,9 +54,7 @@ impl ImportInput {
             );
             let compression =
                 Compression::from_magic_bytes(stdin.fill_buf().context("cannot read stdin")?);
-            let reader = InputReader::Stream(Box::new(Utf8Reader::new(
-                compression.reader(Box::new(stdin))?,
-            )));
+            let reader = InputReader::decoding(compression.reader(Box::new(stdin))?)?;
             return Ok(Self { reader, path: None, bytes: None, bytes_read: read });
         }
         let named = || read_error_message(path);
@@ -79,11 +78,10 @@ impl ImportInput {
                 if bytes.is_some()
                     && detect_utf_16(file.fill_buf().with_context(named)?).is_none() =>
             {
+                check_file_type(&mut file).map_err(nothing_stored)?;
                 InputReader::File(file)
             }
-            compression => {
-                InputReader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(file))?)))
-            }
+            compression => InputReader::decoding(compression.reader(Box::new(file))?)?,
         };
         Ok(Self { reader, path: bytes.map(|_| path.to_owned()), bytes, bytes_read: read })
     }
@@ -134,6 +132,25 @@ impl ImportInput {
         let mut hasher = blake3::Hasher::new();
         let read = io::copy(&mut self.reader().take(bytes), &mut hasher)?;
         Ok((hasher.finalize(), read == bytes))
+    }
+}
+
+impl InputReader {
+    fn decoding(mut decompressed: Box<dyn BufRead + Send>) -> anyhow::Result<Self> {
+        check_file_type(&mut decompressed).map_err(nothing_stored)?;
+        Ok(Self::Stream(Box::new(Utf8Reader::new(decompressed))))
+    }
+}
+
+/// Completes an error that occurred before the first entry was read.
+pub(super) fn nothing_stored(error: anyhow::Error) -> anyhow::Error {
+    anyhow!("{error:#}; nothing was stored; it is safe to run the import again")
+}
+
+fn check_file_type(reader: &mut dyn BufRead) -> anyhow::Result<()> {
+    match unsupported_type(reader.fill_buf().context("cannot read the input")?) {
+        Some(description) => bail!("the input is {description}"),
+        None => Ok(()),
     }
 }
 

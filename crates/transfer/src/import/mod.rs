@@ -9,6 +9,7 @@ mod append;
 mod array;
 mod batch_sender;
 mod batcher;
+mod binary_input;
 mod detect;
 mod documents;
 mod dry_run;
@@ -54,7 +55,7 @@ use self::{
     batch_sender::BatchSender,
     batcher::{Batcher, OnInvalid, ReaderMessage},
     detect::{DetectedFormat, detect_format},
-    input::ImportInput,
+    input::{ImportInput, nothing_stored},
     json_reader::{JsonReadError, JsonReader},
     key_prefix::KeyPrefix,
     redis::{KeySelection, RedisDumpFormat},
@@ -282,9 +283,6 @@ impl ImportOptions {
                     "the input is a Redis URL instead of a file; use --from-redis URL"
                 );
                 let mut input = ImportInput::open(file)?;
-                let nothing_stored = |error| {
-                    anyhow!("{error:#}; nothing was stored; it is safe to run the import again")
-                };
                 if matches!(self.format, None | Some(ImportFormat::Ndjson))
                     && !has_row_options
                     && let Some(format) = redis::detect_dump(&mut input).map_err(nothing_stored)?

@@ -13,11 +13,23 @@ const SIGNATURES = [
   [/^(?:REDIS0|VALKEY0)/u, "a Redis or Valkey dump: use kvstore import on the command line"],
   [/^SQLite format 3\0/u, "a SQLite database: export a table with sqlite3 -csv -header, and import that"],
   [/^(?:\x1f\x8b|\x28\xb5\x2f\xfd)/u, "compressed: unpack it"],
+  [/^\xfd7zXZ\0/u, "compressed with xz: decompress it first"],
+  [/^.{4}1AY&SY/su, "compressed with bzip2: decompress it first"],
+  [/^\x04\x22\x4d\x18/u, "compressed with LZ4: decompress it first"],
+  [/^7z\xbc\xaf/u, "a 7-Zip archive: unpack it first"],
+  [/^.{257}ustar(?: {2})?\0/su, "a tar archive: unpack it first"],
+  [/^PAR1\x15/u, "a Parquet file: convert it to CSV or JSON"],
+  [/^PGDMP\x01/u, "a PostgreSQL dump: export a table as CSV instead"],
+  [/^.{16}\xed\xda\x0c\xed/su, "an etcd snapshot or another Bolt database: export the keys from a running server with etcdctl get -w json"],
 ];
+const BINARY = "The file is binary data or UTF-32 text. Convert it to JSON or CSV in UTF-8.";
+
+/** Returns whether a text starts with too many control characters. */
+const isBinary = (text) => text.slice(0, 10_000).replace(/[^\0-\x08\x0e-\x19]/gu, "").length > Math.min(text.length, 10_000) / 64;
 
 /** The text of a file in UTF-8 or UTF-16, with or without a byte order mark. */
 export function decode(bytes) {
-  const first = String.fromCharCode(...bytes.subarray(0, 16));
+  const first = String.fromCharCode(...bytes.subarray(0, 512));
   const [, other] = SIGNATURES.find(([signature]) => signature.test(first)) ?? [];
   if (other) throw new Error(`The file is ${other}.`);
   // Without a mark, UTF-16 has a zero beside its first letter.
@@ -25,6 +37,7 @@ export function decode(bytes) {
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {
+    if (isBinary(new TextDecoder(encoding).decode(bytes.subarray(0, 10_000)))) throw new Error(BINARY);
     throw new Error(`The file is ${encoding === "utf-8" ? "not UTF-8, and probably uses a Windows encoding" : "invalid UTF-16"}. Save it as UTF-8, or as “CSV UTF-8” in a spreadsheet.`);
   }
 }
@@ -36,6 +49,7 @@ export function decode(bytes) {
 export function examine(text, fileName, { delimiter } = {}) {
   if (!text.trim()) throw new Error("The file is empty.");
   const header = findHeader(text, { delimiter });
+  if (!header && isBinary(text)) throw new Error(BINARY);
   if (/^\s*[{[]/u.test(text) && !startsWithSection(text) && !(header && /\.[ct]sv$/iu.test(fileName))) return formOfJson(text, fileName);
   // Lines of JSON below something else are no table, though they have commas.
   if (!header && /^[{[]\s*["{]/mu.test(text.slice(0, 10_000))) return formOfJson(text, fileName);
