@@ -259,16 +259,17 @@ fn summary(totals: &ImportTotals) -> String {
 
 /// Prints the totals of a dry run.
 fn report_dry_run(
-    ImportTotals { lines, entries, skipped, expired }: ImportTotals,
+    totals @ ImportTotals { lines, entries, skipped, expired }: ImportTotals,
     output_args: &OutputArgs,
 ) -> anyhow::Result<()> {
     if output_args.is_json() {
         let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired, "dry_run": true});
         output::print_json_line(&document)?;
     } else {
+        let read = totals.entries_read();
         writeln!(
             io::stdout(),
-            "{lines} read: {entries} would be stored, {expired} had expired, {skipped} can't be \
+            "{read} read: {entries} would be stored, {expired} had expired, {skipped} can't be \
              stored"
         )?;
     }

@@ -91,7 +91,7 @@ pub(super) struct Batcher {
     /// The input offset at which the pending batch starts. `offset` is the end of the last line.
     batch_start: u64,
     offset: u64,
-    totals: ImportTotals,
+    pub(super) totals: ImportTotals,
     losses: DataLosses,
     /// Returns the number of bytes read from the input file.
     bytes_read: Box<dyn Fn() -> u64 + Send>,

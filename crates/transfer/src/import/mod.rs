@@ -349,6 +349,18 @@ impl ImportSource {
         }
     }
 
+    const fn empty_warning(&self) -> &'static str {
+        match self {
+            Self::RedisDump(.., selection) | Self::Redis(_, selection)
+                if selection.pattern.is_some() =>
+            {
+                "no key matches the pattern; check --match"
+            }
+            Self::Redis(..) => "the Redis database is empty; check the URL",
+            _ => "the input is empty or has no entries; check the command that produced it",
+        }
+    }
+
     fn bytes_read_counter(&self) -> Arc<AtomicU64> {
         match self {
             Self::Input(input, _) | Self::RedisDump(input, ..) => Arc::clone(&input.bytes_read),
@@ -379,6 +391,12 @@ impl ImportSource {
                 }
                 Self::Redis(redis, selection) => redis.read(selection, &mut batcher),
             };
+            let result = result.and_then(|()| match batcher.totals {
+                ImportTotals { entries: 0, skipped: 0, expired: 0, .. } => {
+                    batcher.note(self.empty_warning().to_owned())
+                }
+                _ => Ok(()),
+            });
             batcher.end(result);
         };
         std::thread::Builder::new()

@@ -32,6 +32,16 @@ pub struct ImportTotals {
     pub expired: u64,
 }
 
+impl ImportTotals {
+    /// Returns the number of entries that were read. Unlike `lines`, it counts each collection once
+    /// and ignores blank lines.
+    #[must_use]
+    pub fn entries_read(&self) -> u64 {
+        // `skipped` also counts entries that are missing from the input.
+        self.lines.min(self.entries + self.skipped + self.expired)
+    }
+}
+
 /// Everything that is needed to resume an import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ImportState {

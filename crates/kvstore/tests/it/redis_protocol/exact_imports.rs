@@ -38,7 +38,7 @@ fn db_parameter_selects_one_database() {
 }
 
 /// Returns an RDB file without a checksum.
-fn rdb(parts: &[&[u8]]) -> Vec<u8> {
+pub(super) fn rdb(parts: &[&[u8]]) -> Vec<u8> {
     [&parts.concat(), &b"\xff\0\0\0\0\0\0\0\0"[..]].concat()
 }
 

@@ -21,6 +21,7 @@ mod generator;
 mod hashes;
 mod hidden_errors;
 mod idle;
+mod import_reports;
 mod listings;
 mod log_growth;
 mod long_names;

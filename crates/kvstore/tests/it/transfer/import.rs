@@ -145,7 +145,7 @@ fn a_dry_run_checks_every_line_and_stores_nothing() {
     let output = run(kvstore(&["import", "--dry-run", path, "--url", "http://127.0.0.1:1"]), b"");
     assert_eq!(
         expect_exit(&output, 2),
-        "5 read: 2 would be stored, 0 had expired, 2 can't be stored\n"
+        "4 read: 2 would be stored, 0 had expired, 2 can't be stored\n"
     );
     let stderr = text(&output.stderr);
     assert!(stderr.contains("line 2: ") && stderr.contains("line 5: "), "{stderr}");

@@ -7,8 +7,8 @@ use anyhow::{Context, anyhow, bail, ensure};
 use kvstore_text::ShellSyntax;
 use kvstore_tls::{self as tls, TrustSource};
 use redis::{
-    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ErrorKind, FromRedisValue, Pipeline, Value,
-    aio::MultiplexedConnection, pipe,
+    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ErrorKind, FromRedisValue, Pipeline,
+    RedisError, Value, aio::MultiplexedConnection, pipe,
 };
 use tokio::{net::TcpStream, runtime::Runtime, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
@@ -18,6 +18,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const UNREACHABLE: &str =
     "cannot connect to Redis; check the URL and the password, and that Redis is running";
 const TLS_HINT: &str = "; if this port uses TLS, start the URL with rediss://";
+pub(super) const SENTINEL_HINT: &str = "a Sentinel has no keys, so use the address of its master, \
+    which the command `SENTINEL MASTERS` shows";
 
 /// A blocking connection, which must not be used from async code.
 pub(super) struct RedisConnection {
@@ -30,6 +32,8 @@ pub(super) struct RedisConnection {
 
 impl RedisConnection {
     pub(super) fn open(url: &str, ca_file: Option<&Path>) -> anyhow::Result<Self> {
+        let scheme = url.split_once("://").unwrap_or_default().0;
+        ensure!(!scheme.contains("sentinel"), "the URL names a Redis Sentinel; {SENTINEL_HINT}");
         check_credentials(url)?;
         let url = &with_database_in_path(url)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -136,7 +140,7 @@ async fn connect(
                     && error.kind() != ErrorKind::AuthenticationFailed
                     && error.code().is_none();
                 let hint = if is_plain && has_no_reply { TLS_HINT } else { "" };
-                anyhow!("{UNREACHABLE} at {}: {error}{hint}", info.addr())
+                anyhow!("{}{hint}", explain_login_error(&error, info.addr()))
             })?;
         return Ok((connection, info.redis_settings().db()));
     };
@@ -145,10 +149,23 @@ async fn connect(
         .context("the connection timed out")
         .context(UNREACHABLE)??;
     let login = MultiplexedConnection::new_with_config(info.redis_settings(), stream, config);
-    let (connection, driver) = login.await.context(UNREACHABLE)?;
+    let (connection, driver) =
+        login.await.map_err(|error| anyhow!(explain_login_error(&error, info.addr())))?;
     // The task exits when the connection closes.
     tokio::spawn(driver);
     Ok((connection, info.redis_settings().db()))
+}
+
+fn explain_login_error(error: &RedisError, address: &ConnectionAddr) -> String {
+    if error.kind() == ErrorKind::Parse {
+        format!("the server at {address} does not speak the Redis protocol; check the port")
+    } else if error.is_connection_dropped() && !error.is_connection_refusal() {
+        format!("cannot connect to Redis at {address}: {error}; check that this is a Redis port")
+    } else if error.to_string().contains("unknown command") {
+        format!("the server at {address} may be a proxy or a Sentinel ({error}); {SENTINEL_HINT}")
+    } else {
+        format!("{UNREACHABLE} at {address}: {error}")
+    }
 }
 
 async fn connect_tls(

@@ -17,7 +17,7 @@ use redis::{Pipeline, Value, cmd, pipe};
 use super::{
     collections::{self, CollectionCopy},
     compatibility,
-    connection::{RedisConnection, parse_reply},
+    connection::{RedisConnection, SENTINEL_HINT, parse_reply},
     visitor::{RedisKey, RedisVisitor},
     writer::{KeySelection, RedisWriter},
 };
@@ -67,6 +67,10 @@ impl RedisSource {
         ensure!(
             !error.starts_with("LOADING") && !has_field(&info, "loading:1"),
             "Redis is still loading its data; wait, and run the import again"
+        );
+        ensure!(
+            !has_field(&info, "redis_mode:sentinel") && !has_field(&info, "server_mode:sentinel"),
+            "the server is a Redis Sentinel; {SENTINEL_HINT}"
         );
         let mut source = Self {
             info,
@@ -174,10 +178,8 @@ impl RedisSource {
                 .arg("COUNT")
                 .arg(SCAN_COUNT)
                 .arg(pattern.map(|pattern| ("MATCH", pattern)));
-            let (next, names): (u64, Vec<Vec<u8>>) = self
-                .connection
-                .run(&scan)?
-                .map_err(|error| anyhow!("Redis rejected SCAN: {error}"))?;
+            let (next, names): (u64, Vec<Vec<u8>>) =
+                self.connection.run(&scan)?.map_err(|error| scan_error(&error))?;
             let count = names.len() as u64;
             let keys =
                 names.into_iter().map(|name| RedisKey { database, name, expires_at_millis: None });
@@ -415,6 +417,15 @@ impl RedisSource {
             )
         })
     }
+}
+
+fn scan_error(error: &str) -> anyhow::Error {
+    let hint = if error.starts_with("ERR") {
+        "; if the server is a proxy or a Sentinel, use the address of the master, or import an RDB file"
+    } else {
+        ""
+    };
+    anyhow!("Redis rejected SCAN: {}{hint}", error.trim_end())
 }
 
 fn has_field(info: &str, field: &str) -> bool {

@@ -126,6 +126,9 @@ impl<'a> RedisWriter<'a> {
         {
             collection.append(None, self.batcher)?;
             self.batcher.end_collection();
+            // The caller counts the key as skipped instead.
+            self.batcher.totals.entries -= 1;
+            self.batcher.totals.lines -= 1;
         }
         Ok(())
     }
@@ -222,6 +225,8 @@ impl OpenCollection {
     ) -> anyhow::Result<()> {
         let elements = RawValue::from_string(String::from_utf8(json_array(&self.elements))?)?;
         self.elements.clear();
+        // All appends of a collection count as one item of the source.
+        batcher.totals.lines -= u64::from(self.has_sent);
         (self.bytes, self.has_sent) = (0, true);
         let mut options = AppendOptions::default();
         options.replace = std::mem::take(&mut self.replaces);
@@ -298,7 +303,10 @@ impl RedisVisitor for RedisWriter<'_> {
         } else if collection.elements.is_empty() && last_id.is_none() {
             // Redis has no empty collections other than streams. This one has no elements, so its
             // fields have expired, or its key was deleted while it was being read.
-            self.push(ParsedLine::Blank)
+            self.push(match collection.kind {
+                CollectionKind::Hash => ParsedLine::Expired { key: collection.target.key },
+                _ => ParsedLine::Blank,
+            })
         } else {
             self.push_inline(collection, last_id)
         }
