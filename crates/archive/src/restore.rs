@@ -89,6 +89,18 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
             }
             found => found?,
         };
+        if let Some(first) = request.replays_from {
+            let later =
+                target.history.snapshots().filter(|snapshot| snapshot.position.revision >= first);
+            avoided.extend(later.map(ToString::to_string));
+            if errors.is_empty() && plan_restore(&target, &avoided).is_none() {
+                return Err(ArchiveError::Rejected(format!(
+                    "{} lacks the state before revision {first} or part of the log after it",
+                    archive.location()
+                ))
+                .into());
+            }
+        }
         let reaches_first_target =
             target.history.contains(*first_target.get_or_insert(target.record));
         let Some(plan) = plan_restore(&target, &avoided).filter(|_| reaches_first_target) else {
@@ -214,15 +226,28 @@ async fn find_target<'a>(
         return Err(reject(&SelectionError::AmbiguousNewestHistory(newest.id(), other.id())));
     }
     let mut positions = LogObjectPositions::new();
+    let mut wanted = request;
     loop {
-        match select(histories, request, &positions) {
+        match select(histories, wanted, &positions) {
             Ok(target)
                 if unix_time.is_some()
                     && request.at.is_some_and(|at| at.is_far_after(target.position)) =>
             {
                 return Err(reject(&SelectionError::SkippedRevision));
             }
-            Ok(target) => return Ok(target),
+            Ok(target) => {
+                let Some(PointInTime::Revision(last)) = wanted.replays_from.take().and(wanted.at)
+                else {
+                    return Ok(target);
+                };
+                // Select again, with the last revision of the record that contains the wanted one.
+                let ends = target.history.objects().flat_map(|object| {
+                    let known = positions.get(&object.to_string()).into_iter().flatten().copied();
+                    known.chain([object.lowest(), object.position])
+                });
+                let end = ends.map(|end| end.revision).filter(|end| *end >= last).min();
+                wanted.at = Some(PointInTime::Revision(end.unwrap_or(last)));
+            }
             Err(SelectionError::Unread(object)) => {
                 let records = archive.read_log(object).await?;
                 positions.insert(

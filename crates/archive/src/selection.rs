@@ -88,6 +88,9 @@ impl fmt::Display for PointInTime {
 pub struct RestoreRequest {
     pub at: Option<PointInTime>,
     pub history: Option<HistoryId>,
+    /// Makes the sink receive every write from this revision up to and including `at` as a log
+    /// record. The restore then starts from an earlier snapshot, and may end slightly after `at`.
+    pub replays_from: Option<Revision>,
 }
 
 /// The positions of all records in each downloaded log object, by path.

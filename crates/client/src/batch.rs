@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Client, ClientError, EncodedItems,
+    encoded::RequestBody,
     entry::wire_value,
     put::{http_date, with_conditions},
     send::{AcceptedStatus, RetrySafety},
@@ -108,7 +109,7 @@ impl Client {
         items: &[BatchItem],
         idempotency: Option<&IdempotencyKey>,
     ) -> Result<BatchResponse, ClientError> {
-        self.send_batch(encode(items)?, items.len(), idempotency).await
+        self.send_batch(encode(items)?, items.len(), false, idempotency).await
     }
 
     /// Like [`Client::batch`], but for items that are already encoded as JSON.
@@ -120,23 +121,23 @@ impl Client {
         items: &EncodedItems,
         idempotency: Option<&IdempotencyKey>,
     ) -> Result<BatchResponse, ClientError> {
-        self.send_batch(items.body("{").into(), items.len(), idempotency).await
+        self.send_batch(items.body("{"), items.len(), items.is_undo, idempotency).await
     }
 
     async fn send_batch(
         &self,
-        body: Bytes,
+        body: RequestBody,
         count: usize,
+        is_undo: bool,
         idempotency: Option<&IdempotencyKey>,
     ) -> Result<BatchResponse, ClientError> {
         let url = self.address.batch();
         let build = || {
-            let request = self
-                .http
-                .post(&url)
-                .header("content-type", "application/json")
-                .header("prefer", "return=minimal");
-            with_conditions(request.body(body.clone()), None, idempotency)
+            let mut request = self.http.post(&url).header("prefer", "return=minimal");
+            if is_undo {
+                request = request.header("kv-undo", "true");
+            }
+            with_conditions(body.add_to(request), None, idempotency)
         };
         let response =
             self.send(RetrySafety::of(idempotency), AcceptedStatus::Success, build).await?;
@@ -155,10 +156,10 @@ impl Client {
     }
 }
 
-fn encode(items: &[BatchItem]) -> Result<Bytes, ClientError> {
+fn encode(items: &[BatchItem]) -> Result<RequestBody, ClientError> {
     let batch = WireBatch { items: items.iter().map(WireItem::from).collect() };
     // Serializing strings and numbers should never fail. If it does, nothing has been sent.
     serde_json::to_vec(&batch)
-        .map(Into::into)
+        .map(|json| RequestBody::new(json, None))
         .map_err(|error| ClientError::BadAnswer(error.to_string()))
 }

@@ -4,7 +4,6 @@
 //! `[field, value]` in a hash, and `[ID, field, value, ...]` in a stream. Binary data in the
 //! strings is escaped with [`kvstore_types::escape`].
 
-use bytes::Bytes;
 use kvstore_types::{
     CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, MediaType, Revision, Ttl,
 };
@@ -13,6 +12,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     Client, ClientError,
+    encoded::RequestBody,
     put::with_conditions,
     send::{AcceptedStatus, RetrySafety},
 };
@@ -67,6 +67,14 @@ pub struct AppendOptions {
     pub expiry: Expiry,
     /// An idempotency key, which makes retries safe. The client then retries automatically.
     pub idempotency: Option<IdempotencyKey>,
+    /// The original Redis name, if the key is its shortened form, as exports contain it.
+    pub redis_name: Option<String>,
+    /// Appends to a hidden copy of the key, which this ID names, instead of the key.
+    pub stage: Option<String>,
+    /// Moves the hidden copy to the key. Unless `replace` is set, the key must not exist.
+    pub commit: bool,
+    /// The strings of one more element, which are sent as raw bytes instead of as JSON.
+    pub attached: Option<Vec<Vec<u8>>>,
 }
 
 impl Default for AppendOptions {
@@ -78,6 +86,10 @@ impl Default for AppendOptions {
             groups: Vec::new(),
             expiry: Expiry::Keep,
             idempotency: None,
+            redis_name: None,
+            stage: None,
+            commit: false,
+            attached: None,
         }
     }
 }
@@ -194,13 +206,11 @@ impl Client {
         options: &AppendOptions,
     ) -> Result<AppendResponse, ClientError> {
         let url = self.address.elements(key, &[]);
-        let body = Bytes::from(append_body(kind, elements, options));
+        let attachment = options.attached.as_deref().map(attachment);
+        let body =
+            RequestBody::new(append_body(kind, elements, options).into(), attachment.as_deref());
         let idempotency = options.idempotency.as_ref();
-        let build = || {
-            let request =
-                self.http.post(&url).header("content-type", "application/json").body(body.clone());
-            with_conditions(request, None, idempotency)
-        };
+        let build = || with_conditions(body.add_to(self.http.post(&url)), None, idempotency);
         let response =
             self.send(RetrySafety::of(idempotency), AcceptedStatus::Success, build).await?;
         response.check_key(key)?;
@@ -209,15 +219,32 @@ impl Client {
     }
 }
 
+fn attachment(strings: &[Vec<u8>]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for string in strings {
+        bytes.extend(u32::try_from(string.len()).unwrap_or(u32::MAX).to_be_bytes());
+        bytes.extend(string);
+    }
+    bytes
+}
+
 fn append_body(kind: CollectionKind, elements: &RawValue, options: &AppendOptions) -> String {
     let mut fields = String::new();
-    for (is_set, field) in
-        [(options.at_front, ",\"front\":true"), (options.replace, ",\"replace\":true")]
-    {
+    for (is_set, field) in [
+        (options.at_front, ",\"front\":true"),
+        (options.replace, ",\"replace\":true"),
+        (options.commit, ",\"commit\":true"),
+    ] {
         fields.extend(is_set.then_some(field));
     }
-    if let Some(last_id) = options.last_id.as_deref() {
-        fields.push_str(&format!(",\"last_id\":{}", serde_json::Value::from(last_id)));
+    for (name, text) in [
+        ("last_id", &options.last_id),
+        ("redis_name", &options.redis_name),
+        ("stage", &options.stage),
+    ] {
+        fields.extend(
+            text.as_deref().map(|text| format!(",\"{name}\":{}", serde_json::Value::from(text))),
+        );
     }
     if !options.groups.is_empty() {
         fields.push_str(&format!(",\"groups\":{}", serde_json::json!(options.groups)));

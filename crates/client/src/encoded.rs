@@ -1,11 +1,17 @@
 //! Batch items that are already encoded as JSON, which avoids re-encoding during bulk transfers.
 
+use bytes::Bytes;
+use reqwest::RequestBuilder;
+
 /// A sequence of JSON-encoded items. The caller is responsible for their validity.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EncodedItems {
     json: Vec<u8>,
     /// The end offset of each item in `json`, excluding the separating comma.
     ends: Vec<usize>,
+    /// The value of the only item, if it is sent as raw bytes.
+    attachment: Option<Vec<u8>>,
+    pub(crate) is_undo: bool,
 }
 
 impl EncodedItems {
@@ -17,6 +23,19 @@ impl EncodedItems {
         }
         self.json.extend_from_slice(item);
         self.ends.push(self.json.len());
+    }
+
+    /// Sends the value of the only item as raw bytes, which are never larger than the value. The
+    /// item's own `value` must be an empty string.
+    pub fn attach(&mut self, value: Vec<u8>) {
+        self.attachment = Some(value);
+    }
+
+    /// Returns an empty batch that reverses a deletion. Such a batch publishes no messages, and the
+    /// server logs the keys that it replaces.
+    #[must_use]
+    pub fn for_undo() -> Self {
+        Self { is_undo: true, ..Self::default() }
     }
 
     /// Returns the number of items.
@@ -50,6 +69,8 @@ impl EncodedItems {
         let mut kept = Self {
             json: Vec::with_capacity(self.json.len()),
             ends: Vec::with_capacity(self.ends.len()),
+            attachment: self.attachment.clone(),
+            is_undo: self.is_undo,
         };
         let mut from = 0;
         for (at, end) in self.ends.iter().enumerate() {
@@ -63,13 +84,37 @@ impl EncodedItems {
 
     /// Builds a request body with these items. `prefix` is the start of the JSON object, up to the
     /// `items` field.
-    pub(crate) fn body(&self, prefix: &str) -> Vec<u8> {
+    pub(crate) fn body(&self, prefix: &str) -> RequestBody {
         let mut body = Vec::with_capacity(self.json.len() + prefix.len() + 16);
         body.extend_from_slice(prefix.as_bytes());
         body.extend_from_slice(b"\"items\":[");
         body.extend_from_slice(&self.json);
         body.extend_from_slice(b"]}");
-        body
+        RequestBody::new(body, self.attachment.as_deref())
+    }
+}
+
+/// A JSON document, which may be followed by raw bytes.
+pub(crate) struct RequestBody {
+    bytes: Bytes,
+    media_type: &'static str,
+}
+
+impl RequestBody {
+    pub(crate) fn new(mut json: Vec<u8>, attachment: Option<&[u8]>) -> Self {
+        let Some(attachment) = attachment else {
+            return Self { bytes: json.into(), media_type: "application/json" };
+        };
+        // JSON has line feeds only between its tokens.
+        json.retain(|byte| *byte != b'\n');
+        Self {
+            bytes: [&json[..], b"\n", attachment].concat().into(),
+            media_type: "application/vnd.kvstore.attachment",
+        }
+    }
+
+    pub(crate) fn add_to(&self, request: RequestBuilder) -> RequestBuilder {
+        request.header("content-type", self.media_type).body(self.bytes.clone())
     }
 }
 
@@ -84,9 +129,9 @@ mod tests {
             items.push(item.as_bytes());
         }
         assert_eq!((items.len(), items.is_empty()), (3, false));
-        assert_eq!(items.body("{"), br#"{"items":[{"key":"a"},{"key":"b"},{"key":"c"}]}"#);
+        assert_eq!(&*items.body("{").bytes, br#"{"items":[{"key":"a"},{"key":"b"},{"key":"c"}]}"#);
         let kept = items.filter(|at| at != 1);
-        assert_eq!(kept.body("{\"n\":1,"), br#"{"n":1,"items":[{"key":"a"},{"key":"c"}]}"#);
+        assert_eq!(&*kept.body("{\"n\":1,").bytes, br#"{"n":1,"items":[{"key":"a"},{"key":"c"}]}"#);
         assert_eq!(kept.len(), 2);
     }
 }

@@ -38,6 +38,7 @@ pub struct Pages {
     pub(crate) client: Client,
     query: Vec<(&'static str, String)>,
     limit: Option<usize>,
+    pub(crate) wants_redis_names: bool,
     pub(crate) next: NextPage,
 }
 
@@ -80,7 +81,13 @@ impl Client {
             .after
             .as_ref()
             .map_or(NextPage::First, |after| NextPage::After(after.as_str().into()));
-        Pages { client: self.clone(), query: query.to_pairs(), limit: query.page_entries_max, next }
+        Pages {
+            client: self.clone(),
+            query: query.to_pairs(),
+            limit: query.page_entries_max,
+            wants_redis_names: false,
+            next,
+        }
     }
 }
 
@@ -131,7 +138,7 @@ impl Pages {
         self.client.send(RetrySafety::Read, AcceptedStatus::Success, build).await?.json()
     }
 
-    fn next_url_with(&self, more: &[(&'static str, String)]) -> Option<String> {
+    pub(crate) fn next_url_with(&self, more: &[(&'static str, String)]) -> Option<String> {
         let mut query = [&self.query, more].concat();
         query.extend(self.limit.map(|limit| ("limit", limit.to_string())));
         match &self.next {

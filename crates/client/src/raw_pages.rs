@@ -1,7 +1,7 @@
 //! Pages whose entries remain raw JSON, for callers that only forward entries and need maximum
 //! throughput.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::HashMap};
 
 use bytes::Bytes;
 use kvstore_types::{JsonString, Key, WireEntry};
@@ -71,6 +71,13 @@ fn parse_key(entry: &WireEntry<'_>) -> Result<Key, ClientError> {
 }
 
 impl Pages {
+    /// Makes the raw pages include [`RawPage::redis_names`].
+    #[must_use]
+    pub const fn with_redis_names(mut self) -> Self {
+        self.wants_redis_names = true;
+        self
+    }
+
     /// Returns the next page without parsing its entries, or `None` after the last one. A page may
     /// be empty even though more pages follow. After an error, you can call this again to retry the
     /// same page.
@@ -78,11 +85,18 @@ impl Pages {
     /// # Errors
     /// See [`ClientError`].
     pub async fn next_raw(&mut self) -> Result<Option<RawPage>, ClientError> {
-        let Some(url) = self.next_url() else { return Ok(None) };
-        let response = self
-            .client
-            .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
-            .await?;
+        let response = loop {
+            let names = self.wants_redis_names.then(|| ("redis_names", "true".into()));
+            let Some(url) = self.next_url_with(names.as_slice()) else { return Ok(None) };
+            let request = || self.client.http.get(&url);
+            match self.client.send(RetrySafety::Read, AcceptedStatus::Success, request).await {
+                // An earlier server has no such names, and rejects the parameter.
+                Err(error) if self.wants_redis_names && error.status() == Some(400) => {
+                    self.wants_redis_names = false
+                }
+                response => break response?,
+            }
+        };
         let text = utf8(&response.body)?;
         // Search from the end for the fields that follow the entries. Quotes inside strings are
         // escaped, so a match is always a field name.
@@ -116,6 +130,28 @@ impl RawPage {
     #[must_use]
     pub const fn has_more(&self) -> bool {
         self.has_more
+    }
+
+    /// Returns the original Redis name of each shortened key, with binary data
+    /// [escaped](kvstore_types::escape).
+    ///
+    /// # Errors
+    /// Fails if the response is not a valid page.
+    pub fn redis_names(&self) -> Result<HashMap<String, String>, ClientError> {
+        #[derive(Deserialize)]
+        struct WireNames {
+            #[serde(default)]
+            redis_names: HashMap<String, String>,
+        }
+        let text = utf8(&self.body)?;
+        // Most pages have no names, and need not be parsed.
+        if text
+            .rsplit_once(",\"has_more\":")
+            .is_some_and(|(start, _)| start.ends_with("\"redis_names\":{}"))
+        {
+            return Ok(HashMap::new());
+        }
+        parse(text).map(|page: WireNames| page.redis_names)
     }
 
     /// Splits the page into its entries.
@@ -260,7 +296,10 @@ impl PageValue<'_> {
 
 /// Splits `json` into the text before `value`, the value, and the text after it. Whitespace around
 /// the value counts as part of it, because the server adds no whitespace itself.
-fn split_around_value<'a>(json: &'a str, value: &RawValue) -> Option<(&'a str, &'a str, &'a str)> {
+pub(crate) fn split_around_value<'a>(
+    json: &'a str,
+    value: &RawValue,
+) -> Option<(&'a str, &'a str, &'a str)> {
     let from = value.get().as_ptr().addr().checked_sub(json.as_ptr().addr())?;
     let before = json.get(..from)?.trim_ascii_end();
     let after = json.get(from + value.get().len()..)?.trim_ascii_start();

@@ -35,11 +35,9 @@ impl Client {
         expected: Revision,
         items: &EncodedItems,
     ) -> Result<RestoreResponse, ClientError> {
-        let body: bytes::Bytes =
-            items.body(&format!("{{\"if_applied_revision\":{expected},")).into();
+        let body = items.body(&format!("{{\"if_applied_revision\":{expected},"));
         let url = self.address.restore();
-        let build =
-            || self.http.post(&url).header("content-type", "application/json").body(body.clone());
+        let build = || body.add_to(self.http.post(&url));
         let response = self
             .send(RetrySafety::Idempotent, AcceptedStatus::Success, build)
             .await

@@ -24,6 +24,7 @@ use crate::{
         RestoreDestination, RestoredStore, TokenPolicy, identity::Lineage,
         open_errors::startup_error,
     },
+    deletion_filter::DeletionFilter,
     durable::{
         DurableEngine,
         database::{decode_tip, stored_tip},
@@ -53,6 +54,8 @@ pub struct ArchiveRestore<T> {
     replay: Option<ArchiveReplay<T>>,
     target: RestoreDestination,
     root: PathBuf,
+    /// The deletions that the replay leaves out. By default, there are none.
+    pub deletions: DeletionFilter,
 }
 
 impl<T: StorageEngine> ArchiveRestore<T> {
@@ -61,6 +64,7 @@ impl<T: StorageEngine> ArchiveRestore<T> {
             replay: None,
             target: RestoreDestination::begin::<T>(root)?,
             root: root.to_owned(),
+            deletions: DeletionFilter::default(),
         })
     }
 
@@ -74,7 +78,7 @@ impl<T: StorageEngine> ArchiveRestore<T> {
         point: &RestorePoint,
         tokens: TokenPolicy,
     ) -> Result<RestoredStore, BackupError> {
-        let Self { replay, target, root } = self;
+        let Self { replay, target, root, .. } = self;
         let unwritable = |source| BackupError::Write { path: root.clone(), source };
         replay.map_or(Ok(()), ArchiveReplay::finish).map_err(startup_error)?;
         let access_document = read_only::access_document::<T>(&target.database())?;
@@ -109,6 +113,7 @@ impl<T: StorageEngine> ArchiveRestore<T> {
 impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
     fn begin(&mut self) -> io::Result<PathBuf> {
         self.replay = None;
+        self.deletions.restart();
         self.target.reset_database_dir()?;
         Ok(self.target.database())
     }
@@ -134,7 +139,7 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
                 record.id.number, replay.tip.record.number
             )));
         }
-        replay.apply(record).map_err(io::Error::other)
+        replay.apply(record, &mut self.deletions).map_err(io::Error::other)
     }
 }
 
@@ -149,8 +154,9 @@ impl<T: StorageEngine> ArchiveReplay<T> {
     fn apply(
         &mut self,
         LogRecord { id, headers, values, .. }: &LogRecord,
+        deletions: &mut DeletionFilter,
     ) -> Result<(), EngineError> {
-        let record = if headers.is_empty() {
+        let mut record = if headers.is_empty() {
             CommitRecord {
                 position: self.tip.position,
                 idempotency_bytes: self.tip.idempotency_bytes,
@@ -164,6 +170,7 @@ impl<T: StorageEngine> ArchiveReplay<T> {
             record: *id,
             idempotency_bytes: record.idempotency_bytes,
         };
+        deletions.apply(&mut record.keys);
         self.batch.add_record(&record, self.tip);
         for change in &record.keys {
             let entry = if let NewState::Put(header, value) = &change.after {

@@ -9,6 +9,7 @@ mod clock_discipline;
 mod commit;
 mod config;
 mod data_dir;
+mod deletion_filter;
 mod disk;
 mod durable;
 mod engine;
@@ -40,6 +41,7 @@ mod writer;
 
 pub use config::{ChangeRetention, EmbeddedConfig};
 pub use data_dir::{RestoredStore, TokenPolicy, data_directory::DataDirectory};
+pub use deletion_filter::DeletionFilter;
 pub use engine::{
     ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier,
     ReclaimCounts, WriteAvailability, WriteProposal,

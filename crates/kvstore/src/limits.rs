@@ -25,7 +25,8 @@ pub(crate) const OTHER_NODE_PROBE_INTERVAL_MS: u64 = 2_000;
 /// The timeout for a readiness check of another node.
 pub(crate) const OTHER_NODE_PROBE_TIMEOUT_MS: u64 = 1_000;
 
-/// The TTL of a collection that `kvstore undo` has not finished copying. Each write renews it.
-pub(crate) const UNDO_TEMPORARY_KEY_SECONDS: u64 = 3_600;
+/// The number of kept keys that `kvstore undo` names in its text and in its JSON output.
+pub(crate) const UNDO_KEPT_KEYS_SHOWN_MAX: usize = 20;
+pub(crate) const UNDO_KEPT_KEYS_MAX: usize = 100_000;
 /// The number of requests that `kvstore expire --prefix` has in flight.
 pub(crate) const EXPIRE_REQUESTS_MAX: usize = 32;

@@ -125,6 +125,9 @@ impl CommandError {
         };
         let setting = match error {
             ViewError::TooManyKeys => return log_limit_once("transaction keys", error),
+            ViewError::Service(ServiceError::InvalidCollection { .. }) => {
+                return log_limit_once("collection", error);
+            }
             ViewError::TooManyBytes(_) => "--max-body-bytes",
             ViewError::Service(ServiceError::ValueTooLarge { .. }) => "--max-value-bytes",
             _ if self.is_too_large_to_read() => "--memory-mb",

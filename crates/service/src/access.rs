@@ -15,7 +15,9 @@ use kvstore_types::{Key, KeyRange, Mutation, Timestamp, WriteBatch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Permission, PermissionGrant, ServiceError, TokenRecord, collections::is_part, messages,
+    Permission, PermissionGrant, ServiceError, TokenRecord,
+    collections::{is_part, is_staged_head},
+    messages,
 };
 
 /// The name of the root token, which is also used for callers that need no token.
@@ -30,6 +32,8 @@ pub struct Caller {
     grants: Vec<PermissionGrant>,
     /// The union of the permissions of all grants, as a bit set.
     permission_bits: u8,
+    /// Whether the service itself acts as this caller, and may use the heads of staged collections.
+    may_stage: bool,
     expires_at: Option<Timestamp>,
     requests_per_second: Option<NonZeroU32>,
     rate: Option<DefaultDirectRateLimiter>,
@@ -60,6 +64,11 @@ impl Caller {
         Self::new(ROOT_NAME, vec![PermissionGrant::unscoped(&Permission::ALL)], None)
     }
 
+    /// Lets an internal caller use the heads of staged collections.
+    pub(crate) fn with_staging(self) -> Self {
+        Self { may_stage: true, ..self }
+    }
+
     /// Creates the caller of the root token. It is valid until the root token changes.
     pub(crate) fn root() -> Self {
         Self::new(ROOT_NAME, vec![PermissionGrant::unscoped(&Permission::OF_ROOT)], None)
@@ -85,6 +94,7 @@ impl Caller {
                 .flat_map(|grant| &grant.rights)
                 .fold(0, |all, permission| all | *permission as u8),
             grants,
+            may_stage: false,
             expires_at: None,
             requests_per_second,
             rate: requests_per_second.map(|rate| RateLimiter::direct(Quota::per_second(rate))),
@@ -241,6 +251,9 @@ impl Caller {
     /// Fails if the permission is missing or does not cover the key.
     pub fn check_key(&self, permission: Permission, key: &Key) -> Result<(), ServiceError> {
         if messages::is_reserved(key.as_str()) || is_part(key.as_str()) {
+            if self.may_stage && is_staged_head(key.as_str()) {
+                return Ok(());
+            }
             let purpose = if is_part(key.as_str()) {
                 "the elements of collections"
             } else {

@@ -8,9 +8,18 @@ use kvstore_types::{
 };
 
 use crate::{
-    DeletionAudit, Permission, ServiceError, Session, limits::AUDITED_DELETES_MIN,
-    service::BatchWriteOutcome,
+    DeletionAudit, LongName, Permission, ServiceError, Session, limits::AUDITED_DELETES_MIN,
+    messages, service::BatchWriteOutcome,
 };
+
+/// The parts of a batch request that only imports and `kvstore undo` use.
+#[derive(Debug, Default)]
+pub struct BatchExtras {
+    /// The original names of shortened keys that the batch stores.
+    pub names: Vec<LongName>,
+    /// An undo publishes no messages, and logs the keys that it replaces.
+    pub is_undo: bool,
+}
 
 /// The outcome of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,19 +55,42 @@ pub enum BatchItemOutcome {
 }
 
 impl Session<'_> {
-    /// Applies a batch atomically.
+    /// Applies a batch atomically. The batch must have room for one more item for each name, and
+    /// for another one if it is an undo.
     ///
     /// # Errors
     /// Fails if a value exceeds the limit, the idempotency key was used for a different request, or
     /// the store fails.
-    pub async fn batch(&self, batch: WriteBatch) -> Result<BatchOutcome, ServiceError> {
+    pub async fn batch(
+        &self,
+        mut batch: WriteBatch,
+        extras: BatchExtras,
+    ) -> Result<BatchOutcome, ServiceError> {
         for (index, item) in batch.items().iter().enumerate() {
             self.check_item(index, item)?;
-            if !matches!(item.mutation, Mutation::Delete | Mutation::Check) {
+            if !extras.is_undo && !matches!(item.mutation, Mutation::Delete | Mutation::Check) {
                 self.check_channel(&item.key)?;
             }
         }
-        self.write_checked(batch).await
+        let count = batch.items().len();
+        let mut hidden =
+            Vec::from_iter(extras.names.iter().filter_map(|name| name.to_item(&*self.store)));
+        if extras.is_undo && self.has_change_feed() {
+            hidden.extend(
+                batch.items().iter().find_map(|item| messages::silence_item_for(&item.key)),
+            );
+        }
+        if !hidden.is_empty() {
+            let idempotency_key = batch.idempotency().map(|(key, _)| key.clone());
+            batch = WriteBatch::new([batch.items(), &hidden].concat(), idempotency_key)
+                .map_err(|_| ServiceError::unexpected_outcome())?;
+        }
+        let audit = extras.is_undo.then(|| DeletionAudit::of_undo(self.caller, self.client));
+        let mut outcome = self.write_checked(batch, audit).await?;
+        if let BatchOutcome::Committed { items, .. } = &mut outcome {
+            items.truncate(count);
+        }
+        Ok(outcome)
     }
 
     /// Checks the caller's permissions for an item, and the size of its value.
@@ -79,15 +111,19 @@ impl Session<'_> {
     pub(crate) async fn write_checked(
         &self,
         batch: WriteBatch,
+        audit: Option<DeletionAudit>,
     ) -> Result<BatchOutcome, ServiceError> {
         let batch = Arc::new(batch);
         Ok(match self.write_with_patches(&batch).await? {
-            BatchWriteOutcome::Applied(Applied { revision, items, values, replayed, .. }) => {
-                let deleted = items.iter().filter(|item| item.kind == Kind::Deleted).count();
-                if deleted >= AUDITED_DELETES_MIN && !replayed {
-                    DeletionAudit::new(self.caller, self.client, "batch", None)
-                        .add_batch(&batch, &items, revision);
+            BatchWriteOutcome::Applied(applied) => {
+                let deleted =
+                    applied.items.iter().filter(|item| item.kind == Kind::Deleted).count();
+                let deletion = (deleted >= AUDITED_DELETES_MIN)
+                    .then(|| DeletionAudit::new(self.caller, self.client, "batch", None));
+                for audit in deletion.iter().chain(&audit) {
+                    audit.log_commit(&batch, &applied);
                 }
+                let Applied { revision, items, values, replayed, .. } = applied;
                 let mut patched = values.into_iter().peekable();
                 let outcomes = batch.items().iter().zip(&items).enumerate();
                 let items = outcomes.map(|(index, (item, outcome))| {

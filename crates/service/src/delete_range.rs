@@ -35,32 +35,39 @@ impl Session<'_> {
         let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
         let ReservedRead { value: page, reservation: _reservation } =
             read_page(&*self.store, &query, Consistency::Linearizable).await?;
-        let mut audit =
+        let audit =
             DeletionAudit::new(self.caller, self.client, "delete_range", Some(&query.range));
-        self.delete_keys(page.entries.into_iter().map(|entry| entry.key).collect(), &mut audit)
+        let deleted = self
+            .delete_keys(page.entries.into_iter().map(|entry| entry.key).collect(), &audit)
             .await?;
-        Ok(DeletedRange { deleted: audit.deleted(), next: page.next })
+        if deleted == 0 {
+            audit.log_without_keys();
+        }
+        Ok(DeletedRange { deleted, next: page.next })
     }
 
-    /// Deletes at most one batch of keys, and adds those that existed to `audit`.
+    /// Deletes at most one batch of keys, logs those that existed, and returns their number.
     ///
     /// # Errors
     /// Fails if a permission is missing or the store fails.
     pub async fn delete_keys(
         &self,
         keys: Vec<Key>,
-        audit: &mut DeletionAudit,
-    ) -> Result<(), ServiceError> {
+        audit: &DeletionAudit,
+    ) -> Result<usize, ServiceError> {
         keys.iter().try_for_each(|key| self.caller.check_key(Permission::Write, key))?;
         let items =
             keys.into_iter().map(|key| Item { key, mutation: Mutation::Delete, condition: None });
         let Ok(batch) = WriteBatch::last_of_each(items.collect()).map(Arc::new) else {
-            return Ok(());
+            return Ok(0);
         };
-        if let BatchWriteOutcome::Applied(applied) = self.write(&batch, SpaceClass::Removal).await?
+        match self
+            .write(&batch, SpaceClass::Removal)
+            .await
+            .inspect_err(|_| audit.log_without_keys())?
         {
-            audit.add_batch(&batch, &applied.items, applied.revision);
+            BatchWriteOutcome::Applied(applied) => Ok(audit.log_commit(&batch, &applied)),
+            _ => Ok(0),
         }
-        Ok(())
     }
 }

@@ -60,14 +60,14 @@ pub use access_document::{TokenRecord, TokenSpec, count_tokens};
 pub use backup::PreparedBackup;
 pub use backup_limiter::BackupTransfer;
 pub use backup_tracker::BackupHealth;
-pub use batch::{BatchItemOutcome, BatchOutcome};
+pub use batch::{BatchExtras, BatchItemOutcome, BatchOutcome};
 pub use caller_cache::CallerCache;
 pub use changes::{ChangesPage, ChangesQuery, Watcher};
 pub use collections::{
-    AppendElements, AppendOutcome, Collection, CollectionSettings, Consumer, ConsumerGroup,
-    Element, ElementsOutcome, ElementsPage, GroupsSize, MemberFilter, MemberUse, PendingEntry,
-    StreamCounters, StreamGroups, format_double, format_stream_id, parse_score, parse_stream_id,
-    score_key,
+    AppendElements, AppendExtras, AppendOutcome, AppendStage, Collection, CollectionSettings,
+    Consumer, ConsumerGroup, Element, ElementsOutcome, ElementsPage, GroupsSize, MemberFilter,
+    MemberUse, PendingEntry, StreamCounters, StreamGroups, format_double, format_stream_id,
+    parse_score, parse_stream_id, score_key,
 };
 pub use delete_range::DeletedRange;
 pub use delete_value::{DeleteOutcome, DeleteValue};

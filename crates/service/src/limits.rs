@@ -165,3 +165,9 @@ pub(crate) const COLLECTED_NAMES_MAX: usize = 128;
 pub(crate) const NAME_COLLECTOR_REST_FACTOR: u32 = 20;
 /// A long name outlives its key by this time, or by two rounds of the garbage collector.
 pub(crate) const NAME_GRACE_SECONDS_MIN: u64 = 3;
+/// A page with original Redis names ends once those names have this size.
+pub(crate) const PAGE_NAME_BYTES_MAX: usize = 512 << 10;
+/// The TTL of a staged collection. Each append renews it.
+pub(crate) const STAGED_COLLECTION_SECONDS: u64 = 3_600;
+/// The number of bytes of a large element that are converted to JSON at a time.
+pub(crate) const ELEMENT_SEGMENT_BYTES: usize = 16 << 10;

@@ -7,7 +7,7 @@
 //! without a record is listed under its shortened name.
 
 use bytes::Bytes;
-use kvstore_storage::{Store, StoreError};
+use kvstore_storage::{RejectionReason, Store, StoreError};
 use kvstore_types::{
     Consistency, Entry, Item, Key, Mutation, Value,
     redis_names::{self, is_shortened},
@@ -80,7 +80,9 @@ pub(crate) async fn read_names(
             break Vec::new();
         }
         match store.read_many(&record_keys, consistency).await {
-            Err(StoreError::TooLarge { .. }) if count > 1 => count = record_keys.len().div_ceil(4),
+            Err(error) if count > 1 && needs_too_much_memory(&error) => {
+                count = record_keys.len().div_ceil(4)
+            }
             read => break read?.value,
         }
     };
@@ -89,4 +91,9 @@ pub(crate) async fn read_names(
         .map_while(|key| if is_shortened(key.as_str()) { records.next() } else { Some(None) })
         .map(|record| record.map(|record| Ok(LongName::from_record(&record)?.name())).transpose())
         .collect()
+}
+
+fn needs_too_much_memory(error: &StoreError) -> bool {
+    matches!(error, StoreError::TooLarge { .. })
+        || error.rejection_reason() == Some(RejectionReason::MemoryFull)
 }

@@ -5,7 +5,8 @@ use kvstore_storage::{Reservation, ReservedRead};
 use kvstore_types::{Consistency, Key, Page, RangeQuery};
 
 use crate::{
-    Permission, Service, ServiceError, Session, long_names::read_names, read_page::read_page,
+    Permission, Service, ServiceError, Session, limits::PAGE_NAME_BYTES_MAX,
+    long_names::read_names, read_page::read_page,
 };
 
 /// A page and its memory reservation.
@@ -36,6 +37,31 @@ impl Session<'_> {
             page.next = Some(last);
         }
         Ok(ReadRangeResult { page, reservation })
+    }
+
+    /// Returns the original Redis names of the keys on a page. If the names are large, this shortens
+    /// the page.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted or the store fails.
+    pub async fn names_on_page(&self, page: &mut Page) -> Result<Vec<(Key, Bytes)>, ServiceError> {
+        let keys: Vec<Key> = page.entries.iter().map(|entry| entry.key.clone()).collect();
+        let mut rest = keys.iter();
+        let mut names = Vec::new();
+        let mut bytes = 0;
+        while rest.len() > 0 {
+            for name in self.original_names(rest.as_slice()).await? {
+                let Some((key, name)) = rest.next().zip(name) else { continue };
+                bytes += name.len();
+                names.push((key.clone(), name));
+                if bytes >= PAGE_NAME_BYTES_MAX && rest.len() > 0 {
+                    page.entries.truncate(keys.len() - rest.len());
+                    page.next = Some(key.clone());
+                    return Ok(names);
+                }
+            }
+        }
+        Ok(names)
     }
 }
 

@@ -2,17 +2,23 @@
 
 use std::sync::Arc;
 
-use kvstore_types::{KeyRange, RestoreBatch, RestoreOutcome};
+use foldhash::HashMap;
+use kvstore_types::{Header, KeyRange, RestoreBatch, RestoreItem, RestoreOutcome};
 
-use crate::{Permission, ServiceError, Session};
+use crate::{LongName, Permission, ServiceError, Session, collections::name_record_key};
 
 impl Session<'_> {
     /// Atomically restores entries with their original metadata into a store that has received no
-    /// other writes. See [`evaluate_restore`](kvstore_types::evaluate_restore).
+    /// other writes. See [`evaluate_restore`](kvstore_types::evaluate_restore). The batch must have
+    /// room for one more item for each name.
     ///
     /// # Errors
     /// Fails if a value exceeds the limit or the store fails.
-    pub async fn restore(&self, batch: RestoreBatch) -> Result<RestoreOutcome, ServiceError> {
+    pub async fn restore(
+        &self,
+        mut batch: RestoreBatch,
+        names: &[LongName],
+    ) -> Result<RestoreOutcome, ServiceError> {
         // A restore advances the clock and revision of the whole store, so it needs write
         // permission for all keys.
         self.caller.check_range(Permission::Write, &KeyRange::all())?;
@@ -21,6 +27,38 @@ impl Session<'_> {
             self.check_value(&item.value, Some(index))?;
         }
         tracing::info!(by = self.caller.name(), entries = batch.items().len(), "restoring entries");
-        Ok(self.store.restore(Arc::new(batch)).await?)
+        let count = batch.items().len();
+        if !names.is_empty() && self.store.supports_collections() {
+            batch = self
+                .with_name_records(&batch, names)
+                .ok_or_else(ServiceError::unexpected_outcome)?;
+        }
+        let mut outcome = self.store.restore(Arc::new(batch)).await?;
+        match &mut outcome {
+            RestoreOutcome::Occupied(failed) => failed.retain(|failed| failed.index < count),
+            RestoreOutcome::Ahead(indexes) => indexes.retain(|index| *index < count),
+            _ => {}
+        }
+        Ok(outcome)
+    }
+
+    /// Each record expires shortly after its key. The collector would otherwise write to the store
+    /// when a key expires, and any other write ends a restore.
+    fn with_name_records(&self, batch: &RestoreBatch, names: &[LongName]) -> Option<RestoreBatch> {
+        let names: HashMap<_, _> = names.iter().map(|name| (&name.key, name)).collect();
+        let mut items = batch.items().to_vec();
+        for RestoreItem { key, header, .. } in batch.items() {
+            let Some(name) = names.get(key) else { continue };
+            let expires_at = header.expires_at.map(|at| at.plus_seconds(self.name_grace_seconds()));
+            items.push(
+                RestoreItem::new(
+                    name_record_key(key),
+                    Header { expires_at, ..*header },
+                    name.record(),
+                )
+                .ok()?,
+            );
+        }
+        RestoreBatch::new(batch.expected(), items).ok()
     }
 }

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 pub(crate) struct AppendLine<E> {
     pub(crate) key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) redis_name: Option<String>,
     pub(crate) append: AppendField<E>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) expires_at: Option<String>,
@@ -38,7 +40,7 @@ pub(crate) struct AppendField<E> {
 
 impl AppendLine<[(); 0]> {
     /// Returns a line that deletes the key, by replacing it with a list that has no elements.
-    pub(crate) fn deletion(key: &Key) -> Self {
+    pub(crate) fn deletion(key: &Key, redis_name: Option<String>) -> Self {
         let append = AppendField {
             kind: CollectionKind::List,
             replace: true,
@@ -46,6 +48,6 @@ impl AppendLine<[(); 0]> {
             elements: [],
             groups: Vec::new(),
         };
-        Self { key: key.as_str().to_owned(), append, expires_at: None }
+        Self { key: key.as_str().to_owned(), redis_name, append, expires_at: None }
     }
 }

@@ -64,6 +64,12 @@ pub(crate) fn replace_field(json: &[u8], name: &str, value: &str) -> Option<Vec<
     Some(object(fields).into_bytes())
 }
 
+/// Adds a string field to the object at the end of `json`.
+pub(crate) fn add_field(json: &mut Vec<u8>, name: &str, text: &str) {
+    json.pop();
+    json.extend_from_slice(format!(",\"{name}\":{}}}", string(text)).as_bytes());
+}
+
 /// Describes a syntax error that is caused by a number such as `NaN`, which Python writes by
 /// default. `format_position` receives the text that precedes the number on the same line, and
 /// returns the position to show in the message.

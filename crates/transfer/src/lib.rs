@@ -11,10 +11,12 @@ mod compression;
 mod escape;
 mod export;
 mod files;
+mod fitting;
 mod frontend;
 mod import;
 mod json;
 mod limits;
+mod named_key;
 mod paged_hash;
 mod resume_file;
 mod retry;
@@ -26,6 +28,7 @@ pub use amount::{ProgressAmount, ProgressTotal, ProgressUnit};
 pub use escape::{escape, escape_for_terminal, escape_json, escape_lines, show_binary, unescape};
 pub use export::{ExportDestination, ExportFormat, ExportOptions, ExportOutput, PassOutcome};
 pub use files::{read_error_message, write_error_message};
+pub use fitting::{AppendTarget, ItemsRequest, is_body_too_large, send_items};
 pub use frontend::{Frontend, MessageSink, ProgressReporter, StopSignals};
 pub use import::{
     ImportBatchError, ImportFormat, ImportOptions, ImportOutcome, ImportReport, ImportTotals,
@@ -33,5 +36,6 @@ pub use import::{
 };
 pub use kvstore_text::decode;
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
+pub use named_key::NamedKey;
 pub use table::{CsvDialect, number::DecimalSeparator};
 pub use wording::{counted, entries, shorten};

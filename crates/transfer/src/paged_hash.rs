@@ -5,9 +5,12 @@ use indexmap::IndexMap;
 use kvstore_types::{escape, limits::HASH_DOCUMENT_KB_MAX_DEFAULT};
 use serde::Deserialize;
 
+const VALUE_FIELD: &[u8] = b"\"value\":";
+
 #[derive(Deserialize)]
 pub(crate) struct HashLine {
     pub(crate) key: String,
+    pub(crate) redis_name: Option<String>,
     pub(crate) value: IndexMap<String, String>,
     pub(crate) expires_at: Option<String>,
     pub(crate) ttl: Option<u64>,
@@ -18,7 +21,11 @@ pub(crate) struct HashLine {
 impl HashLine {
     /// Returns `None` unless the line is large and a paged hash could hold its value exactly.
     pub(crate) fn parse(line: &[u8]) -> Option<Self> {
-        if line.len() <= HASH_DOCUMENT_KB_MAX_DEFAULT << 10 {
+        // The error for a string would be slow to build, because it quotes the whole string.
+        let has_string = |at: usize| line.get(at + VALUE_FIELD.len()) == Some(&b'"');
+        if line.len() <= HASH_DOCUMENT_KB_MAX_DEFAULT << 10
+            || memchr::memmem::find(line, VALUE_FIELD).is_some_and(has_string)
+        {
             return None;
         }
         let line: Self = serde_json::from_slice(line).ok()?;

@@ -38,6 +38,8 @@ pub(crate) struct BodyLimit {
 pub(crate) struct ReceivedBody<'a> {
     pub(crate) bytes: Vec<u8>,
     upload: Upload<'a>,
+    /// The size that the reservation does not exceed.
+    memory_max: u64,
 }
 
 impl ReceivedBody<'_> {
@@ -55,16 +57,15 @@ impl ReceivedBody<'_> {
     /// Returns 503 if the memory budget is exhausted. Nothing has been written at that point.
     pub(crate) async fn into_batch_reservation(
         self,
-        api: &RequestContext<'_>,
         items: usize,
         batch_bytes: usize,
     ) -> Result<Reservation, ApiProblem> {
-        let Self { bytes, mut upload } = self;
+        let Self { bytes, mut upload, memory_max } = self;
         drop(bytes);
         let needed = peak_memory(batch_bytes) + (items * ITEM_OVERHEAD_BYTES) as u64;
         // Cap the reservation so that a body that just fit the budget is not rejected for its
         // per-item overhead.
-        upload.resize(needed.min(api.session.budget().limit())).await?;
+        upload.resize(needed.min(memory_max)).await?;
         Ok(upload.finish())
     }
 }
@@ -84,31 +85,44 @@ const fn peak_memory(bytes: usize) -> u64 {
 pub(crate) async fn receive<'a>(
     api: &'a RequestContext<'_>,
     headers: &HeaderMap,
-    mut body: Body,
+    body: Body,
     limit: BodyLimit,
 ) -> Result<ReceivedBody<'a>, ApiProblem> {
+    receive_with_allowance(api, headers, body, limit, 0).await
+}
+
+/// Like [`receive`], but the body may exceed the limits by `allowance` bytes.
+pub(super) async fn receive_with_allowance<'a>(
+    api: &'a RequestContext<'_>,
+    headers: &HeaderMap,
+    mut body: Body,
+    limit: BodyLimit,
+    allowance: usize,
+) -> Result<ReceivedBody<'a>, ApiProblem> {
     let declared = declared_length(headers);
-    if declared > limit.bytes as u64 {
+    if declared.saturating_sub(allowance as u64) > limit.bytes as u64 {
         return Err(too_large(limit, Some(declared)));
     }
     let declared = declared as usize;
     let budget = api.session.budget().limit();
-    if peak_memory(declared) > budget {
+    if peak_memory(declared.saturating_sub(allowance)) > budget {
         return Err(over_budget(api));
     }
-    let mut received = ReceivedBody { bytes: Vec::new(), upload: api.session.upload() };
+    // The largest value must get back into a server whose budget is never completely free.
+    let memory_max = if allowance == 0 { budget } else { budget / 8 * 7 };
+    let mut received = ReceivedBody { bytes: Vec::new(), memory_max, upload: api.session.upload() };
     let mut deadlines = UploadDeadlines::new(api);
     while let Some(data) = next_data(api, &mut body, &received.upload, &deadlines).await? {
         let length = received.bytes.len() + data.len();
-        if length > limit.bytes {
+        if length.saturating_sub(allowance) > limit.bytes {
             return Err(too_large(limit, None));
         }
-        if peak_memory(length) > budget {
+        if peak_memory(length.saturating_sub(allowance)) > budget {
             return Err(over_budget(api));
         }
         received
             .upload
-            .resize(peak_memory(length))
+            .resize(peak_memory(length).min(memory_max))
             .await
             .map_err(|error| ApiProblem::from(error).close())?;
         // A small body usually arrives in one chunk. For a large body, the buffer never grows
@@ -215,7 +229,7 @@ async fn next_data(
     }
 }
 
-fn too_large(limit: BodyLimit, declared: Option<u64>) -> ApiProblem {
+pub(super) fn too_large(limit: BodyLimit, declared: Option<u64>) -> ApiProblem {
     let BodyLimit { bytes, name } = limit;
     let detail = match declared {
         Some(length) => format!("The body has {length} bytes; the limit is {bytes} ({name})."),

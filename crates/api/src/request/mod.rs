@@ -2,6 +2,7 @@
 //! a domain type or rejected with a problem.
 
 pub(crate) mod accept;
+pub(crate) mod attachment;
 pub(crate) mod body;
 pub(crate) mod conditions;
 pub(crate) mod headers;

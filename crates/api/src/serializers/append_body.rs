@@ -1,14 +1,28 @@
 //! Parses and validates the body of a request that appends to a collection. The service validates
 //! the individual elements, because their form depends on the collection's type.
 
-use kvstore_types::{CollectionKind, Expiry, GroupRecord, Ttl, limits::ELEMENTS_MAX};
+use kvstore_service::{AppendExtras, AppendStage};
+use kvstore_types::{CollectionKind, Expiry, GroupRecord, Key, Ttl, limits::ELEMENTS_MAX};
 use serde_json::value::RawValue;
 
-use super::{entry_metadata::read_expires_at, json, ttl_input::TtlInput};
+use super::{
+    entry_metadata::read_expires_at, json, redis_name::read_redis_name, ttl_input::TtlInput,
+};
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
-const FIELDS: [&str; 8] =
-    ["type", "elements", "front", "replace", "last_id", "groups", "ttl", "expires_at"];
+const FIELDS: [&str; 11] = [
+    "type",
+    "elements",
+    "front",
+    "replace",
+    "last_id",
+    "groups",
+    "ttl",
+    "expires_at",
+    "redis_name",
+    "stage",
+    "commit",
+];
 
 /// The elements and options of an append.
 pub(crate) struct ParsedAppendBody {
@@ -22,25 +36,37 @@ pub(crate) struct ParsedAppendBody {
     pub(crate) last_id: Option<String>,
     pub(crate) groups: Vec<GroupRecord>,
     pub(crate) expiry: Expiry,
+    pub(crate) extras: AppendExtras,
 }
 
 /// Parses the JSON body of an append.
 ///
 /// # Errors
 /// Returns 400 with a list of the validation errors.
-pub(crate) fn parse_append(body: &[u8]) -> Result<ParsedAppendBody, ApiProblem> {
+pub(crate) fn parse_append(body: &[u8], key: &Key) -> Result<ParsedAppendBody, ApiProblem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
     let mut errors = ValidationErrors::default();
-    let parsed = read_fields(text, &mut errors);
+    let parsed = read_fields(text, key, &mut errors);
     parsed
         .filter(|_| errors.count() == 0)
         .ok_or_else(|| ApiProblem::with_errors(ProblemKind::BadBody, errors))
 }
 
-fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppendBody> {
-    let [kind, elements, front, replace, last_id, groups, ttl, expires_at] =
-        json::fields(text, "", &FIELDS, errors)?;
+fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<ParsedAppendBody> {
+    let [
+        kind,
+        elements,
+        front,
+        replace,
+        last_id,
+        groups,
+        ttl,
+        expires_at,
+        redis_name,
+        stage,
+        commit,
+    ] = json::fields(text, "", &FIELDS, errors)?;
     let at = |name: &'static str| move || json::pointer("", name);
     if kind.is_none() {
         errors.push("/type", "the field is missing");
@@ -54,9 +80,10 @@ fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppend
     let too_long = |count| format!("contains {count} elements, but the limit is {ELEMENTS_MAX}");
     let count =
         json::elements(elements, "elements", ELEMENTS_MAX, too_long, errors).map(|all| all.len());
-    let [at_front, replace] = [(front, "front"), (replace, "replace")].map(|(raw, name)| {
-        raw.and_then(|raw| json::field(raw, at(name), "true or false", errors)).unwrap_or(false)
-    });
+    let [at_front, replace, commit] = [(front, "front"), (replace, "replace"), (commit, "commit")]
+        .map(|(raw, name)| {
+            raw.and_then(|raw| json::field(raw, at(name), "true or false", errors)).unwrap_or(false)
+        });
     let last_id: Option<String> =
         last_id.and_then(|raw| json::field(raw, at("last_id"), "a string such as \"1-0\"", errors));
     let groups: Vec<GroupRecord> = groups
@@ -71,6 +98,15 @@ fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppend
         Some(TtlInput::Keep) => Expiry::Keep,
         ttl => TtlInput::expiry_for_patch(ttl, String::new, errors),
     };
+    if commit && stage.is_none() {
+        errors.push("/commit", "requires stage");
+    }
+    let stage = stage.and_then(|raw| json::field(raw, at("stage"), "a string", errors));
+    let extras = AppendExtras {
+        name: redis_name.and_then(|raw| read_redis_name(raw, key, "", errors)),
+        attached: None,
+        stage: stage.map(if commit { AppendStage::Commit } else { AppendStage::Build }),
+    };
     let kind = kind?;
     if at_front && kind != CollectionKind::List {
         errors.push("/front", "only a list supports front");
@@ -83,5 +119,15 @@ fn read_fields(text: &str, errors: &mut ValidationErrors) -> Option<ParsedAppend
     }
     let count = count? + groups.len();
     let elements = elements?.to_owned();
-    Some(ParsedAppendBody { kind, elements, count, at_front, replace, last_id, groups, expiry })
+    Some(ParsedAppendBody {
+        kind,
+        elements,
+        count,
+        at_front,
+        replace,
+        last_id,
+        groups,
+        expiry,
+        extras,
+    })
 }

@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, fmt};
 
+use bytes::Bytes;
+use kvstore_service::LongName;
 use kvstore_types::{
     BatchError, Condition, IdempotencyKey, Item, Key, Mutation, Patch, WriteBatch,
     limits::BATCH_ITEMS_MAX,
@@ -14,11 +16,15 @@ use super::{
     json::{self, JsonString},
     patch_body::PatchInput,
     put_body::{ValueInput, ValueLiteral, validate_value},
+    redis_name::read_redis_name,
     ttl_input::TtlInput,
 };
 use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
-    request::conditions,
+    request::{
+        attachment::{attach_value, not_one_empty_item},
+        conditions,
+    },
 };
 
 #[derive(Deserialize)]
@@ -116,6 +122,7 @@ fn deserialize_items<'de, D: Deserializer<'de>>(
 #[derive(Default)]
 struct DraftItem<'a> {
     key: Option<Cow<'a, str>>,
+    redis_name: Option<&'a RawValue>,
     value: ValueInput<'a>,
     /// A patch's TTL is stored in `value.ttl`.
     patch: PatchInput<'a>,
@@ -132,9 +139,10 @@ struct DraftItem<'a> {
 /// Returns 400 with a list of the validation errors.
 pub(crate) fn parse_batch(
     body: &[u8],
+    attachment: Option<Bytes>,
     idempotency_key: Option<IdempotencyKey>,
     value_bytes_max: usize,
-) -> Result<WriteBatch, ApiProblem> {
+) -> Result<(WriteBatch, Vec<LongName>), ApiProblem> {
     let text = json::text(body)?;
     let mut errors = ValidationErrors::default();
     let drafts = match serde_json::from_str::<BatchInput<'_>>(text) {
@@ -147,8 +155,18 @@ pub(crate) fn parse_batch(
     };
     let mut positions = Vec::with_capacity(drafts.len());
     let mut items = Vec::with_capacity(drafts.len());
+    let mut names = Vec::new();
     for (index, draft) in drafts.into_iter().enumerate() {
+        let redis_name = draft.redis_name;
         if let Some(item) = validate_item(draft, index, value_bytes_max, &mut errors) {
+            if let Some(raw) = redis_name {
+                names.extend(read_redis_name(
+                    raw,
+                    &item.key,
+                    &format!("/items/{index}"),
+                    &mut errors,
+                ));
+            }
             positions.push(index);
             items.push(item);
         }
@@ -156,10 +174,16 @@ pub(crate) fn parse_batch(
     if items.is_empty() && errors.count() > 0 {
         return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
     }
+    if let Some(attachment) = attachment {
+        let [Item { mutation: Mutation::Put { value, .. }, .. }] = &mut *items else {
+            return Err(not_one_empty_item());
+        };
+        *value = attach_value(value, attachment)?;
+    }
     // Keep the keys so that duplicates can be named in error messages.
     let keys: Vec<Key> = items.iter().map(|item| item.key.clone()).collect();
     match WriteBatch::new(items, idempotency_key) {
-        Ok(batch) if errors.count() == 0 => return Ok(batch),
+        Ok(batch) if errors.count() == 0 => return Ok((batch, names)),
         Ok(_) => {}
         Err(BatchError::DuplicateKeys(duplicates)) => {
             let position =
@@ -200,15 +224,15 @@ fn parse_batch_by_field<'a>(text: &'a str, errors: &mut ValidationErrors) -> Vec
 
 /// The fields that an item may have.
 #[rustfmt::skip]
-const ITEM_FIELDS: [&str; 12] = [
-    "key", "value", "merge", "increment", "delete", "check", "encoding", "content_type", "ttl", "initial_ttl", "if_match", "if_none_match",
+const ITEM_FIELDS: [&str; 13] = [
+    "key", "value", "merge", "increment", "delete", "check", "encoding", "content_type", "ttl", "initial_ttl", "if_match", "if_none_match", "redis_name",
 ];
 
 /// Reads an item's fields and records an error for each one that has the wrong type.
 fn read_draft_item<'a>(
     at: &str,
     errors: &mut ValidationErrors,
-    fields: [Option<&'a RawValue>; 12],
+    fields: [Option<&'a RawValue>; 13],
 ) -> DraftItem<'a> {
     let [
         key,
@@ -223,8 +247,10 @@ fn read_draft_item<'a>(
         initial_ttl,
         if_match,
         if_none_match,
+        redis_name,
     ] = fields;
     DraftItem {
+        redis_name,
         key: key
             .and_then(|raw| json::field(raw, || json::pointer(at, "key"), "a string", errors))
             .map(|JsonString(text)| text),
@@ -248,6 +274,7 @@ impl<'a> From<BatchItemInput<'a>> for DraftItem<'a> {
     fn from(item: BatchItemInput<'a>) -> Self {
         Self {
             key: Some(item.key.0),
+            redis_name: None,
             value: ValueInput {
                 value: item.value.map(|JsonString(text)| ValueLiteral::Text(text)),
                 encoding: item.encoding,
@@ -276,7 +303,17 @@ fn validate_item(
     value_bytes_max: usize,
     errors: &mut ValidationErrors,
 ) -> Option<Item> {
-    let DraftItem { key, value, patch, delete, check, if_match, if_none_match, metadata } = draft;
+    let DraftItem {
+        key,
+        value,
+        patch,
+        delete,
+        check,
+        if_match,
+        if_none_match,
+        metadata,
+        redis_name,
+    } = draft;
     let is_patch = patch.merge.is_some() || patch.increment.is_some();
     if key.is_none() && value.value.is_none() && !is_patch && delete.is_none() && check.is_none() {
         // The item is not an object or has no usable fields, which has already been reported.
@@ -290,7 +327,9 @@ fn validate_item(
             .ok()
     });
     let condition = parse_condition(if_match, if_none_match, at, errors);
-    if let (Some(field), None) = (metadata.first_field, &value.value) {
+    if let (Some(field), None) =
+        (metadata.first_field.or(redis_name.map(|_| "redis_name")), &value.value)
+    {
         errors.push(
             json::pointer(&at(), field),
             "this field is only allowed in an item with a value",

@@ -13,6 +13,7 @@ pub(crate) mod patch_body;
 pub(crate) mod preview;
 pub(crate) mod put_body;
 pub(crate) mod redis_body;
+pub(crate) mod redis_name;
 pub(crate) mod restore_items;
 pub(crate) mod schemas;
 pub(crate) mod time;

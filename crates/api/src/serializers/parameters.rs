@@ -153,6 +153,9 @@ pub(crate) struct RangeOptions {
     /// latest writes.
     #[param(inline, required = false, nullable = false)]
     consistency: Option<Consistency>,
+    /// Also return the original names of the keys that are shortened Redis names.
+    #[param(required = false, nullable = false)]
+    redis_names: Option<bool>,
 }
 
 #[derive(IntoParams)]
@@ -307,6 +310,10 @@ pub(crate) struct BatchHeaders {
     /// Send `return=minimal` to receive a summary instead of a result for each item.
     #[param(rename = "Prefer", required = false, nullable = false)]
     prefer: Option<String>,
+    /// `kvstore undo` sends `true`. The batch then publishes no messages, and the server logs the
+    /// keys that it replaces.
+    #[param(rename = "KV-Undo", required = false, nullable = false)]
+    undo: Option<String>,
 }
 
 /// The path parameter of a static file.

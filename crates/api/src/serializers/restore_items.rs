@@ -1,5 +1,7 @@
 //! Parses and validates the JSON body of a restore request.
 
+use bytes::Bytes;
+use kvstore_service::LongName;
 use kvstore_types::{
     BatchError, Header, Key, RESTORED_NUMBER_MAX, RestoreBatch, RestoreItem, Revision, Timestamp,
     WireEntry, limits::BATCH_ITEMS_MAX,
@@ -10,25 +12,42 @@ use serde_json::value::RawValue;
 use super::{
     json::{self, JsonString},
     put_body::{ValueInput, validate_value},
+    redis_name::read_redis_name,
     time::parse_time,
 };
-use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
+use crate::{
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
+    request::attachment::{attach_value, not_one_empty_item},
+};
 
 /// Parses the body of a restore request.
 ///
 /// # Errors
 /// Returns 400 with a list of the validation errors.
-pub(crate) fn parse_restore(body: &[u8]) -> Result<RestoreBatch, ApiProblem> {
+pub(crate) fn parse_restore(
+    body: &[u8],
+    attachment: Option<Bytes>,
+) -> Result<(RestoreBatch, Vec<LongName>), ApiProblem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
     let mut errors = ValidationErrors::default();
-    let batch = batch(text, &mut errors);
-    batch
+    let mut names = Vec::new();
+    let batch = batch(text, &mut names, &mut errors)
         .filter(|_| errors.count() == 0)
-        .ok_or_else(|| ApiProblem::with_errors(ProblemKind::BadBody, errors))
+        .ok_or_else(|| ApiProblem::with_errors(ProblemKind::BadBody, errors))?;
+    let Some(attachment) = attachment else { return Ok((batch, names)) };
+    let [item] = batch.items() else { return Err(not_one_empty_item()) };
+    let item =
+        RestoreItem::new(item.key.clone(), item.header, attach_value(&item.value, attachment)?);
+    let batch = RestoreBatch::new(batch.expected(), Vec::from_iter(item));
+    Ok((batch.map_err(|_| not_one_empty_item())?, names))
 }
 
-fn batch(text: &str, errors: &mut ValidationErrors) -> Option<RestoreBatch> {
+fn batch(
+    text: &str,
+    names: &mut Vec<LongName>,
+    errors: &mut ValidationErrors,
+) -> Option<RestoreBatch> {
     let [expected, items] = json::fields(text, "", &["if_applied_revision", "items"], errors)?;
     let expected: Option<u64> =
         required_field(expected, "", "if_applied_revision", "a revision", errors);
@@ -50,7 +69,7 @@ fn batch(text: &str, errors: &mut ValidationErrors) -> Option<RestoreBatch> {
     let items: Vec<_> = raw
         .into_iter()
         .enumerate()
-        .filter_map(|(index, raw)| parse_item(raw, &format!("/items/{index}"), errors))
+        .filter_map(|(index, raw)| parse_item(raw, &format!("/items/{index}"), names, errors))
         .collect();
     if errors.count() > errors_before {
         return None;
@@ -73,8 +92,15 @@ fn batch(text: &str, errors: &mut ValidationErrors) -> Option<RestoreBatch> {
     }
 }
 
-fn parse_item(raw: &RawValue, at: &str, errors: &mut ValidationErrors) -> Option<RestoreItem> {
+fn parse_item(
+    raw: &RawValue,
+    at: &str,
+    names: &mut Vec<LongName>,
+    errors: &mut ValidationErrors,
+) -> Option<RestoreItem> {
     let errors_before = errors.count();
+    let (fields, [redis_name]) =
+        json::field_groups(raw.get(), at, &WireEntry::NAMES, &["redis_name"], errors)?;
     let WireEntry {
         key,
         value,
@@ -85,13 +111,14 @@ fn parse_item(raw: &RawValue, at: &str, errors: &mut ValidationErrors) -> Option
         created_at,
         updated_at,
         expires_at,
-    } = WireEntry::from_texts(json::fields(raw.get(), at, &WireEntry::NAMES, errors)?);
+    } = WireEntry::from_texts(fields);
     let key = required_field(key, at, "key", "a string", errors);
     let key = key.and_then(|JsonString(key)| {
         Key::new(&key)
             .map_err(|error| errors.push(json::pointer(at, "key"), error.to_string()))
             .ok()
     });
+    names.extend(redis_name.and_then(|raw| read_redis_name(raw, key.as_ref()?, at, errors)));
     let value = required_field(value, at, "value", "JSON", errors);
     let errors_before_value = errors.count();
     let input = ValueInput::read(at, [value, encoding, content_type, None], errors);

@@ -152,6 +152,10 @@ pub(crate) struct Page {
     /// The last key that was examined. Present only if `has_more` is true.
     #[schema(required = false, nullable = false)]
     next_cursor: Option<String>,
+    /// With `redis_names=true`, the original Redis name of each shortened key that has one. Bytes
+    /// are escaped as in the elements of a collection.
+    #[schema(required = false, nullable = false)]
+    redis_names: Option<std::collections::HashMap<String, String>>,
 }
 
 /// One page of the change feed, in commit order.

@@ -2,7 +2,7 @@
 
 use axum_core::{body::Body, extract::Request};
 use http::StatusCode;
-use kvstore_service::{BatchItemOutcome, BatchOutcome};
+use kvstore_service::{BatchExtras, BatchItemOutcome, BatchOutcome};
 use kvstore_types::{FailedCondition, FailedPatch, Key};
 
 #[cfg(test)]
@@ -10,15 +10,15 @@ use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::{
-        body::{self, BodyLimit},
-        conditions,
-        headers::{expect_json, idempotency_key, prefers_minimal},
+        attachment, conditions,
+        headers::{idempotency_key, prefers_minimal},
         query::Query,
     },
     response::{Response, headers},
     serializers::{
         batch_items::parse_batch,
         entry::{ArrayElement, array_body, write_escaped},
+        redis_name::check_entry_count,
     },
     state::RequestContext,
 };
@@ -71,15 +71,19 @@ pub(crate) async fn batch(
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     conditions::reject_on_batch(&parts.headers)?;
-    expect_json(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
-    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
-    let received = body::receive(api, &parts.headers, body, limit).await?;
-    let batch =
-        parse_batch(&received.bytes, idempotency_key, api.session.limits().value_bytes_max)?;
-    let reservation =
-        received.into_batch_reservation(api, batch.items().len(), batch.weight()).await?;
-    match api.session.batch(batch).await? {
+    let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
+    let (batch, names) = parse_batch(
+        &received.bytes,
+        attachment,
+        idempotency_key,
+        api.session.limits().value_bytes_max,
+    )?;
+    let is_undo = parts.headers.get("kv-undo").is_some_and(|value| value == "true");
+    check_entry_count(batch.items().len() + names.len() + usize::from(is_undo))?;
+    let bytes = batch.weight() + names.iter().map(|name| name.name().len()).sum::<usize>();
+    let reservation = received.into_batch_reservation(batch.items().len(), bytes).await?;
+    match api.session.batch(batch, BatchExtras { names, is_undo }).await? {
         BatchOutcome::Committed { revision, items, replayed } => {
             let minimal = prefers_minimal(&parts.headers);
             let expires = items.iter().any(|item| matches!(item, BatchItemOutcome::Stored(entry) if entry.header.expires_at.is_some()));

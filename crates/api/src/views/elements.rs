@@ -1,6 +1,10 @@
 //! `GET /elements/<key>/` pages through a collection, and `POST` appends to it.
 
+use std::convert::Infallible;
+
 use axum_core::{body::Body, extract::Request};
+use bytes::Bytes;
+use futures_util::stream;
 use http::StatusCode;
 use kvstore_service::{AppendElements, AppendOutcome, ElementsOutcome, ElementsPage};
 use kvstore_types::{Key, RequestHash};
@@ -12,13 +16,7 @@ use crate::{
     limits::ELEMENTS_DEFAULT,
     operation::ELEMENTS,
     problem::{ApiProblem, ProblemKind, ValidationErrors},
-    request::{
-        body::{self, BodyLimit},
-        conditions,
-        headers::{expect_json, idempotency_key},
-        key,
-        query::bad_query,
-    },
+    request::{attachment, conditions, headers::idempotency_key, key, query::bad_query},
     response::{Response, headers},
     serializers::{
         append_body::{ParsedAppendBody, parse_append},
@@ -81,9 +79,16 @@ pub(crate) async fn read_elements(
             ));
         }
     };
-    let reservation = api.session.reserve(page.elements.get().len() as u64)?;
-    let body = reservation.attach(page_document(&key, &page).into());
-    let mut response = headers::kv_json(StatusCode::OK, Body::from(body));
+    let reservation = api.session.reserve(page.buffered_bytes() as u64)?;
+    let chunks = page_document(&key, &page);
+    let body = if page.has_large_element() {
+        // The last chunk holds the reservation until the others have been sent.
+        let chunks = chunks.chain([reservation.attach(Bytes::new())]);
+        Body::from_stream(stream::iter(chunks.map(Ok::<_, Infallible>)))
+    } else {
+        Body::from(reservation.attach(Vec::from_iter(chunks).concat().into()))
+    };
+    let mut response = headers::kv_json(StatusCode::OK, body);
     // The collection may expire, and caches do not know its TTL.
     headers::no_store(response.headers_mut());
     Ok(response)
@@ -128,16 +133,31 @@ async fn append(
 ) -> Result<Response, ApiProblem> {
     let (parts, body) = request.into_parts();
     conditions::reject_on_batch(&parts.headers)?;
-    expect_json(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
-    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
-    let received = body::receive(api, &parts.headers, body, limit).await?;
-    let ParsedAppendBody { kind, elements, count, at_front, replace, last_id, groups, expiry } =
-        parse_append(&received.bytes)?;
+    let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
+    let ParsedAppendBody {
+        kind,
+        elements,
+        count,
+        at_front,
+        replace,
+        last_id,
+        groups,
+        expiry,
+        mut extras,
+    } = parse_append(&received.bytes, key)?;
     let idempotency = idempotency_key.map(|request_key| {
-        (request_key, RequestHash::of_parts(&[b"append", key.as_bytes(), &received.bytes]))
+        let parts =
+            [b"append", key.as_bytes(), &received.bytes].into_iter().chain(attachment.as_deref());
+        (request_key, RequestHash::of_parts(&Vec::from_iter(parts)))
     });
-    let _reservation = received.into_batch_reservation(api, count, elements.get().len()).await?;
+    // The transaction reserves the second copy of an attachment.
+    let bytes = elements.get().len() + attachment.as_ref().map_or(0, Bytes::len) / 2;
+    extras.attached = attachment
+        .filter(|bytes| !bytes.is_empty())
+        .map(|bytes| attachment::attached_element(kind, bytes))
+        .transpose()?;
+    let _reservation = received.into_batch_reservation(count, bytes).await?;
     let append = AppendElements {
         key: key.clone(),
         kind,
@@ -148,6 +168,7 @@ async fn append(
         groups,
         expiry,
         idempotency,
+        extras,
     };
     match api.session.append_elements(append).await? {
         AppendOutcome::Appended { length, replayed } => {
@@ -166,6 +187,10 @@ async fn append(
                 kind.name()
             ),
         )),
+        AppendOutcome::KeyExists => Err(ApiProblem::new(
+            ProblemKind::PreconditionFailed,
+            "The key exists, so the staged collection was discarded.",
+        )),
         AppendOutcome::Invalid(reason) => {
             let mut errors = ValidationErrors::default();
             errors.push("/elements", reason);
@@ -182,7 +207,7 @@ fn document_start(key: &Key, type_name: &str, length: u64) -> Vec<u8> {
     out
 }
 
-fn page_document(key: &Key, page: &ElementsPage) -> Vec<u8> {
+fn page_document(key: &Key, page: &ElementsPage) -> impl Iterator<Item = Bytes> + use<> {
     let json = |text: Option<&str>| serde_json::Value::from(text).to_string();
     let mut out = document_start(key, page.kind.name(), page.length);
     out.extend_from_slice(format!(",\"revision\":{}", page.revision).as_bytes());
@@ -198,10 +223,6 @@ fn page_document(key: &Key, page: &ElementsPage) -> Vec<u8> {
         let _ = serde_json::to_writer(&mut out, &page.groups);
     }
     let end = format!(",\"next_cursor\":{}}}", json(page.next.as_deref()));
-    let rest = [",\"elements\":", page.elements.get(), &end];
-    out.reserve_exact(rest.iter().map(|part| part.len()).sum());
-    for part in rest {
-        out.extend_from_slice(part.as_bytes());
-    }
-    out
+    out.extend_from_slice(b",\"elements\":");
+    [out.into()].into_iter().chain(page.json_chunks()).chain([end.into()])
 }

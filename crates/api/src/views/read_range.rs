@@ -4,7 +4,7 @@ use axum_core::{body::Body, extract::Request};
 use http::{StatusCode, header};
 use kvstore_service::{DelimitedPage, DelimitedQuery, PreviewPage, ReadRangeResult, Reservation};
 use kvstore_types::{
-    Consistency, Entry, Key, KeyFilter, KeyRange, Projection, RangeQuery,
+    Consistency, Entry, Key, KeyFilter, KeyRange, Page, Projection, RangeQuery, escape,
     limits::{PAGE_ENTRIES_MAX, PREVIEW_BYTES_MAX},
 };
 
@@ -85,7 +85,8 @@ pub(crate) async fn read_range(
     if query.flag("count_only")? {
         scan.projection = Projection::Header;
     }
-    let ReadRangeResult { page, reservation } = api.session.read_range(&scan, consistency).await?;
+    let ReadRangeResult { mut page, reservation } =
+        api.session.read_range(&scan, consistency).await?;
     let applied = (consistency == Consistency::Stale && api.session.reports_applied_revision())
         .then_some(page.applied);
     let mut response = if query.flag("count_only")? {
@@ -93,11 +94,18 @@ pub(crate) async fn read_range(
         write_cursor_fields(&mut out, page.next.as_ref());
         headers::kv_json(StatusCode::OK, Body::from(out))
     } else {
+        let mut reservations = vec![reservation];
+        let mut names_field = Vec::new();
+        if query.flag("redis_names")? {
+            names_field = redis_names_field(api, &mut page).await?;
+            reservations.push(api.session.reserve(names_field.len() as u64)?);
+        }
         let listing = PageContents {
+            names_field,
             entries: page.entries,
             prefixes: None,
             next: page.next,
-            reservations: vec![reservation],
+            reservations,
         };
         page_response(api, listing, &query).await?
     };
@@ -118,6 +126,7 @@ const PARAMETERS: &[&str] = &[
     "keys_only",
     "count_only",
     "preview",
+    "redis_names",
     "consistency",
 ];
 
@@ -127,9 +136,13 @@ async fn delimited_response(
     query: &Query<'_>,
     delimiter: &str,
 ) -> Result<Response, ApiProblem> {
-    if query.flag("count_only")? || query.get("consistency") == Some("stale") {
+    if query.flag("count_only")?
+        || query.flag("redis_names")?
+        || query.get("consistency") == Some("stale")
+    {
         return Err(bad_query(
-            "delimiter cannot be combined with count_only or consistency=stale.".to_owned(),
+            "delimiter cannot be combined with count_only, redis_names or consistency=stale."
+                .to_owned(),
         ));
     }
     if scan.filter.is_some() {
@@ -145,7 +158,13 @@ async fn delimited_response(
         api.session.read_delimited(folders).await?;
     page_response(
         api,
-        PageContents { entries, prefixes: Some(prefixes), next, reservations },
+        PageContents {
+            entries,
+            prefixes: Some(prefixes),
+            names_field: Vec::new(),
+            next,
+            reservations,
+        },
         query,
     )
     .await
@@ -156,6 +175,8 @@ struct PageContents {
     entries: Vec<Entry>,
     /// The common prefixes, if the request has a delimiter.
     prefixes: Option<Vec<String>>,
+    /// The field `redis_names` with its leading comma, if it was requested.
+    names_field: Vec<u8>,
     next: Option<Key>,
     reservations: Vec<Reservation>,
 }
@@ -182,7 +203,7 @@ async fn page_response(
     page: PageContents,
     query: &Query<'_>,
 ) -> Result<Response, ApiProblem> {
-    let (PageContents { entries, prefixes, next, reservations }, to_element): (
+    let (PageContents { entries, prefixes, names_field, next, reservations }, to_element): (
         _,
         fn(Entry) -> ArrayElement,
     ) = match preview(query)? {
@@ -195,6 +216,7 @@ async fn page_response(
     if let Some(prefixes) = prefixes {
         write_prefixes_field(&mut after, &prefixes);
     }
+    after.extend(names_field);
     write_cursor_fields(&mut after, next.as_ref());
     let expires = entries.iter().any(|entry| entry.header.expires_at.is_some());
     let elements = entries.into_iter().map(to_element).collect();
@@ -204,6 +226,23 @@ async fn page_response(
         headers::no_store(response.headers_mut());
     }
     Ok(response)
+}
+
+/// Reads the original names of a page's shortened keys. The page may be shortened as a result.
+async fn redis_names_field(
+    api: &RequestContext<'_>,
+    page: &mut Page,
+) -> Result<Vec<u8>, ApiProblem> {
+    let mut out = b",\"redis_names\":{".to_vec();
+    for (index, (key, name)) in api.session.names_on_page(page).await?.iter().enumerate() {
+        out.extend_from_slice(if index > 0 { b",\"" } else { b"\"" });
+        write_escaped(&mut out, key.as_str());
+        out.extend_from_slice(b"\":\"");
+        write_escaped(&mut out, &escape::to_text(name));
+        out.push(b'"');
+    }
+    out.push(b'}');
+    Ok(out)
 }
 
 fn write_prefixes_field(out: &mut Vec<u8>, prefixes: &[String]) {

@@ -113,7 +113,7 @@ async fn run(
     (batch.uses_base64, batch.peer) = (parts.headers.contains_key("upstash-encoding"), api.peer);
     let arguments: usize = batch.commands.iter().map(Vec::len).sum();
     let bytes = batch.bytes.len() + arguments * REDIS_ARGUMENT_BYTES;
-    let _reservation = received.into_batch_reservation(api, batch.commands.len(), bytes).await?;
+    let _reservation = received.into_batch_reservation(batch.commands.len(), bytes).await?;
     let runner = api.options.redis_commands.as_ref().ok_or_else(|| {
         ApiProblem::new(ProblemKind::NotSupported, "This server does not run Redis commands.")
     })?;

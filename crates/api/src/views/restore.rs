@@ -8,14 +8,9 @@ use kvstore_types::RestoreOutcome;
 use crate::serializers::{examples, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
-    request::{
-        body::{self, BodyLimit},
-        conditions,
-        headers::expect_json,
-        query::Query,
-    },
+    request::{attachment, conditions, query::Query},
     response::{Response, headers},
-    serializers::restore_items::parse_restore,
+    serializers::{redis_name::check_entry_count, restore_items::parse_restore},
     state::RequestContext,
 };
 
@@ -25,6 +20,8 @@ use crate::{
 /// atomically, and only if the store's last applied revision equals `if_applied_revision`. This
 /// guarantees that nothing other than the restore has written to the store since it was empty.
 /// Entries that have already been restored are skipped, so you can safely retry a batch.
+///
+/// An entry may also have the field `redis_name`, as in a batch.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/restore/",
@@ -49,14 +46,13 @@ pub(crate) async fn restore(
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     conditions::reject_on_batch(&parts.headers)?;
-    expect_json(&parts.headers)?;
-    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
-    let received = body::receive(api, &parts.headers, body, limit).await?;
-    let batch = parse_restore(&received.bytes)?;
-    let _reservation =
-        received.into_batch_reservation(api, batch.items().len(), batch.weight()).await?;
+    let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
+    let (batch, names) = parse_restore(&received.bytes, attachment)?;
+    check_entry_count(batch.items().len() + names.len())?;
+    let bytes = batch.weight() + names.iter().map(|name| name.name().len()).sum::<usize>();
+    let _reservation = received.into_batch_reservation(batch.items().len(), bytes).await?;
     let (count, expected) = (batch.items().len(), batch.expected());
-    match api.session.restore(batch).await? {
+    match api.session.restore(batch, &names).await? {
         RestoreOutcome::Restored { applied } => {
             let document = format!("{{\"count\":{count},\"applied_revision\":{applied}}}");
             Ok(headers::kv_json(StatusCode::OK, Body::from(document)))

@@ -61,7 +61,7 @@ fn without(objects: &[ArchiveObject], deleted: &[ArchiveObject]) -> Vec<ArchiveO
 }
 
 fn at(point: PointInTime, history: Option<HistoryId>) -> RestoreRequest {
-    RestoreRequest { at: Some(point), history }
+    RestoreRequest { at: Some(point), history, replays_from: None }
 }
 
 proptest! {

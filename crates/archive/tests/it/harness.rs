@@ -141,7 +141,7 @@ impl ArchiveHarness {
             || Ok::<_, ArchiveError>(begin_restore(&self.path(name)).expect("a new directory"));
         let restored = restore(
             &archive(storage).retrying(|_| true),
-            (RestoreRequest { at, history: None }, self.clock.now()),
+            (RestoreRequest { at, history: None, replays_from: None }, self.clock.now()),
             open,
             &mut |_| {},
         )

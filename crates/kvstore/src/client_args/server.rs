@@ -235,8 +235,8 @@ const fn hint_for_status(status: u16) -> &'static str {
         404 | 405 => "set --url or KVSTORE_URL to the address of a kvstore server, without a path",
         409 => "wait for the conflicting operation to finish, then try again",
         413 => {
-            "send less data per request, or raise --max-value-bytes and --max-body-bytes on the \
-             server"
+            "send less data per request, or raise that limit on the server with --max-value-bytes, \
+             --max-body-bytes or --memory-mb"
         }
         421 => {
             "use a host name that the server allows, or add this name to KVSTORE_ALLOWED_HOSTS on \

@@ -17,13 +17,14 @@ use kvstore_archive::{
     writes_after,
 };
 use kvstore_embedded::{
-    ArchiveRestore, RestoredStore, StorageEngine, TokenPolicy, archive_names, begin_restore,
-    contains_store, last_record, restore_embedded, restore_point,
+    ArchiveRestore, DeletionFilter, RestoredStore, StorageEngine, TokenPolicy, archive_names,
+    begin_restore, contains_store, last_record, restore_embedded, restore_point,
 };
 use kvstore_objects::ArchiveLocation;
 use kvstore_service::count_tokens;
 use kvstore_storage::{BackupDir, Clock as _, SystemClock};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit, escape_for_terminal};
+use kvstore_types::Revision;
 use rustix::process::geteuid;
 use serde_json::json;
 
@@ -219,7 +220,8 @@ impl RestoreCommand {
         );
         let downloaded = match download(
             location,
-            RestoreRequest { at: self.at, history: self.history },
+            RestoreRequest { at: self.at, history: self.history, replays_from: None },
+            &[],
             &self.data_dir,
             &mut progress,
         )
@@ -335,6 +337,7 @@ impl RestoreCommand {
 pub(super) async fn download(
     location: &ArchiveLocation,
     wanted: RestoreRequest,
+    omitted_deletions: &[Revision],
     data_dir: &Path,
     progress: &mut TerminalProgress,
 ) -> anyhow::Result<
@@ -344,7 +347,11 @@ pub(super) async fn download(
     >,
 > {
     let (archive, mut copied) = (archive::open_for_reading(location)?, ProgressAmount::default());
-    let open = || anyhow::Ok(begin_restore(data_dir).map_err(FatalError::from)?);
+    let open = || {
+        let mut sink = begin_restore(data_dir).map_err(FatalError::from)?;
+        sink.deletions = DeletionFilter::new(omitted_deletions.iter().copied());
+        anyhow::Ok(sink)
+    };
     let restored = kvstore_archive::restore(
         &archive,
         (wanted, SystemClock::default().wall()),

@@ -4,9 +4,10 @@
 
 mod collections;
 mod copy;
+mod report;
+mod selection;
 
 use std::{
-    io::{self, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -19,13 +20,16 @@ use kvstore_embedded::{
     EmbeddedConfig, RestoredStore, TokenPolicy, open_embedded, restore_embedded,
 };
 use kvstore_service::{ResourceDemand, Service, ServiceLimits};
-use kvstore_storage::{BackupDir, SystemClock};
+use kvstore_storage::{BackupDir, Position, SystemClock};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
-use kvstore_types::Consistency;
-use serde_json::json;
+use kvstore_types::{Consistency, Revision, limits::REDIS_DATABASES};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::copy::{CopyCounts, PrefixCopy};
+use self::{
+    copy::PrefixCopy,
+    report::{UndoMode, UndoReport},
+    selection::UndoSelection,
+};
 use super::{
     key_args::KeySyntaxArgs,
     restore::{download, parse_location, temporary_directory, warn, warn_about_point},
@@ -37,7 +41,7 @@ use crate::{
     exit::Exit,
     serve::shutdown::ShutdownSignals,
     terminal::{
-        output::{self, OutputArgs, counted},
+        output::{OutputArgs, counted},
         progress::{ProgressMode, TerminalProgress},
     },
 };
@@ -46,7 +50,10 @@ const HELP: &str = "Exit codes: 0 success; 1 the source has no key with the pref
     by a signal. Errors of the source have the codes of `kvstore restore`, and errors of the server \
     have those of `kvstore put`.";
 
-/// Copy a prefix from an archive or a backup into a running server
+const INCOMPLETE: &str = "the copy is incomplete; pause any workers and run the command again, which \
+    also copies the keys that have been deleted since this run copied them";
+
+/// Copy deleted keys or a prefix from an archive or a backup into a running server
 ///
 /// The command keeps keys that exist, deletes nothing, and never writes to the source. If it is
 /// interrupted, run it again. The token needs the read and write permissions for the prefix.
@@ -58,20 +65,37 @@ pub(super) struct UndoCommand {
     from: PathBuf,
 
     /// Prefix of the keys to copy, or '' for all keys
-    #[arg(long, short, value_name = "PREFIX")]
-    prefix: String,
+    #[arg(long, short, value_name = "PREFIX", required_unless_present_any = ["database", "deleted_at"])]
+    prefix: Option<String>,
 
-    /// Time (such as 2026-12-21T12:00:00Z) or revision to copy, which is required for an archive
+    /// Copy only keys of this Redis database
+    ///
+    /// A prefix then refers to this database, unless it starts with `db1:` to `db15:`.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..i64::from(REDIS_DATABASES)))]
+    database: Option<u8>,
+
+    /// Copy exactly the keys that these revisions deleted, with their last values
+    ///
+    /// The server logs the revision of each step of a bulk delete as `deleted_at`. Separate the
+    /// revisions with commas. The source must be an archive.
+    #[arg(long, value_name = "REVISIONS", value_delimiter = ',', conflicts_with = "at")]
+    deleted_at: Vec<u64>,
+
+    /// Time (such as 2026-12-21T12:00:00Z) or revision of the archive to copy
     ///
     /// The server logs the revision before each bulk delete as `undo_at`.
     #[arg(long, value_name = "TIME|REVISION")]
     at: Option<PointInTime>,
 
+    /// Store the keys with this prefix in place of --prefix, for example if a queue is in use again
+    #[arg(long, value_name = "PREFIX")]
+    into: Option<String>,
+
     /// Timeline (history) of the archive, as shown by `kvstore archive status` [default: the latest]
     #[arg(long, value_name = "ID")]
     history: Option<HistoryId>,
 
-    /// Replace keys that exist with their earlier values
+    /// Replace keys that exist with their earlier values, and make the server log that
     #[arg(long)]
     overwrite: bool,
 
@@ -99,10 +123,13 @@ pub(super) struct UndoCommand {
 
 impl UndoCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let (client, prefix) = (self.server.client()?, self.syntax.text(&self.prefix)?);
+        let client = self.server.client()?;
+        let prefix = self.syntax.text(self.prefix.as_deref().unwrap_or_default())?;
+        let into = self.into.as_deref().map(|into| self.syntax.text(into)).transpose()?;
+        let mut selection = UndoSelection::new(&prefix, into.as_deref(), self.database)?;
         // Report a wrong URL or token before the download.
         let probe = PageQuery {
-            prefix: Some(prefix.clone()),
+            prefix: Some(selection.into.clone()),
             page_entries_max: Some(1),
             keys_only: true,
             ..PageQuery::default()
@@ -113,15 +140,15 @@ impl UndoCommand {
         let mut hangup = signal(SignalKind::hangup())?;
         let temporary = temporary_directory("kvstore-undo-", self.temp_dir.as_deref())?;
         let work = async {
-            let restored = self.restore(temporary.path()).await?;
-            let counts = self.copy(temporary.path(), &client, &prefix).await?;
-            self.report(&restored, counts)
+            let restored = self.restore(temporary.path(), &mut selection).await?;
+            let report = self.copy(temporary.path(), &client, &selection).await?;
+            self.report(restored.position, &report)
         };
         tokio::select! {
             exit = work => exit,
             _ = hangup.recv() => Ok(Exit::Interrupted),
             _ = signals.next() => {
-                warn("the copy is incomplete; run the command again to finish it")?;
+                warn(INCOMPLETE)?;
                 Ok(Exit::Interrupted)
             }
         }
@@ -136,13 +163,17 @@ impl UndoCommand {
         )
     }
 
-    async fn restore(&self, into: &Path) -> anyhow::Result<RestoredStore> {
+    async fn restore(
+        &self,
+        into: &Path,
+        selection: &mut UndoSelection,
+    ) -> anyhow::Result<RestoredStore> {
         let location = parse_location(&self.from)?;
         let restored = match location.directory() {
             Some(dir) if BackupDir::is_backup(dir) => {
                 ensure!(
-                    self.at.is_none() && self.history.is_none(),
-                    "{location} is a backup, which contains a single point in time; omit --at and --history"
+                    self.at.is_none() && self.deleted_at.is_empty() && self.history.is_none(),
+                    "{location} is a backup, which contains a single point in time; omit --at, --deleted-at and --history"
                 );
                 let backup = BackupDir::open(dir).map_err(FatalError::from)?;
                 let (mut progress, mut copied) =
@@ -159,13 +190,18 @@ impl UndoCommand {
             }
             _ => {
                 ensure!(
-                    self.at.is_some(),
-                    "an archive also contains the mistake; add --at with an earlier time, or with \
-                     the revision that the server logged as `undo_at`"
+                    self.at.is_some() || !self.deleted_at.is_empty(),
+                    "an archive also contains the mistake; add --at with an earlier time, or \
+                     --deleted-at with the revisions that the server logged as `deleted_at`"
                 );
-                let wanted = RestoreRequest { at: self.at, history: self.history };
+                let deletions = Vec::from_iter(self.deleted_at.iter().copied().map(Revision));
+                let wanted = RestoreRequest {
+                    at: self.at.or(deletions.iter().max().copied().map(PointInTime::Revision)),
+                    history: self.history,
+                    replays_from: deletions.iter().min().copied(),
+                };
                 let mut progress = self.start_progress(ProgressUnit::BytesOnly);
-                let outcome = download(&location, wanted, into, &mut progress)
+                let mut outcome = download(&location, wanted, &deletions, into, &mut progress)
                     .await?
                     .map_err(FatalError::from)?;
                 let end = outcome.point.position;
@@ -180,13 +216,22 @@ impl UndoCommand {
                     end.revision
                 );
                 warn_about_point(self.at, &outcome)?;
+                if !deletions.is_empty() {
+                    let deleted = std::mem::take(&mut outcome.sink.deletions).into_keys();
+                    selection.deleted = Some(deleted.map_err(anyhow::Error::msg)?);
+                }
                 outcome.sink.finish(&outcome.point, TokenPolicy::Drop).map_err(FatalError::from)
             }
         };
         Ok(restored?)
     }
 
-    async fn copy(&self, from: &Path, target: &Client, prefix: &str) -> anyhow::Result<CopyCounts> {
+    async fn copy(
+        &self,
+        from: &Path,
+        target: &Client,
+        selection: &UndoSelection,
+    ) -> anyhow::Result<UndoReport> {
         let config = EmbeddedConfig::new(from);
         let store =
             open_embedded(&config, Arc::new(SystemClock::default())).map_err(FatalError::from)?;
@@ -201,49 +246,64 @@ impl UndoCommand {
         let mut copy = PrefixCopy {
             source: service.enter(&caller, ResourceDemand::Control)?,
             target,
-            overwrites: self.overwrite,
-            is_dry_run: self.dry_run,
-            counts: CopyCounts::default(),
+            selection,
+            mode: self.mode(),
+            report: UndoReport::default(),
         };
-        let result = copy.run(prefix, &mut self.start_progress(ProgressUnit::Entries)).await;
+        let result = async {
+            if self.overwrite && !self.dry_run {
+                copy.mode.is_dry_run = true;
+                copy.run(&mut self.start_progress(ProgressUnit::Entries)).await?;
+                copy.mode.is_dry_run = false;
+                if let count @ 1.. = std::mem::take(&mut copy.report).overwritten {
+                    warn(&format!(
+                        "--overwrite replaces {}",
+                        counted(count, "existing key", "existing keys")
+                    ))?;
+                }
+            }
+            copy.run(&mut self.start_progress(ProgressUnit::Entries)).await
+        }
+        .await;
         // The temporary store is deleted next, so a failure to flush it does not matter.
         let _ = store.shutdown().await;
-        if result.is_err() && copy.counts.copied > 0 && !self.dry_run {
-            warn("some keys have been copied; run the command again to copy the rest")?;
+        if result.is_err() && copy.report.copied > 0 && !copy.mode.is_dry_run {
+            warn(INCOMPLETE)?;
         }
-        result.map(|()| copy.counts)
+        result.map(|()| copy.report)
     }
 
-    fn report(&self, restored: &RestoredStore, counts: CopyCounts) -> anyhow::Result<Exit> {
-        let CopyCounts { copied, existing } = counts;
-        let (revision, time) = (restored.position.revision.0, format_time(restored.position.stamp));
-        if copied + existing == 0 {
+    const fn mode(&self) -> UndoMode {
+        UndoMode { overwrites: self.overwrite, is_dry_run: self.dry_run }
+    }
+
+    fn report(&self, source: Position, report: &UndoReport) -> anyhow::Result<Exit> {
+        if report.copied + report.kept + report.failed == 0 {
+            let prefix = self.prefix.as_deref().unwrap_or_default();
+            let database =
+                self.database.map(|number| format!(" in database {number}")).unwrap_or_default();
             let advice = self
                 .syntax
-                .literal_hint(&self.prefix)
+                .literal_hint(prefix)
                 .unwrap_or("check the prefix, or choose another point in time".into());
             let message = format!(
-                "revision {revision} of {time} has no unexpired key with the prefix {:?}; {advice}",
-                self.prefix
+                "revision {} of {} {} no unexpired key with the prefix {prefix:?}{database}; {advice}",
+                source.revision,
+                format_time(source.stamp),
+                if self.deleted_at.is_empty() { "has" } else { "deleted" },
             );
             return Err(FatalError::new(Exit::NotFoundOrUnhealthy, message).into());
         }
-        let (kept, overwritten) = if self.overwrite { (0, existing) } else { (existing, 0) };
         if self.output_args.is_json() {
-            output::print_json_line(&json!({
-                "revision": revision, "time": time, "dry_run": self.dry_run,
-                "copied": copied, "kept": kept, "overwritten": overwritten,
-            }))?;
+            report.print_json(source, self.mode())?;
         } else {
-            writeln!(
-                io::stdout(),
-                "{} {} from revision {revision} of {time}, {} {}",
-                if self.dry_run { "would copy" } else { "copied" },
-                counted(copied, "key", "keys"),
-                if self.overwrite { "overwriting" } else { "keeping" },
-                counted(existing, "existing key", "existing keys"),
-            )?;
+            report.print_text(source, self.mode())?;
         }
+        ensure!(
+            report.failed == 0,
+            "{} could not be copied; remove the cause, and copy each with --prefix KEY",
+            counted(report.failed, "key", "keys")
+        );
         Ok(Exit::Ok)
     }
 }

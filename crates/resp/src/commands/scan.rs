@@ -216,15 +216,18 @@ pub(super) fn flush(
         let mut listing = KeyListing::for_flush(context.view.caller(), database)?;
         let mut keys = Vec::new();
         while collect_page(context, &mut listing, &mut keys)? {
-            // The line is written before the commit, whose revision cannot be lower than this one.
-            let revision = context.node.service.applied_revision().next();
             for key in keys.drain(..) {
                 context.view.delete(&key)?;
-                let start =
-                    || DeletionAudit::new(context.view.caller(), context.client.peer, name, None);
-                audit.get_or_insert_with(start).add(&key, revision);
+                let start = || {
+                    DeletionAudit::new(context.view.caller(), context.client.peer, name, None)
+                        .in_database((!is_all).then_some(selected.number()))
+                };
+                audit.get_or_insert_with(start).add_key(key);
             }
         }
+    }
+    if let Some(audit) = audit {
+        context.view.audit_on_commit(audit);
     }
     Ok(Reply::OK)
 }

@@ -27,18 +27,22 @@ pub(crate) async fn flush(
     let is_all = call.spec.has(CommandFlag::AllDatabases);
     let databases = flushed_databases(is_all, &call.arguments, client.database, settings)?;
     let range = KeyRange::prefix(if is_all { "" } else { client.database.prefix() });
-    let mut audit = None;
+    let audit = DeletionAudit::new(caller, client.peer, call.spec.name, Some(&range))
+        .in_database((!is_all).then_some(client.database.number()));
+    let mut deleted = 0;
     for database in databases {
         let mut listing = KeyListing::for_flush(caller, database)?;
-        let audit = audit.get_or_insert_with(|| {
-            DeletionAudit::new(caller, client.peer, call.spec.name, Some(&range))
-        });
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
             let read = session.read_range(&query, Consistency::Linearizable).await?;
             let keys = read.page.entries.into_iter().map(|entry| entry.key);
-            session.delete_keys(keys.filter(|key| listing.includes(key)).collect(), audit).await?;
+            deleted += session
+                .delete_keys(keys.filter(|key| listing.includes(key)).collect(), &audit)
+                .await?;
             listing.advance(read.page.next)?;
         }
+    }
+    if deleted == 0 {
+        audit.log_without_keys();
     }
     Ok(Reply::OK)
 }
@@ -57,9 +61,14 @@ pub(crate) async fn delete_all(
         .map(|name| client.database.key(name))
         .collect::<Result<Vec<_>, _>>()?;
     keys.iter().try_for_each(|key| caller.check_key(Permission::Write, key))?;
-    let mut audit = DeletionAudit::new(caller, client.peer, call.spec.name, None);
+    let audit = DeletionAudit::new(caller, client.peer, call.spec.name, None)
+        .in_database(Some(client.database.number()));
+    let mut deleted = 0;
     for keys in keys.chunks(BATCH_ITEMS_MAX) {
-        session.delete_keys(keys.to_vec(), &mut audit).await?;
+        deleted += session.delete_keys(keys.to_vec(), &audit).await?;
     }
-    Ok(Reply::count(audit.deleted()))
+    if deleted == 0 {
+        audit.log_without_keys();
+    }
+    Ok(Reply::count(deleted))
 }

@@ -131,7 +131,7 @@ impl Service {
         // waits for such a commit to finish, so check the head again in a write transaction. If the
         // head is still missing, the transaction marks the tree as dead by storing an empty owner
         // record, and the next round deletes the tree.
-        let caller = Arc::clone(Caller::unrestricted());
+        let caller = Arc::new(Caller::root().with_staging());
         self.transact_on_key((caller, key.clone()), 1, move |view| {
             let head = view.get(&key, Projection::Full)?;
             if !head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes))

@@ -76,11 +76,6 @@ impl Element {
         }
     }
 
-    /// Returns an upper bound on the size of the JSON form.
-    pub(super) fn json_size(&self) -> u64 {
-        json_size(&self.payload) + self.payload.len() as u64 / 8 + 64
-    }
-
     /// Parses the JSON form. The sort key is left at 0 if it is assigned later, which is the case
     /// for sets, hashes and the stream ID `*`.
     pub(super) fn from_json(kind: CollectionKind, json: &str) -> Result<Self, &'static str> {
@@ -91,23 +86,30 @@ impl Element {
         }
         let texts: Vec<JsonText<'_>> =
             serde_json::from_str(json).map_err(|_| "must be an array of strings")?;
-        match (kind, &*texts) {
+        Self::from_strings(kind, &Vec::from_iter(texts.iter().map(|text| Bytes::from(bytes(text)))))
+    }
+
+    /// Creates an element from the unescaped strings of its JSON form.
+    ///
+    /// # Errors
+    /// Returns what is wrong with the element, as the predicate of a sentence.
+    pub fn from_strings(kind: CollectionKind, strings: &[Bytes]) -> Result<Self, &'static str> {
+        match (kind, strings) {
+            (CollectionKind::List | CollectionKind::Set, [text]) => Ok(Self::new(0, text.clone())),
+            (CollectionKind::List | CollectionKind::Set, _) => Err("must be a string"),
             (CollectionKind::SortedSet, [member, score]) => {
-                let score = parse_score(score.0.as_bytes()).ok_or("has an invalid score")?;
-                Ok(Self::new(score_key(score), bytes(member).into()))
+                let score = parse_score(score).ok_or("has an invalid score")?;
+                Ok(Self::new(score_key(score), member.clone()))
             }
             (CollectionKind::SortedSet, _) => Err("must be a member and its score"),
-            (CollectionKind::Hash, [field, value]) => {
-                Ok(Self::packed(0, &[bytes(field), bytes(value)]))
-            }
+            (CollectionKind::Hash, [_, _]) => Ok(Self::packed(0, strings)),
             (CollectionKind::Hash, _) => Err("must be a field and its value"),
             (_, [id, fields @ ..]) if !fields.is_empty() && fields.len().is_multiple_of(2) => {
-                let id = match &*id.0 {
-                    "*" => Some(0),
-                    id => parse_stream_id(id.as_bytes(), 0).filter(|id| *id > 0),
+                let id = match &**id {
+                    b"*" => Some(0),
+                    id => parse_stream_id(id, 0).filter(|id| *id > 0),
                 };
-                let fields: Vec<_> = fields.iter().map(bytes).collect();
-                Ok(Self::packed(id.ok_or("has an invalid stream ID")?, &fields))
+                Ok(Self::packed(id.ok_or("has an invalid stream ID")?, fields))
             }
             _ => Err("must be an ID followed by pairs of a field and its value"),
         }

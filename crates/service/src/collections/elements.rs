@@ -2,7 +2,6 @@
 //! operations that HTTP offers for collections.
 
 use bytes::Bytes;
-use kvstore_storage::Reservation;
 use kvstore_types::{
     CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, Projection, RequestHash, Ttl,
     limits::{ELEMENTS_MAX, IDEMPOTENCY_KEPT_SECONDS},
@@ -13,11 +12,16 @@ use serde_json::value::RawValue;
 use super::{
     collection::Collection,
     element::{Element, format_stream_id, has_members, parse_stream_id},
+    element_chunks::json_chunks,
     group_records::GroupCursor,
-    part_keys::{hash, idempotency_record_key},
+    part_keys::{hash, idempotency_record_key, staged_head_key},
     prefetch::MemberUse,
+    staging::{self, AppendStage},
 };
-use crate::{ServiceError, TransactionView, ViewError, limits::ELEMENTS_PAGE_BYTES_MAX};
+use crate::{
+    DeletionAudit, LongName, Permission, ServiceError, TransactionView, ViewError,
+    limits::{ELEMENTS_PAGE_BYTES_MAX, STAGED_COLLECTION_SECONDS},
+};
 
 /// The result of reading elements.
 #[derive(Debug)]
@@ -39,16 +43,35 @@ pub struct ElementsPage {
     pub length: u64,
     /// The highest ID that a stream has ever had.
     pub last_id: Option<String>,
-    /// A JSON array.
-    pub elements: Box<RawValue>,
+    /// A JSON array, without its closing bracket and without `large_element`.
+    json: Bytes,
+    /// The last element, if it is too large to be converted at once.
+    large_element: Option<Element>,
     /// The cursor for the next page, if there are more elements.
     pub next: Option<String>,
     /// The cursor of the first page of a stream's consumer groups, if it has had any.
     pub groups_cursor: Option<String>,
     /// Such a page has these records instead of elements.
     pub groups: Vec<GroupRecord>,
-    /// The memory for the large elements.
-    _reservations: Vec<Reservation>,
+}
+
+impl ElementsPage {
+    /// Returns the JSON array of the elements in pieces.
+    pub fn json_chunks(&self) -> impl Iterator<Item = Bytes> + use<> {
+        let large = self.large_element.as_ref().map(|element| json_chunks(element, self.kind));
+        [self.json.clone()].into_iter().chain(large.into_iter().flatten()).chain(["]".into()])
+    }
+
+    /// Returns the size of the JSON that is in memory. A large element has its own reservation.
+    #[must_use]
+    pub const fn buffered_bytes(&self) -> usize {
+        self.json.len()
+    }
+
+    #[must_use]
+    pub const fn has_large_element(&self) -> bool {
+        self.large_element.is_some()
+    }
 }
 
 /// A request to add elements to a collection, which is created if it does not exist.
@@ -69,6 +92,17 @@ pub struct AppendElements {
     pub expiry: Expiry,
     /// The idempotency key that identifies retries, and the hash of the request.
     pub idempotency: Option<(IdempotencyKey, RequestHash)>,
+    pub extras: AppendExtras,
+}
+
+/// The parts of an append that only imports and `kvstore undo` use. A follower runs an append with
+/// any of them itself, so the messages between nodes do not carry them.
+#[derive(Debug, Clone, Default)]
+pub struct AppendExtras {
+    pub name: Option<LongName>,
+    /// An element that was not sent as JSON. It follows the others.
+    pub attached: Option<Element>,
+    pub stage: Option<AppendStage>,
 }
 
 /// The outcome of an append.
@@ -82,6 +116,8 @@ pub enum AppendOutcome {
     },
     /// The key holds something else.
     WrongType,
+    /// The key exists, so the staged collection was discarded.
+    KeyExists,
     /// Nothing was changed, for this reason.
     Invalid(String),
 }
@@ -99,6 +135,11 @@ pub(super) struct AppendStep {
     /// `None` keeps the expiry, and 0 clears it.
     ttl_code: Option<u64>,
     idempotency: Option<(String, [u8; 32])>,
+    #[serde(skip)]
+    pub(super) extras: AppendExtras,
+    /// The line to log if a staged collection replaces a value.
+    #[serde(skip)]
+    pub(super) audit: Option<DeletionAudit>,
 }
 
 impl From<AppendElements> for AppendStep {
@@ -109,7 +150,18 @@ impl From<AppendElements> for AppendStep {
             Expiry::Set(ttl) => Some(ttl.map_or(0, Ttl::code)),
         };
         let idempotency = append.idempotency.map(|(key, hash)| (key.as_str().into(), hash.0));
-        Self { kind, elements, at_front, replace, last_id, groups, ttl_code, idempotency }
+        Self {
+            kind,
+            elements,
+            at_front,
+            replace,
+            last_id,
+            groups,
+            ttl_code,
+            idempotency,
+            extras: append.extras,
+            audit: None,
+        }
     }
 }
 
@@ -168,26 +220,26 @@ pub(super) fn read_page(
         _ => (position_of(view, sort_key, false)?.saturating_add(skipped))
             .min(position_of(view, sort_key, true)?),
     };
-    let (mut json, mut end, mut last_key, mut reservations) = (vec![b'['], start, 0, Vec::new());
+    let (mut json, mut end, mut last_key) = (vec![b'['], start, 0);
+    let mut large_element = None;
     let range = start..length.min(start + limit.clamp(1, ELEMENTS_MAX) as u64);
     let range = if reverse { length - range.end..length.saturating_sub(start) } else { range };
-    collection.visit(view, range, reverse, |view, element| {
-        if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 16 {
-            reservations.push(view.reserve(element.json_size() as usize)?);
-        }
+    collection.visit(view, range, reverse, |_, element| {
         json.extend((end > start).then_some(b','));
-        element.write_json(kind, &mut json);
         (end, last_key) = (end + 1, element.sort_key);
+        if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 4 {
+            large_element = Some(element);
+            return Ok(false);
+        }
+        element.write_json(kind, &mut json);
         Ok::<_, ViewError>(json.len() < ELEMENTS_PAGE_BYTES_MAX)
     })?;
-    json.push(b']');
     let next = match kind {
         _ if end >= length => None,
         CollectionKind::List => Some(end),
         _ if has_counters && tree.is_some() => tree,
         _ => Some(end.saturating_sub(position_of(view, last_key, false)?)),
     };
-    let elements = String::from_utf8(json).ok().and_then(|json| RawValue::from_string(json).ok());
     Ok(ElementsOutcome::Page(ElementsPage {
         kind,
         revision: view.stored_entry(key).map_or(0, |entry| entry.header.revision.0),
@@ -195,9 +247,9 @@ pub(super) fn read_page(
         groups: Vec::new(),
         length,
         last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
-        elements: elements.ok_or_else(|| view.inconsistent_parts(key))?,
+        json: json.into(),
+        large_element,
         next: next.map(|skipped| format!("{direction}{last_key:x}-{skipped:x}")),
-        _reservations: reservations,
     }))
 }
 
@@ -218,11 +270,11 @@ fn read_groups(
         revision: view.stored_entry(key).map_or(0, |entry| entry.header.revision.0),
         length: stream.len(),
         last_id: Some(format_stream_id(stream.last_id())),
-        elements: RawValue::from_string("[]".into()).unwrap_or_default(),
+        json: "[".into(),
+        large_element: None,
         next: next.map(|cursor| cursor.to_string()),
         groups_cursor: None,
         groups,
-        _reservations: Vec::new(),
     }))
 }
 
@@ -255,6 +307,12 @@ impl AppendStep {
                 }
             }
         }
+        if let Some(AppendStage::Commit(id)) = &self.extras.stage
+            && !self.replace
+            && view.contains(key, Permission::Write)?
+        {
+            return view.delete(&staged_head_key(key, id)).map(|()| AppendOutcome::KeyExists);
+        }
         let length = match view.atomically(|view| self.append(view, key)) {
             Ok(length) => length,
             Err(ViewError::WrongType) => return Ok(AppendOutcome::WrongType),
@@ -273,17 +331,18 @@ impl AppendStep {
 
     fn append(&self, view: &mut TransactionView, key: &Key) -> Result<u64, ViewError> {
         let elements = self.split_elements()?;
-        if self.replace {
-            view.delete(key)?;
-        }
-        let mut collection = Collection::open(view, key.clone(), self.kind)?;
+        let mut collection = self.open(view, key)?;
         let _reservation = view.reserve(self.elements.get().len())?;
         let decode = |(index, json): (usize, &RawValue)| {
             Element::from_request(self.kind, json.get())
                 .map_err(|problem| invalid(format!("element {index} {problem}")))
         };
-        let elements: Vec<_> =
-            elements.into_iter().enumerate().map(decode).collect::<Result<_, _>>()?;
+        let elements: Vec<_> = elements
+            .into_iter()
+            .enumerate()
+            .map(decode)
+            .chain(self.extras.attached.clone().map(Ok))
+            .collect::<Result<_, _>>()?;
         for (index, element) in elements.iter().enumerate() {
             if has_members(self.kind) {
                 collection.prefetch(view, (&elements, index), |element| {
@@ -306,13 +365,33 @@ impl AppendStep {
             collection.set_last_id(collection.last_id().max(id));
         }
         collection.groups(view).import(&self.groups)?;
-        if let Some(code) = self.ttl_code {
+        if let Some(AppendStage::Build(_)) = self.extras.stage {
+            collection.ttl = Ttl::from_seconds(STAGED_COLLECTION_SECONDS).ok();
+        } else if let Some(code) = self.ttl_code {
             collection.ttl =
                 Some(code).filter(|code| *code > 0).and_then(|c| Ttl::from_code(c).ok());
             collection.is_changed |= collection.exists();
         }
         let length = collection.len();
         collection.save(view).map(|()| length)
+    }
+
+    /// Returns the collection to which the elements are added.
+    fn open(&self, view: &mut TransactionView, key: &Key) -> Result<Collection, ViewError> {
+        let key = match &self.extras.stage {
+            Some(AppendStage::Build(id)) => staged_head_key(key, id),
+            _ => key.clone(),
+        };
+        if let Some(name) = &self.extras.name {
+            view.keep_name(name.clone())?;
+        }
+        if let Some(AppendStage::Commit(id)) = &self.extras.stage {
+            staging::commit(view, &key, self.kind, id)?;
+            self.audit.iter().for_each(|audit| view.audit_on_commit(audit.clone()));
+        } else if self.replace {
+            view.delete(&key)?;
+        }
+        Collection::open(view, key, self.kind)
     }
 
     /// Splits the array, without collecting more elements than the limit allows.

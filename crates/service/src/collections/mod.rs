@@ -21,6 +21,7 @@ mod collector;
 mod copy;
 mod documents;
 mod element;
+mod element_chunks;
 mod elements;
 mod group_records;
 mod group_size;
@@ -37,6 +38,7 @@ mod prefetch;
 mod requests;
 mod scan;
 mod settings;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -45,7 +47,7 @@ mod watched;
 pub use self::{
     collection::Collection,
     element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
-    elements::{AppendElements, AppendOutcome, ElementsOutcome, ElementsPage},
+    elements::{AppendElements, AppendExtras, AppendOutcome, ElementsOutcome, ElementsPage},
     group_size::GroupsSize,
     group_tables::StreamGroups,
     groups::{Consumer, ConsumerGroup, PendingEntry},
@@ -53,10 +55,13 @@ pub use self::{
     members::MemberFilter,
     prefetch::MemberUse,
     settings::CollectionSettings,
+    staging::AppendStage,
 };
 pub(crate) use self::{
     documents::is_hash_head,
     head::{CollectionSize, check_inline_head, is_paged_head},
-    part_keys::{AFTER_PARTS, BEFORE_PARTS, is_part, name_record_key, name_record_keys},
+    part_keys::{
+        AFTER_PARTS, BEFORE_PARTS, is_part, is_staged_head, name_record_key, name_record_keys,
+    },
     watched::{AssembledPage, WatchedDocuments},
 };

@@ -6,6 +6,7 @@
 //! - `tID.N` for a page or an overflow value,
 //! - `tID:HASH` for the index entry of a member, whose value is the member's sort key,
 //! - `iHASH` for the idempotency record of an append,
+//! - `sHASH` for the head of a [staged](super::staging) collection,
 //! - `nHASH` for the [original name](crate::long_names) of a shortened key.
 //!
 //! The prefix is specific enough that no key from an earlier version has it by accident.
@@ -101,6 +102,14 @@ pub(super) fn owner_keys() -> KeyRange {
 
 pub(super) fn idempotency_record_key(idempotency_key: &str) -> Key {
     key(&format!("{PREFIX}i{:032x}", hash(idempotency_key.as_bytes())))
+}
+
+pub(super) fn staged_head_key(target: &Key, id: &str) -> Key {
+    key(&format!("{PREFIX}s{:032x}", hash(&[target.as_bytes(), b"\0", id.as_bytes()].concat())))
+}
+
+pub(crate) fn is_staged_head(key: &str) -> bool {
+    key.strip_prefix(PREFIX).is_some_and(|rest| rest.starts_with('s'))
 }
 
 pub(crate) fn name_record_key(shortened: &Key) -> Key {

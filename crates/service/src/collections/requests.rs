@@ -13,10 +13,12 @@ use tokio_util::sync::CancellationToken;
 
 use self::CollectionRequest::{Append, AppendWithGroups, AppendWithReserve};
 use super::{
-    elements::{AppendElements, AppendOutcome, AppendStep, ElementsOutcome, read_page},
+    elements::{
+        AppendElements, AppendExtras, AppendOutcome, AppendStep, ElementsOutcome, read_page,
+    },
     head::CollectionHead,
 };
-use crate::{Caller, Permission, Service, ServiceError, Session, TransactionView};
+use crate::{Caller, DeletionAudit, Permission, Service, ServiceError, Session, TransactionView};
 
 /// A forwarded operation on one collection. The leader declines one that it does not know.
 #[derive(Serialize, Deserialize)]
@@ -76,7 +78,15 @@ impl Session<'_> {
         } else {
             AppendWithGroups
         };
-        let request = Arc::new(variant(append.into()));
+        let mut step = AppendStep::from(append);
+        if !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None }) {
+            step.audit
+                .insert(DeletionAudit::of_undo(self.caller, self.client))
+                .add_key(key.clone());
+            let outcome = self.run_locally(key, Arc::new(variant(step)), None).await?;
+            return Ok(outcome.ok_or(RejectionReason::NoLeader)?);
+        }
+        let request = Arc::new(variant(step));
         if !self.is_follower()
             && let Some(outcome) = self.run_locally(key.clone(), Arc::clone(&request), None).await?
         {
@@ -118,10 +128,13 @@ impl Service {
     ) -> Result<Option<AppendOutcome>, ServiceError> {
         let (Append(append) | AppendWithGroups(append) | AppendWithReserve(append)) = &*request;
         let caller = match *request {
-            AppendWithReserve(_) => Arc::new(Caller::unrestricted_with_reserve()),
+            AppendWithReserve(_) => Arc::new(Caller::unrestricted_with_reserve().with_staging()),
+            _ if append.extras.stage.is_some() => Arc::new(Caller::root().with_staging()),
             _ => Arc::clone(Caller::unrestricted()),
         };
-        let steps = 1 + append.groups.len() + append.elements.get().len() / 64;
+        let attached_bytes =
+            append.extras.attached.as_ref().map_or(0, |element| element.payload.len());
+        let steps = 1 + append.groups.len() + (append.elements.get().len() + attached_bytes) / 64;
         let (store, was_follower) = (Arc::clone(&self.store), self.is_follower());
         self.transact_on_key((caller, key.clone()), steps, move |view| {
             if store.is_follower() && !was_follower {

@@ -7,7 +7,7 @@ use kvstore_types::{
 };
 
 use crate::{
-    collections::{CollectionSize, is_part},
+    collections::{CollectionSize, is_part, is_staged_head},
     limits::{LEASE_BYTES_MAX, LEASE_SECONDS_MAX},
     messages,
 };
@@ -32,7 +32,11 @@ impl BatchChanges {
         let mut changes = Self::default();
         let mut consistency = Consistency::Linearizable;
         // The head of a collection accounts for its parts.
-        for item in batch.items().iter().filter(|item| !is_part(item.key.as_str())) {
+        for item in batch
+            .items()
+            .iter()
+            .filter(|item| !is_part(item.key.as_str()) || is_staged_head(item.key.as_str()))
+        {
             match KeyChange::read(store, item, consistency, now).await? {
                 Comparison::Changed(change) => changes.keys.push(change),
                 Comparison::Rewritten(bytes) => changes.rewritten_bytes += bytes,

@@ -177,7 +177,7 @@ impl TransactionGroup {
                     let is_divisible =
                         has_multiple_jobs || jobs.iter().any(|job| job.transaction.is_divisible);
                     let claim = SpaceClaim { class: space_class(jobs, &batch), is_divisible };
-                    match self.write(batch, claim).await {
+                    match self.write(jobs, batch, claim).await {
                         Err(error) if return_forwarded_jobs(jobs, &error) => continue,
                         changed => changed?,
                     }
@@ -298,11 +298,17 @@ impl TransactionGroup {
     /// Writes the batch and returns the keys whose conditions failed.
     async fn write(
         &self,
+        jobs: &mut [TransactionJob],
         batch: WriteBatch,
         claim: SpaceClaim,
     ) -> Result<HashSet<Key>, ServiceError> {
         let (service, batch) = (&self.resources.service, Arc::new(batch));
         let outcome = service.write_ignoring_locks(&batch, claim).await?;
+        if let BatchWriteOutcome::Applied(applied) = &outcome {
+            for audit in jobs.iter().flat_map(|job| &job.usage.audits) {
+                audit.log_commit(&batch, applied);
+            }
+        }
         let BatchWriteOutcome::ConditionFailed(failed) = outcome else {
             return Ok(HashSet::new());
         };

@@ -85,7 +85,7 @@ impl Session<'_> {
         let name = name.and_then(|name| name.to_item(&*self.store));
         let batch =
             WriteBatch::last_of_each([item].into_iter().chain(marker).chain(name).collect());
-        self.write_checked(batch.map_err(|_| ServiceError::unexpected_outcome())?).await
+        self.write_checked(batch.map_err(|_| ServiceError::unexpected_outcome())?, None).await
     }
 
     /// Commits unconditional puts as one batch, in which the last value for each key wins.

@@ -35,7 +35,7 @@ use super::{
     view_error::ViewError,
 };
 use crate::{
-    Caller, CollectionSettings, LongName, Permission, ServiceError,
+    Caller, CollectionSettings, DeletionAudit, LongName, Permission, ServiceError,
     collections::{is_paged_head, is_part},
     limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX, UNRESERVED_BYTES_MAX},
     messages,
@@ -56,6 +56,8 @@ pub(super) struct KeyUsage {
     pub(super) only_removes: bool,
     /// Set if the job has written on behalf of another node.
     pub(super) receipt: Option<(ForwardId, Receipt)>,
+    /// The bulk deletes to log if the job commits.
+    pub(super) audits: Vec<DeletionAudit>,
     /// Whether the job may have seen the pending writes of an earlier job in its group.
     may_see_others: bool,
 }
@@ -294,6 +296,11 @@ impl TransactionView {
     pub fn delete(&mut self, key: &Key) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, key)?;
         self.change(key, None)
+    }
+
+    /// Logs a bulk delete once the transaction has committed, because only then is its revision known.
+    pub fn audit_on_commit(&mut self, audit: DeletionAudit) {
+        self.usage.audits.push(audit);
     }
 
     /// Reserves memory for data that the transaction builds.

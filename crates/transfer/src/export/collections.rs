@@ -10,21 +10,19 @@
 
 use std::sync::Arc;
 
-use anyhow::bail;
-use kvstore_client::{Client, ClientError, CollectionSummary, ElementsResponse, Entry};
+use anyhow::{Context, bail};
+use kvstore_client::{Client, ClientError, CollectionSummary, ElementsResponse, Entry, PageQuery};
 use kvstore_types::{CollectionKind, Key, Revision, limits::ELEMENTS_MAX};
 use serde_json::value::RawValue;
 
 use super::{
-    line::write_compact,
+    line::{INVALID_ENTRY, write_compact},
     sink::{CollectionLines, ExportEntryFormat, UnresumableError},
 };
 use crate::{
     append_line::{AppendField, AppendLine},
-    limits::{
-        EXPORT_COLLECTION_ATTEMPTS_MAX, IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX,
-        IMPORT_LINE_BYTES_MAX,
-    },
+    json,
+    limits::{EXPORT_COLLECTION_ATTEMPTS_MAX, IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
     retry::OutageTracker,
 };
 
@@ -33,6 +31,7 @@ pub(super) struct CollectionReader<'a> {
     client: &'a Client,
     outage: &'a OutageTracker,
     key: Key,
+    redis_name: Option<String>,
     format: Arc<ExportEntryFormat>,
     /// The number of attempts that have been abandoned.
     failed_attempts: u32,
@@ -40,6 +39,11 @@ pub(super) struct CollectionReader<'a> {
     has_lines: bool,
     /// The attempt in progress, if it has read its first page.
     attempt: Option<ReadAttempt>,
+}
+
+#[derive(serde::Deserialize)]
+struct ListedEntry {
+    expires_at: Option<String>,
 }
 
 /// The state of an attempt between two pages.
@@ -57,7 +61,16 @@ impl<'a> CollectionReader<'a> {
         key: Key,
         format: Arc<ExportEntryFormat>,
     ) -> Self {
-        Self { client, outage, key, format, failed_attempts: 0, has_lines: false, attempt: None }
+        Self {
+            client,
+            outage,
+            key,
+            redis_name: None,
+            format,
+            failed_attempts: 0,
+            has_lines: false,
+            attempt: None,
+        }
     }
 
     /// Returns the lines for the next page.
@@ -74,7 +87,10 @@ impl<'a> CollectionReader<'a> {
             self.failed_attempts += 1;
             let mut lines = Vec::new();
             if std::mem::take(&mut self.has_lines) {
-                serde_json::to_writer(&mut lines, &AppendLine::deletion(&self.key))?;
+                serde_json::to_writer(
+                    &mut lines,
+                    &AppendLine::deletion(&self.key, self.redis_name.clone()),
+                )?;
                 lines.push(b'\n');
             }
             if !lines.is_empty() || self.has_given_up() {
@@ -90,13 +106,24 @@ impl<'a> CollectionReader<'a> {
 
     /// Starts an attempt. Returns `None` if the key changed between the requests.
     async fn first_page(&mut self) -> anyhow::Result<Option<CollectionLines>> {
-        let Some(entry) = self.outage.retry(|| self.client.get(&self.key)).await? else {
+        // A listing has the original name, and does not assemble the value of a hash.
+        let [start, end] = [&self.key; 2].map(|key| Some(key.clone()));
+        let query = PageQuery { start, end, keys_only: true, ..PageQuery::default() };
+        let list = || async { self.client.pages(&query).with_redis_names().next_raw().await };
+        let listing = self.outage.retry(list).await?.context(INVALID_ENTRY)?;
+        let Some(entry) = listing.entries()?.iter().next() else {
             return Ok(Some(CollectionLines { lines: Vec::new(), end: Some(false) }));
         };
+        let ListedEntry { expires_at } =
+            serde_json::from_str(entry.json()).context(INVALID_ENTRY)?;
+        self.redis_name = listing.redis_names()?.into_values().next();
         match self.read_page(None).await {
-            Ok(Some(page)) => self.page_lines(page, entry.expires_at, true).map(Some),
+            Ok(Some(page)) => self.page_lines(page, expires_at, true).map(Some),
             Ok(None) => Ok(None),
-            Err(error) if error.status() == Some(409) => self.ordinary_line(entry),
+            Err(error) if error.status() == Some(409) => {
+                let entry = self.outage.retry(|| self.client.get(&self.key)).await?;
+                entry.map_or(Ok(None), |entry| self.ordinary_line(entry))
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -141,6 +168,9 @@ impl<'a> CollectionReader<'a> {
             return Ok(None);
         }
         let mut lines = serde_json::to_vec(&entry)?;
+        if let Some(name) = &self.redis_name {
+            json::add_field(&mut lines, "redis_name", name);
+        }
         if matches!(*self.format, ExportEntryFormat::CompactValues) {
             write_compact(&std::mem::take(&mut lines), &mut lines)?;
         }
@@ -165,6 +195,7 @@ impl<'a> CollectionReader<'a> {
             let replace = std::mem::take(&mut replace);
             let line = AppendLine {
                 key: self.key.as_str().to_owned(),
+                redis_name: self.redis_name.clone(),
                 append: AppendField {
                     kind: page.kind,
                     replace,
@@ -174,17 +205,8 @@ impl<'a> CollectionReader<'a> {
                 },
                 expires_at: expires_at.clone(),
             };
-            let start = lines.len();
             serde_json::to_writer(&mut lines, &line)?;
             lines.push(b'\n');
-            if lines.len() - start > IMPORT_LINE_BYTES_MAX {
-                bail!(UnresumableError(format!(
-                    "the collection {:?} has an element that exceeds the import limit of \
-                     {IMPORT_LINE_BYTES_MAX} bytes as JSON; use `kvstore backup`, or exclude the \
-                     key with --prefix, --start or --end",
-                    self.key
-                )));
-            }
             if rest.is_empty() {
                 break;
             }

@@ -58,7 +58,7 @@ impl CsvLayout {
 
     /// Converts an exported NDJSON line to a CSV row.
     pub(super) fn write_row(&self, line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
-        let ExportLine { key, content, content_type, expires_at } = ExportLine::parse(line)?;
+        let ExportLine { key, content, content_type, expires_at, .. } = ExportLine::parse(line)?;
         let mut guard = GuardColumn { hints: Vec::new(), lists_escapes: self.columns.is_none() };
         let mut cells = vec![guard.key_cell(&key)];
         if let Some((fields, field_hints)) = self.field_cells(&content) {

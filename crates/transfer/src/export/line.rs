@@ -14,6 +14,7 @@ use crate::json;
 
 pub(super) struct ExportLine {
     pub(super) key: String,
+    pub(super) redis_name: Option<String>,
     pub(super) content: LineContent,
     pub(super) content_type: Option<String>,
     pub(super) expires_at: Option<String>,
@@ -29,6 +30,7 @@ pub(super) enum LineContent {
 #[derive(Deserialize)]
 struct WireLine<'a> {
     key: String,
+    redis_name: Option<String>,
     #[serde(borrow)]
     value: &'a RawValue,
     encoding: Option<String>,
@@ -38,13 +40,15 @@ struct WireLine<'a> {
 
 impl ExportLine {
     pub(super) fn parse(line: &[u8]) -> anyhow::Result<Self> {
-        let WireLine { key, value, encoding, content_type, expires_at } =
+        let WireLine { key, redis_name, value, encoding, content_type, expires_at } =
             serde_json::from_slice(line).context(INVALID_ENTRY)?;
         let is_document =
             content_type.as_deref() == Some(MediaType::JSON) || !value.get().starts_with('"');
         let text = || serde_json::from_str::<String>(value.get()).context(INVALID_ENTRY);
         let content = match (is_document, encoding) {
-            (true, None) => LineContent::Document(value.get().to_owned()),
+            (true, None) => {
+                LineContent::Document(with_spaces(line, value).context(INVALID_ENTRY)?.to_owned())
+            }
             (true, Some(_)) => LineContent::Document(
                 String::from_utf8(STANDARD.decode(text()?).context(INVALID_ENTRY)?)
                     .context(INVALID_ENTRY)?,
@@ -54,8 +58,16 @@ impl ExportLine {
         };
         let content_type =
             if is_document { Some(MediaType::JSON.to_owned()) } else { content_type };
-        Ok(Self { key, content, content_type, expires_at })
+        Ok(Self { key, redis_name, content, content_type, expires_at })
     }
+}
+
+/// Returns a document with the spaces around it, which belong to the value.
+fn with_spaces<'a>(line: &'a [u8], document: &RawValue) -> Option<&'a str> {
+    let (before, rest) =
+        line.split_at_checked(document.get().as_ptr().addr().checked_sub(line.as_ptr().addr())?)?;
+    let after = rest.get(document.get().len()..)?.trim_ascii_start();
+    str::from_utf8(line.get(before.trim_ascii_end().len()..line.len() - after.len())?).ok()
 }
 
 /// Appends an NDJSON line to `out`. A document that was base64-encoded because it contains line
@@ -64,12 +76,17 @@ pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()
     if memchr::memmem::find(line, b"\"encoding\":").is_some()
         && let ExportLine {
             key,
+            redis_name,
             content: LineContent::Document(document),
             content_type,
             expires_at,
         } = ExportLine::parse(line)?
     {
-        let optional_fields = [("content_type", content_type), ("expires_at", expires_at)];
+        let optional_fields = [
+            ("content_type", content_type),
+            ("expires_at", expires_at),
+            ("redis_name", redis_name),
+        ];
         let optional_fields = optional_fields
             .into_iter()
             .filter_map(|(name, text)| Some((name, json::string(&text?))));

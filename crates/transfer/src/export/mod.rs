@@ -186,7 +186,7 @@ impl ExportOptions {
         if end == PassOutcome::Complete {
             (sink, end) = fetcher.write_collections(sink).await?;
         }
-        sink.format().warnings().iter().for_each(|warning| fetcher.warn(warning));
+        sink.warnings().iter().for_each(|warning| fetcher.warn(warning));
         spawn_blocking(move || sink.finish()).await.context("the writer thread failed")??;
         Ok(end)
     }

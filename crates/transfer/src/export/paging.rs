@@ -94,7 +94,7 @@ impl<'a> PageFetcher<'a> {
         sink: S,
         write: fn(S, &RawPage) -> anyhow::Result<S>,
     ) -> anyhow::Result<(S, PassOutcome)> {
-        let mut pages = self.client.pages(&self.query);
+        let mut pages = self.client.pages(&self.query).with_redis_names();
         let signals = Self::signals(&mut self.signals, self.frontend)?;
         let mut writing = spawn_blocking(move || Ok(sink));
         let mut limit = FIRST_PAGE_ENTRIES;

@@ -16,7 +16,7 @@ use crate::{
 };
 
 const NAME_SHORTENED: &str =
-    "had a shortened name, so Redis clients will not find the data under the original long name";
+    "had a shortened name whose original is not stored, so Redis clients will not find the data";
 const EMPTY_HASH: &str =
     "held an empty JSON object and was left out, because Redis has no empty hashes";
 
@@ -46,13 +46,15 @@ pub(super) struct RedisCommandWriter {
 impl RedisCommandWriter {
     /// Appends the commands for an entry, or for a line that appends to a collection.
     pub(super) fn write_line(&mut self, line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
-        if let Ok(AppendLine { key, append, expires_at }) = serde_json::from_slice(line) {
-            let name = self.select(&key, append.replace, out)?;
+        if let Ok(AppendLine { key, redis_name, append, expires_at }) = serde_json::from_slice(line)
+        {
+            let name = self.select(&key, redis_name.as_deref(), append.replace, out)?;
             write_collection(&name, append, out);
             return write_expiry(&name, expires_at.as_deref(), out);
         }
-        let ExportLine { key, content, content_type, expires_at } = ExportLine::parse(line)?;
-        let name = self.select(&key, true, out)?;
+        let ExportLine { key, redis_name, content, content_type, expires_at } =
+            ExportLine::parse(line)?;
+        let name = self.select(&key, redis_name.as_deref(), true, out)?;
         let media_type = content_type.and_then(|text| MediaType::new(&text).ok());
         let (value, is_document) = match content {
             LineContent::Document(json) => (json.into_bytes(), true),
@@ -90,6 +92,7 @@ impl RedisCommandWriter {
     fn select(
         &mut self,
         key: &str,
+        redis_name: Option<&str>,
         is_first_line: bool,
         out: &mut Vec<u8>,
     ) -> anyhow::Result<Vec<u8>> {
@@ -100,10 +103,10 @@ impl RedisCommandWriter {
         if self.database.replace(database) != Some(database) {
             write_command(&[b"SELECT", database.to_string().as_bytes()], out);
         }
-        if is_first_line && redis_names::is_shortened(key) {
+        if is_first_line && redis_name.is_none() && redis_names::is_shortened(key) {
             self.losses.add(NAME_SHORTENED, &Key::new(key)?);
         }
-        Ok(escape::to_bytes(name))
+        Ok(redis_names::name_of(redis_name.unwrap_or(name)))
     }
 }
 

@@ -5,6 +5,7 @@
 //! chunks, so the file can be truncated to the checkpoint and resumed.
 
 use std::{
+    collections::HashMap,
     fs::File,
     io::{self, IsTerminal, Write},
     sync::Arc,
@@ -26,6 +27,8 @@ use super::{
 use crate::{
     compression::Compression,
     escape::escape_json,
+    import::DataLosses,
+    json,
     paged_hash::{HashLine, mark_as_paged},
 };
 
@@ -74,14 +77,6 @@ impl ExportEntryFormat {
             writer.lock().write_line(line, &mut commands)?;
         }
         Ok(commands)
-    }
-
-    /// Returns a warning for each kind of data that this format could not preserve.
-    pub(super) fn warnings(&self) -> Vec<String> {
-        match self {
-            Self::Resp(writer) => writer.lock().losses.warnings().collect(),
-            _ => Vec::new(),
-        }
     }
 }
 
@@ -145,6 +140,7 @@ pub(super) struct ExportSink {
     /// The keys that were deferred since the last chunk.
     unsaved_keys: Vec<Key>,
     collection: CollectionProgress,
+    losses: DataLosses,
 }
 
 impl ExportSink {
@@ -176,6 +172,7 @@ impl ExportSink {
             deferred_keys,
             unsaved_keys: Vec::new(),
             collection: CollectionProgress::default(),
+            losses: DataLosses::default(),
         }
     }
 
@@ -183,11 +180,20 @@ impl ExportSink {
         Arc::clone(&self.format)
     }
 
+    /// Returns a warning for each kind of data that the format could not preserve.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        match &*self.format {
+            ExportEntryFormat::Resp(writer) => writer.lock().losses.warnings().collect(),
+            _ => self.losses.warnings().collect(),
+        }
+    }
+
     pub(super) fn write(mut self, page: &RawPage) -> anyhow::Result<Self> {
+        let names = page.redis_names()?;
         if matches!(*self.format, ExportEntryFormat::WithMetadata) {
-            self.write_items(page.entries()?.iter(), PageEntry::write, PageEntry::key)?;
+            self.write_items(page.entries()?.iter(), &names, PageEntry::write, PageEntry::key)?;
         } else {
-            self.write_items(page.values()?.iter(), PageValue::write, PageValue::key)?;
+            self.write_items(page.values()?.iter(), &names, PageValue::write, PageValue::key)?;
         }
         Ok(self)
     }
@@ -196,6 +202,7 @@ impl ExportSink {
     fn write_items<T>(
         &mut self,
         items: impl Iterator<Item = T>,
+        redis_names: &HashMap<String, String>,
         write: impl Fn(&T, &mut Vec<u8>),
         key: impl Fn(&T) -> Result<Key, ClientError>,
     ) -> anyhow::Result<()> {
@@ -214,6 +221,14 @@ impl ExportSink {
         for item in items {
             let start = self.lines.len();
             write(&item, &mut self.lines);
+            if !redis_names.is_empty()
+                && let Some(name) = redis_names.get(key(&item)?.as_str())
+            {
+                json::add_field(&mut self.lines, "redis_name", name);
+                if matches!(*self.format, ExportEntryFormat::Csv(_)) {
+                    self.losses.add(NAME_DROPPED, &key(&item)?);
+                }
+            }
             let (line, mut is_paged_hash) = (self.lines.get(start..).unwrap_or_default(), false);
             if asks_server
                 && line.len() > fields_min
@@ -356,5 +371,6 @@ impl ExportSink {
     }
 }
 
+const NAME_DROPPED: &str = "had a long Redis name, of which CSV keeps only the shortened form";
 const WRITE_FAILED: &str =
     "cannot write the entries; free up disk space, or export to another location";

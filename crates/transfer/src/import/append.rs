@@ -2,7 +2,8 @@
 
 use kvstore_client::AppendOptions;
 use kvstore_types::{
-    CollectionKind, Expiry, Key, Timestamp, Ttl, json_error, limits::ELEMENTS_MAX,
+    CollectionKind, Expiry, Key, Timestamp, Ttl, escape, json_error, limits::ELEMENTS_MAX,
+    redis_names::is_original_name,
 };
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
@@ -52,8 +53,9 @@ pub(super) fn is_append_line(line: &[u8]) -> bool {
 
 /// Parses a line. `now` determines whether its expiry time has passed.
 pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendRequest, String> {
-    let AppendLine::<Box<RawValue>> { key, append, expires_at } = serde_json::from_slice(line)
-        .map_err(|error| format!("it is not a valid append line: {}", json_error(&error)))?;
+    let AppendLine::<Box<RawValue>> { key, redis_name, append, expires_at } =
+        serde_json::from_slice(line)
+            .map_err(|error| format!("it is not a valid append line: {}", json_error(&error)))?;
     let count = serde_json::from_str::<Vec<IgnoredAny>>(append.elements.get())
         .map_err(|_| "elements must be an array")?
         .len();
@@ -63,6 +65,10 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
     let mut request =
         request(&key, append.kind, vec![append.elements], expires_at.as_deref(), now)?;
     (request.options.replace, request.options.last_id) = (append.replace, append.last_id);
+    if redis_name.as_ref().is_some_and(|name| !is_original_name(&key, &escape::to_bytes(name))) {
+        return Err("the key is not the shortened form of its redis_name".into());
+    }
+    request.options.redis_name = redis_name;
     request.options.groups = append.groups;
     Ok(request)
 }
@@ -83,7 +89,10 @@ pub(super) fn parse_paged_hash(line: &[u8], now: Timestamp) -> Option<AppendRequ
         }
         arrays.push(serde_json::value::to_raw_value(&pairs).ok()?);
     }
-    request(&hash.key, CollectionKind::Hash, arrays, hash.expires_at.as_deref(), now).ok()
+    let mut request =
+        request(&hash.key, CollectionKind::Hash, arrays, hash.expires_at.as_deref(), now).ok()?;
+    request.options.redis_name = hash.redis_name;
+    Some(request)
 }
 
 /// Returns a request that replaces a key.

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     amount::ProgressAmount,
     frontend::{Frontend, ProgressReporter},
-    limits::{IMPORT_BATCHES_IN_FLIGHT_MAX, IMPORT_ERRORS_SHOWN_MAX},
+    limits::{IMPORT_BATCHES_IN_FLIGHT_MAX, IMPORT_ERRORS_SHOWN_MAX, REQUEST_JSON_BYTES_MAX},
     resume_file::ResumeFile,
     retry::OutageTracker,
 };
@@ -189,7 +189,12 @@ impl BatchSender {
     }
 
     fn can_start(&self, batch: &ImportBatch) -> bool {
-        self.in_flight.len() < self.in_flight_max
+        // Several large values at once could displace each other from the server's memory.
+        let bytes = batch.append.as_ref().map_or(batch.items.bytes(), |append| {
+            append.arrays.iter().map(|array| array.get().len()).sum()
+        });
+        let in_flight_max = if bytes > REQUEST_JSON_BYTES_MAX { 1 } else { self.in_flight_max };
+        self.in_flight.len() < in_flight_max
             && batch.keys.iter().all(|key| !self.keys.contains(key))
     }
 

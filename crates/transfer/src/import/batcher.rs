@@ -4,6 +4,8 @@
 //! Batch boundaries depend only on the input, so an import that resumes from the end of a batch
 //! produces the same subsequent batches.
 
+use std::borrow::Cow;
+
 use foldhash::{HashMap, HashMapExt};
 use kvstore_client::EncodedItems;
 use kvstore_types::Key;
@@ -263,7 +265,7 @@ impl Batcher {
     /// Records an additional warning for the next entry.
     pub(super) fn report_data_loss(&mut self, kind: &'static str, key: &Key) {
         let mut key = key.clone();
-        if self.prefix.prepend(&mut key).is_ok() {
+        if self.prefix.prepend(&mut key, &mut None).is_ok() {
             self.losses.add(kind, &key);
         }
     }
@@ -297,13 +299,18 @@ impl Batcher {
     /// Adds the next line to the pending batch.
     pub(super) fn push(&mut self, record: SourceRecord<'_>) -> anyhow::Result<()> {
         let mut parsed = record.parsed;
+        let mut item = Cow::default();
         let invalid = match &mut parsed {
-            ParsedLine::Item { key, .. } | ParsedLine::Expired { key } => {
-                self.prefix.prepend(key).err().map(ParsedLine::Invalid)
+            ParsedLine::Item { key, json } => {
+                self.prefix.rename(json, key).map(|json| item = json).err().map(ParsedLine::Invalid)
             }
-            ParsedLine::Append(request) => {
-                self.prefix.prepend(&mut request.key).err().map(ParsedLine::InvalidAppend)
-            }
+            // An expired entry is not stored, so its key may be too long.
+            ParsedLine::Expired { key } => self.prefix.prepend(key, &mut None).err().and(None),
+            ParsedLine::Append(request) => self
+                .prefix
+                .prepend(&mut request.key, &mut request.options.redis_name)
+                .err()
+                .map(ParsedLine::InvalidAppend),
             _ => None,
         };
         parsed = invalid.unwrap_or(parsed);
@@ -348,17 +355,16 @@ impl Batcher {
             }
             ParsedLine::Blank => {}
             ParsedLine::Append(request) => return self.push_append(request, record.raw),
-            ParsedLine::Item { key, json } => {
+            ParsedLine::Item { key, .. } => {
                 if let Some(kind) = record.data_loss {
                     self.losses.add(kind, &key);
                 }
                 self.check_repetition(&key, self.last_duplicate_wins);
-                let json = self.prefix.rename(json, &key)?;
                 let at = self.pending.items.len();
                 self.pending.record_key(key, Some(at));
                 let document =
-                    if self.detects_documents { convert_to_document(&json) } else { None };
-                self.pending.items.push(document.as_deref().unwrap_or(&json));
+                    if self.detects_documents { convert_to_document(&item) } else { None };
+                self.pending.items.push(document.as_deref().unwrap_or(&item));
                 self.pending.lines.push(line);
                 self.totals.entries += 1;
             }

@@ -2,30 +2,54 @@
 
 use std::borrow::Cow;
 
-use anyhow::Context;
 use kvstore_types::Key;
 
-use crate::json;
+use crate::{
+    NamedKey,
+    json::{self, RawFields},
+};
 
 #[derive(Debug, Default)]
 pub(super) struct KeyPrefix(pub(super) String);
 
 impl KeyPrefix {
-    /// Prepends the prefix to a key.
-    pub(super) fn prepend(&self, key: &mut Key) -> Result<(), String> {
-        if !self.0.is_empty() {
-            *key = Key::new(&[&self.0, key.as_str()].concat())
+    /// Prepends the prefix to a key, and to its original Redis name if it has one.
+    pub(super) fn prepend(
+        &self,
+        key: &mut Key,
+        redis_name: &mut Option<String>,
+    ) -> Result<(), String> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        if redis_name.is_none() {
+            // An HTTP program would not find its key under a shortened name.
+            Key::new(&[&self.0, key.as_str()].concat())
                 .map_err(|error| format!("with the prefix, {error}"))?;
         }
+        let named = NamedKey { key: key.clone(), redis_name: redis_name.take() };
+        NamedKey { key: *key, redis_name: *redis_name } = named.with_prefix("", &self.0)?;
         Ok(())
     }
 
-    /// Returns the JSON of an item with `key`, which already has the prefix, as its key.
-    pub(super) fn rename<'a>(&self, item: &'a [u8], key: &Key) -> anyhow::Result<Cow<'a, [u8]>> {
+    /// Prepends the prefix to the key of an item, and returns the item's new JSON.
+    pub(super) fn rename<'a>(
+        &self,
+        item: &'a [u8],
+        key: &mut Key,
+    ) -> Result<Cow<'a, [u8]>, String> {
         if self.0.is_empty() {
             return Ok(item.into());
         }
-        let item = json::replace_field(item, "key", &json::string(key.as_str()));
-        Ok(item.context("cannot add the prefix to an item")?.into())
+        let fields: RawFields<'_> =
+            serde_json::from_slice(item).map_err(|error| error.to_string())?;
+        let mut redis_name =
+            fields.get("redis_name").and_then(|json| serde_json::from_str(json).ok());
+        self.prepend(key, &mut redis_name)?;
+        let others = fields.0.iter().filter(|(name, _)| name != "key" && name != "redis_name");
+        let mut item = json::object(others.map(|(name, json)| (&**name, json.get()))).into_bytes();
+        json::add_field(&mut item, "key", key.as_str());
+        redis_name.iter().for_each(|name| json::add_field(&mut item, "redis_name", name));
+        Ok(item.into())
     }
 }

@@ -7,7 +7,10 @@ use super::{
     array::{self, ArrayScanner, ScanResult},
     batcher::Batcher,
 };
-use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
+use crate::{
+    limits::{EXPORTED_LINE_BYTES_MAX, IMPORT_LINE_BYTES_MAX},
+    text_encoding::strip_bom,
+};
 
 /// If a long record grows the buffer beyond this size, the buffer is released afterwards.
 const BUFFER_RETAINED_BYTES: usize = 1 << 20;
@@ -93,7 +96,7 @@ impl<'r> RecordSplitter<'r> {
                     continue;
                 }
             };
-            if self.raw.len() + bytes > IMPORT_LINE_BYTES_MAX {
+            if self.raw.len() + bytes > self.limit() {
                 return self.skip_record(bytes, ends, batcher);
             }
             self.append(bytes)?;
@@ -101,6 +104,13 @@ impl<'r> RecordSplitter<'r> {
                 return Ok(SplitResult::Record);
             }
         }
+    }
+
+    /// Returns the maximum size of the current record.
+    fn limit(&self) -> usize {
+        let is_exported =
+            matches!(self.mode, Some(SplitMode::Lines)) && self.text().starts_with(b"{\"key\":\"");
+        if is_exported { EXPORTED_LINE_BYTES_MAX } else { IMPORT_LINE_BYTES_MAX }
     }
 
     /// Detects whether the input continues with lines or with an array.
@@ -155,7 +165,7 @@ impl<'r> RecordSplitter<'r> {
     /// Moves bytes from the reader's buffer to the current record.
     fn append(&mut self, bytes: usize) -> io::Result<()> {
         if self.raw.capacity() - self.raw.len() < bytes && self.raw.len() > BUFFER_LARGE_BYTES {
-            self.raw.reserve_exact(IMPORT_LINE_BYTES_MAX - self.raw.len());
+            self.raw.reserve_exact(IMPORT_LINE_BYTES_MAX.saturating_sub(self.raw.len()));
         }
         self.raw.extend_from_slice(self.reader.fill_buf()?.get(..bytes).unwrap_or_default());
         self.reader.consume(bytes);

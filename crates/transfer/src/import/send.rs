@@ -1,7 +1,10 @@
 //! Sends one batch until its outcome is known. Retries while the server is unavailable, and can
 //! resend the batch without the items that the server rejected.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    borrow::Cow,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+};
 
 use anyhow::anyhow;
 use kvstore_client::{Backoff, Client, ClientError, EncodedItems, Problem, WriteOutcome};
@@ -14,7 +17,12 @@ use super::{
     key_display::display_key,
     skipped_collections::AppendPlan,
 };
-use crate::{frontend::Frontend, json::RawFields, retry::OutageTracker};
+use crate::{
+    fitting::{AppendTarget, ItemsRequest, is_body_too_large, is_idempotency_mismatch, send_items},
+    frontend::Frontend,
+    json::RawFields,
+    retry::OutageTracker,
+};
 
 /// The number of hex digits of a batch's hash that are included in its idempotency key.
 const HASH_DIGITS: usize = 16;
@@ -93,23 +101,31 @@ impl RetryingSender {
         skipped_lines: &[u64],
     ) -> Result<SendResult, SendError> {
         let mut sent = SendResult::default();
-        let mut rest = (!skipped_lines.is_empty()).then(|| {
-            without_lines(&batch.items, &batch.lines, |line| skipped_lines.contains(&line))
-        });
-        loop {
-            let (items, lines) =
-                rest.as_ref().map_or((&batch.items, &batch.lines), |(items, lines)| (items, lines));
-            if items.is_empty() {
-                break;
-            }
-            let key = self.idempotency_key(batch, sent.rejected.len());
+        let whole = match skipped_lines {
+            [] => (Cow::Borrowed(&batch.items), batch.lines.clone()),
+            _ => without_lines(&batch.items, &batch.lines, |line| skipped_lines.contains(&line)),
+        };
+        // The parts that remain to be sent, in reverse order.
+        let mut parts = vec![whole];
+        let mut is_divided = false;
+        while let Some((items, lines)) = &parts.pop() {
+            let Some(middle) = lines.get(lines.len() / 2) else { continue };
+            let mut key = self.idempotency_key(batch, sent.rejected.len());
+            key.extend(is_divided.then(|| format!("-{middle}-{}", lines.len())));
             let Some(response) = self.send_with_retries(|| self.send_once(items, &key)).await
             else {
                 return Err(SendError::Stopped);
             };
             match response {
-                Ok(()) => break,
-                Err(error) if is_stored_already(&error) => break,
+                Ok(()) => {}
+                // The batch was stored before the import was resumed. Its body differs because
+                // entries have expired since then, but the stored entries are correct.
+                Err(error) if is_idempotency_mismatch(&error) => {}
+                Err(error) if items.len() > 1 && is_body_too_large(&error) => {
+                    is_divided = true;
+                    parts.push(without_lines(items, lines, |line| line < *middle));
+                    parts.push(without_lines(items, lines, |line| line >= *middle));
+                }
                 Err(error) if self.on_invalid == OnInvalid::Skip => {
                     let faults = item_errors(&error).into_iter().flatten();
                     let mut rejected: Vec<_> =
@@ -127,7 +143,7 @@ impl RetryingSender {
                     if self.applied_revision.is_some() {
                         return Ok(SendResult { rejected, needs_resend: true });
                     }
-                    rest = Some(without_lines(items, lines, |line| {
+                    parts.push(without_lines(items, lines, |line| {
                         rejected.iter().any(|(rejected, _)| *rejected == line)
                     }));
                     sent.rejected.extend(rejected);
@@ -150,15 +166,16 @@ impl RetryingSender {
             return Ok(SendResult::default());
         }
         let may_skip = plan == AppendPlan::Skippable && self.on_invalid == OnInvalid::Skip;
-        match self.append(batch, request, 0).await {
+        let has_written = AtomicBool::new(false);
+        match self.append(batch, request, 0, &has_written).await {
             Err(SendError::Server(error, lines))
                 if may_skip && matches!(error.status(), Some(400 | 413)) =>
             {
-                if !request.options.replace || request.arrays.len() > 1 {
+                if !request.options.replace || has_written.load(Ordering::Relaxed) {
                     let deletion = request.deletion().map_err(|error| {
                         SendError::Server(ClientError::BadAnswer(error.to_string()), lines.clone())
                     })?;
-                    self.append(batch, &deletion, request.arrays.len()).await?;
+                    self.append(batch, &deletion, request.arrays.len(), &has_written).await?;
                 }
                 let reason = format!("the whole collection {:?} was skipped: {error}", request.key);
                 let rejected = lines.into_iter().zip([reason]).collect();
@@ -173,16 +190,18 @@ impl RetryingSender {
         batch: &ImportBatch,
         request: &AppendRequest,
         first_call: usize,
+        has_written: &AtomicBool,
     ) -> Result<(), SendError> {
         let failed = |error| SendError::Server(error, batch.lines.clone());
         let (AppendRequest { key, kind, arrays, .. }, mut options) =
             (request, request.options.clone());
+        let target = AppendTarget { client: &self.client, key, kind: *kind, has_written };
         for (call, elements) in (first_call..).zip(arrays) {
             options.idempotency =
                 Some(parse_key(&self.idempotency_key(batch, call)).map_err(failed)?);
-            let append = || self.client.append_elements(key, *kind, elements, &options);
+            let append = || target.append(elements, &options);
             match self.send_with_retries(append).await.ok_or(SendError::Stopped)? {
-                Err(error) if !is_stored_already(&error) => return Err(failed(error)),
+                Err(error) if !is_idempotency_mismatch(&error) => return Err(failed(error)),
                 _ => options.replace = false,
             }
         }
@@ -227,13 +246,16 @@ impl RetryingSender {
     }
 
     async fn send_once(&self, items: &EncodedItems, key: &str) -> Result<(), ClientError> {
-        if let Some(applied_revision) = &self.applied_revision {
-            let expected = Revision(applied_revision.load(Ordering::Acquire));
-            let response = self.client.restore(expected, items).await?;
-            applied_revision.store(response.applied_revision.0, Ordering::Release);
-            return Ok(());
+        let key = parse_key(key)?;
+        let request = self
+            .applied_revision()
+            .map(Revision)
+            .map_or(ItemsRequest::Batch(&key), ItemsRequest::Restore);
+        let revision = send_items(&self.client, items, request).await?;
+        if let (Some(applied_revision), Some(revision)) = (&self.applied_revision, revision) {
+            applied_revision.store(revision.0, Ordering::Release);
         }
-        self.client.batch_encoded(items, Some(&parse_key(key)?)).await.map(drop)
+        Ok(())
     }
 }
 
@@ -246,7 +268,7 @@ fn without_lines(
     items: &EncodedItems,
     lines: &[u64],
     is_excluded: impl Fn(u64) -> bool,
-) -> (EncodedItems, Vec<u64>) {
+) -> (Cow<'static, EncodedItems>, Vec<u64>) {
     let is_kept: Vec<bool> = lines.iter().map(|line| !is_excluded(*line)).collect();
     let kept = lines
         .iter()
@@ -254,16 +276,7 @@ fn without_lines(
         .filter(|(_, is_kept)| **is_kept)
         .map(|(line, _)| *line)
         .collect();
-    (items.filter(|at| is_kept.get(at).copied().unwrap_or(true)), kept)
-}
-
-/// Returns whether the server already stored this batch before the import was resumed.
-///
-/// The resent batch has the same idempotency key as the original request, but its body differs if
-/// entries have expired since then. The server reports this as an
-/// idempotency mismatch. The stored entries are correct, so they are not sent again.
-fn is_stored_already(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { problem } if problem.kind.ends_with("idempotency-mismatch"))
+    (Cow::Owned(items.filter(|at| is_kept.get(at).copied().unwrap_or(true))), kept)
 }
 
 /// Returns the index and error message of each rejected item, or `None` if the error is not only

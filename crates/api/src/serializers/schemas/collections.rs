@@ -94,6 +94,17 @@ pub(crate) struct AppendBody {
     /// When the collection expires, unless `ttl` is present.
     #[schema(format = DateTime, required = false, nullable = false)]
     expires_at: Option<String>,
+    /// The original Redis name, if the key is its shortened form. Exports have this field.
+    #[schema(required = false, nullable = false)]
+    redis_name: Option<String>,
+    /// An ID of your choice. The elements go to a hidden copy of the key with this ID, which expires
+    /// an hour after its last append.
+    #[schema(required = false, nullable = false)]
+    stage: Option<String>,
+    /// Set to true to move the hidden copy named by `stage` to the key. Unless `replace` is set, the
+    /// request fails with 412 if the key exists, and the copy is discarded.
+    #[schema(required = false, nullable = false)]
+    commit: Option<bool>,
 }
 
 /// The result of an append.

@@ -176,6 +176,9 @@ pub(crate) struct BatchItem {
     /// immediately.
     #[schema(format = DateTime, required = false)]
     expires_at: Option<String>,
+    /// The original Redis name, if the key is its shortened form. Exports have this field.
+    #[schema(required = false, nullable = false)]
+    redis_name: Option<String>,
 }
 
 /// A revision number or an ETag.

@@ -35,7 +35,7 @@ pub(super) async fn run(
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let temporary = temporary_directory("kvstore-drill-", parent)?;
     let downloaded = tokio::select! {
-        downloaded = download(location, RestoreRequest::default(), temporary.path(), &mut observer.progress) => downloaded?,
+        downloaded = download(location, RestoreRequest::default(), &[], temporary.path(), &mut observer.progress) => downloaded?,
         _ = interrupt.recv() => return Ok(Exit::Interrupted),
         _ = terminate.recv() => return Ok(Exit::Interrupted),
     };

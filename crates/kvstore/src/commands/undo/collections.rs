@@ -1,77 +1,62 @@
-//! Copies a paged collection. That takes several writes, so the collection is built under a
-//! temporary key and then renamed. Applications never see a part of it, and the temporary key
-//! expires if the copy is interrupted.
+//! Copies a paged collection. That takes several writes, so the server builds a hidden copy, which a
+//! last request moves to the key. The hidden copy expires if the command is interrupted.
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, ensure};
 use kvstore_client::{AppendOptions, Client};
 use kvstore_service::{ElementsOutcome, Session};
-use kvstore_transfer::IMPORT_BATCH_ITEMS_MAX;
-use kvstore_types::{
-    Entry, Expiry, IdempotencyKey, Key, Ttl, escape, limits::KEY_CHARS_MAX, redis_names::stored_key,
-};
+use kvstore_transfer::{AppendTarget, IMPORT_BATCH_ITEMS_MAX, NamedKey};
+use kvstore_types::{CollectionKind, Entry, Expiry, IdempotencyKey, Ttl};
 
-use crate::{client_args::server::explain, limits::UNDO_TEMPORARY_KEY_SECONDS};
-
-/// The names are in hexadecimal, because JSON cannot carry binary names.
-const RENAME: &str = "
-    local function byte(hex) return string.char(tonumber(hex, 16)) end
-    local from, to = ARGV[2]:gsub('..', byte), ARGV[3]:gsub('..', byte)
-    redis.call(ARGV[1], from, to)
-    return 1 - redis.call('DEL', from)";
-
-/// Returns `false` if the key exists and was kept.
+/// Returns `false` if the collection expired during the copy.
+///
+/// # Errors
+/// Returns the client's `ConditionFailed` if the key exists and was kept.
 pub(super) async fn copy_collection(
     source: &Session<'_>,
-    target: &Client,
     head: &Entry,
+    client: &Client,
+    to: &NamedKey,
     overwrites: bool,
 ) -> anyhow::Result<bool> {
-    let (key, suffix) = (&head.key, format!("~undo-{:08x}", rand::random::<u32>()));
-    let start: String = key.as_str().chars().take(KEY_CHARS_MAX - suffix.len()).collect();
-    let temporary = Key::new(&(start + &suffix))?;
-    let (from, to) = (hex_name(&temporary)?, hex_name(key)?);
-    let mut cursor = None;
-    loop {
-        let page = source.read_elements(key, cursor.as_deref(), IMPORT_BATCH_ITEMS_MAX, false);
-        let ElementsOutcome::Page(page) = page.await? else {
-            bail!("{key:?} expired while it was being copied; run the command again");
-        };
-        cursor = page.next.or(page.groups_cursor);
+    let kind = CollectionKind::of(head.media_type.as_ref()).context("not a collection")?;
+    let target = AppendTarget { client, key: &to.key, kind, has_written: &false.into() };
+    let stage = new_idempotency_key()?;
+    let new_options = || {
         let mut options = AppendOptions::default();
         options.idempotency = Some(new_idempotency_key()?);
+        options.stage = Some(stage.as_str().into());
+        anyhow::Ok(options)
+    };
+    let mut cursor = None;
+    loop {
+        let page =
+            source.read_elements(&head.key, cursor.as_deref(), IMPORT_BATCH_ITEMS_MAX, false);
+        let ElementsOutcome::Page(page) = page.await? else { return Ok(false) };
+        let elements = Vec::from_iter(page.json_chunks()).concat();
+        cursor = page.next.or(page.groups_cursor);
+        let mut options = new_options()?;
         // The last ID must be set after the entries and before the groups.
-        options.last_id = page.last_id.filter(|_| cursor.is_none() || page.elements.get() == "[]");
+        options.last_id = page.last_id.filter(|_| cursor.is_none() || elements == b"[]");
         options.groups = page.groups;
-        options.expiry = Expiry::Set(match cursor {
-            Some(_) => Some(Ttl::from_seconds(UNDO_TEMPORARY_KEY_SECONDS)?),
-            None => head.header.expires_at.map(Ttl::until),
-        });
-        let appended = target.append_elements(&temporary, page.kind, &page.elements, &options);
-        let length = appended.await.map_err(explain)?.length;
+        let length = target.append(serde_json::from_slice(&elements)?, &options).await?.length;
         if cursor.is_none() {
-            if length != page.length {
-                target
-                    .delete_many(std::slice::from_ref(&temporary), None)
-                    .await
-                    .map_err(explain)?;
-                bail!("{temporary:?} changed during the copy; run the command again");
-            }
+            ensure!(
+                length == page.length,
+                "the copy of {:?} paused for so long that it expired; run the command again",
+                to.key
+            );
             break;
         }
     }
-    let command = ["EVAL", RENAME, "0", if overwrites { "RENAME" } else { "RENAMENX" }, &from, &to];
-    Ok(target.redis(&command).await.map_err(explain)? == 1)
+    let mut options = new_options()?;
+    options.commit = true;
+    options.replace = overwrites;
+    options.redis_name.clone_from(&to.redis_name);
+    options.expiry = Expiry::Set(head.header.expires_at.map(Ttl::until));
+    target.append(serde_json::from_str("[]")?, &options).await?;
+    Ok(true)
 }
 
 pub(super) fn new_idempotency_key() -> anyhow::Result<IdempotencyKey> {
     Ok(IdempotencyKey::new(&format!("undo-{:032x}", rand::random::<u128>()))?)
-}
-
-fn hex_name(key: &Key) -> anyhow::Result<String> {
-    let name = escape::to_bytes(key.as_str());
-    ensure!(
-        stored_key(0, &name).as_deref() == Some(key.as_str()),
-        "the collection {key:?} cannot be copied, because it has no Redis name; use a prefix that excludes it"
-    );
-    Ok(name.iter().map(|byte| format!("{byte:02x}")).collect())
 }

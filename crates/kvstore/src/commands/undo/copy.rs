@@ -1,36 +1,48 @@
-//! Copies a prefix from a local store to a server. Every write is conditional, so a key that an
-//! application creates during the copy is kept too.
+//! Copies the selected keys from a local store to a server. Every write is conditional, so a key that
+//! an application creates during the copy is kept too.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use kvstore_client::{Client, ClientError, CollectionSummary, EncodedItems, PageQuery};
 use kvstore_service::Session;
 use kvstore_storage::{Clock as _, SystemClock};
-use kvstore_transfer::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, ProgressAmount};
-use kvstore_types::{Consistency, Entry, Key, KeyRange, MediaType, RangeQuery};
+use kvstore_transfer::{
+    IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, ItemsRequest, NamedKey, ProgressAmount,
+    send_items,
+};
+use kvstore_types::{Consistency, Entry, Key, KeyRange, MediaType, Projection, RangeQuery, escape};
 
-use super::collections::{copy_collection, new_idempotency_key};
-use crate::{client_args::server::explain, terminal::progress::TerminalProgress};
-
-#[derive(Default, Clone, Copy)]
-pub(super) struct CopyCounts {
-    pub(super) copied: u64,
-    /// The keys of the source that the server already has.
-    pub(super) existing: u64,
-}
+use super::{
+    collections::{copy_collection, new_idempotency_key},
+    report::{UndoMode, UndoReport},
+    selection::UndoSelection,
+};
+use crate::{
+    client_args::server::explain, commands::restore::warn, terminal::progress::TerminalProgress,
+};
 
 pub(super) struct PrefixCopy<'a> {
     pub(super) source: Session<'a>,
     pub(super) target: &'a Client,
-    pub(super) overwrites: bool,
-    pub(super) is_dry_run: bool,
-    pub(super) counts: CopyCounts,
+    pub(super) selection: &'a UndoSelection,
+    pub(super) mode: UndoMode,
+    pub(super) report: UndoReport,
+}
+
+/// An entry of the source and its destination.
+struct KeyCopy {
+    entry: Entry,
+    to: NamedKey,
+    /// Whether the server had the destination when the page was compared.
+    exists: bool,
 }
 
 #[derive(serde::Serialize)]
 struct PutItem<'a> {
     key: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redis_name: Option<&'a str>,
     value: String,
     encoding: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,24 +54,33 @@ struct PutItem<'a> {
 }
 
 impl PrefixCopy<'_> {
-    pub(super) async fn run(
-        &mut self,
-        prefix: &str,
-        progress: &mut TerminalProgress,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn run(&mut self, progress: &mut TerminalProgress) -> anyhow::Result<()> {
         let mut query = RangeQuery {
             limit: IMPORT_BATCH_ITEMS_MAX,
-            ..RangeQuery::of(KeyRange::prefix(prefix))
+            projection: if self.mode.is_dry_run { Projection::Header } else { Projection::Full },
+            ..RangeQuery::of(KeyRange::prefix(&self.selection.prefix))
         };
         let mut done = ProgressAmount::default();
         loop {
             let mut page = self.source.read_range(&query, Consistency::Linearizable).await?.page;
             // A store that has been closed for a long time does not trust the clock at first.
             let now = SystemClock::default().wall();
-            page.entries.retain(|entry| entry.header.is_live(now));
-            self.copy_page(prefix, &page.entries).await?;
-            done.entries += page.entries.len() as u64;
-            done.bytes += page.entries.iter().map(|entry| entry.header.value_len).sum::<u64>();
+            page.entries
+                .retain(|entry| entry.header.is_live(now) && self.selection.includes(&entry.key));
+            let names: HashMap<_, _> =
+                self.source.names_on_page(&mut page).await?.into_iter().collect();
+            let mut copies = Vec::new();
+            for entry in page.entries {
+                done.entries += 1;
+                done.bytes += entry.header.value_len;
+                let redis_name = names.get(&entry.key).map(|name| escape::to_text(name).into());
+                match self.selection.destination(NamedKey { key: entry.key.clone(), redis_name }) {
+                    Ok(to) => copies.push(KeyCopy { entry, to, exists: false }),
+                    Err(reason) => self.fail(&entry.key, &reason)?,
+                }
+            }
+            self.find_existing(&mut copies).await?;
+            self.copy_page(&copies).await?;
             progress.update(done);
             query.after = page.next;
             if query.after.is_none() {
@@ -69,85 +90,112 @@ impl PrefixCopy<'_> {
         }
     }
 
-    async fn copy_page(&mut self, prefix: &str, entries: &[Entry]) -> anyhow::Result<()> {
-        let (missing, overwrites) = (self.missing_keys(prefix, entries).await?, self.overwrites);
-        self.counts.existing += (entries.len() - missing.len()) as u64;
-        let wanted = entries.iter().filter(|entry| overwrites || missing.contains(&entry.key));
-        if self.is_dry_run {
-            self.counts.copied += wanted.count() as u64;
-            return Ok(());
-        }
-        let mut items = EncodedItems::default();
-        for entry in wanted {
-            let content_type = entry.media_type.as_ref().map(MediaType::as_str);
-            let value = entry.value.as_deref().unwrap_or_default();
-            if CollectionSummary::of(content_type, value).is_some_and(|head| head.is_paged) {
-                let is_copied =
-                    copy_collection(&self.source, self.target, entry, overwrites).await?;
-                self.counts.copied += u64::from(is_copied);
-                self.counts.existing += u64::from(!is_copied);
-                continue;
-            }
-            if items.bytes() + value.len() > IMPORT_BATCH_BYTES_MAX {
-                self.put(std::mem::take(&mut items)).await?;
-            }
-            items.push(&serde_json::to_vec(&PutItem {
-                key: entry.key.as_str(),
-                value: BASE64_STANDARD.encode(value),
-                encoding: "base64",
-                content_type,
-                expires_at: entry.header.expires_at.map(kvstore_archive::format_time),
-                if_none_match: (!overwrites).then_some("*"),
-            })?);
-        }
-        self.put(items).await
-    }
-
-    async fn missing_keys<'e>(
-        &self,
-        prefix: &str,
-        entries: &'e [Entry],
-    ) -> anyhow::Result<HashSet<&'e Key>> {
-        let mut missing: HashSet<_> = entries.iter().map(|entry| &entry.key).collect();
-        let [start, end] = [entries.first(), entries.last()].map(|entry| Some(entry?.key.clone()));
-        let query = PageQuery {
-            start,
-            end,
-            prefix: Some(prefix.into()),
-            keys_only: true,
-            ..PageQuery::default()
-        };
+    async fn find_existing(&self, copies: &mut [KeyCopy]) -> anyhow::Result<()> {
+        let mut missing: HashMap<_, _> =
+            copies.iter_mut().map(|copy| (&copy.to.key, &mut copy.exists)).collect();
+        let [start, end] =
+            [missing.keys().min(), missing.keys().max()].map(|key| key.copied().cloned());
+        let query = PageQuery { start, end, keys_only: true, ..PageQuery::default() };
         let mut pages = self.target.pages(&query);
         while !missing.is_empty()
             && let Some(page) = pages.next_page().await.map_err(explain)?
         {
-            for entry in page {
-                missing.remove(&entry.key);
-            }
+            page.iter()
+                .filter_map(|entry| missing.remove::<Key>(&entry.key))
+                .for_each(|exists| *exists = true);
         }
-        Ok(missing)
-    }
-
-    /// Writes the items, except for those whose keys have been created since they were listed.
-    async fn put(&mut self, mut items: EncodedItems) -> anyhow::Result<()> {
-        while !items.is_empty()
-            && let Err(error) =
-                self.target.batch_encoded(&items, Some(&new_idempotency_key()?)).await
-        {
-            let ClientError::ConditionFailed { problem, .. } = &error else {
-                return Err(explain(error));
-            };
-            let failed: HashSet<usize> = (problem.errors.iter())
-                .filter_map(|error| error.pointer.as_ref()?.split('/').nth(2)?.parse().ok())
-                .collect();
-            let rest = items.filter(|index| !failed.contains(&index));
-            if rest.len() == items.len() {
-                return Err(explain(error));
-            }
-            self.counts.existing += (items.len() - rest.len()) as u64;
-            items = rest;
-        }
-        self.counts.copied += items.len() as u64;
         Ok(())
     }
+
+    async fn copy_page(&mut self, copies: &[KeyCopy]) -> anyhow::Result<()> {
+        let UndoMode { overwrites, is_dry_run } = self.mode;
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        for copy @ KeyCopy { entry, to, exists } in copies {
+            let content_type = entry.media_type.as_ref().map(MediaType::as_str);
+            let value = entry.value.as_deref().unwrap_or_default();
+            if *exists && !overwrites {
+                self.report.keep(&to.key, entry);
+            } else if is_dry_run {
+                self.count_as_copied(copy);
+            } else if CollectionSummary::of(content_type, value).is_some_and(|head| head.is_paged) {
+                match copy_collection(&self.source, entry, self.target, to, overwrites).await {
+                    Ok(true) => self.count_as_copied(copy),
+                    Ok(false) => {}
+                    Err(error) => self.skip(copy, error.downcast()?)?,
+                }
+            } else {
+                if batch_bytes + value.len() > IMPORT_BATCH_BYTES_MAX {
+                    self.put(std::mem::take(&mut batch)).await?;
+                    batch_bytes = 0;
+                }
+                batch_bytes += value.len();
+                batch.push(copy);
+            }
+        }
+        self.put(batch).await
+    }
+
+    /// Writes the entries, except for those whose keys have been created since they were listed. A
+    /// rejected batch is halved until the cause is a single key.
+    async fn put(&mut self, batch: Vec<&KeyCopy>) -> anyhow::Result<()> {
+        let mut parts = vec![batch];
+        while let Some(part) = parts.pop() {
+            if part.is_empty() {
+                continue;
+            }
+            let mut items = EncodedItems::for_undo();
+            for copy in &part {
+                items.push(&serde_json::to_vec(&copy.to_item(self.mode))?);
+            }
+            let request = ItemsRequest::Batch(&new_idempotency_key()?);
+            match (send_items(self.target, &items, request).await, &*part) {
+                (Ok(_), _) => part.iter().for_each(|copy| self.count_as_copied(copy)),
+                (Err(error), [copy]) => self.skip(copy, error)?,
+                (Err(error), _) if concerns_some_keys(&error) => {
+                    parts.extend(part.rchunks(part.len().div_ceil(2)).map(<[_]>::to_vec));
+                }
+                (Err(error), _) => return Err(explain(error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn count_as_copied(&mut self, copy: &KeyCopy) {
+        self.report.copied += 1;
+        self.report.overwritten += u64::from(copy.exists);
+    }
+
+    /// Records a rejected key, or returns the error if it would affect the other keys too.
+    fn skip(&mut self, copy: &KeyCopy, error: ClientError) -> anyhow::Result<()> {
+        match error {
+            ClientError::ConditionFailed { .. } => self.report.keep(&copy.to.key, &copy.entry),
+            _ if concerns_some_keys(&error) => self.fail(&copy.to.key, &error.to_string())?,
+            _ => return Err(explain(error).context(format!("cannot copy {:?}", copy.to.key))),
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, key: &Key, reason: &str) -> anyhow::Result<()> {
+        self.report.failed += 1;
+        Ok(warn(&format!("cannot copy {key:?}: {reason}"))?)
+    }
+}
+
+impl KeyCopy {
+    fn to_item(&self, mode: UndoMode) -> PutItem<'_> {
+        PutItem {
+            key: self.to.key.as_str(),
+            redis_name: self.to.redis_name.as_deref(),
+            value: BASE64_STANDARD.encode(self.entry.value.as_deref().unwrap_or_default()),
+            encoding: "base64",
+            content_type: self.entry.media_type.as_ref().map(MediaType::as_str),
+            expires_at: self.entry.header.expires_at.map(kvstore_archive::format_time),
+            if_none_match: (!mode.overwrites).then_some("*"),
+        }
+    }
+}
+
+const fn concerns_some_keys(error: &ClientError) -> bool {
+    matches!(error.status(), Some(400 | 412 | 413))
 }

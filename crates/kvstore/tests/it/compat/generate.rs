@@ -16,6 +16,7 @@ use super::{
     exchange::send,
     fixture_path,
     groups::write_groups,
+    names::write_names,
     requests::{idempotent_requests, send_all},
     tarball,
 };
@@ -342,10 +343,20 @@ fn generate_collection_fixtures() {
 #[test]
 #[ignore = "writes fixtures to the source tree"]
 fn generate_group_fixture() {
-    let set = fixture_path("stored").join(format!("groups-{DATA_FORMAT}"));
+    generate_killed_node("groups", write_groups);
+}
+
+#[test]
+#[ignore = "writes fixtures to the source tree"]
+fn generate_name_fixture() {
+    generate_killed_node("names", write_names);
+}
+
+fn generate_killed_node(name: &str, write: fn(&ServerProcess)) {
+    let set = fixture_path("stored").join(format!("{name}-{DATA_FORMAT}"));
     fs::create_dir(&set).expect("the data set does not exist yet");
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("killed");
-    write_groups(&ServerProcess::start(&data, &REDIS));
+    write(&ServerProcess::start(&data, &REDIS));
     pack_data(&data, &set.join("killed.tar.zst"));
 }

@@ -20,6 +20,7 @@ pub(crate) mod exchange;
 mod frozen_clock_server;
 mod generate;
 mod groups;
+mod names;
 mod recording;
 mod requests;
 mod stored;

@@ -383,7 +383,7 @@ fn json_dumps_keep_databases_types_and_expiry_times() {
 }
 
 #[test]
-fn long_key_names_work_and_are_listed_in_shortened_form() {
+fn long_key_names_work_up_to_their_limit() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
     let [first, second] = ["a", "b"].map(|end| format!("{}{end}", "SELECT/".repeat(1_000)));
@@ -396,13 +396,12 @@ fn long_key_names_work_and_are_listed_in_shortened_form() {
     assert_eq!(wire.query(&format!("BLPOP {second} 1")), format!("[{second} 3]"));
     let listed = wire.query("KEYS SELECT/*");
     let listed = listed.trim_matches(['[', ']']);
-    assert!(listed.len() == 251 && listed.contains("~blake3:"), "{listed}");
+    assert_eq!(listed, first);
     assert_eq!(wire.query(&format!("DEL {listed}; GET {first}")), ":1; nil");
     let too_long = wire.call(&[b"GET", &vec![b'k'; (1 << 20) + 1]]).to_string();
-    assert!(too_long.ends_with("keys must have 1 to 1048576 bytes"), "{too_long}");
+    assert!(too_long.ends_with("keys can have at most 1048576 bytes"), "{too_long}");
     let over_http = server.client(&["put", &"k".repeat(256), "v"], b"");
     expect_exit(&over_http, 2);
-    assert_eq!(server.stop().matches("key name was shortened").count(), 1);
 }
 
 #[test]

@@ -36,6 +36,7 @@ mod postgres_channels;
 mod postgres_clock;
 mod programs;
 mod reserve;
+mod round_trip;
 mod saved_cursors;
 mod script_library;
 mod scripts;

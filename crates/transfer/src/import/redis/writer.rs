@@ -19,6 +19,7 @@ use super::{
     visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor, StreamEntryId},
 };
 use crate::{
+    NamedKey,
     import::{
         append::AppendRequest,
         batcher::{Batcher, ParsedLine, SourceRecord},
@@ -30,8 +31,6 @@ use crate::{
     },
 };
 
-const NAME_SHORTENED: &str =
-    "had a long name, which still works for Redis clients but is shortened in listings";
 const FIELD_TTLS_DROPPED: &str =
     "had fields with their own TTLs, which were dropped, so these fields no longer expire";
 
@@ -50,6 +49,7 @@ pub(crate) struct KeySelection {
 /// A key in the form in which it is stored.
 struct TargetKey {
     key: Key,
+    redis_name: Option<String>,
     expiry: Option<Ttl>,
 }
 
@@ -152,24 +152,21 @@ impl<'a> RedisWriter<'a> {
         if !self.is_selected(source) {
             return Ok(None);
         }
-        let key = match stored_key(source, self.selection) {
+        let NamedKey { key, redis_name } = match stored_key(source, self.selection) {
             Ok(key) => key,
             Err(reason) => return self.unsupported(source, &reason).map(|()| None),
         };
         if source.expires_at_millis.is_some_and(|at| at <= self.now_millis()) {
             return self.push(ParsedLine::Expired { key }).map(|()| None);
         }
-        if redis_names::is_shortened(key.as_str()) {
-            self.batcher.report_data_loss(NAME_SHORTENED, &key);
-        }
         let until = |at: i64| Ttl::until(Timestamp::from_micros(at.saturating_mul(1_000)));
-        Ok(Some(TargetKey { key, expiry: source.expires_at_millis.map(until) }))
+        Ok(Some(TargetKey { key, redis_name, expiry: source.expires_at_millis.map(until) }))
     }
 
     /// Pushes a batch item. `write_value` appends its `value` and any fields that describe it.
     fn push_item(
         &mut self,
-        TargetKey { key, expiry }: TargetKey,
+        TargetKey { key, redis_name, expiry }: TargetKey,
         write_value: impl FnOnce(&mut Vec<u8>) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let json = &mut self.json;
@@ -184,6 +181,9 @@ impl<'a> RedisWriter<'a> {
             write!(json, ",\"expires_at\":\"{deadline}\"")?;
         }
         json.push(b'}');
+        if let Some(name) = redis_name {
+            crate::json::add_field(json, "redis_name", &name);
+        }
         self.batcher.push(SourceRecord::from_entry(ParsedLine::Item { key, json }, None))
     }
 
@@ -231,6 +231,7 @@ impl OpenCollection {
         let mut options = AppendOptions::default();
         options.replace = std::mem::take(&mut self.replaces);
         options.groups = std::mem::take(&mut self.groups);
+        options.redis_name.clone_from(&self.target.redis_name);
         options.last_id = last_id.map(format_id);
         options.expiry = Expiry::Set(self.target.expiry);
         let (key, kind) = (self.target.key.clone(), self.kind);
@@ -336,7 +337,7 @@ fn describe(key: &RedisKey, reason: &str) -> String {
 }
 
 /// Returns the stored key, or the reason why there is none.
-fn stored_key(source: &RedisKey, selection: &KeySelection) -> Result<Key, String> {
+fn stored_key(source: &RedisKey, selection: &KeySelection) -> Result<NamedKey, String> {
     let prefix = selection.prefix.as_str();
     let destination = match redis_names::split_database(prefix) {
         (0, _) => prefix.strip_prefix("db0:").map(|rest| (0, rest)),
@@ -353,12 +354,10 @@ fn stored_key(source: &RedisKey, selection: &KeySelection) -> Result<Key, String
         }
     };
     let prefixed = (!prefix.is_empty()).then(|| [prefix.as_bytes(), &source.name].concat());
-    let key = redis_names::stored_key(database, prefixed.as_ref().unwrap_or(&source.name))
-        .ok_or_else(|| format!("must have a name of 1 to {REDIS_NAME_BYTES_MAX} bytes"))?;
-    match redis_names::split_database(&key) {
-        (found, _) if found == database => {
-            Key::new(&key).map_err(|error| format!("is not valid: {error}"))
-        }
+    let named = NamedKey::from_name(database, prefixed.as_ref().unwrap_or(&source.name))
+        .ok_or_else(|| format!("must have a name of at most {REDIS_NAME_BYTES_MAX} bytes"))?;
+    match redis_names::split_database(named.key.as_str()) {
+        (found, _) if found == database => Ok(named),
         (found, _) => Err(format!(
             "would become a key of database {found}, which kvstore stores under \"db{found}:\"; \
              rename the key, or import it with --prefix"

@@ -23,4 +23,4 @@ mod replies;
 mod rollback;
 mod round_trips;
 mod scans;
-mod undo;
+pub(super) mod undo;

@@ -42,6 +42,18 @@ fn undo_from_audit_line(server: &ServerProcess, fixture: &ArchiveFixture, kind: 
     format!("undo {} --prefix={prefix} --at {at}", fixture.location())
 }
 
+/// Returns the argument of `--deleted-at` for all deletions so far, once they have been archived.
+pub(crate) fn deletions(server: &ServerProcess) -> String {
+    // The log is written in order, so this line shows that the earlier ones have arrived.
+    http(server, "DELETE", "kv/?prefix=end-of-deletions", "");
+    server.wait_for("end-of-deletions");
+    wait_until_archived(server);
+    let log = server.log();
+    let revision =
+        |line| Some(serde_json::from_str::<Value>(line).ok()?.get("deleted_at")?.to_string());
+    Vec::from_iter(log.lines().filter_map(revision)).join(",")
+}
+
 /// Returns the export of a prefix, without the fields that every write changes.
 fn contents(server: &ServerProcess, prefix: &str) -> Vec<Value> {
     let output = server.client(&["export", "--prefix", prefix], b"").stdout;
@@ -159,4 +171,140 @@ fn every_bulk_delete_can_be_undone_without_changing_the_archive() {
         );
     }
     assert_eq!((files(), fs::read_dir(temporary).unwrap().count()), (before, 0));
+}
+
+#[test]
+fn undo_of_a_flush_leaves_other_databases_and_a_live_queue_unchanged() {
+    for (database, flush) in [(0, "FLUSHDB"), (2, "FLUSHDB"), (0, "MULTI; FLUSHDB; EXEC")] {
+        let fixture = ArchiveFixture::new();
+        let server = serve(&fixture);
+        let [mut wire, mut other] = [&server; 2].map(RespClient::connect);
+        succeed(&mut other, "SELECT 1; RPUSH jobs a; SET session 1");
+        let long = "l".repeat(300);
+        succeed(&mut wire, &format!("SELECT {database}; SET q:{long} 1"));
+        create_all(&mut wire, "q:");
+        succeed(&mut wire, &format!("{flush}; RPUSH q:list new"));
+        succeed(&mut other, "LPOP jobs; DEL session");
+        let undo = undo_from_audit_line(&server, &fixture, "flushdb");
+        assert!(server.log().contains(&format!("\"database\":{database}")));
+        let undo = format!("{undo} --database {database}");
+        assert!(cli(&server, &format!("{undo} --dry-run"), 0).contains("q:list\""));
+        let list = if database == 0 { "q:list" } else { "db2:q:list" };
+        assert_eq!(fields(&server, &undo, "/copied /kept_keys"), json!([5, [list]]));
+        let exact = format!("undo {} --deleted-at {}", fixture.location(), deletions(&server));
+        cli(&server, &format!("{exact} --database {database} --prefix q: --into old:"), 0);
+        assert_all_intact(&mut wire, "old:");
+        assert_eq!(
+            wire.query("LRANGE q:list 0 -1; KEYS *ll; DBSIZE"),
+            format!("[new]; [old:{long} q:{long}]; :12")
+        );
+        assert_eq!(other.query("DBSIZE"), ":0");
+    }
+}
+
+#[test]
+fn deletion_in_steps_is_reversed_with_the_last_value_of_each_key() {
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let mut wire = RespClient::connect(&server);
+    let long = "l".repeat(300);
+    create_all(&mut wire, "a:");
+    create_all(&mut wire, "b:");
+    succeed(&mut wire, &format!("MSET a:{long} 1 a:again old b:counter 1 b:finished 1 c 1"));
+    http(&server, "DELETE", "kv/?prefix=a:", "");
+    // The collectors and a snapshot come between the steps too.
+    eventually("a collection", || {
+        super::fixtures::metric(&server, "kvstore_collector_deleted_parts_total") > 0
+    });
+    cli(&server, "archive snapshot", 0);
+    succeed(
+        &mut wire,
+        "INCR b:counter; DEL b:finished; MSET a:brief 1 a:again new b:new 1; SADD b:set x; SREM b:set x",
+    );
+    http(&server, "DELETE", "kv/?prefix=b:", "");
+    succeed(&mut wire, "DEL a:brief a:again c");
+    let undo = format!("undo {} --deleted-at {}", fixture.location(), deletions(&server));
+    assert!(cli(&server, &format!("{undo},2"), 2).contains("revision 2 deleted no key"));
+    assert_eq!(fields(&server, &undo, COUNTS), json!([14, 0, 0]));
+    assert_all_intact(&mut wire, "a:");
+    assert_all_intact(&mut wire, "b:");
+    assert_eq!(
+        wire.query("MGET a:again b:counter b:new; KEYS *ll; DBSIZE"),
+        format!("[old 2 1]; [a:{long}]; :14")
+    );
+}
+
+#[test]
+fn no_job_that_is_pushed_during_a_large_flush_is_lost_or_repeated() {
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let mut wire = RespClient::connect(&server);
+    wire.fill((0..25_000).map(|number| format!("k:{number}")));
+    let mut pushed = [1; 4];
+    let producers = pushed.iter_mut().enumerate().map(|(queue, count)| {
+        let mut wire = RespClient::connect(&server);
+        succeed(&mut wire, &format!("RPUSH q{queue} 0"));
+        move || {
+            succeed(&mut wire, &format!("RPUSH q{queue} {count}"));
+            *count += 1;
+        }
+    });
+    with_workers(Vec::from_iter(producers), || drop(succeed(&mut wire, "FLUSHDB")));
+    let revisions = deletions(&server);
+    assert_eq!(revisions.split(',').count(), 3);
+    cli(
+        &server,
+        &format!("undo {} --deleted-at {revisions} --prefix q --into old", fixture.location()),
+        0,
+    );
+    for (queue, count) in pushed.into_iter().enumerate() {
+        let jobs = wire
+            .query(&format!("LRANGE old{queue} 0 -1; LRANGE q{queue} 0 -1"))
+            .replace(['[', ']', ';'], "");
+        assert!(
+            jobs.split_whitespace().eq((0..count).map(|job| job.to_string())),
+            "{count}: {jobs}"
+        );
+    }
+}
+
+#[test]
+fn undo_shows_only_its_keys_and_logs_what_it_overwrites() {
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let [mut wire, mut subscriber, mut watcher] = [&server; 3].map(RespClient::connect);
+    create_all(&mut wire, "pubsub:news:");
+    succeed(&mut wire, "SET pubsub:news:text 1; CONFIG SET notify-keyspace-events EA");
+    cli(&server, &format!("backup {}", fixture.path("backup")), 0);
+    succeed(&mut subscriber, "PSUBSCRIBE *");
+    succeed(&mut watcher, "PSUBSCRIBE __keyevent*");
+    let printed =
+        cli(&server, &format!("undo {} --prefix= --overwrite", fixture.path("backup")), 0);
+    succeed(&mut wire, "PUBLISH last 1; SET last 1");
+    assert_eq!(subscriber.next(), "[pmessage * last 1]");
+    let keys =
+        ["hash", "list", "set", "stream", "zset", "text"].map(|name| format!("pubsub:news:{name}"));
+    for key in keys.iter().map(String::as_str).chain(["last"]) {
+        assert_eq!(watcher.next(), format!("[pmessage __keyevent* __keyevent@0__:set {key}]"));
+    }
+    assert!(printed.contains("--overwrite replaces 6 existing keys"), "{printed}");
+    assert_eq!(server.stop().matches("\"command\":\"undo\",\"replaced\":1,").count(), 6);
+}
+
+#[test]
+fn rejected_keys_are_named_and_do_not_stop_the_others() {
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let large = "v".repeat(70_000);
+    succeed(
+        &mut RespClient::connect(&server),
+        &format!("MSET a 1 b {large} d 1; RPUSH c 1 {large}"),
+    );
+    cli(&server, &format!("backup {}", fixture.path("backup")), 0);
+    let (target, _dir) = crate::redis_protocol::start(&["--max-value-bytes", "1000"]);
+    let printed = cli(&target, &format!("undo {} --prefix=", fixture.path("backup")), 2);
+    for part in ["copy \"b\"", "copy \"c\"", "max_value_bytes", "2 keys could not"] {
+        assert!(printed.contains(part), "{printed}");
+    }
+    assert_eq!(RespClient::connect(&target).query("KEYS *"), "[a d]");
 }

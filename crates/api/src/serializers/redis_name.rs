@@ -1,0 +1,35 @@
+//! Parses the field `redis_name`, which carries the original name of a shortened key.
+
+use kvstore_service::LongName;
+use kvstore_types::{Key, escape, limits::BATCH_ITEMS_MAX};
+use serde_json::value::RawValue;
+
+use super::json::{self, JsonString};
+use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
+
+/// Returns the name, or records an error if it does not belong to the key.
+pub(super) fn read_redis_name(
+    raw: &RawValue,
+    key: &Key,
+    at: &str,
+    errors: &mut ValidationErrors,
+) -> Option<LongName> {
+    let pointer = || json::pointer(at, "redis_name");
+    let JsonString(text) = json::field(raw, pointer, "a string", errors)?;
+    let name = LongName::new(key, &escape::to_bytes(&text));
+    if name.is_none() {
+        errors.push(pointer(), "the key is not the shortened form of this Redis name");
+    }
+    name
+}
+
+/// Checks the number of entries that a request writes, including the hidden ones.
+pub(crate) fn check_entry_count(entries: usize) -> Result<(), ApiProblem> {
+    if entries <= BATCH_ITEMS_MAX {
+        return Ok(());
+    }
+    let detail = format!(
+        "A request can have {BATCH_ITEMS_MAX} items, and each redis_name counts as another item."
+    );
+    Err(ApiProblem::new(ProblemKind::TooLarge, detail))
+}

@@ -1,0 +1,86 @@
+//! Counts and prints what an undo has done.
+
+use std::{
+    collections::VecDeque,
+    io::{self, Write},
+};
+
+use kvstore_archive::format_time;
+use kvstore_storage::Position;
+use kvstore_types::{CollectionKind, Entry, Key};
+use serde_json::json;
+
+use crate::{
+    commands::restore::warn,
+    limits::{UNDO_KEPT_KEYS_MAX, UNDO_KEPT_KEYS_SHOWN_MAX},
+    terminal::output::{self, counted},
+};
+
+#[derive(Default)]
+pub(super) struct UndoReport {
+    pub(super) copied: u64,
+    pub(super) kept: u64,
+    pub(super) overwritten: u64,
+    pub(super) failed: u64,
+    /// Collections come first, because keeping one can leave many jobs lost.
+    kept_keys: VecDeque<Key>,
+    kept_collections: usize,
+}
+
+/// How an undo treats the server.
+#[derive(Clone, Copy)]
+pub(super) struct UndoMode {
+    pub(super) overwrites: bool,
+    pub(super) is_dry_run: bool,
+}
+
+impl UndoReport {
+    /// Records that `entry` was not copied because `key` exists.
+    pub(super) fn keep(&mut self, key: &Key, entry: &Entry) {
+        self.kept += 1;
+        if CollectionKind::of(entry.media_type.as_ref()).is_some() {
+            self.kept_collections += 1;
+            self.kept_keys.push_front(key.clone());
+        } else {
+            self.kept_keys.push_back(key.clone());
+        }
+        self.kept_keys.truncate(UNDO_KEPT_KEYS_MAX);
+    }
+
+    pub(super) fn print_json(&self, source: Position, mode: UndoMode) -> anyhow::Result<()> {
+        Ok(output::print_json_line(&json!({
+            "revision": source.revision.0, "time": format_time(source.stamp), "dry_run": mode.is_dry_run,
+            "copied": self.copied, "kept": self.kept, "overwritten": self.overwritten,
+            "failed": self.failed, "kept_keys": Vec::from_iter(self.kept_keys.iter().map(Key::as_str)),
+        }))?)
+    }
+
+    pub(super) fn print_text(&self, source: Position, mode: UndoMode) -> io::Result<()> {
+        writeln!(
+            io::stdout(),
+            "{} {} from revision {} of {}, {} {}",
+            if mode.is_dry_run { "would copy" } else { "copied" },
+            counted(self.copied, "key", "keys"),
+            source.revision,
+            format_time(source.stamp),
+            if mode.overwrites { "overwriting" } else { "keeping" },
+            counted(self.kept + self.overwritten, "existing key", "existing keys"),
+        )?;
+        if self.kept == 0 {
+            return Ok(());
+        }
+        let shown = self.kept_keys.iter().take(UNDO_KEPT_KEYS_SHOWN_MAX);
+        let more = match self.kept - shown.len() as u64 {
+            0 => String::new(),
+            count => format!(" and {count} more, which -o json lists"),
+        };
+        let names = Vec::from_iter(shown.map(|key| format!("{key:?}"))).join(", ");
+        warn(&format!("these keys exist and keep their current values: {names}{more}"))?;
+        if self.kept_collections > 0 {
+            warn(
+                "to get the earlier elements of such a collection, copy it with --prefix KEY --into NEW_KEY",
+            )?;
+        }
+        Ok(())
+    }
+}
