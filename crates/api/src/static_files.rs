@@ -45,7 +45,7 @@ macro_rules! web_asset {
     };
 }
 
-pub(crate) static ASSETS: [Asset; 91] = [
+pub(crate) static ASSETS: [Asset; 92] = [
     web_asset!("admin/access.js", JAVASCRIPT),
     web_asset!("admin/account.js", JAVASCRIPT),
     web_asset!("admin/admin.css", CSS),
@@ -92,6 +92,7 @@ pub(crate) static ASSETS: [Asset; 91] = [
     web_asset!("admin/redis/database-select.js", JAVASCRIPT),
     web_asset!("admin/redis/databases.js", JAVASCRIPT),
     web_asset!("admin/redis/escapes.js", JAVASCRIPT),
+    web_asset!("admin/redis/long-names.js", JAVASCRIPT),
     web_asset!("admin/redis/patterns.js", JAVASCRIPT),
     web_asset!("admin/redis/separator.js", JAVASCRIPT),
     web_asset!("admin/redis/syntax.js", JAVASCRIPT),

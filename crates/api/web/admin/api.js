@@ -1,6 +1,7 @@
 // The data browser's calls of the API: one function for each. It knows no element of the page.
 
 import { elements, members } from "./json.js";
+import { isShortened, withRedisName } from "./redis/long-names.js";
 import { Shared } from "./shared.js";
 
 /** Relative to the page, which a proxy may serve under another path. */
@@ -186,8 +187,9 @@ export const appendElements = (key, body, idempotencyKey) =>
 /** The whole entries below a prefix, each as JSON text: its numbers have all their digits. */
 export async function* entriesBelow(prefix) {
   for (let cursor = ""; cursor !== null;) {
-    const page = members(await (await call(`${KV}?${query({ prefix, cursor, limit: 1000 })}`)).text());
-    yield* elements(page.get("results"));
+    const page = members(await (await call(`${KV}?${query({ prefix, cursor, limit: 1000, redis_names: true })}`)).text());
+    const names = JSON.parse(page.get("redis_names") ?? "{}");
+    yield* elements(page.get("results")).map((entry) => withRedisName(entry, names));
     cursor = JSON.parse(page.get("next_cursor") ?? "null");
   }
 }
@@ -197,7 +199,12 @@ export async function* entriesOf(names) {
   for (let from = 0; from < names.length; from += READ_KEYS) {
     const body = JSON.stringify({ keys: names.slice(from, from + READ_KEYS) });
     const found = members(await (await call(`${V1}read/`, { method: "POST", headers: JSON_TYPE, body })).text());
-    yield* elements(found.get("results")).filter((entry) => entry !== "null");
+    const redisNames = {};
+    for (const key of names.slice(from, from + READ_KEYS).filter(isShortened)) {
+      const page = await (await call(`${KV}?${query({ start: key, end: key, keys_only: true, redis_names: true })}`)).json();
+      Object.assign(redisNames, page.redis_names);
+    }
+    yield* elements(found.get("results")).filter((entry) => entry !== "null").map((entry) => withRedisName(entry, redisNames));
   }
 }
 

@@ -11,7 +11,7 @@ export function parseEntry(json) {
   const type = parsed("content_type");
   const form = entry.has("encoding") ? "base64" : type === "application/json" ? "document" : "text";
   const value = form === "document" ? entry.get("value") : parsed("value");
-  return { key: parsed("key"), form, value, type, expiresAt: parsed("expires_at"), revision: entry.get("revision"), head: form === "text" ? parseHead(type, value) : null };
+  return { key: parsed("key"), redisName: parsed("redis_name"), form, value, type, expiresAt: parsed("expires_at"), revision: entry.get("revision"), head: form === "text" ? parseHead(type, value) : null };
 }
 
 export const asBytes = (entry) => ({ ...entry, form: "base64", value: base64OfText(entry.value) });
@@ -22,6 +22,6 @@ const isAltered = (json) => /[\r\n]|^\s|\s$/u.test(json) || (json.startsWith('"'
 /** The members that store an entry again, byte for byte: JSON texts without line breaks. */
 export function itemMembers(given) {
   const { key, form, value, type } = given.form === "document" && isAltered(given.value) ? asBytes(given) : given;
-  const parts = [["key", key], ["value", value], ["encoding", form === "base64" ? form : null], ["content_type", type]];
+  const parts = [["key", key], ["value", value], ["encoding", form === "base64" ? form : null], ["content_type", type], ["redis_name", given.redisName ?? null]];
   return parts.filter(([, text]) => text !== null).map(([name, text]) => [name, name === "value" && form === "document" ? text : JSON.stringify(text)]);
 }

@@ -8,7 +8,7 @@ import { KINDS } from "./heads.js";
 
 /** @typedef {{place: string, json: string, expiresAt: number | undefined}} Append */
 
-const LINE_FIELDS = ["key", "append", "expires_at"];
+const LINE_FIELDS = ["key", "redis_name", "append", "expires_at"];
 const APPEND_FIELDS = ["type", "replace", "last_id", "elements", "groups"];
 /** The server's limit for one request. */
 const ELEMENTS_MAX = 10_000;
@@ -17,26 +17,27 @@ const LINE_ELEMENTS_BYTES_MAX = (64 << 20) - 4096;
 
 /**
  * Returns the lines for a collection, or no lines if it has been deleted since it was listed.
- * @param {{key: string, expiresAt: string | null}} entry
+ * @param {{key: string, redisName: string | null, expiresAt: string | null}} entry
  * @param {number} charsMax
  * @returns {Promise<string[]>}
  */
-export async function exportLines({ key, expiresAt }, charsMax) {
+export async function exportLines({ key, redisName, expiresAt }, charsMax) {
   const contents = await readContents(key, charsMax).catch((error) => {
     if (error.status === 404) return null;
     throw error;
   });
   if (!contents) return [];
   if (contents.pages.some((json) => new TextEncoder().encode(json).length > LINE_ELEMENTS_BYTES_MAX)) {
-    throw new Error(`The collection ${JSON.stringify(key)} has an element that is too large to import again. Use kvstore backup.`);
+    throw new Error(`The collection ${JSON.stringify(key)} has an element that is too large to import again. Use kvstore export.`);
   }
   // An empty stream needs a line for its last ID.
   const pages = contents.pages.length ? contents.pages : ["[]"];
   const expiry = expiresAt ? `,"expires_at":${JSON.stringify(expiresAt)}` : "";
-  const groupLines = contents.groups.map((groups) => `{"key":${JSON.stringify(key)},"append":{"type":"stream","elements":[],"groups":${groups}}${expiry}}\n`);
+  const start = JSON.stringify({ key, redis_name: redisName ?? undefined }).slice(0, -1);
+  const groupLines = contents.groups.map((groups) => `${start},"append":{"type":"stream","elements":[],"groups":${groups}}${expiry}}\n`);
   return pages.map((elements, at) => {
     const options = { type: contents.kind, replace: at === 0 || undefined, last_id: at === pages.length - 1 ? contents.lastId : undefined };
-    return `{"key":${JSON.stringify(key)},"append":${JSON.stringify(options).slice(0, -1)},"elements":${elements}}${expiry}}\n`;
+    return `${start},"append":${JSON.stringify(options).slice(0, -1)},"elements":${elements}}${expiry}}\n`;
   }).concat(groupLines);
 }
 
@@ -64,7 +65,8 @@ export function parseAppendLine(line) {
   if (!Array.isArray(append.elements) || append.elements.length > ELEMENTS_MAX) {
     throw new Error(`"elements" must be an array of at most ${ELEMENTS_MAX.toLocaleString("en")} elements`);
   }
-  return { json, replaces: append.replace === true };
+  const name = line.get("redis_name");
+  return { json: name ? `${json.trimEnd().slice(0, -1)},"redis_name":${name}}` : json, replaces: append.replace === true };
 }
 
 /**

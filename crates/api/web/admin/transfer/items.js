@@ -8,7 +8,7 @@ const EXAMPLES_MAX = 5;
 const EXAMPLE_CHARS_MAX = 60;
 const TTL_SECONDS_MAX = 315_360_000;
 const EXPIRES_AT_MAX = Date.UTC(9999, 0);
-export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", "version", "revision", "created_at", "updated_at", "paged"];
+export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", "version", "revision", "created_at", "updated_at", "paged", "redis_name"];
 
 export const quoted = JSON.stringify;
 
@@ -172,7 +172,7 @@ export class Items {
       return;
     }
     const kept = [["key", quoted(key)], ["value", entry.get("value")]];
-    for (const name of ["encoding", "content_type"]) if (string(entry, name) !== null) kept.push([name, entry.get(name)]);
+    for (const name of ["encoding", "content_type", "redis_name"]) if (string(entry, name) !== null) kept.push([name, entry.get(name)]);
     if (ttl) kept.push(["ttl", String(ttl)]);
     this.#items.set(key, { key, place, json: object(kept), expiresAt });
   }
