@@ -46,5 +46,5 @@ pub(crate) const CHANGES_WAIT_SECONDS_MAX: u64 = 50;
 pub(crate) const EVENTS_UNREAD_SECONDS_MAX: u64 = 5;
 /// How long an event stream waits for changes before it sends an empty page as a heartbeat.
 pub(crate) const EVENTS_IDLE_SECONDS_MAX: u64 = 10;
-/// The JSON before an attachment has room for the longest Redis name with every byte escaped.
+/// The JSON before an attachment can contain the longest Redis name with every byte escaped.
 pub(crate) const ATTACHMENT_JSON_BYTES_MAX: usize = 7 * kvstore_types::limits::REDIS_NAME_BYTES_MAX;

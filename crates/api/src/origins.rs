@@ -87,6 +87,7 @@ impl AllowedOrigins {
             "if-unmodified-since",
             "if-range",
             "idempotency-key",
+            "kv-undo",
             "last-event-id",
             "prefer",
             "range",

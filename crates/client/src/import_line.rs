@@ -87,8 +87,8 @@ impl<'a> ImportLine<'a> {
             match name {
                 "ttl" if ttl.replace(raw).is_some() => return Err("duplicate field `ttl`".into()),
                 "redis_name" => redis_name = Some(raw).filter(|raw| raw.get() != "null"),
-                // `paged` only says how the exporting server stored the value.
-                "ttl" | "paged" => {}
+                // `paged` and `large` only describe how the value was stored and exported.
+                "ttl" | "paged" | "large" => {}
                 _ => _ = unknown.get_or_insert_with(|| name.to_owned()),
             }
             Ok(())
@@ -233,7 +233,7 @@ impl<'a> ImportLine<'a> {
 }
 
 /// Encodes an exported document as base64 if it has spaces around it, or if it is a string with
-/// optional escapes. An export has no spaces of its own, so they belong to the value.
+/// optional escapes. An export adds no spaces, so they belong to the value.
 fn exact_document(line: &str, value: &RawValue) -> Option<String> {
     let (before, document, after) = split_around_value(line, value)?;
     let is_exported = before.ends_with("\",\"value\":")

@@ -55,7 +55,7 @@ pub enum BatchItemOutcome {
 }
 
 impl Session<'_> {
-    /// Applies a batch atomically. The batch must have room for one more item for each name, and
+    /// Applies a batch atomically. The batch must have space for one more item for each name, and
     /// for another one if it is an undo.
     ///
     /// # Errors

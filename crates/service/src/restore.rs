@@ -10,7 +10,7 @@ use crate::{LongName, Permission, ServiceError, Session, collections::name_recor
 impl Session<'_> {
     /// Atomically restores entries with their original metadata into a store that has received no
     /// other writes. See [`evaluate_restore`](kvstore_types::evaluate_restore). The batch must have
-    /// room for one more item for each name.
+    /// space for one more item for each name.
     ///
     /// # Errors
     /// Fails if a value exceeds the limit or the store fails.

@@ -187,7 +187,7 @@ impl UsagePage {
     }
 }
 
-/// Inserts a key into a descending ranking, in which it competes for a place only with its rivals.
+/// Inserts a key into a descending ranking, in which it competes only with its rivals.
 fn rank<T: Ord>(
     ranking: &mut Vec<KeyUsage>,
     usage: &KeyUsage,

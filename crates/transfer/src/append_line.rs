@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AppendLine<E> {
+    /// See [`crate::large_line`].
+    #[serde(default, rename = "large", skip_serializing)]
+    pub(crate) _large: bool,
     pub(crate) key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) redis_name: Option<String>,
@@ -48,6 +51,6 @@ impl AppendLine<[(); 0]> {
             elements: [],
             groups: Vec::new(),
         };
-        Self { key: key.as_str().to_owned(), redis_name, append, expires_at: None }
+        Self { _large: false, key: key.as_str().to_owned(), redis_name, append, expires_at: None }
     }
 }

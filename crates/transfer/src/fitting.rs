@@ -99,7 +99,7 @@ impl AppendTarget<'_> {
         if count <= 1 {
             let attached = async {
                 let mut options = options.clone();
-                // Even an empty attachment makes room for a long name.
+                // Even an empty attachment raises the size limit for a long name.
                 options.attached =
                     elements.first().copied().map_or(Some(Vec::new()), unescaped_strings);
                 let rest = if options.attached.is_some() {

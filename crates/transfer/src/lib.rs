@@ -15,6 +15,7 @@ mod fitting;
 mod frontend;
 mod import;
 mod json;
+mod large_line;
 mod limits;
 mod named_key;
 mod paged_hash;

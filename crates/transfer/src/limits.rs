@@ -62,8 +62,8 @@ pub(crate) const REDIS_INLINE_ELEMENTS_MAX: usize = 128;
 pub(crate) const REDIS_INLINE_HASH_BYTES_MAX: usize = HASH_DOCUMENT_KB_MAX_DEFAULT << 10;
 /// The scanned members of a sorted set are sorted in runs that use this much memory.
 pub(crate) const REDIS_SORTED_BYTES_MAX: u64 = 64 << 20;
-/// The higher limit for a line that begins like an exported one. JSON can make a value six times as
+/// The higher limit for a line that an export has marked. JSON can make a value six times as
 /// large, so this is the size of the largest response that an export can read.
-pub(crate) const EXPORTED_LINE_BYTES_MAX: usize = kvstore_types::limits::CLIENT_ANSWER_BYTES_MAX;
+pub(crate) const LARGE_LINE_BYTES_MAX: usize = kvstore_types::limits::CLIENT_ANSWER_BYTES_MAX;
 /// A request with more JSON than this is divided, or sends its only value as raw bytes.
 pub(crate) const REQUEST_JSON_BYTES_MAX: usize = 2 * IMPORT_BATCH_BYTES_MAX;

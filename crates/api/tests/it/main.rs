@@ -10,6 +10,7 @@
 
 mod access;
 mod admission;
+mod attachments;
 mod backup;
 mod bad_input;
 mod batches;

@@ -129,6 +129,12 @@ impl Service {
                     Ok(document) => document,
                     Err(error) if cannot_be_assembled(&error) => Some(entry),
                     Err(error) if error.is_retryable() && last.is_some() => return Ok(last),
+                    Err(error)
+                        if error.reason() == Some(RejectionReason::MemoryFull)
+                            && self.may_never_fit(&entry) =>
+                    {
+                        Some(entry)
+                    }
                     Err(error) => return Err(error),
                 },
             };
@@ -137,6 +143,12 @@ impl Service {
             last = Some(key);
         }
         Ok(None)
+    }
+
+    /// Returns whether even an idle server may lack the memory to assemble a hash. That takes the
+    /// object, two copies of its largest field and the rest of the page.
+    fn may_never_fit(&self, head: &Entry) -> bool {
+        self.document_size(head).is_some_and(|size| size > self.budget().limit() / 4)
     }
 
     /// Returns the size of the JSON object if `entry` is a paged hash that can be assembled.

@@ -22,6 +22,7 @@ use super::{
 use crate::{
     append_line::{AppendField, AppendLine},
     json,
+    large_line::end_line,
     limits::{EXPORT_COLLECTION_ATTEMPTS_MAX, IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
     retry::OutageTracker,
 };
@@ -174,7 +175,7 @@ impl<'a> CollectionReader<'a> {
         if matches!(*self.format, ExportEntryFormat::CompactValues) {
             write_compact(&std::mem::take(&mut lines), &mut lines)?;
         }
-        lines.push(b'\n');
+        end_line(&mut lines, 0);
         Ok(Some(CollectionLines { lines, end: Some(true) }))
     }
 
@@ -194,6 +195,7 @@ impl<'a> CollectionReader<'a> {
             let last_id = page.last_id.clone().filter(|_| is_last_page && rest.is_empty());
             let replace = std::mem::take(&mut replace);
             let line = AppendLine {
+                _large: false,
                 key: self.key.as_str().to_owned(),
                 redis_name: self.redis_name.clone(),
                 append: AppendField {
@@ -205,8 +207,9 @@ impl<'a> CollectionReader<'a> {
                 },
                 expires_at: expires_at.clone(),
             };
+            let start = lines.len();
             serde_json::to_writer(&mut lines, &line)?;
-            lines.push(b'\n');
+            end_line(&mut lines, start);
             if rest.is_empty() {
                 break;
             }

@@ -46,7 +46,8 @@ pub(super) struct RedisCommandWriter {
 impl RedisCommandWriter {
     /// Appends the commands for an entry, or for a line that appends to a collection.
     pub(super) fn write_line(&mut self, line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
-        if let Ok(AppendLine { key, redis_name, append, expires_at }) = serde_json::from_slice(line)
+        if let Ok(AppendLine { key, redis_name, append, expires_at, .. }) =
+            serde_json::from_slice(line)
         {
             let name = self.select(&key, redis_name.as_deref(), append.replace, out)?;
             write_collection(&name, append, out);

@@ -29,6 +29,7 @@ use crate::{
     escape::escape_json,
     import::DataLosses,
     json,
+    large_line::end_line,
     paged_hash::{HashLine, mark_as_paged},
 };
 
@@ -65,7 +66,7 @@ impl ExportEntryFormat {
             Self::CompactValues => write_compact(scratch, lines)?,
             Self::Values | Self::WithMetadata => {}
         }
-        lines.push(b'\n');
+        end_line(lines, start);
         Ok(())
     }
 

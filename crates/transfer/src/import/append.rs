@@ -53,7 +53,7 @@ pub(super) fn is_append_line(line: &[u8]) -> bool {
 
 /// Parses a line. `now` determines whether its expiry time has passed.
 pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendRequest, String> {
-    let AppendLine::<Box<RawValue>> { key, redis_name, append, expires_at } =
+    let AppendLine::<Box<RawValue>> { key, redis_name, append, expires_at, .. } =
         serde_json::from_slice(line)
             .map_err(|error| format!("it is not a valid append line: {}", json_error(&error)))?;
     let count = serde_json::from_str::<Vec<IgnoredAny>>(append.elements.get())

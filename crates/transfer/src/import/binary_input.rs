@@ -1,5 +1,5 @@
 //! Recognizes binary files, so that they are neither mistaken for text in another encoding nor
-//! searched for lines of JSON.
+//! searched for NDJSON.
 
 use crate::{compression::Compression, text_encoding::detect_utf_16};
 

@@ -19,7 +19,7 @@ use super::{
     table::CsvHeader,
     unknown_format::{resembled_format, starts_with_section, unknown_format},
 };
-use crate::{limits::IMPORT_HEADER_BYTES_MAX, text_encoding::strip_bom};
+use crate::{large_line::MARKED_START, limits::IMPORT_HEADER_BYTES_MAX, text_encoding::strip_bom};
 
 /// The format of an import's input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,6 +121,9 @@ fn detect_from_object(
     file: &Path,
     args: &RowOptions,
 ) -> anyhow::Result<DetectedFormat> {
+    if args.key.is_none() && strip_bom(reader.fill_buf()?).starts_with(MARKED_START) {
+        return Ok(DetectedFormat::Lines);
+    }
     let (mut json, mut outline) = (JsonReader::new(reader)?, ObjectOutline::default());
     let key_field = args.key.as_deref().and_then(|key| key_path(key).into_iter().next());
     match outline.read(&mut json, key_field.as_deref()) {

@@ -7,10 +7,7 @@ use super::{
     array::{self, ArrayScanner, ScanResult},
     batcher::Batcher,
 };
-use crate::{
-    limits::{EXPORTED_LINE_BYTES_MAX, IMPORT_LINE_BYTES_MAX},
-    text_encoding::strip_bom,
-};
+use crate::{large_line, limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
 
 /// If a long record grows the buffer beyond this size, the buffer is released afterwards.
 const BUFFER_RETAINED_BYTES: usize = 1 << 20;
@@ -96,7 +93,7 @@ impl<'r> RecordSplitter<'r> {
                     continue;
                 }
             };
-            if self.raw.len() + bytes > self.limit() {
+            if self.raw.len() + bytes > large_line::bytes_max(self.text()) {
                 return self.skip_record(bytes, ends, batcher);
             }
             self.append(bytes)?;
@@ -104,13 +101,6 @@ impl<'r> RecordSplitter<'r> {
                 return Ok(SplitResult::Record);
             }
         }
-    }
-
-    /// Returns the maximum size of the current record.
-    fn limit(&self) -> usize {
-        let is_exported =
-            matches!(self.mode, Some(SplitMode::Lines)) && self.text().starts_with(b"{\"key\":\"");
-        if is_exported { EXPORTED_LINE_BYTES_MAX } else { IMPORT_LINE_BYTES_MAX }
     }
 
     /// Detects whether the input continues with lines or with an array.

@@ -93,7 +93,7 @@ fn oversized_keys_and_values_are_rejected_per_command() {
     let mut wire = RespClient::connect(&server);
     let (longest, too_long, large) =
         ("é".repeat(255), "k".repeat((1 << 20) + 1), "v".repeat(200_000));
-    let rejection = "-ERR the key is 1048577 bytes long, but keys must have 1 to 1048576 bytes";
+    let rejection = "-ERR the key is 1048577 bytes long, but keys can have at most 1048576 bytes";
     assert_eq!(
         wire.query(&format!("SET {longest} 1; SET {too_long} 1; MSET a 1 {too_long} 2")),
         format!("+OK; {rejection}; {rejection}")
@@ -101,10 +101,6 @@ fn oversized_keys_and_values_are_rejected_per_command() {
     assert_eq!(
         wire.query(&format!("GET {longest}; GET {too_long}; GET a")),
         format!("1; {rejection}; nil")
-    );
-    assert_starts_with(
-        &wire.call(&[b"SET", b"", b"1"]).to_string(),
-        "-ERR the key is 0 bytes long",
     );
     let replies = wire.query(&format!("SET a 1; SET b {large}v; SET c {large}"));
     assert_eq!(
@@ -116,7 +112,7 @@ fn oversized_keys_and_values_are_rejected_per_command() {
         &wire.query("SETRANGE a 9000000000000 x"),
         "-ERR string exceeds maximum allowed size",
     );
-    assert_starts_with(&wire.query("SCAN 12345"), "-ERR invalid cursor");
+    assert_starts_with(&wire.query("SCAN first"), "-ERR invalid cursor");
     assert_starts_with(&wire.query("SORT list"), "-ERR unknown command 'SORT'");
 
     let names = |count: usize| (0..count).map(|number| format!("many:{number}").into_bytes());

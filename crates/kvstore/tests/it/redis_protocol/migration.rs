@@ -289,13 +289,8 @@ fn import_reports_everything_that_it_cannot_copy_exactly() {
         let (_, stderr) = import(&server, arguments, b"", 2);
         assert!(stderr.contains("(key \"big\")"), "{stderr}");
         let (stdout, stderr) = import(&server, &[arguments, &["--skip-invalid"]].concat(), b"", 0);
-        assert_eq!(stdout, "4 entries stored, 3 skipped\n");
-        for warning in [
-            "the key \"db1:a\" would become a key of database 1",
-            "the key \"\" in database 1 must have a name",
-            "(key \"big\")",
-            "shortened in listings: \"qqq",
-        ] {
+        assert_eq!(stdout, "5 entries stored, 2 skipped\n");
+        for warning in ["the key \"db1:a\" would become a key of database 1", "(key \"big\")"] {
             assert!(stderr.contains(warning), "{warning} is missing from {stderr}");
         }
     }
@@ -305,9 +300,11 @@ fn import_reports_everything_that_it_cannot_copy_exactly() {
         "v; +stream; +OK; 1"
     );
 
+    let unnamed = kvstore_types::redis_names::stored_key(0, &[b'u'; 300]).unwrap();
+    expect_exit(&server.client(&["put", &unnamed, "v"], b""), 0);
     expect_exit(&server.client(&["put", "empty", "--json", "{}"], b""), 0);
     let stderr = text(&server.client(&["export", "--format", "resp"], b"").stderr);
-    assert!(stderr.contains("original long name: \"qqq"), "{stderr}");
+    assert!(stderr.contains("not find the data: \"uuu"), "{stderr}");
     assert!(stderr.contains("no empty hashes: \"empty\""), "{stderr}");
 }
 

@@ -218,17 +218,18 @@ fn set_or_hash_that_is_replaced_during_an_export_is_read_again() {
 }
 
 #[test]
-fn export_fails_if_an_element_is_too_large_to_import() {
+fn element_whose_line_exceeds_the_usual_limit_is_imported_again() {
     let dir = TempDir::new().expect("a directory");
     let limits = ["--max-body-bytes", "100000000", "--memory-mb", "4096"];
     let server = ServerProcess::start(&dir.path().join("data"), &limits);
     // Each control character takes six bytes in JSON.
     let body = json!({ "type": "list", "elements": ["\u{1}".repeat(11 << 20)] });
     call(&server, "POST elements/jobs/", &body);
-    let output = server.client(&["export", "--dry-run"], b"");
-    expect_exit(&output, 2);
-    let stderr = text(&output.stderr);
-    assert!(stderr.contains("\"jobs\"") && stderr.contains("kvstore backup"), "{stderr}");
+    let exported = server.client(&["export"], b"").stdout;
+    assert!(exported.len() > 64 << 20);
+    let target = start(&dir, "target");
+    expect_exit(&target.client(&["import", "-"], &exported), 0);
+    assert!(target.client(&["export"], b"").stdout == exported);
     server.stop();
 }
 

@@ -153,7 +153,7 @@ fn consumer_groups_are_measured(nodes: &[&ServerProcess]) {
             assert!(bytes.contains(&size), "{size} bytes after {command}");
         }
     }
-    // So many groups end a page early, which must neither skip nor repeat a key.
+    // This many groups end a page early, which must neither skip nor repeat a key.
     let create = |number| format!("XGROUP CREATE g:{number} a 0 MKSTREAM; SET g:{number}x 1");
     succeed(&mut wire, &(0..300).map(create).collect::<Vec<_>>().join("; "));
     assert_eq!(fields(server, "usage -p g:", "/keys"), json!([601]));

@@ -201,3 +201,16 @@ fn import_adds_its_prefix_to_the_original_names() {
     assert_eq!(RespClient::connect(&target).query("SELECT 3; GETDEL plines"), "+OK; [1]");
     trip.assert_reproduced(port(&target), "a prefix");
 }
+
+#[test]
+fn hash_that_does_not_fit_into_memory_as_json_is_exported() {
+    let mut trip = RoundTrip::new(SMALL_MEMORY, 100_000, 0);
+    for (field, bytes) in [(b"f", 10 << 20), (b"g", 5 << 20)] {
+        let reply =
+            RespClient::connect(&trip.source).call(&[b"HSET", b"h", field, &vec![b'v'; bytes]]);
+        assert_eq!(reply.to_string(), ":1");
+    }
+    trip.expected = contents(port(&trip.source));
+    trip.run(&trip.source, "export @all.ndjson --retry-for 5");
+    trip.assert_loads(&trip.serve("target"), "import @all.ndjson");
+}

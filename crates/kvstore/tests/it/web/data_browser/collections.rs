@@ -11,6 +11,7 @@ use super::{
     undo::HOLD_TIMERS,
     wait_for,
 };
+use crate::redis_protocol::RespClient;
 use crate::support::{
     chromium::Browser,
     running::{ServerProcess, expect_exit},
@@ -147,4 +148,23 @@ fn actions_keep_all_elements_of_a_paged_collection_or_say_that_they_cannot() {
     assert_complete();
     drop(browser);
     server.stop();
+}
+
+#[test]
+fn export_and_import_keep_long_redis_names() {
+    let [(source, _dir), (target, _target_dir)] =
+        [(); 2].map(|()| crate::redis_protocol::start(&[]));
+    let [list, string] = ["l", "s"].map(|letter| letter.repeat(300));
+    RespClient::connect(&source)
+        .query(&format!("SET {string} v; RPUSH {list}{}", " job".repeat(200)));
+    let browser = Browser::start();
+    open(&browser, &source);
+    browser.run(KEEP_DOWNLOADS);
+    browser.click("#list-menu summary");
+    browser.click("#export");
+    let exported = download(&browser, "#export-ok");
+    open(&browser, &target);
+    open_import_dialog(&browser, "kvstore.ndjson", &exported);
+    confirm_import(&browser, "2 entries");
+    assert_eq!(RespClient::connect(&target).query("KEYS *"), format!("[{list} {string}]"));
 }
