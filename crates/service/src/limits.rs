@@ -171,3 +171,5 @@ pub(crate) const PAGE_NAME_BYTES_MAX: usize = 512 << 10;
 pub(crate) const STAGED_COLLECTION_SECONDS: u64 = 3_600;
 /// The number of bytes of a large element that are converted to JSON at a time.
 pub(crate) const ELEMENT_SEGMENT_BYTES: usize = 16 << 10;
+/// The pages and records that an append of one raw element may write beyond `max_body_bytes`.
+pub(crate) const APPEND_OVERHEAD_BYTES_MAX: usize = 2 * INLINE_HEAD_BYTES_MAX;

@@ -105,7 +105,10 @@ pub(super) async fn receive_with_allowance<'a>(
     }
     let declared = declared as usize;
     let budget = api.session.budget().limit();
-    if peak_memory(declared.saturating_sub(allowance)) > budget {
+    // A value can grow to the size of the budget, for example through `SETBIT`.
+    let bytes_max =
+        if allowance == 0 { budget / BODY_COPIES } else { budget.saturating_add(allowance as u64) };
+    if declared as u64 > bytes_max {
         return Err(over_budget(api));
     }
     // The largest value must get back into a server whose budget is never completely free.
@@ -117,7 +120,7 @@ pub(super) async fn receive_with_allowance<'a>(
         if length.saturating_sub(allowance) > limit.bytes {
             return Err(too_large(limit, None));
         }
-        if peak_memory(length.saturating_sub(allowance)) > budget {
+        if length as u64 > bytes_max {
             return Err(over_budget(api));
         }
         received

@@ -70,7 +70,8 @@ pub(super) struct UndoCommand {
 
     /// Copy only keys of this Redis database
     ///
-    /// A prefix then refers to this database, unless it starts with `db1:` to `db15:`.
+    /// A prefix then refers to this database, unless it starts with `db1:` to `db15:`. For
+    /// --into, `db0:` selects database 0.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..i64::from(REDIS_DATABASES)))]
     database: Option<u8>,
 
@@ -142,7 +143,10 @@ impl UndoCommand {
         let work = async {
             let restored = self.restore(temporary.path(), &mut selection).await?;
             let report = self.copy(temporary.path(), &client, &selection).await?;
-            self.report(restored.position, &report)
+            let before_deletion =
+                self.deleted_at.iter().max().map(|last| Revision(last.saturating_sub(1)));
+            let revision = before_deletion.unwrap_or(restored.position.revision);
+            self.report(Position { revision, ..restored.position }, &report)
         };
         tokio::select! {
             exit = work => exit,
@@ -287,10 +291,10 @@ impl UndoCommand {
                 .literal_hint(prefix)
                 .unwrap_or("check the prefix, or choose another point in time".into());
             let message = format!(
-                "revision {} of {} {} no unexpired key with the prefix {prefix:?}{database}; {advice}",
+                "revision {} of {} has no unexpired {}key with the prefix {prefix:?}{database}; {advice}",
                 source.revision,
                 format_time(source.stamp),
-                if self.deleted_at.is_empty() { "has" } else { "deleted" },
+                if self.deleted_at.is_empty() { "" } else { "deleted " },
             );
             return Err(FatalError::new(Exit::NotFoundOrUnhealthy, message).into());
         }

@@ -227,6 +227,7 @@ pub(super) fn flush(
         }
     }
     if let Some(audit) = audit {
+        context.state.has_flushed = true;
         context.view.audit_on_commit(audit);
     }
     Ok(Reply::OK)

@@ -108,6 +108,10 @@ impl TransactionPlan {
                 }
             }
         }
+        if context.state.has_flushed && self.operations.len() > 1 {
+            // An undo reverses the whole commit. As after any limit, the operations run separately.
+            return Err(CommandError::Limit("a flush cannot share its commit with other commands"));
+        }
         if context.state.writes > 0 {
             let is_large = has_large_reads(context.state);
             if is_large && self.origin == CommandOrigin::Follower {

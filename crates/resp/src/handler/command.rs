@@ -265,6 +265,8 @@ pub(crate) struct GroupState {
     pub(crate) writes: usize,
     /// Whether one of those commands can do more than remove data.
     pub(crate) has_added: bool,
+    /// Whether a script or a `MULTI` block has flushed any keys.
+    pub(crate) has_flushed: bool,
     /// The size of the replies to the commands and scripts that only read.
     pub(crate) read_reply_bytes: usize,
 }

@@ -186,7 +186,10 @@ pub(crate) fn run(
             }
         }
     }
-    Err(CommandError::Limit("the script exceeded its memory limit and was rolled back"))
+    Err(CommandError::Limit(
+        "the script exceeded its memory limit and was rolled back (the limit is 64 MiB, or less \
+         with a small --memory-mb)",
+    ))
 }
 
 /// Implements `redis.call` and `redis.pcall`.

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     DeletionAudit, LongName, Permission, ServiceError, TransactionView, ViewError,
-    limits::{ELEMENTS_PAGE_BYTES_MAX, STAGED_COLLECTION_SECONDS},
+    limits::{APPEND_OVERHEAD_BYTES_MAX, ELEMENTS_PAGE_BYTES_MAX, STAGED_COLLECTION_SECONDS},
 };
 
 /// The result of reading elements.
@@ -46,7 +46,7 @@ pub struct ElementsPage {
     /// A JSON array, without its closing bracket and without `large_element`.
     json: Bytes,
     /// The last element, if it is too large to be converted at once.
-    large_element: Option<Element>,
+    large_element: Option<Box<Element>>,
     /// The cursor for the next page, if there are more elements.
     pub next: Option<String>,
     /// The cursor of the first page of a stream's consumer groups, if it has had any.
@@ -228,7 +228,7 @@ pub(super) fn read_page(
         json.extend((end > start).then_some(b','));
         (end, last_key) = (end + 1, element.sort_key);
         if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 4 {
-            large_element = Some(element);
+            large_element = Some(Box::new(element));
             return Ok(false);
         }
         element.write_json(kind, &mut json);
@@ -283,6 +283,17 @@ impl AppendStep {
     /// stored as a part. It cannot be attached to the batch, because a transaction shares its batch
     /// with other requests.
     pub(super) fn run(
+        &self,
+        view: &mut TransactionView,
+        key: &Key,
+    ) -> Result<AppendOutcome, ViewError> {
+        // The largest element must fit even if it changes more pages than when it was first added.
+        let extra_bytes =
+            if self.extras.attached.is_some() { APPEND_OVERHEAD_BYTES_MAX } else { 0 };
+        view.with_extra_bytes(extra_bytes, |view| self.append_once(view, key))
+    }
+
+    fn append_once(
         &self,
         view: &mut TransactionView,
         key: &Key,

@@ -100,7 +100,8 @@ pub struct TransactionView {
     pub(super) snapshot: Option<Arc<dyn StoreSnapshot>>,
     /// A collection of which the view has seen an incomplete commit.
     pub(super) incomplete: OnceLock<Key>,
-    /// Whether an access was rejected because of the limit on keys, bytes or memory.
+    /// Whether an access was rejected because of the limit on keys, bytes or memory, or the
+    /// job needs a separate commit for another reason.
     pub(super) has_reached_limit: bool,
     pub(super) caller: Arc<Caller>,
     pub(super) now: Timestamp,
@@ -300,6 +301,8 @@ impl TransactionView {
 
     /// Logs a bulk delete once the transaction has committed, because only then is its revision known.
     pub fn audit_on_commit(&mut self, audit: DeletionAudit) {
+        // An undo reverses the whole commit, so other transactions must not share it.
+        self.has_reached_limit = true;
         self.usage.audits.push(audit);
     }
 

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use kvstore_types::Key;
+use kvstore_types::{Key, redis_names::split_database};
 
 use crate::{
     NamedKey,
@@ -22,7 +22,7 @@ impl KeyPrefix {
         if self.0.is_empty() {
             return Ok(());
         }
-        if redis_name.is_none() {
+        if redis_name.is_none() && split_database(&self.0).0 == 0 {
             // An HTTP program would not find its key under a shortened name.
             Key::new(&[&self.0, key.as_str()].concat())
                 .map_err(|error| format!("with the prefix, {error}"))?;

@@ -48,11 +48,11 @@ impl UndoReport {
     }
 
     pub(super) fn print_json(&self, source: Position, mode: UndoMode) -> anyhow::Result<()> {
-        Ok(output::print_json_line(&json!({
+        output::print_json_line(&json!({
             "revision": source.revision.0, "time": format_time(source.stamp), "dry_run": mode.is_dry_run,
             "copied": self.copied, "kept": self.kept, "overwritten": self.overwritten,
             "failed": self.failed, "kept_keys": Vec::from_iter(self.kept_keys.iter().map(Key::as_str)),
-        }))?)
+        }))
     }
 
     pub(super) fn print_text(&self, source: Position, mode: UndoMode) -> io::Result<()> {

@@ -6,8 +6,10 @@ use anyhow::ensure;
 use kvstore_transfer::NamedKey;
 use kvstore_types::{
     Key,
-    redis_names::{database_prefix, split_database},
+    redis_names::{database_prefix, is_shortened, split_database},
 };
+
+use crate::commands::restore::warn;
 
 pub(super) struct UndoSelection {
     /// The prefix of the stored keys, including that of the database.
@@ -30,7 +32,8 @@ impl UndoSelection {
             (0, _) => [database.and_then(database_prefix).unwrap_or_default(), prefix].concat(),
             _ => prefix.to_owned(),
         };
-        let into = in_database(into.unwrap_or(prefix));
+        let in_database_0 = database.and(into).and_then(|into| into.strip_prefix("db0:"));
+        let into = in_database_0.map_or_else(|| in_database(into.unwrap_or(prefix)), str::to_owned);
         let prefix = in_database(prefix);
         let (found, _) = split_database(&prefix);
         ensure!(
@@ -46,6 +49,16 @@ impl UndoSelection {
     }
 
     pub(super) fn destination(&self, key: NamedKey) -> Result<NamedKey, String> {
-        if self.into == self.prefix { Ok(key) } else { key.with_prefix(&self.prefix, &self.into) }
+        if self.into == self.prefix {
+            return Ok(key);
+        }
+        if key.redis_name.is_none() && is_shortened(key.key.as_str()) {
+            let message = format!(
+                "the original name of {:?} is not stored, so its copy is named after that shortened key",
+                key.key
+            );
+            warn(&message).map_err(|error| error.to_string())?;
+        }
+        key.with_prefix(&self.prefix, &self.into)
     }
 }

@@ -1,5 +1,7 @@
 //! Tests that clients see the same key and channel names as on Redis, whatever their length.
 
+#![expect(clippy::indexing_slicing, reason = "an unexpected reply must fail the test")]
+
 use std::collections::BTreeSet;
 
 use kvstore_testkit::RedisServer;

@@ -1,5 +1,7 @@
 //! Tests scans that continue from a cursor that the node has not issued.
 
+#![expect(clippy::indexing_slicing, reason = "an unexpected reply must fail the test")]
+
 use std::collections::BTreeSet;
 
 use super::{

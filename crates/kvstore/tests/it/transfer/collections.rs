@@ -227,7 +227,7 @@ fn element_whose_line_exceeds_the_usual_limit_is_imported_again() {
     call(&server, "POST elements/jobs/", &body);
     let exported = server.client(&["export"], b"").stdout;
     assert!(exported.len() > 64 << 20);
-    let target = start(&dir, "target");
+    let target = ServerProcess::start(&dir.path().join("target"), &[]);
     expect_exit(&target.client(&["import", "-"], &exported), 0);
     assert!(target.client(&["export"], b"").stdout == exported);
     server.stop();

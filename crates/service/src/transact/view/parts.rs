@@ -51,6 +51,19 @@ impl TransactionView {
             && self.resources.budget.reserve(memory_bytes * 2).is_some()
     }
 
+    /// Runs `step` with a higher limit on the bytes that the transaction writes.
+    pub(crate) fn with_extra_bytes<T>(
+        &mut self,
+        bytes: usize,
+        step: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let limit = self.resources.written_bytes_max;
+        self.resources.written_bytes_max = limit.saturating_add(bytes);
+        let result = step(self);
+        self.resources.written_bytes_max = limit;
+        result
+    }
+
     /// Returns whether the value of any declared key is the head of a paged collection.
     #[must_use]
     pub const fn has_paged_heads(&self) -> bool {

@@ -308,3 +308,22 @@ fn rejected_keys_are_named_and_do_not_stop_the_others() {
     }
     assert_eq!(RespClient::connect(&target).query("KEYS *"), "[a d]");
 }
+
+#[test]
+fn commands_that_share_a_pipeline_with_a_flushing_script_are_not_reversed() {
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let mut wire = RespClient::connect(&server);
+    succeed(&mut wire, "SELECT 1; RPUSH job 1; SET n old");
+    succeed(&mut wire, "LPOP job; MSET n new fresh 1; EVAL redis.call('flushdb') 0; SET n later");
+    cli(
+        &server,
+        &format!(
+            "undo {} --deleted-at {} --database 1 --into db0:",
+            fixture.location(),
+            deletions(&server)
+        ),
+        0,
+    );
+    assert_eq!(wire.query("SELECT 0; KEYS *; GET n"), "+OK; [fresh n]; new");
+}

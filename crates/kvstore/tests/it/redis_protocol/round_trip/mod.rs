@@ -1,6 +1,12 @@
 //! Tests one rule: every way out of a server and back reproduces the store, under the settings that
 //! accepted it.
 
+#![expect(
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "an unexpected reply must fail the test"
+)]
+
 mod stores;
 
 use std::{fs::File, process::Command};
@@ -179,10 +185,11 @@ fn default_settings_reproduce_the_store() {
 fn import_adds_its_prefix_to_the_original_names() {
     let mut trip = RoundTrip::new(SMALL_REQUESTS, 100_000, 0);
     let mut wire = RespClient::connect(&trip.source);
-    // Other databases would move to database 0, and a name that only now becomes too long is an error.
+    succeed(&mut wire, &format!("SET {} 1", "k".repeat(252)));
+    trip.expected = contents(port(&trip.source));
+    // The prefix would become part of the names in other databases.
     trip.expected.retain(|(database, name), _| {
-        let key = kvstore_types::redis_names::stored_key(*database, name).unwrap();
-        let is_kept = *database == 0 && (key.chars().count() < 250 || key.contains("~blake3:"));
+        let is_kept = *database == 0;
         if !is_kept {
             succeed(&mut wire, &format!("SELECT {database}"));
             wire.call(&[b"DEL", name]);
@@ -213,4 +220,17 @@ fn hash_that_does_not_fit_into_memory_as_json_is_exported() {
     trip.expected = contents(port(&trip.source));
     trip.run(&trip.source, "export @all.ndjson --retry-for 5");
     trip.assert_loads(&trip.serve("target"), "import @all.ndjson");
+}
+
+#[test]
+fn value_that_has_grown_beyond_the_largest_request_is_reproduced() {
+    let mut trip = RoundTrip::new("--memory-mb 64", 100_000, 0);
+    let mut wire = RespClient::connect(&trip.source);
+    // The value needs the whole budget, of which the archiver sometimes uses a part.
+    crate::support::running::eventually("the bitmap is stored", || {
+        wire.query("SETBIT bits 134217727 1") == ":0"
+    });
+    trip.expected = contents(port(&trip.source));
+    trip.run(&trip.source, "backup @grown");
+    trip.assert_loads(&trip.serve("target"), "undo @grown --prefix=");
 }

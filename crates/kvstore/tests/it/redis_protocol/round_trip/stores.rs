@@ -69,8 +69,9 @@ impl StoreGenerator {
         }
     }
 
-    /// Adds the largest value or element of `count` types that the server accepts, to within 1%.
-    /// Their bytes are those that JSON keeps, or makes four or six times as large.
+    /// Adds the largest value or element of `count` types that the server accepts, exactly or, for a
+    /// large limit, to within 1%. Their bytes are those that JSON keeps, or makes four or six
+    /// times as large.
     pub(super) fn add_largest_values(&mut self, value_bytes_max: usize, count: usize) {
         let first_byte = self.random.random_range(0..3);
         let others = ["XADD # * f $ g $", "HSET # small 1; HSET # f $"];
@@ -93,7 +94,13 @@ impl StoreGenerator {
             };
             // Rejections are cheap, so the search starts at the top.
             let mut sizes = (25..=100).rev().map(|percent| value_bytes_max * percent / 100);
-            assert!(sizes.any(is_accepted), "{addition}");
+            let mut largest = sizes.find(|bytes| is_accepted(*bytes)).expect(addition);
+            if value_bytes_max < 1 << 20 {
+                for step in (0..10).rev().map(|bit| 1 << bit) {
+                    largest += if is_accepted(largest + step) { step } else { 0 };
+                }
+                assert!(is_accepted(largest));
+            }
         }
     }
 }
