@@ -140,7 +140,9 @@ impl<E: Replica> LocalMember<E> {
         leader @ (id, url, term): (u64, &str, u64),
         request: &Submission<'_>,
     ) -> WriteReply<T> {
-        let Some(_reservation) = self.budget.reserve(request.bytes as u64) else {
+        // The largest writes already hold most of the budget, including memory for a second copy.
+        let bytes = (request.bytes as u64).min(self.budget.limit() / 8);
+        let Some(_reservation) = self.budget.reserve(bytes) else {
             return WriteReply::Done(Err(RejectionReason::MemoryFull.into()));
         };
         let Ok(connection) = self.peers.route(id, url, ConnectionPurpose::Writes).await else {

@@ -169,10 +169,14 @@ fn small_memory_reproduces_the_store() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn small_memory_reproduces_every_type_also_in_a_cluster_and_on_postgres() {
-    let trip = RoundTrip::new(SMALL_MEMORY, 16 << 20, LARGE_KEYS_MAX);
-    trip.check_every_way();
-    trip.check_cluster_and_postgres();
+fn small_memory_reproduces_every_type() {
+    RoundTrip::new(SMALL_MEMORY, 16 << 20, LARGE_KEYS_MAX).check_every_way();
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn small_memory_reproduces_every_type_in_a_cluster_and_on_postgres() {
+    RoundTrip::new(SMALL_MEMORY, 16 << 20, LARGE_KEYS_MAX).check_cluster_and_postgres();
 }
 
 #[test]
