@@ -299,7 +299,7 @@ impl TransactionView {
         self.change(key, None)
     }
 
-    /// Logs a bulk delete once the transaction has committed, because only then is its revision known.
+    /// Logs a bulk delete after the commit, because only then is its revision known.
     pub fn audit_on_commit(&mut self, audit: DeletionAudit) {
         // An undo reverses the whole commit, so other transactions must not share it.
         self.has_reached_limit = true;
