@@ -110,6 +110,12 @@ impl ShiftedDeployment {
         });
     }
 
+    /// Returns the time behind which the store clock on PostgreSQL does not move back.
+    pub(super) fn saved_time(&self) -> Option<String> {
+        let query = "SELECT value FROM kv_meta WHERE name = 'store_time'";
+        Some(self.postgres.as_ref()?.sql("postgres", query).expect("a result"))
+    }
+
     pub(super) fn server(&self) -> &ServerProcess {
         self.servers.first().expect("the deployment is running")
     }

@@ -130,8 +130,13 @@ fn change_clock(deployment: &mut ShiftedDeployment, phase: Phase, error: i64) {
 }
 
 fn expire_lock(deployment: &ShiftedDeployment, key: &str) {
-    deployment.query(&format!("SET {key} owner PX 50"));
-    eventually("the lock expires", || deployment.query(&format!("EXISTS {key}")) == ":0");
+    // PostgreSQL saves the time only if a read finds the expired row before the sweeper removes it.
+    let saved = deployment.saved_time();
+    eventually("a read sees the expiry", || {
+        deployment.query(&format!("SET {key} owner PX 50"));
+        eventually("the lock expires", || deployment.query(&format!("EXISTS {key}")) == ":0");
+        saved.is_none() || deployment.saved_time() != saved
+    });
     deployment.query("SET later 1");
 }
 
