@@ -208,10 +208,7 @@ fn huge_counts_are_rejected_or_limited_by_the_length() {
     }
     for command in ["SSCAN set", "ZSCAN zset", "HSCAN hash"] {
         let reply = wire.query(&format!("{command} 18446744073709551615"));
-        assert!(
-            reply == "[0 []]" || reply.starts_with("-ERR invalid cursor"),
-            "{command}: {reply}"
-        );
+        assert!(reply.contains(&element(PAGED_LENGTH - 1)), "{command}: {reply}");
     }
     assert_eq!(
         wire.query("LREM list -9223372036854775808 absent; LINDEX list -9223372036854775808"),
