@@ -1,9 +1,8 @@
 //! Parses and validates the body of a request that appends to a collection. The service validates
 //! the individual elements, because their form depends on the collection's type.
 
-use kvstore_service::{AppendExtras, AppendStage};
+use kvstore_service::{AppendElements, AppendExtras, AppendStage};
 use kvstore_types::{CollectionKind, Expiry, GroupRecord, Key, Ttl, limits::ELEMENTS_MAX};
-use serde_json::value::RawValue;
 
 use super::{
     entry_metadata::read_expires_at, json, redis_name::read_redis_name, ttl_input::TtlInput,
@@ -26,17 +25,10 @@ const FIELDS: [&str; 11] = [
 
 /// The elements and options of an append.
 pub(crate) struct ParsedAppendBody {
-    pub(crate) kind: CollectionKind,
-    /// A JSON array.
-    pub(crate) elements: Box<RawValue>,
+    /// The append, without its idempotency key and its attachment.
+    pub(crate) append: AppendElements,
     /// The number of elements and group records.
     pub(crate) count: usize,
-    pub(crate) at_front: bool,
-    pub(crate) replace: bool,
-    pub(crate) last_id: Option<String>,
-    pub(crate) groups: Vec<GroupRecord>,
-    pub(crate) expiry: Expiry,
-    pub(crate) extras: AppendExtras,
 }
 
 /// Parses the JSON body of an append.
@@ -119,15 +111,17 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
     }
     let count = count? + groups.len();
     let elements = elements?.to_owned();
-    Some(ParsedAppendBody {
+    let append = AppendElements {
+        key: key.clone(),
         kind,
         elements,
-        count,
         at_front,
         replace,
         last_id,
         groups,
         expiry,
+        idempotency: None,
         extras,
-    })
+    };
+    Some(ParsedAppendBody { append, count })
 }

@@ -6,7 +6,7 @@ use axum_core::{body::Body, extract::Request};
 use bytes::Bytes;
 use futures_util::stream;
 use http::StatusCode;
-use kvstore_service::{AppendElements, AppendOutcome, ElementsOutcome, ElementsPage};
+use kvstore_service::{AppendOutcome, ElementsOutcome, ElementsPage};
 use kvstore_types::{Key, RequestHash};
 
 use super::{put_value::with_key_header, read_range::parse_limit, read_value::not_found};
@@ -135,41 +135,20 @@ async fn append(
     conditions::reject_on_batch(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
     let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
-    let ParsedAppendBody {
-        kind,
-        elements,
-        count,
-        at_front,
-        replace,
-        last_id,
-        groups,
-        expiry,
-        mut extras,
-    } = parse_append(&received.bytes, key)?;
-    let idempotency = idempotency_key.map(|request_key| {
+    let ParsedAppendBody { mut append, count } = parse_append(&received.bytes, key)?;
+    let kind = append.kind;
+    append.idempotency = idempotency_key.map(|request_key| {
         let parts =
             [b"append", key.as_bytes(), &received.bytes].into_iter().chain(attachment.as_deref());
         (request_key, RequestHash::of_parts(&Vec::from_iter(parts)))
     });
     // The transaction reserves the second copy of an attachment.
-    let bytes = elements.get().len() + attachment.as_ref().map_or(0, Bytes::len) / 2;
-    extras.attached = attachment
+    let bytes = append.elements.get().len() + attachment.as_ref().map_or(0, Bytes::len) / 2;
+    append.extras.attached = attachment
         .filter(|bytes| !bytes.is_empty())
         .map(|bytes| attachment::attached_element(kind, bytes))
         .transpose()?;
     let _reservation = received.into_batch_reservation(count, bytes).await?;
-    let append = AppendElements {
-        key: key.clone(),
-        kind,
-        elements,
-        at_front,
-        replace,
-        last_id,
-        groups,
-        expiry,
-        idempotency,
-        extras,
-    };
     match api.session.append_elements(append).await? {
         AppendOutcome::Appended { length, replayed } => {
             let mut document = document_start(key, kind.name(), length);
