@@ -305,7 +305,9 @@ impl Batcher {
                 self.prefix.rename(json, key).map(|json| item = json).err().map(ParsedLine::Invalid)
             }
             // An expired entry is not stored, so its key may be too long.
-            ParsedLine::Expired { key } => self.prefix.prepend(key, &mut None).err().and(None),
+            ParsedLine::Expired { key } => {
+                self.prefix.prepend_or_shorten(key, &mut None).err().map(ParsedLine::Invalid)
+            }
             ParsedLine::Append(request) => self
                 .prefix
                 .prepend(&mut request.key, &mut request.options.redis_name)

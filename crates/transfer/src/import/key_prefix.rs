@@ -27,6 +27,15 @@ impl KeyPrefix {
             Key::new(&[&self.0, key.as_str()].concat())
                 .map_err(|error| format!("with the prefix, {error}"))?;
         }
+        self.prepend_or_shorten(key, redis_name)
+    }
+
+    /// Like [`Self::prepend`], but shortens any key that becomes too long.
+    pub(super) fn prepend_or_shorten(
+        &self,
+        key: &mut Key,
+        redis_name: &mut Option<String>,
+    ) -> Result<(), String> {
         let named = NamedKey { key: key.clone(), redis_name: redis_name.take() };
         NamedKey { key: *key, redis_name: *redis_name } = named.with_prefix("", &self.0)?;
         Ok(())

@@ -275,3 +275,15 @@ fn pattern_that_is_too_slow_for_a_long_name_does_not_hold_up_other_subscribers()
     assert_eq!(other.next(), "[message __keyspace@0__:next set]");
     assert!(!slow.read_to_end().contains("pmessage"));
 }
+
+#[test]
+fn expired_line_that_is_too_long_for_an_import_prefix_does_not_replace_another_key() {
+    let (server, _dir) = start(&[]);
+    let name = "k".repeat(254);
+    let live = serde_json::json!({ "key": name, "value": "live" });
+    let expired = serde_json::json!({ "key": format!("p{name}"), "value": "", "expires_at": "2020-01-01T00:00:00Z" });
+    let output =
+        server.client(&["import", "-", "--prefix", "p"], format!("{live}\n{expired}\n").as_bytes());
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(RespClient::connect(&server).query(&format!("GET p{name}")), "live");
+}
