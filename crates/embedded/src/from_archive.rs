@@ -40,7 +40,7 @@ use crate::{
         StorageEngine, Table,
         layout::{AppliedLogTip, POSITION_KEY},
     },
-    write_back::{entry_cache::CachedKeyState, write_set::WriteSet},
+    write_back::{key_state::CachedKeyState, write_set::WriteSet},
 };
 
 /// Records are collected in memory up to this size before they are written to the storage engine.
@@ -178,7 +178,7 @@ impl<T: StorageEngine> ArchiveReplay<T> {
             } else {
                 None
             };
-            self.batch.add_key(change, Arc::new(CachedKeyState::stored(entry)));
+            self.batch.add_key(change, Arc::new(CachedKeyState::new(id.number, entry)));
         }
         if self.batch.bytes() >= BATCH_BYTES { self.write_batch() } else { Ok(()) }
     }

@@ -7,10 +7,22 @@ pub(crate) const SCAN_CACHED_RECORDS_MAX: usize = 1_000;
 /// The memory for inspecting a database that is not being served, in MiB.
 pub const CHECK_MEMORY_MB: u64 = 256;
 /// The amount of log that startup is expected to replay at most, which determines the size of the
-/// disk space reserve. It equals the size of RocksDB's largest write buffer, because a full buffer
-/// is flushed and its records no longer need to be replayed. Replaying this much log takes well
-/// under a second.
+/// disk space reserve. It also equals the size of RocksDB's largest write buffer. Replaying this
+/// much log takes well under a second.
 pub(crate) const LOG_BYTES_MAX: u64 = 64 << 20;
+/// The size at which a write set is written back at once. The next set fills in the meantime.
+pub(crate) const DIRTY_BYTES_MAX: u64 = 8 << 20;
+/// A flush starts once this much of the log has been written back. The rest of [`LOG_BYTES_MAX`] is
+/// for the set that crosses this limit, and for the writes that arrive during the flush.
+pub(crate) const UNFLUSHED_LOG_BYTES_MAX: u64 = LOG_BYTES_MAX - 3 * DIRTY_BYTES_MAX;
+/// A log record with this many keys is a bulk write, which mostly bypasses the entry cache.
+pub(crate) const BULK_RECORD_KEYS_MIN: usize = 64;
+/// A larger value enters the entry cache only if it is read repeatedly.
+pub(crate) const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
+/// The number of large values whose first read is remembered.
+pub(crate) const LARGE_VALUE_CANDIDATES_MAX: usize = 1_024;
+/// A large value leaves the entry cache after one to two of these periods without a read.
+pub(crate) const LARGE_VALUE_IDLE_SECONDS: u64 = 60;
 /// How long a commit group may run before the node reports that writes are stalled.
 pub(crate) const WRITE_STALL_SECONDS: u64 = 30;
 /// How long shutdown waits for a running commit group once no client is waiting for its outcome.
@@ -40,6 +52,9 @@ pub(crate) const TRUNCATED_REVISIONS_SKIPPED: u64 = 1_000_000;
 /// The maximum number of entries that one in-memory read may return on an async worker. Larger
 /// reads run on a reader thread.
 pub(crate) const INLINE_READ_ENTRIES_MAX: usize = 128;
+/// The maximum size of a write batch whose keys an async worker looks up in the storage engine. A
+/// larger batch probably needs the disk for some key, and a batched lookup is cheaper for it.
+pub(crate) const INLINE_LOOKUP_KEYS_MAX: usize = 16;
 /// The maximum number of keys in one batched lookup, which holds a block in memory for each key.
 /// RocksDB would split a larger batch into groups of this size.
 pub(crate) const LOOKUP_KEYS_MAX: usize = 32;

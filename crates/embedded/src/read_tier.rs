@@ -3,8 +3,8 @@
 /// The slowest tier that a read may access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadTier {
-    /// Only the entry cache. Returns [`WouldBlock`](kvstore_storage::EngineError::WouldBlock) on a
-    /// cache miss.
+    /// Only the entry cache and the key filter. Returns
+    /// [`WouldBlock`](kvstore_storage::EngineError::WouldBlock) if they cannot decide.
     Cache,
     /// Only data in memory, which is safe on an async worker for a small number of entries. Returns
     /// [`WouldBlock`](kvstore_storage::EngineError::WouldBlock) if the read needs the disk.

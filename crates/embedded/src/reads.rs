@@ -24,8 +24,8 @@ use crate::{
     checkpoint,
     engine::{Engine, EngineSnapshot, PrefetchedHeaders, ReadTier},
     limits::{
-        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_READ_ENTRIES_MAX, LOOKUP_KEYS_MAX,
-        READ_THREADS, SCAN_THREADS,
+        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_LOOKUP_KEYS_MAX, INLINE_READ_ENTRIES_MAX,
+        LOOKUP_KEYS_MAX, READ_THREADS, SCAN_THREADS,
     },
     log::change_feed::{MatchingRecords, WatcherWakeup},
     memory_hit_rate::MemoryHitRate,
@@ -86,8 +86,10 @@ impl<E: Engine> EngineReader<E> {
         &self,
         batch: &Arc<WriteBatch>,
     ) -> Result<PrefetchedHeaders, StoreError> {
-        let from_memory = if batch.items().len() <= INLINE_READ_ENTRIES_MAX {
+        let from_memory = if batch.items().len() <= INLINE_LOOKUP_KEYS_MAX {
             self.read_from_memory(|tier| self.engine.prefetch(batch, tier))
+        } else if batch.items().len() <= INLINE_READ_ENTRIES_MAX {
+            self.engine.prefetch(batch, ReadTier::Cache)
         } else {
             Err(EngineError::WouldBlock)
         };

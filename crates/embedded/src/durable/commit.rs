@@ -118,7 +118,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             record: id,
             idempotency_bytes: record.idempotency_bytes,
         };
-        let write = self.cache.begin_write(id.number);
+        let write = self.cache.begin_write(id.number, record.keys.len());
         let mut dirty = self.dirty.lock();
         dirty.next.add_record(record, tip);
         for change in &record.keys {

@@ -17,12 +17,16 @@ use bytes::Bytes;
 use kvstore_storage::{EngineError, Position};
 use parking_lot::{Mutex, RwLock};
 
+use super::shared_reservations::SharedReservations;
 use crate::{
     commit::recent_changes::RecentChanges,
     config::{ChangeRetention, EmbeddedConfig},
     data_dir::data_directory::DataDirectory,
     disk::{free_space::FreeSpaceMonitor, full_disk::FullDisk, reserve},
-    limits::{RESERVE_GROWTH_FREE_BYTES_MIN, SHORT_SEGMENT_BYTES, SHORT_SEGMENT_FREE_BYTES},
+    limits::{
+        DIRTY_BYTES_MAX, RESERVE_GROWTH_FREE_BYTES_MIN, SHORT_SEGMENT_BYTES,
+        SHORT_SEGMENT_FREE_BYTES,
+    },
     log::{
         CommitLog,
         archive_retention::ArchiveRetention,
@@ -35,6 +39,7 @@ use crate::{
     },
     write_back::{
         entry_cache::EntryCache,
+        replay_window::ReplayWindow,
         signal::WriteBackSignal,
         write_set::{DirtyQueue, WriteSet},
     },
@@ -42,8 +47,6 @@ use crate::{
 
 /// The name of the log directory inside the database directory.
 pub(crate) const WAL_DIR: &str = "wal";
-/// The maximum size of the data that is waiting for write-back.
-const DIRTY_BYTES_MAX: usize = 16 << 20;
 /// Check for obsolete log files each time this many bytes have been logged.
 const PURGE_CHECK_INTERVAL_BYTES: u64 = 16 << 20;
 
@@ -69,11 +72,12 @@ pub(crate) struct DatabaseGeneration<T> {
     root: PathBuf,
     change_retention: ChangeRetention,
     pub(crate) cache: EntryCache,
+    pub(super) reservations: SharedReservations,
     /// The number of the last record that was written back to the storage engine.
-    pub(crate) written_back: Arc<AtomicU64>,
+    pub(crate) written_back: AtomicU64,
     pub(crate) dirty: Mutex<DirtyQueue>,
     /// Held during write-back.
-    pub(crate) write_back_lock: Mutex<()>,
+    pub(crate) write_back_lock: Mutex<ReplayWindow>,
     pub(crate) signal: Arc<WriteBackSignal>,
     /// When the last range scan happened.
     pub(crate) last_scan_at: Mutex<Option<Instant>>,
@@ -108,22 +112,21 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         log: Arc<dyn CommitLog>,
         context: &EngineContext,
     ) -> Self {
-        let written_back = Arc::new(AtomicU64::new(tip.record.number));
+        let dirty_bytes_max = (context.config.memory.entry_cache / 8).min(DIRTY_BYTES_MAX);
         Self {
             generation: NEXT_GENERATION.fetch_add(1, Ordering::Relaxed),
             storage,
             log,
             root: context.directory.root().to_owned(),
             change_retention: context.config.change_retention,
-            cache: EntryCache::new(context.config.memory.entry_cache, Arc::clone(&written_back)),
-            written_back,
+            cache: EntryCache::new(context.config.memory.entry_cache, tip.record.number),
+            written_back: AtomicU64::new(tip.record.number),
+            reservations: SharedReservations::default(),
             dirty: Mutex::default(),
             write_back_lock: Mutex::default(),
             signal: Arc::clone(&context.signal),
             last_scan_at: Mutex::default(),
-            dirty_bytes_max: usize::try_from(context.config.memory.entry_cache / 4)
-                .unwrap_or(usize::MAX)
-                .min(DIRTY_BYTES_MAX),
+            dirty_bytes_max: usize::try_from(dirty_bytes_max).unwrap_or(usize::MAX),
             recent: Mutex::new(RecentChanges::new()),
             tip: RwLock::new(tip),
             idempotency_deleted_until: AtomicI64::new(0),

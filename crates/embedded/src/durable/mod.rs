@@ -12,10 +12,12 @@ mod delete_expired;
 mod flush;
 mod idempotency;
 mod read;
+mod read_many;
 pub(crate) mod read_only;
 mod read_view;
 mod recover;
 mod replica;
+mod shared_reservations;
 mod snapshot;
 mod startup;
 #[cfg(test)]
@@ -29,6 +31,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Instant,
 };
 
 use arc_swap::ArcSwap;
@@ -302,7 +305,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         keys: &[Key],
         now: Timestamp,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        self.database.load().view(now, ReadTier::Disk, &self.context.config.budget)?.get_many(keys)
+        self.database.load().get_many(keys, now, &self.context.config.budget)
     }
 
     fn snapshot(&self, now: Timestamp) -> Result<Option<Arc<dyn EngineSnapshot>>, EngineError> {
@@ -324,7 +327,9 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         now: Timestamp,
         tier: ReadTier,
     ) -> Result<ReservedRead<Page>, EngineError> {
-        self.database.load().view(now, tier, &self.context.config.budget)?.read_range(scan)
+        let database = self.database.load();
+        database.record_scan();
+        database.view(now, tier, &self.context.config.budget)?.read_range(scan)
     }
 
     fn change_feed(&self) -> Option<Arc<ChangeFeed>> {
@@ -383,6 +388,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
     fn maintain_disk(&self) -> Result<(), EngineError> {
         self.used_bytes.store(used_bytes_at(self.context.directory.root()), Ordering::Relaxed);
+        self.database.load().cache.evict_idle(Instant::now());
         // A write that is in progress detects disk problems on its own.
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();

@@ -1,11 +1,9 @@
-//! The reads that go through the entry cache: single keys, multiple keys, and the headers that are
-//! prefetched for a write batch.
+//! The reads that go through the entry cache: single keys, and the headers that are prefetched for
+//! a write batch.
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvstore_storage::{
-    Budget, EngineError, ReservedRead, ResponseReservation, ValueReservation, reserve_for_patch,
-};
+use kvstore_storage::{Budget, EngineError, ValueReservation, reserve_for_patch};
 use kvstore_types::{
     Entry, Header, Item, Key, Projection, Timestamp, Value, WriteBatch,
     limits::INLINE_VALUE_BYTES_MAX,
@@ -17,8 +15,9 @@ use super::{
 };
 use crate::{
     engine::{PrefetchedHeaders, ReadTier},
+    log::commit_record::is_out_of_line,
     storage_engine::{ReadMode, StorageEngine, Table, layout::EntryRecord},
-    write_back::entry_cache::{CachedEntry, EntryCacheLookup, FillTicket},
+    write_back::dirty_index::{EntryCacheLookup, FillTicket},
 };
 
 pub(super) fn read_mode(tier: ReadTier) -> ReadMode {
@@ -78,24 +77,20 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     ) -> Result<Option<Entry>, EngineError> {
         let ticket = match self.cache.find(key, tier)? {
             EntryCacheLookup::Hit(known) => {
-                let Some(CachedEntry { header, value }) =
-                    known.entry.as_ref().filter(|cached| cached.header.is_live(now))
-                else {
+                let Some(mut entry) = known.live_entry(key, projection, now) else {
                     return Ok(None);
                 };
-                let bytes = match projection {
-                    Projection::Full => Some(
-                        ValueReservation::reserve(budget, key, header.value_len)?
-                            .attach(value.bytes.clone()),
-                    ),
-                    Projection::Header => None,
-                };
-                return Ok(Some(Entry {
-                    key: key.clone(),
-                    header: *header,
-                    media_type: value.media_type.clone(),
-                    value: bytes,
-                }));
+                if let Some(value) = entry.value.take() {
+                    entry.value = Some(self.reservations.attach(budget, key, value)?);
+                }
+                return Ok(Some(entry));
+            }
+            // These must not count as hits of the next tier, or every cold read would try it in vain.
+            EntryCacheLookup::Miss(_) if self.storage.lacks_entry(key.as_bytes()) => {
+                return Ok(None);
+            }
+            EntryCacheLookup::Miss(_) if tier == ReadTier::Cache => {
+                return Err(EngineError::WouldBlock);
             }
             EntryCacheLookup::Miss(ticket) => ticket,
         };
@@ -112,7 +107,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             }
             (Projection::Full, None) => {
                 drop(stored);
-                self.get_out_of_line(key, now, tier, ticket, budget)
+                self.get_out_of_line(key, now, tier, budget)
             }
         }
     }
@@ -120,7 +115,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Caches the result of a lookup unless the value is stored out of line. Returns the value, or
     /// `None` if the key is missing or its value is out of line. Missing and expired keys are
     /// cached too, because a write often follows such a read.
-    fn fill_cache(
+    pub(super) fn fill_cache(
         &self,
         ticket: &FillTicket,
         key: &Key,
@@ -131,14 +126,17 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             return None;
         };
         let value = Value::from_stored(Bytes::copy_from_slice(record.inline?), record.media_type());
-        self.cache.fill(ticket, key, Some((record.header, &value)));
+        self.cache.fill(ticket, key, Some((record.header, value.clone())));
         Some(value)
     }
 
     /// Loads the keys that are not cached yet with one batched lookup.
     pub(super) fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
-        let (keys, tickets): (Vec<&Key>, Vec<FillTicket>) =
-            keys.iter().filter_map(|key| Some((key, self.cache.ticket_if_missing(key)?))).unzip();
+        let (keys, tickets): (Vec<&Key>, Vec<FillTicket>) = keys
+            .iter()
+            .filter(|key| !self.storage.lacks_entry(key.as_bytes()))
+            .filter_map(|key| Some((key, self.cache.ticket_if_missing(key)?)))
+            .unzip();
         let mut tickets = tickets.iter();
         for_each_record(&self.storage, &keys, None, ReadMode::Cached, |key, record| {
             tickets.next().and_then(|ticket| self.fill_cache(ticket, key, record.as_ref()));
@@ -153,7 +151,6 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         key: &Key,
         now: Timestamp,
         tier: ReadTier,
-        ticket: FillTicket,
         budget: &Budget,
     ) -> Result<Option<Entry>, EngineError> {
         let view = ReadView {
@@ -166,9 +163,23 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             return Ok(None);
         };
         let reservation = ValueReservation::reserve(budget, key, record.header.value_len)?;
-        let value = Value::from_stored(view.value(key, &record)?, record.media_type());
-        self.cache.fill(&ticket, key, Some((record.header, &value)));
-        Ok(Some(entry(key, &record, Some(reservation.attach(value.into_parts().bytes)))))
+        let found = entry(key, &record, Some(view.value(key, &record)?));
+        self.fill_cache_if_out_of_line(&found);
+        Ok(Some(Entry { value: found.value.map(|value| reservation.attach(value)), ..found }))
+    }
+
+    /// Offers an entry to the cache if it is still current. A ticket from before the read would
+    /// rarely be valid on a busy store, because reading a large value takes too long.
+    pub(super) fn fill_cache_if_out_of_line(&self, entry: &Entry) {
+        let Entry { key, header, .. } = entry;
+        if is_out_of_line(header.value_len)
+            && let Some(ticket) = self.cache.ticket_if_missing(key)
+            && self.stored_header(key, ReadTier::Memory).is_ok_and(|now| now == Some(*header))
+            && let Some(value) = &entry.value
+        {
+            let value = Value::from_stored(value.clone(), entry.media_type.clone());
+            self.cache.fill(&ticket, key, Some((*header, value)));
+        }
     }
 
     /// Returns the header stored for a key, even if the entry has expired.
@@ -179,6 +190,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     ) -> Result<Option<Header>, EngineError> {
         if let Some(header) = self.cache.peek_header(key) {
             return Ok(header);
+        }
+        if self.storage.lacks_entry(key.as_bytes()) {
+            return Ok(None);
         }
         if tier == ReadTier::Cache {
             return Err(EngineError::WouldBlock);
@@ -196,7 +210,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let (mut headers, mut missing) = (Vec::with_capacity(items.len()), Vec::new());
         for Item { key, .. } in items {
             let cached = self.cache.peek_header(key);
-            if cached.is_none() {
+            if cached.is_none() && !self.storage.lacks_entry(key.as_bytes()) {
                 if tier == ReadTier::Cache {
                     return Err(EngineError::WouldBlock);
                 }
@@ -254,35 +268,5 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             }
         }
         Ok(PrefetchedHeaders { generation: self.generation, as_of, headers, values })
-    }
-
-    /// Reads the keys one by one, which is consistent as long as no write starts concurrently.
-    /// Returns `WouldBlock` if one does or if a value is large, so that the caller falls back to
-    /// `get_many`.
-    pub(super) fn get_many_from_memory(
-        &self,
-        keys: &[Key],
-        now: Timestamp,
-        tier: ReadTier,
-        budget: &Budget,
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let read = || {
-            let (now, mut reservation) =
-                (now.max(self.position().stamp), ResponseReservation::new(budget));
-            let mut entries = Vec::with_capacity(keys.len());
-            for key in keys {
-                let entry = self.get(key, Projection::Full, now, tier, budget)?;
-                match entry.as_ref().map(|entry| entry.header.value_len) {
-                    Some(bytes) if bytes > INLINE_VALUE_BYTES_MAX as u64 => {
-                        return Err(EngineError::WouldBlock);
-                    }
-                    Some(bytes) => reservation.reserve(key, bytes)?,
-                    None => {}
-                }
-                entries.push(entry);
-            }
-            Ok(reservation.attach(entries))
-        };
-        self.cache.between_writes(read).unwrap_or(Err(EngineError::WouldBlock))
     }
 }

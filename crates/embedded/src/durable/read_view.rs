@@ -1,8 +1,9 @@
-//! Reads and decodes the records in the storage engine. This module knows nothing about the entry
-//! cache or about changes that have not been written back.
+//! Reads and decodes the records in the storage engine. The callers are responsible for the entry
+//! cache and for changes that have not been written back.
 
 use std::{
     ops::ControlFlow,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -21,6 +22,7 @@ use crate::{
         ReadMode, ScanRange, StorageEngine, Table,
         layout::{EntryRecord, key_after, value_key},
     },
+    write_back::key_state::CachedKeyState,
 };
 
 /// How many records a scan examines between deadline checks.
@@ -85,6 +87,41 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
             )));
         }
         Ok(mapped::copy(&stored))
+    }
+
+    /// Returns the entry of each key. `known` has one element per key, and a key is read from the
+    /// snapshot only if its element is `None`. `on_read` sees each entry that comes from there.
+    pub(super) fn get_many(
+        &self,
+        keys: &[Key],
+        known: &[Option<Arc<CachedKeyState>>],
+        now: Timestamp,
+        budget: &Budget,
+        on_read: impl Fn(&Entry),
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let mut reservation = ResponseReservation::new(budget);
+        let mut entries = Vec::with_capacity(keys.len());
+        let mut unknown = Vec::new();
+        for (key, state) in keys.iter().zip(known) {
+            let found =
+                state.as_ref().and_then(|state| state.live_entry(key, Projection::Full, now));
+            if let Some(entry) = &found {
+                reservation.reserve(key, entry.header.value_len)?;
+            }
+            entries.push(found);
+            unknown.extend(state.is_none().then_some(key));
+        }
+        let mut gaps = entries.iter_mut().zip(known).filter(|(_, state)| state.is_none());
+        for_each_record(self.storage, &unknown, Some(&self.snapshot), self.mode, |key, record| {
+            if let Some((gap, _)) = gaps.next()
+                && let Some(record) = record.filter(|record| record.header.is_live(now))
+            {
+                reservation.reserve(key, record.header.value_len)?;
+                on_read(gap.insert(entry(key, &record, Some(self.value(key, &record)?))));
+            }
+            Ok(())
+        })?;
+        Ok(reservation.attach(entries))
     }
 
     /// Reads a page from the storage snapshot, without the changes that have not been written back.

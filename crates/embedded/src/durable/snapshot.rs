@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
-use kvstore_types::{Entry, Key, Page, Projection, RangeQuery, Revision, Timestamp};
+use kvstore_storage::{Budget, EngineError, ReservedRead};
+use kvstore_types::{Entry, Key, Page, RangeQuery, Revision, Timestamp};
 
 use super::{
     database::{DatabaseGeneration, decode_tip},
     read::read_mode,
-    read_view::{ReadView, entry, for_each_record},
+    read_view::ReadView,
 };
 use crate::{
     engine::{EngineSnapshot, ReadTier},
@@ -60,31 +60,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
 impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
     fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let &Self { ref view, ref dirty, now, budget, .. } = self;
-        let mut reservation = ResponseReservation::new(budget);
-        let clean: Vec<&Key> = keys.iter().filter(|key| !dirty.contains_key(*key)).collect();
-        let mut stored = Vec::with_capacity(clean.len());
-        for_each_record(view.storage, &clean, Some(&view.snapshot), view.mode, |key, record| {
-            stored.push(match record.filter(|record| record.header.is_live(now)) {
-                Some(record) => {
-                    reservation.reserve(key, record.header.value_len)?;
-                    Some(entry(key, &record, Some(view.value(key, &record)?)))
-                }
-                None => None,
-            });
-            Ok(())
-        })?;
-        let (mut entries, mut stored) = (Vec::with_capacity(keys.len()), stored.into_iter());
-        for key in keys {
-            let Some(dirty_entry) = dirty.get(key) else {
-                entries.extend(stored.next());
-                continue;
-            };
-            let found = overlay::live_entry(key, dirty_entry, Projection::Full, now);
-            found.iter().try_for_each(|entry| reservation.reserve(key, entry.header.value_len))?;
-            entries.push(found);
-        }
-        Ok(reservation.attach(entries))
+        let dirty: Vec<_> = keys.iter().map(|key| self.dirty.get(key).cloned()).collect();
+        self.view.get_many(keys, &dirty, self.now, self.budget, |_| ())
     }
 
     fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {

@@ -1,6 +1,7 @@
 //! Tests the engine under concurrency, for example while a slow sync holds the log lock.
 
 mod blocked_write_back;
+mod caching;
 mod install;
 mod queued_groups;
 

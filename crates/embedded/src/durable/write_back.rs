@@ -1,8 +1,8 @@
 //! Write-back. Once a write is durable in the log, it is served from the entry cache. Shortly
 //! afterward it is written to the storage engine, together with many other records.
 //!
-//! Range scans and multi-key reads need all data to be in the storage engine, so they trigger a
-//! write-back first. For a short time after such a read, each record is written through
+//! A snapshot for arbitrary reads needs all data to be in the storage engine, so it triggers a
+//! write-back first. For a short time after a range scan, each record is written through
 //! immediately, which keeps scans as fast as they would be without write-back. If the storage
 //! engine rejects writes, for example because of a full disk or corruption, readers get an overlay
 //! of the dirty data instead.
@@ -19,7 +19,8 @@ use kvstore_storage::EngineError;
 use super::database::DatabaseGeneration;
 use crate::{
     engine::ReadTier,
-    storage_engine::StorageEngine,
+    limits::UNFLUSHED_LOG_BYTES_MAX,
+    storage_engine::{StorageEngine, layout::AppliedLogTip},
     write_back::{
         signal::WriteBackSignal,
         write_set::{DirtyKeyOverlay, DirtyQueue, FillLevel, WriteSet},
@@ -31,9 +32,6 @@ const SCAN_WINDOW: Duration = Duration::from_millis(500);
 
 /// How long a reader waits for a write-back that is in progress.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// How much the write-back thread raises its nice value.
-const NICENESS: i32 = 5;
 
 /// What write-back does if the disk is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,18 +82,25 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             WhenFull::Wait => Some(self.write_back_lock.lock()),
             WhenFull::Fail => self.write_back_lock.try_lock_for(LOCK_TIMEOUT),
         };
-        let Some(_guard) = guard else {
+        let Some(mut replay) = guard else {
             return Err(EngineError::NoSpace(
                 "earlier writes are still waiting to be applied".into(),
             ));
         };
         let Some(dirty) = choose(&mut self.dirty.lock()) else { return Ok(()) };
+        let Some(AppliedLogTip { record, .. }) = dirty.tip else { return Ok(()) };
+        let logged_bytes = self.log.stats().written_bytes();
         self.put_dirty(&dirty, when_full)?;
-        if let Some(tip) = dirty.tip {
-            self.written_back.store(tip.record.number, Ordering::Release);
-        }
+        self.written_back.store(record.number, Ordering::Release);
         self.dirty.lock().mark_written();
-        dirty.transient().for_each(|(key, state)| self.cache.evict_transient(key, state));
+        for change in dirty.changes() {
+            self.cache.mark_written(&change.key, &change.state);
+        }
+        let flushed = || self.last_flushed_record().map_or(0, |record| record.number);
+        if replay.extend(record.number, logged_bytes, UNFLUSHED_LOG_BYTES_MAX, flushed) {
+            drop(replay);
+            self.start_flush();
+        }
         Ok(())
     }
 
@@ -136,7 +141,6 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         &self,
         tier: ReadTier,
     ) -> Result<(T::Snapshot<'_>, DirtyKeyOverlay), EngineError> {
-        *self.last_scan_at.lock() = Some(Instant::now());
         if self.written_back.load(Ordering::Acquire) >= self.tip().record.number {
             return Ok((self.storage.snapshot(), DirtyKeyOverlay::new()));
         }
@@ -150,6 +154,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         // and building the overlay.
         let dirty = self.dirty.lock();
         Ok((self.storage.snapshot(), dirty.overlay()))
+    }
+
+    pub(super) fn record_scan(&self) {
+        *self.last_scan_at.lock() = Some(Instant::now());
     }
 
     pub(crate) fn expects_scans(&self) -> bool {
@@ -169,8 +177,6 @@ impl WriteBack {
     ) -> std::io::Result<Self> {
         let (database, thread_signal) = (Arc::clone(database), Arc::clone(signal));
         let work = move || {
-            // Requests have priority. If this thread falls behind, writers do some of its work.
-            let _ = rustix::process::nice(NICENESS);
             while thread_signal.wait() {
                 let written = database.load_full().write_back(WhenFull::Wait);
                 kvstore_storage::job_health::record(

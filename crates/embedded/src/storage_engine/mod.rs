@@ -97,6 +97,12 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
         mode: ReadMode,
     ) -> Result<Option<Self::Value<'_>>, EngineError>;
 
+    /// Returns `true` if the engine knows without a lookup that [`Table::Entries`] lacks the key
+    /// after all completed writes. Must not block.
+    fn lacks_entry(&self, _key: &[u8]) -> bool {
+        false
+    }
+
     /// Like [`Self::get`] for several keys, which may be in any order and may repeat. An engine
     /// overrides this if it can share work between the lookups.
     fn get_many(

@@ -1,27 +1,8 @@
 //! Merges dirty data into read results while the storage engine rejects writes.
 
-use kvstore_types::{
-    Entry, Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX,
-};
+use kvstore_types::{Key, Page, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX};
 
-use super::{entry_cache::CachedKeyState, write_set::DirtyKeyOverlay};
-
-/// Returns the entry for a dirty key, or `None` if it was deleted or has expired.
-pub(crate) fn live_entry(
-    key: &Key,
-    state: &CachedKeyState,
-    projection: Projection,
-    now: Timestamp,
-) -> Option<Entry> {
-    let cached = state.entry.as_ref().filter(|cached| cached.header.is_live(now))?;
-    let value = (projection == Projection::Full).then(|| cached.value.bytes.clone());
-    Some(Entry {
-        key: key.clone(),
-        header: cached.header,
-        media_type: cached.value.media_type.clone(),
-        value,
-    })
-}
+use super::write_set::DirtyKeyOverlay;
 
 /// Updates a page with the dirty changes in its key range.
 pub(crate) fn merge_into_page(
@@ -46,7 +27,7 @@ pub(crate) fn merge_into_page(
         let exists = page.entries.get(index).is_some_and(|entry| entry.key == *key);
         page.entries.splice(
             index..index + usize::from(exists),
-            live_entry(key, state, scan.projection, now),
+            state.live_entry(key, scan.projection, now),
         );
         if index >= limit && page.entries.len() > limit {
             break;

@@ -1,7 +1,7 @@
 //! Converts a write set into the rows that bring the storage engine to the state after the set's
 //! last record. This involves no reads or conditions.
 
-use super::{entry_cache::CachedEntry, write_set::WriteSet};
+use super::{key_state::CachedEntry, write_set::WriteSet};
 use crate::{
     log::commit_record::{IdempotencyChange, PreviousEntry, idempotency_bytes},
     storage_engine::layout::{

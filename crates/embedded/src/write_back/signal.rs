@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// The maximum time that a record waits to be batched with others.
-const BATCH_DELAY: Duration = Duration::from_millis(100);
+/// The maximum time that a record waits to be batched with others, unless memory runs short first.
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Notifies the write-back thread that there is dirty data.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use foldhash::HashMap;
 use kvstore_types::{IdempotencyKey, Key};
 
-use super::entry_cache::CachedKeyState;
+use super::key_state::CachedKeyState;
 use crate::{
     log::commit_record::{
         CommitRecord, IdempotencyChange, KeyChange, PreviousEntry, RECEIPTS_META_KEY,
@@ -71,8 +71,7 @@ impl WriteSet {
         KeyChange { key, before, .. }: &KeyChange,
         state: Arc<CachedKeyState>,
     ) {
-        let value = state.entry.as_ref().map_or(0, |cached| cached.value.len());
-        self.bytes += CHANGE_OVERHEAD_BYTES + key.as_bytes().len() + value;
+        self.bytes += CHANGE_OVERHEAD_BYTES + key.as_bytes().len() + state.value_len();
         self.keys.push(DirtyKey { key: key.clone(), before: *before, state });
     }
 
@@ -99,12 +98,9 @@ impl WriteSet {
             .collect()
     }
 
-    /// Returns the keys and states to evict from the cache after write-back.
-    pub(crate) fn transient(&self) -> impl Iterator<Item = (&Key, &Arc<CachedKeyState>)> {
-        self.keys
-            .iter()
-            .filter(|change| change.state.is_transient())
-            .map(|change| (&change.key, &change.state))
+    /// Returns the key changes in log order.
+    pub(crate) fn changes(&self) -> &[DirtyKey] {
+        &self.keys
     }
 
     /// Returns the key of each change that deletes or overwrites an out-of-line value.
@@ -130,7 +126,7 @@ impl WriteSet {
 pub(crate) enum FillLevel {
     BelowLimit,
     Full,
-    /// The next set is full while the previous set is still being written.
+    /// The previous set is still being written, and both together have three times the limit.
     Behind,
 }
 
@@ -145,8 +141,8 @@ impl DirtyQueue {
     pub(crate) fn fill_level(&self, bytes_max: usize) -> FillLevel {
         match &self.in_flight {
             _ if self.next.bytes < bytes_max => FillLevel::BelowLimit,
-            None => FillLevel::Full,
-            Some(_) => FillLevel::Behind,
+            Some(_) if self.bytes() >= 3 * bytes_max => FillLevel::Behind,
+            _ => FillLevel::Full,
         }
     }
 

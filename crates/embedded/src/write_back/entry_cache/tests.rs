@@ -1,312 +1,203 @@
-//! Tests the eviction policy, and uses loom to check the fill gate against interleavings of fills,
-//! writes, write-back, evictions and generation swaps.
+//! Tests that the cache returns only current states, and which entries it keeps.
+
+use std::{collections::HashMap, time::Duration};
 
 use kvstore_types::{Revision, Timestamp};
-use loom::{
-    model::Builder,
-    sync::{
-        Arc, Mutex as LoomMutex,
-        atomic::{AtomicUsize, Ordering},
-    },
-    thread,
-};
+use proptest::prelude::*;
 
 use super::*;
+use crate::limits::{LARGE_VALUE_IDLE_SECONDS, SMALL_VALUE_BYTES_MAX};
 
-/// Checks every interleaving with up to three preemptions. An unbounded search would take hours.
-fn model(run: impl Fn() + Sync + Send + 'static) {
-    let mut builder = Builder::new();
-    builder.preemption_bound = Some(3);
-    builder.check(run);
+const CAPACITY: u64 = 4 << 20;
+
+/// A cache in front of a map that stands for the storage engine.
+struct CachedMap {
+    cache: EntryCache,
+    stored: HashMap<Key, Arc<CachedKeyState>>,
+    latest: HashMap<Key, Arc<CachedKeyState>>,
+    dirty: Vec<(Key, Arc<CachedKeyState>)>,
 }
 
-impl StripeLock for LoomMutex<u64> {
+impl CachedMap {
     fn new() -> Self {
-        Self::new(0)
-    }
-
-    fn with<R>(&self, act: impl FnOnce(&mut u64) -> R) -> R {
-        act(&mut self.lock().expect("no thread panics while it holds the lock"))
-    }
-}
-
-/// A model of one key. `engine` is its value in the storage engine. `cache` holds its cached value
-/// together with the number of the write that stored that value.
-struct CachedKeyModel {
-    gate: FillGate<LoomMutex<u64>>,
-    engine: AtomicUsize,
-    cache: LoomMutex<Option<(usize, usize)>>,
-    /// The last write that was written back.
-    written: AtomicUsize,
-}
-
-impl CachedKeyModel {
-    fn new(value: usize) -> Self {
         Self {
-            gate: FillGate::new(1),
-            engine: AtomicUsize::new(value),
-            cache: LoomMutex::new(None),
-            written: AtomicUsize::new(0),
+            cache: EntryCache::new(CAPACITY, 0),
+            stored: HashMap::new(),
+            latest: HashMap::new(),
+            dirty: Vec::new(),
         }
     }
 
-    fn cached(&self) -> Option<usize> {
-        self.cache.lock().expect("no panic").map(|(value, _)| value)
-    }
-
-    fn set(&self, value: usize, write: usize) {
-        *self.cache.lock().expect("no panic") = Some((value, write));
-    }
-
-    fn read(&self) -> usize {
-        if let Some(hit) = self.cached() {
-            return hit;
-        }
-        let ticket = self.gate.ticket(0);
-        if let Some(hit) = self.cached() {
-            return hit;
-        }
-        let value = self.engine.load(Ordering::SeqCst);
-        self.gate.fill(&ticket, || self.set(value, 0));
-        value
-    }
-
-    fn write(&self, value: usize) {
-        self.gate.write(0, || self.set(value, 1));
-    }
-
-    fn write_back(&self, value: usize) {
-        self.engine.store(value, Ordering::SeqCst);
-        self.written.store(1, Ordering::SeqCst);
-    }
-
-    fn evict(&self) {
-        let mut cache = self.cache.lock().expect("no panic");
-        if cache.is_some_and(|(_, write)| write <= self.written.load(Ordering::SeqCst)) {
-            *cache = None;
+    /// Writes one record with values of this length, or with deletes.
+    fn write(&mut self, keys: &[Key], value_len: Option<usize>) {
+        let record = self.cache.visible_record() + 1;
+        let value = value_len.map(|length| Value::from(vec![record as u8; length]));
+        let write = self.cache.begin_write(record, keys.len());
+        for key in keys {
+            let before = self.latest.get(key).and_then(|state| state.header());
+            let header = Header {
+                version: before.map_or(1, |header| header.version + 1),
+                revision: Revision(record),
+                created_at: Timestamp::ZERO,
+                updated_at: Timestamp::ZERO,
+                expires_at: None,
+                value_len: value_len.unwrap_or(0) as u64,
+            };
+            let state = write.put(key, value.as_ref().map(|value| (header, value)));
+            self.latest.insert(key.clone(), Arc::clone(&state));
+            self.dirty.push((key.clone(), state));
         }
     }
-}
 
-#[test]
-fn reads_are_monotonic_during_fill_write_and_write_back() {
-    model(|| {
-        let state = Arc::new(CachedKeyModel::new(1));
-        let writer = {
-            let state = Arc::clone(&state);
-            thread::spawn(move || {
-                state.write(2);
-                state.write_back(2);
-                state.evict();
-            })
-        };
-        let filler = {
-            let state = Arc::clone(&state);
-            thread::spawn(move || state.read())
-        };
-        let first = state.read();
-        let second = state.read();
-        assert!(second >= first, "read {second} after {first}");
-        writer.join().expect("the writer should finish");
-        assert_eq!(state.read(), 2, "a read after the acknowledgement missed the write");
-        filler.join().expect("the filler should finish");
-        assert_eq!(state.read(), 2, "a slow fill cached a stale value");
-    });
-}
-
-#[test]
-fn dirty_entry_is_not_evicted() {
-    model(|| {
-        let state = Arc::new(CachedKeyModel::new(1));
-        let evicter = {
-            let state = Arc::clone(&state);
-            thread::spawn(move || {
-                state.read();
-                state.evict();
-            })
-        };
-        state.write(2);
-        assert_eq!(state.read(), 2, "the write exists only in the cache and must not be evicted");
-        state.write_back(2);
-        assert_eq!(state.read(), 2);
-        evicter.join().expect("the evicter should finish");
-        assert_eq!(state.read(), 2);
-    });
-}
-
-#[test]
-fn fill_of_old_generation_does_not_affect_new_one() {
-    model(|| {
-        let generations = Arc::new([CachedKeyModel::new(1), CachedKeyModel::new(5)]);
-        let current = Arc::new(AtomicUsize::new(0));
-        let filler = {
-            let (generations, current) = (Arc::clone(&generations), Arc::clone(&current));
-            thread::spawn(move || generations[current.load(Ordering::SeqCst)].read())
-        };
-        current.store(1, Ordering::SeqCst);
-        assert_eq!(
-            generations[current.load(Ordering::SeqCst)].read(),
-            5,
-            "a reader after the swap saw the old contents"
-        );
-        filler.join().expect("the filler should finish");
-        assert_eq!(generations[current.load(Ordering::SeqCst)].read(), 5);
-    });
-}
-
-/// Omits the second cache check on purpose. Loom finds the resulting stale value, which shows that
-/// the tests above can fail.
-#[test]
-#[should_panic(expected = "a slow fill cached a stale value")]
-fn loom_detects_stale_fill_without_second_check() {
-    model(|| {
-        let state = Arc::new(CachedKeyModel::new(1));
-        let writer = {
-            let state = Arc::clone(&state);
-            thread::spawn(move || state.write(2))
-        };
-        if state.cached().is_none() {
-            let ticket = state.gate.ticket(0);
-            let value = state.engine.load(Ordering::SeqCst);
-            state.gate.fill(&ticket, || state.set(value, 0));
+    fn write_back(&mut self, count: usize) {
+        for (key, state) in self.dirty.drain(..count.min(self.dirty.len())) {
+            self.cache.mark_written(&key, &state);
+            self.stored.insert(key, state);
         }
-        writer.join().expect("the writer should finish");
-        assert_eq!(state.read(), 2, "a slow fill cached a stale value");
-    });
-}
+    }
 
-fn cache(bytes: u64) -> (EntryCache, std::sync::Arc<AtomicU64>) {
-    let written = std::sync::Arc::default();
-    (EntryCache::new(bytes, std::sync::Arc::clone(&written)), written)
-}
+    fn store(&mut self, keys: &[Key], value_len: usize) {
+        self.write(keys, Some(value_len));
+        self.write_back(usize::MAX);
+    }
 
-fn header(revision: u64) -> Header {
-    let at = Timestamp::ZERO;
-    Header {
-        version: revision,
-        revision: Revision(revision),
-        created_at: at,
-        updated_at: at,
-        expires_at: None,
-        value_len: 100,
+    /// Asserts that a read finds the latest write, and returns whether the read was a hit.
+    fn read(&self, key: &Key) -> bool {
+        let (found, is_hit) = match self.cache.find(key, ReadTier::Disk).expect("a result") {
+            EntryCacheLookup::Hit(state) => (state.entry.clone(), true),
+            EntryCacheLookup::Miss(ticket) => {
+                let stored = self.stored.get(key).and_then(|state| state.entry.clone());
+                self.cache.fill(&ticket, key, stored.clone().map(|it| (it.header, it.value)));
+                (stored, false)
+            }
+        };
+        let latest = self.latest.get(key).cloned().unwrap_or_default();
+        assert!(found == latest.entry, "{key} is stale");
+        assert!(self.cache.peek_header(key).is_none_or(|header| header == latest.header()));
+        is_hit
+    }
+
+    fn uncached_count(&self, keys: &[Key]) -> usize {
+        keys.iter().filter(|key| self.cache.peek_header(key).is_none()).count()
+    }
+
+    fn fill_with_other_keys(&self) {
+        for key in keys("other", 40_000) {
+            self.read(&key);
+        }
     }
 }
 
-fn write(cache: &EntryCache, key: &Key, record: u64, value: &Value) {
-    cache.begin_write(record).put(key, Some((header(record), value)));
+fn keys(prefix: &str, count: usize) -> Vec<Key> {
+    (0..count).map(|n| Key::new(&format!("{prefix}/{n}")).expect("a key")).collect()
 }
 
-fn keys(prefix: &str) -> impl Iterator<Item = Key> {
-    (0..).map(move |n| Key::new(&format!("{prefix}/{n}")).unwrap())
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn reads_are_current_and_memory_is_bounded(
+        steps in prop::collection::vec((0..10, 0..4_usize, 0..7_usize), 150)
+    ) {
+        let lengths = [0, 100, SMALL_VALUE_BYTES_MAX, SMALL_VALUE_BYTES_MAX + 1, 900 << 10, 2 << 20];
+        let mut map = CachedMap::new();
+        let keys = keys("key", BULK_RECORD_KEYS_MIN);
+        for (action, key, choice) in steps {
+            let length = lengths.get(choice).copied();
+            match action {
+                0 | 1 => map.write(&keys[key..=key], length),
+                2 if choice < 3 => map.write(&keys, length),
+                2 => map.write_back(choice),
+                3 | 4 => map.write_back(usize::MAX),
+                _ => drop(map.read(&keys[key])),
+            }
+            prop_assert!(map.cache.weight() <= CAPACITY);
+        }
+    }
 }
 
 /// If a write removed and reinserted its key, a stream of one-off writes would evict frequently
 /// written keys, and their next writes would have to read from disk.
 #[test]
 fn one_off_writes_do_not_evict_frequently_written_keys() {
-    let (cache, written) = cache(4 << 20);
-    let (small, large) = (Value::from(vec![1; 100]), Value::from(vec![2; 4_000]));
-    let often: Vec<Key> = keys("often").take(2_000).collect();
-    let (mut once, mut missing, mut record) = (keys("once"), 0, 0);
+    let mut map = CachedMap::new();
+    let often = keys("often", 2_000);
     for round in 0..20 {
-        for (index, key) in often.iter().enumerate() {
-            missing += usize::from(round > 2 && cache.peek_header(key).is_none());
-            record += 1;
-            write(&cache, key, record, &small);
-            // In total, the stream writes twenty times the cache capacity.
-            if index % 2 == 0 {
-                write(&cache, &once.next().unwrap(), record, &large);
-            }
-            written.store(record, Ordering::Release);
+        // Each round writes as much as the cache holds.
+        for (often, once) in often.chunks(2).zip(keys(&format!("once{round}"), 1_000)) {
+            assert!(round < 3 || map.uncached_count(often) == 0, "round {round}");
+            map.store(often, 100);
+            map.store(&[once], 4_000);
         }
     }
-    assert_eq!(missing, 0, "misses in {} writes", 17 * often.len());
-    assert!(cache.weight() <= 4 << 20);
 }
 
 #[test]
-fn dirty_entries_stay_pinned_beyond_capacity() {
-    let (cache, written) = cache(1 << 20);
-    let value = Value::from(vec![1; 1_000]);
-    // Three times the cache capacity.
-    let unwritten: Vec<Key> = keys("unwritten").take(2_500).collect();
-    for (number, key) in (1..).zip(&unwritten) {
-        write(&cache, key, number, &value);
+fn bulk_load_leaves_the_cache_unchanged() {
+    for batch_size in [BULK_RECORD_KEYS_MIN, 1_024, 32_768] {
+        let mut map = CachedMap::new();
+        let hot = keys("hot", 100);
+        hot.chunks(1).for_each(|key| map.store(key, 100));
+        let weight = map.cache.weight();
+        for batch in keys("load", 32_768).chunks(batch_size) {
+            map.write(batch, Some(200));
+            assert!(batch.iter().all(|key| map.read(key)), "dirty keys must be readable");
+            map.write_back(usize::MAX);
+            assert_eq!(map.uncached_count(batch), batch_size);
+        }
+        assert_eq!((map.cache.weight(), map.uncached_count(&hot)), (weight, 0));
     }
-    for key in keys("read").take(5_000) {
-        let Ok(EntryCacheLookup::Miss(ticket)) = cache.find(&key, ReadTier::Disk) else {
-            panic!("the key should not be cached")
-        };
-        cache.fill(&ticket, &key, Some((header(0), &value)));
+}
+
+#[test]
+fn keys_that_batches_keep_updating_enter_a_full_cache() {
+    let mut map = CachedMap::new();
+    map.fill_with_other_keys();
+    let batch = keys("batch", 200);
+    (0..BULK_ADMISSION_VERSION_MIN).for_each(|_| map.store(&batch, 10));
+    assert!(map.uncached_count(&batch) > 150, "a repeated load admits only a sample");
+    (1..BULK_UPDATES_PER_ADMISSION).for_each(|_| map.store(&batch, 10));
+    assert_eq!(map.uncached_count(&batch), 0);
+}
+
+#[test]
+fn large_value_is_cached_while_it_is_read() {
+    let mut map = CachedMap::new();
+    let large = keys("large", 1);
+    map.store(&large, 1_900 << 10);
+    assert_eq!([(); 3].map(|()| map.read(&large[0])), [false, false, true]);
+    map.store(&large, 1_800 << 10);
+    map.fill_with_other_keys();
+    assert!(map.cache.weight() <= CAPACITY);
+    let period = Duration::from_secs(LARGE_VALUE_IDLE_SECONDS);
+    for periods in 1..=3 {
+        assert!(map.read(&large[0]));
+        map.cache.evict_idle(Instant::now() + period * periods);
     }
-    let cached = unwritten
-        .iter()
-        .filter(|key| matches!(cache.find(key, ReadTier::Cache), Ok(EntryCacheLookup::Hit(_))))
-        .count();
-    assert_eq!(cached, unwritten.len());
-    written.store(unwritten.len() as u64, Ordering::Release);
-    for key in keys("more").take(5_000) {
-        write(&cache, &key, 1, &value);
-    }
-    assert!(cache.weight() <= 1 << 20, "{} bytes remain cached", cache.weight());
+    map.cache.evict_idle(Instant::now() + period * 4);
+    assert!(!map.read(&large[0]));
+    map.fill_with_other_keys();
+    assert!(map.cache.weight() > CAPACITY / 4 * 3, "small entries get their memory back");
 }
 
 #[test]
 fn changes_of_one_record_become_visible_atomically() {
-    let (cache, _) = cache(1 << 20);
-    let (one, other) = (Key::new("one").unwrap(), Key::new("other").unwrap());
-    let value = Value::from(vec![1; 10]);
-    let pending_write = cache.begin_write(1);
-    pending_write.put(&one, Some((header(1), &value)));
+    let cache = EntryCache::new(CAPACITY, 0);
+    let keys = keys("key", 2);
+    let pending_write = cache.begin_write(1, 2);
+    pending_write.put(&keys[0], None);
     assert!(
-        matches!(cache.find(&one, ReadTier::Memory), Err(EngineError::WouldBlock)),
+        matches!(cache.find(&keys[0], ReadTier::Memory), Err(EngineError::WouldBlock)),
         "the other key of the record is not cached yet"
     );
     std::thread::scope(|scope| {
-        let reader = scope.spawn(|| {
-            cache
-                .find(&one, ReadTier::Disk)
-                .is_ok_and(|found| matches!(found, EntryCacheLookup::Hit(_)))
+        let is_hit = |key| matches!(cache.find(key, ReadTier::Disk), Ok(EntryCacheLookup::Hit(_)));
+        let reader = scope.spawn({
+            let keys = &keys;
+            move || keys.iter().all(is_hit)
         });
-        pending_write.put(&other, Some((header(1), &value)));
+        pending_write.put(&keys[1], None);
         drop(pending_write);
-        assert!(reader.join().unwrap(), "the read should succeed once the write has finished");
+        assert!(reader.join().unwrap(), "the reads should succeed once the write has finished");
     });
-    assert!(matches!(cache.find(&other, ReadTier::Cache), Ok(EntryCacheLookup::Hit(_))));
-}
-
-#[test]
-fn multi_key_read_is_discarded_if_a_write_overlaps() {
-    let (cache, _) = cache(1 << 20);
-    let (key, value) = (Key::new("key").unwrap(), Value::from(vec![1; 10]));
-    assert_eq!(cache.between_writes(|| ()), Some(()));
-    assert_eq!(
-        cache.between_writes(|| write(&cache, &key, 1, &value)),
-        None,
-        "a write ran during the read"
-    );
-    let pending_write = cache.between_writes(|| cache.begin_write(2));
-    assert!(pending_write.is_none(), "a write started during the read");
-    let pending_write = cache.begin_write(3);
-    assert_eq!(cache.between_writes(|| ()), None, "a write is in progress");
-    drop(pending_write);
-    assert_eq!(cache.between_writes(|| ()), Some(()));
-}
-
-/// If the whole record were pinned in the eviction lists, every insertion would scan those lists,
-/// and the largest transaction would block the committer for many seconds.
-#[test]
-fn record_larger_than_the_cache_is_readable_without_overfilling_it() {
-    const CAPACITY: u64 = 8 << 20;
-    let cache = EntryCache::new(CAPACITY, std::sync::Arc::default());
-    let keys: Vec<_> = (0..kvstore_types::limits::TRANSACTION_ITEMS_MAX)
-        .map(|number| Key::new(&format!("k{number}")).expect("a key"))
-        .collect();
-    let write = cache.begin_write(1);
-    let states: Vec<_> = keys.iter().map(|key| write.put(key, None)).collect();
-    drop(write);
-    assert!(cache.weight() < CAPACITY, "{}", cache.weight());
-    assert!(keys.iter().all(|key| cache.find(key, ReadTier::Cache).is_ok()));
-    keys.iter().zip(&states).for_each(|(key, state)| cache.evict_transient(key, state));
-    assert_eq!((cache.weight(), cache.entries.len()), (0, 0));
 }

@@ -1,0 +1,53 @@
+//! Reserves memory for the readers of a cached value. A slow client can keep that value alive after
+//! its eviction, so it must be charged to the budget. However, all of its readers share one copy,
+//! so a large value is charged only once.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use kvstore_storage::{Budget, EngineError, ValueReservation};
+use kvstore_types::{Key, keep_alive};
+use parking_lot::Mutex;
+
+/// The readers of a smaller value each reserve its size, which needs no lock.
+const SHARED_BYTES_MIN: usize = 512 << 10;
+/// Each reader still reserves as much as for a value of this size, to cover its output buffer.
+const READER_BYTES: u64 = 64 << 10;
+
+/// The large values that are being read, each of which holds its reservation.
+#[derive(Default)]
+pub(crate) struct SharedReservations(Mutex<Vec<Weak<Bytes>>>);
+
+impl SharedReservations {
+    /// Returns `value` with a reservation that lasts as long as the returned bytes.
+    #[inline]
+    pub(super) fn attach(
+        &self,
+        budget: &Budget,
+        key: &Key,
+        value: Bytes,
+    ) -> Result<Bytes, EngineError> {
+        // A reservation from an unlimited budget would not cover the other readers.
+        if value.len() < SHARED_BYTES_MIN || budget.limit() == u64::MAX {
+            return reserve(budget, key, value);
+        }
+        let shared = self.share(budget, key, &value)?;
+        Ok(ValueReservation::reserve(budget, key, READER_BYTES)?.attach(keep_alive(value, shared)))
+    }
+
+    fn share(&self, budget: &Budget, key: &Key, value: &Bytes) -> Result<Arc<Bytes>, EngineError> {
+        let mut all = self.0.lock();
+        all.retain(|shared| shared.strong_count() > 0);
+        let is_same = |shared: &Arc<Bytes>| shared.as_ptr_range() == value.as_ptr_range();
+        if let Some(shared) = all.iter().filter_map(Weak::upgrade).find(is_same) {
+            return Ok(shared);
+        }
+        let shared = Arc::new(reserve(budget, key, value.clone())?);
+        all.push(Arc::downgrade(&shared));
+        Ok(shared)
+    }
+}
+
+fn reserve(budget: &Budget, key: &Key, value: Bytes) -> Result<Bytes, EngineError> {
+    Ok(ValueReservation::reserve(budget, key, value.len() as u64)?.attach(value))
+}

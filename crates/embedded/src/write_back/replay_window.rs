@@ -1,0 +1,44 @@
+//! Measures the log that a restart would replay.
+//!
+//! The storage engine flushes when its write buffers are full. Write-back merges the changes of a
+//! key, so updates of a few keys can log far more than they add to those buffers.
+
+use std::collections::VecDeque;
+
+/// The precision of the measurement.
+const STEP_BYTES: u64 = 1 << 20;
+
+#[derive(Default)]
+pub(crate) struct ReplayWindow {
+    /// The total of logged bytes up to which the records are flushed or being flushed.
+    start_bytes: u64,
+    /// Later records, each with the total of logged bytes at its end.
+    marks: VecDeque<(u64, u64)>,
+}
+
+impl ReplayWindow {
+    /// Adds the records up to `record`, which have been written back. Returns `true` if at least
+    /// `bytes_max` of the log are not flushed, in which case the caller must start a flush.
+    pub(crate) fn extend(
+        &mut self,
+        record: u64,
+        logged_bytes: u64,
+        bytes_max: u64,
+        last_flushed_record: impl FnOnce() -> u64,
+    ) -> bool {
+        if self.marks.back().is_some_and(|(_, bytes)| logged_bytes < bytes + STEP_BYTES) {
+            return false;
+        }
+        self.marks.push_back((record, logged_bytes));
+        let flushed = last_flushed_record();
+        while let Some((_, bytes)) = self.marks.pop_front_if(|(record, _)| *record <= flushed) {
+            self.start_bytes = bytes;
+        }
+        let needs_flush = logged_bytes >= self.start_bytes + bytes_max;
+        if needs_flush {
+            self.start_bytes = logged_bytes;
+            self.marks.clear();
+        }
+        needs_flush
+    }
+}
