@@ -117,3 +117,15 @@ pub(crate) const EARLY_FLUSH_BYTES_MIN: u64 = 8 << 20;
 pub(crate) const RESERVE_GROWTH_FREE_BYTES_MIN: u64 = 96 << 20;
 /// The number of corrupt values that are tracked and logged at a time.
 pub(crate) const DAMAGED_VALUES_MAX: usize = 1_000;
+/// A store with less data has no key filter, because it has few files to search.
+pub(crate) const KEY_FILTER_TABLE_BYTES_MIN: u64 = 4 << 20;
+/// The key filter is not built before this many lookups of missing keys.
+pub(crate) const KEY_FILTER_MISSES_MIN: u64 = 250_000;
+/// The initial size of the key filter, if the memory budget allows it.
+pub(crate) const KEY_FILTER_BYTES_MIN: u64 = 24 << 20;
+/// The number of SST files that are held open so that their deletion can be paced.
+pub(crate) const HELD_FILES_MAX: usize = 128;
+/// Deletions are paced only with this much free space beyond twice the threshold.
+pub(crate) const PACED_DELETION_SPARE_BYTES_MIN: u64 = 4 << 30;
+/// The number of compaction threads. This many keep up with the single thread that writes.
+pub(crate) const COMPACTION_THREADS_MAX: u64 = 4;

@@ -12,7 +12,7 @@ pub(crate) fn keep_files_private() {
 }
 
 /// The number of file descriptors reserved for the store. Each SST file needs one descriptor and
-/// contains about 64 MiB of data.
+/// contains 16 MiB of data, or more in a large store.
 pub(crate) const STORE_FILES: u64 = 4_096;
 
 /// Raises the soft open file limit to the hard limit, because both connections and SST files need

@@ -161,6 +161,10 @@ pub fn describe_metrics() {
          disconnected for less than this time can resume without missing changes. Older changes \
          may also still be available."
     );
+    describe_gauge!(
+        "kvstore_engine_key_filter_bytes",
+        "Size of the filter that recognizes new keys, or 0 until many lookups have missed."
+    );
     describe_gauge!("kvstore_engine_memtable_bytes", "Size of the RocksDB write buffers.");
     describe_gauge!("kvstore_engine_table_files_bytes", "Size of the SST files on disk.");
     describe_gauge!(

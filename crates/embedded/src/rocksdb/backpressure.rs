@@ -15,6 +15,7 @@ use std::{
 use rocksdb::{DB, WriteBatch, WriteBufferManager};
 
 use super::{column_families::COLUMN_FAMILIES, options::without_wal};
+use crate::limits::DIRTY_BYTES_MAX;
 
 const PAUSE: Duration = Duration::from_millis(1);
 /// After this many pauses the write proceeds anyway. RocksDB still limits each column family, and
@@ -48,11 +49,13 @@ const BYTES_PER_SECOND: u64 = 64 << 20;
 const DELAY_MAX: Duration = Duration::from_millis(600);
 /// The number of level 0 files is checked each time this many bytes have been written.
 const CHECK_INTERVAL_BYTES: u64 = 256 << 10;
+/// Write-back adds the bytes of many commits at once, so their delay is spread over later commits.
+const INSTALLMENT_BYTES: u64 = 64 << 10;
 
 /// Throttles writes to the rate at which compaction drains level 0.
 #[derive(Default)]
 pub(crate) struct CompactionDebt {
-    /// The bytes written since the last check.
+    /// The bytes that were written and have not been paid for with a delay.
     bytes: AtomicU64,
     waited_us: AtomicU64,
 }
@@ -68,11 +71,16 @@ impl CompactionDebt {
     pub(crate) fn wait(&self, db: &DB, backlog_percent: u64) {
         let bytes = self.bytes.load(Ordering::Relaxed);
         if bytes >= CHECK_INTERVAL_BYTES {
-            self.bytes.store(0, Ordering::Relaxed);
             let files = level_0_file_count(db).max(LEVEL_0_FILES_MAX * backlog_percent / 100);
             // While compactions are paused for lack of space, waiting would only delay deletes.
             let running = db.property_int_value("rocksdb.num-running-compactions");
-            let delay = if running == Ok(Some(0)) { Duration::ZERO } else { delay(bytes, files) };
+            if files <= LEVEL_0_FILES_MAX || running == Ok(Some(0)) {
+                self.bytes.store(0, Ordering::Relaxed);
+                return;
+            }
+            let paid = bytes.saturating_sub(DIRTY_BYTES_MAX).max(INSTALLMENT_BYTES);
+            self.bytes.update(Ordering::Relaxed, Ordering::Relaxed, |all| all.saturating_sub(paid));
+            let delay = delay(paid, files);
             self.waited_us
                 .fetch_add(u64::try_from(delay.as_micros()).unwrap_or(0), Ordering::Relaxed);
             std::thread::sleep(delay);
@@ -91,7 +99,7 @@ fn delay(bytes: u64, files: u64) -> Duration {
     };
     let halvings = u32::try_from(excess_files / FILES_PER_HALVING).unwrap_or(u32::MAX);
     let rate = BYTES_PER_SECOND.checked_shr(halvings).unwrap_or(0).max(1);
-    Duration::from_millis(bytes.saturating_mul(1_000) / rate).min(DELAY_MAX)
+    Duration::from_micros(bytes.saturating_mul(1_000_000) / rate).min(DELAY_MAX)
 }
 
 fn level_0_file_count(db: &DB) -> u64 {

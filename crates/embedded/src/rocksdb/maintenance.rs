@@ -1,5 +1,5 @@
-//! The two threads that look after a database's disk space. One measures the working space, and the
-//! other reclaims deleted data. They are separate because a manual compaction blocks its caller.
+//! The threads that measure a database's working space, reclaim its deleted data and build its key
+//! filter. They are separate because a manual compaction or a scan can take minutes.
 
 use std::{
     io,
@@ -19,14 +19,17 @@ use super::{
     column_families::{BLOB_BYTES, VALUES, property},
     damage::KnownDamage,
     file_set::FileSet,
+    key_filter::KeyFilter,
     options::BLOB_BYTES_MIN,
+    paced_deletion::HeldFiles,
     reclaim::{Reclaimer, Urgency},
     working_space::WorkingSpace,
 };
 use crate::{
     data_dir::data_directory::DataDirectory,
     limits::{
-        DELETED_VALUE_SAMPLES_MAX, IDLE_WRITE_BYTES_PER_SECOND_MAX, RESERVE_GROWTH_FREE_BYTES_MIN,
+        DELETED_VALUE_SAMPLES_MAX, IDLE_WRITE_BYTES_PER_SECOND_MAX, PACED_DELETION_SPARE_BYTES_MIN,
+        RESERVE_GROWTH_FREE_BYTES_MIN,
     },
     storage_engine::layout::EntryRecord,
     write_back::write_set::WriteSet,
@@ -51,6 +54,7 @@ impl Maintenance {
         space: WorkingSpace,
         damage: KnownDamage,
         directory: &DataDirectory,
+        key_filter: Arc<KeyFilter>,
     ) -> io::Result<Self> {
         space.update(db, &damage);
         // The sizes of values that were deleted before this startup are unknown, so assume that
@@ -74,6 +78,11 @@ impl Maintenance {
         let written_bytes = Arc::clone(&this.written_bytes);
         this.spawn("working-space", measure)?;
         this.spawn("reclaimer", move |reclaimer| reclaim(reclaimer, &written_bytes, &received))?;
+        this.spawn("key-filter", move |Reclaimer { db, stop, .. }| {
+            while stop.wait(TICK) {
+                key_filter.refresh(db, stop);
+            }
+        })?;
         Ok(this)
     }
 
@@ -138,18 +147,25 @@ impl Drop for Maintenance {
         // This ends a manual compaction. The database is about to be closed anyway.
         self.reclaimer.db.cancel_all_background_work(false);
         if self.threads.drain(..).filter_map(|thread| thread.join().err()).count() > 0 {
-            tracing::error!("a thread that manages disk space panicked");
+            tracing::error!("a maintenance thread of the storage engine panicked");
         }
     }
 }
 
 fn measure(Reclaimer { db, space, damage, stop, .. }: &Reclaimer) {
     let mut pause = TICK;
+    let mut held = HeldFiles::default();
     while stop.wait(pause) {
         let started = Instant::now();
-        space.update(db, damage);
+        let files = space.update(db, damage);
         // Listing the files of a large database takes a while.
         pause = (started.elapsed() * 20).clamp(TICK, 8 * TICK);
+        let spare = space.free_bytes().saturating_sub(space.threshold_bytes().saturating_mul(2));
+        if spare >= PACED_DELETION_SPARE_BYTES_MIN {
+            held.update(db.path(), &files, stop);
+        } else {
+            held.close_all();
+        }
     }
 }
 

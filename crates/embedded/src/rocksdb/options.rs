@@ -1,23 +1,28 @@
 //! RocksDB's settings, and the resources that all database generations share: the block cache, the
 //! write buffer manager and the statistics.
 //!
-//! Compaction is configured to yield to client writes. Its threads have the lowest priority, it
-//! bypasses the page cache (`O_DIRECT`), and it writes in small chunks because a log sync has to
-//! wait for the current chunk. The cost is that a newly written SST file must be read from disk.
+//! Compaction runs at a slightly lower priority than requests, and writes in small chunks because a
+//! log sync has to wait for the current chunk. It writes through the page cache, because updates and
+//! reads would otherwise have to fetch every new SST file from the disk.
 
-use std::path::Path;
+use std::{
+    path::Path,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use kvstore_storage::MemoryPlan;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Env,
     LogLevel, LruCacheOptions, Options, WriteBufferManager, WriteOptions, statistics::StatsLevel,
 };
-use rustix::fs::{Mode, OFlags};
 
 use super::column_families::{COLUMN_FAMILIES, ENTRIES, VALUES};
-use crate::disk::{
-    file_system::keeps_preallocated,
-    usage::{free_bytes_at, used_bytes_at},
+use crate::{
+    disk::{
+        file_system::keeps_preallocated,
+        usage::{free_bytes_at, used_bytes_at},
+    },
+    limits::COMPACTION_THREADS_MAX,
 };
 
 /// Each startup creates a manifest. On a nearly full disk, the default preallocation of 4 MiB would
@@ -27,9 +32,17 @@ const MANIFEST_PREALLOCATED_BYTES: usize = 64 << 10;
 pub(super) const BLOB_BYTES_MIN: u64 = 64 << 10;
 /// A level 0 file count that is never reached, which disables RocksDB's own write stalls.
 const LEVEL_0_FILES_UNLIMITED: i32 = 1 << 20;
-/// The combined rate limit for compactions and flushes, so that a burst of them cannot starve log
-/// syncs.
+/// The combined rate limit for flushes and one compaction thread, so that a burst of them cannot
+/// starve log syncs. Each further thread adds a quarter.
 const BACKGROUND_WRITE_BYTES_PER_SECOND: i64 = 128 << 20;
+/// How much compaction raises its nice value. It then gets half the CPU time of a busy thread, whereas
+/// at RocksDB's low priority it would get almost none.
+const COMPACTION_NICENESS: i32 = 3;
+/// Each concurrent compaction needs working space, which must stay a small share of the disk.
+const FREE_BYTES_PER_COMPACTION: u64 = 32 << 30;
+/// The file size in the upper levels. Their files are deleted often, and freeing a larger file can
+/// delay log syncs (see `paced_deletion.rs`).
+const UPPER_FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Makes the memtable start each insert search at the previous key with the same first byte. This
 /// is faster because write-back inserts keys in sorted order.
@@ -50,8 +63,9 @@ pub(crate) struct SharedResources {
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SstFileOptions {
-    /// Whether SST files can be written with `O_DIRECT`, bypassing the page cache.
-    use_direct_io: bool,
+    /// The number of threads into which a compaction of level 0 is divided.
+    threads: u64,
+    concurrent_compactions: u64,
     /// Whether the file system never frees unused preallocated space.
     keep_preallocated: bool,
     /// The size that the data directory could reach, as of startup.
@@ -68,22 +82,18 @@ pub(super) struct CompactionSizes {
     pub(super) base_level_bytes: u64,
     /// RocksDB cuts files so that a compaction below level 0 rarely exceeds this size.
     pub(super) compaction_bytes: u64,
+    /// The number of compactions that can run at once.
+    pub(super) concurrent: u64,
 }
 
 impl SstFileOptions {
-    pub(super) fn detect(root: &Path) -> Self {
-        let use_direct_io =
-            rustix::fs::open(root.join("LOCK"), OFlags::RDWR | OFlags::DIRECT, Mode::empty())
-                .is_ok();
-        if !use_direct_io {
-            tracing::warn!(
-                "the file system does not support direct I/O (O_DIRECT), so writes will be slower \
-                 during compaction"
-            );
-        }
+    pub(super) fn detect(root: &Path, plan: MemoryPlan) -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+        let threads = compaction_threads(cores, plan);
         let (free, used) = (free_bytes_at(root), used_bytes_at(root));
         Self {
-            use_direct_io,
+            threads,
+            concurrent_compactions: threads.min(free / FREE_BYTES_PER_COMPACTION),
             keep_preallocated: keeps_preallocated(root),
             capacity_bytes: free.saturating_add(used),
             starts_paused: free / 2 < used,
@@ -97,16 +107,14 @@ impl SstFileOptions {
             file_bytes,
             base_level_bytes: (16 * file_bytes).min(256 << 20),
             compaction_bytes: 25 * file_bytes,
+            concurrent: self.concurrent_compactions.max(1),
         }
     }
 }
 
 impl SharedResources {
     pub(crate) fn new(plan: MemoryPlan, files: SstFileOptions) -> Result<Self, rocksdb::Error> {
-        let mut env = Env::new()?;
-        // Run compaction at the lowest CPU priority, so that requests come first. Flushes keep
-        // their priority, because writes wait for them once the buffers are full.
-        env.lower_thread_pool_cpu_priority();
+        let env = start_compaction_threads(files.sizes().concurrent)?;
         let cache = block_cache(plan.block_cache);
         // Disable the manager's own write stalls (see `backpressure.rs`).
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
@@ -137,16 +145,15 @@ impl SharedResources {
         // Only one thread writes.
         options.set_allow_concurrent_memtable_write(false);
         options.set_enable_write_thread_adaptive_yield(false);
-        options.set_max_background_jobs(2);
+        // One of the jobs is for flushes.
+        options.set_max_background_jobs(1 + files.sizes().concurrent as i32);
+        options.set_max_subcompactions(files.threads.max(1) as u32);
         // Do not auto-tune the limit, because auto-tuning starts at a twentieth of the rate, and a
         // throttled flush blocks all writes.
-        options.set_ratelimiter(BACKGROUND_WRITE_BYTES_PER_SECOND, 10_000, 10);
-        options.set_bytes_per_sync(1 << 20);
-        // Without direct I/O, compaction output would be copied into the page cache and then
-        // written to disk at full priority, which delays log syncs.
-        options.set_use_direct_io_for_flush_and_compaction(files.use_direct_io);
-        // SST files are written in chunks of this size, and a log sync has to wait for the current
-        // chunk.
+        let rate = BACKGROUND_WRITE_BYTES_PER_SECOND / 4 * (3 + files.threads.max(1).cast_signed());
+        options.set_ratelimiter(rate, 10_000, 10);
+        // SST files reach the disk in chunks of this size.
+        options.set_bytes_per_sync(256 << 10);
         options.set_writable_file_max_buffer_size(256 << 10);
         // Each compaction input file gets a buffer of this size, and there may be dozens of them.
         options.set_compaction_readahead_size(256 << 10);
@@ -157,6 +164,15 @@ impl SharedResources {
         options.enable_statistics();
         options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
         Ok(Self { cache, plan, files, write_buffers, options, column_family_options })
+    }
+
+    pub(super) const fn key_filter_bytes_max(&self) -> u64 {
+        self.plan.block_cache / 6
+    }
+
+    /// Sets how much of the block cache's memory the key filter uses.
+    pub(super) fn lend_cache_memory(&self, lent_bytes: u64) {
+        self.cache.clone().set_capacity(bytes(self.plan.block_cache - lent_bytes));
     }
 
     /// Returns options under which a corrupt SST file fails only the reads that need it.
@@ -180,12 +196,14 @@ impl SharedResources {
         table.set_cache_index_and_filter_blocks(true);
         table.set_cache_index_and_filter_blocks_with_high_priority(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-        // Partition indexes and filters into block-sized pieces that are cached individually. Level
+        // Partition indexes and filters into small pieces that are cached individually. Level
         // 0 and the top-level indexes stay pinned. Without partitioning, the index and filter of
         // each SST file take about a megabyte. If they did not all fit in memory, nearly every read
         // would load and decompress that megabyte.
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
+        // With smaller partitions, finding the right one causes more CPU cache misses.
+        table.set_metadata_block_size(16 << 10);
         table.set_bloom_filter(10.0, false);
         table.set_optimize_filters_for_memory(true);
         table.set_format_version(6);
@@ -199,8 +217,8 @@ impl SharedResources {
         if name != ENTRIES {
             options.set_bottommost_compression_type(DBCompressionType::Zstd);
         }
-        // Four write buffers of the main column family fill the write buffer budget.
-        let buffer = (self.plan.write_buffers / 4).clamp(4 << 20, 64 << 20);
+        // Three write buffers of the main column family fill the write buffer budget.
+        let buffer = (self.plan.write_buffers / 3).clamp(4 << 20, 64 << 20);
         options.set_write_buffer_size(bytes(if name == ENTRIES {
             buffer
         } else {
@@ -214,8 +232,13 @@ impl SharedResources {
         // throttles writers instead.
         options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_UNLIMITED);
         options.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_UNLIMITED);
+        options.set_soft_pending_compaction_bytes_limit(0);
+        options.set_hard_pending_compaction_bytes_limit(0);
         let sizes = self.files.sizes();
-        options.set_target_file_size_base(sizes.file_bytes);
+        options.set_target_file_size_base(sizes.file_bytes.min(UPPER_FILE_BYTES_MAX));
+        if sizes.file_bytes > UPPER_FILE_BYTES_MAX {
+            options.set_target_file_size_multiplier(2);
+        }
         options.set_max_bytes_for_level_base(sizes.base_level_bytes);
         options.set_max_compaction_bytes(sizes.compaction_bytes);
         options.set_disable_auto_compactions(self.files.starts_paused);
@@ -249,6 +272,29 @@ pub(crate) fn without_wal() -> WriteOptions {
     options
 }
 
+/// Uses half of the cores, as far as the memory budget covers the buffers of each thread.
+fn compaction_threads(cores: u64, plan: MemoryPlan) -> u64 {
+    const CACHE_BYTES_PER_THREAD: u64 = 96 << 20;
+    (cores / 2).min(plan.block_cache / CACHE_BYTES_PER_THREAD).clamp(1, COMPACTION_THREADS_MAX)
+}
+
+/// Starts the threads from a thread with the wanted priority, which they inherit. Flushes keep the
+/// normal priority, because writes wait for them once the buffers are full.
+fn start_compaction_threads(count: u64) -> Result<Env, rocksdb::Error> {
+    // The pool belongs to the process, so opening a checkpoint must not shrink it.
+    static STARTED: AtomicU64 = AtomicU64::new(0);
+    let count = STARTED.fetch_max(count, Ordering::Relaxed).max(count);
+    let mut env = Env::new()?;
+    std::thread::scope(|scope| {
+        // If either call fails, compaction runs at the normal priority.
+        let _ = std::thread::Builder::new().spawn_scoped(scope, || {
+            let _ = rustix::process::nice(COMPACTION_NICENESS);
+            env.set_low_priority_background_threads(count as i32);
+        });
+    });
+    Ok(env)
+}
+
 /// Creates a block cache with large shards, because each shard evicts independently even if others
 /// are empty. By default, RocksDB creates shards as small as half a megabyte. The write buffer
 /// manager charges its memory to the cache with placeholder entries, and just two of them would
@@ -266,3 +312,6 @@ fn block_cache(capacity: u64) -> Cache {
 fn bytes(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
+
+#[cfg(test)]
+mod tests;

@@ -20,6 +20,7 @@ use super::{
     errors::{is_corruption, open_error, read_error, write_error},
     files::{check_blob_files, check_manifest_exists, contains_data_files},
     format_1,
+    key_filter::KeyFilter,
     maintenance::Maintenance,
     options::{SharedResources, SstFileOptions, without_wal},
     stats,
@@ -46,11 +47,24 @@ pub struct RocksStorage {
     corruption: CorruptionState,
     owner: DirectoryOwner,
     compaction_debt: CompactionDebt,
+    pub(super) key_filter: Arc<KeyFilter>,
 }
 
 impl RocksStorage {
     fn healthy_maintenance(&self) -> Option<&Maintenance> {
         self.maintenance.as_ref().filter(|_| self.corruption.description().is_none())
+    }
+
+    /// Counts a lookup that a better key filter would have saved.
+    fn count_miss(
+        &self,
+        table: Table,
+        snapshot: Option<&Snapshot<'_>>,
+        found: Option<&DBPinnableSlice<'_>>,
+    ) {
+        if table == Table::Entries && snapshot.is_none() && found.is_none() {
+            self.key_filter.record_miss();
+        }
     }
 
     fn read_error(&self, error: Error, value_key: Option<&[u8]>) -> EngineError {
@@ -98,7 +112,7 @@ impl StorageEngine for RocksStorage {
         let resources = match predecessor {
             Some(predecessor) => Arc::clone(&predecessor.resources),
             None => {
-                let mut files = SstFileOptions::detect(directory.root());
+                let mut files = SstFileOptions::detect(directory.root(), config.memory);
                 files.starts_paused |= damage.has_tables();
                 Arc::new(SharedResources::new(config.memory, files).map_err(open_error)?)
             }
@@ -118,14 +132,16 @@ impl StorageEngine for RocksStorage {
         let paused: &[&str] = if files.starts_paused { &COLUMN_FAMILIES } else { &[] };
         let space =
             WorkingSpace::new(path.into(), config.min_free_space_bytes, files.sizes(), paused);
+        let key_filter = KeyFilter::new(&resources);
         let maintenance = corruption
             .description()
             .is_none()
-            .then(|| Maintenance::start(&db, space, damage, directory))
+            .then(|| Maintenance::start(&db, space, damage, directory, Arc::clone(&key_filter)))
             .transpose()
             .map_err(|error| OpenError::Other(error.to_string()))?;
         Ok(Self {
             maintenance,
+            key_filter,
             db,
             resources,
             corruption,
@@ -149,6 +165,7 @@ impl StorageEngine for RocksStorage {
         .map_err(open_error)?;
         Ok(Self {
             maintenance: None,
+            key_filter: KeyFilter::new(&resources),
             db: Arc::new(db),
             resources,
             corruption: CorruptionState::default(),
@@ -168,13 +185,22 @@ impl StorageEngine for RocksStorage {
         snapshot: Option<&Self::Snapshot<'_>>,
         mode: ReadMode,
     ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
-        self.db
+        let found = self
+            .db
             .get_pinned_cf_opt(
                 column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?,
                 key,
                 &read_options(snapshot, mode),
             )
-            .map_err(|error| self.read_error(error, matches!(table, Table::Values).then_some(key)))
+            .map_err(|error| {
+                self.read_error(error, matches!(table, Table::Values).then_some(key))
+            })?;
+        self.count_miss(table, snapshot, found.as_ref());
+        Ok(found)
+    }
+
+    fn lacks_entry(&self, key: &[u8]) -> bool {
+        self.key_filter.excludes(key)
     }
 
     fn get_many(
@@ -193,7 +219,11 @@ impl StorageEngine for RocksStorage {
         self.db
             .batched_multi_get_cf_opt(family, keys, false, &read_options(snapshot, mode))
             .into_iter()
-            .map(|result| result.map_err(|error| self.read_error(error, None)))
+            .map(|result| {
+                let found = result.map_err(|error| self.read_error(error, None))?;
+                self.count_miss(table, snapshot, found.as_ref());
+                Ok(found)
+            })
             .collect()
     }
 
@@ -245,6 +275,7 @@ impl StorageEngine for RocksStorage {
             maintenance.map_or(0, |maintenance| maintenance.blob_bytes_deleted_by(changes));
         self.compaction_debt.add(bytes);
         self.db.write_opt(batch, &without_wal()).map_err(|error| self.write_error(&error))?;
+        self.key_filter.add(changes);
         if let Some(maintenance) = maintenance {
             maintenance.record_write(bytes, deleted);
         }
@@ -317,7 +348,9 @@ impl StorageEngine for RocksStorage {
     }
 
     fn stats(&self) -> EngineStats {
-        stats::collect(&self.db, &self.resources, self.compaction_debt.waited_us())
+        let mut stats = stats::collect(&self.db, &self.resources, self.compaction_debt.waited_us());
+        stats.extend([("engine_key_filter_bytes", self.key_filter.bytes() as f64)]);
+        stats
     }
 }
 
@@ -367,8 +400,10 @@ fn open_db(
     check_blob_files(path, || property(&db, VALUES, BLOB_BYTES))?;
     if let Some(entries) = db.cf_handle(ENTRIES) {
         // Tombstones in the memtable slow down scans until they are flushed and compacted away.
-        db.set_options_cf(entries, &[("memtable_op_scan_flush_trigger", "10000")])
-            .map_err(open_error)?;
+        let early_flush = ("memtable_op_scan_flush_trigger", "10000");
+        // A large store often loads index partitions, and should not have to decompress them.
+        let plain_indexes = ("block_based_table_factory", "{enable_index_compression=false}");
+        db.set_options_cf(entries, &[early_flush, plain_indexes]).map_err(open_error)?;
     }
     Ok(db)
 }

@@ -58,14 +58,16 @@ impl WorkingSpace {
     }
 
     /// Measures the working space, and pauses or resumes the compactions of each column family.
-    pub(super) fn update(&self, db: &DB, damage: &KnownDamage) {
+    /// Returns the files that it measured.
+    pub(super) fn update(&self, db: &DB, damage: &KnownDamage) -> [FileSet; 5] {
         let mut paused = self.paused.lock();
         let (free, mut largest, mut backlog) = (self.free_bytes(), 0, 0);
-        for files in FileSet::read_all(db) {
+        let all = FileSet::read_all(db);
+        for files in &all {
             // A blob file is freed only after all of its live values have been copied.
             let blob_bytes = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
-            largest = largest.max(self.input_bytes(&files) + blob_bytes);
-            let may_run = self.room_beside(&files, free).is_some() && !damage.affects(&files);
+            largest = largest.max(self.input_bytes(files) + blob_bytes);
+            let may_run = self.room_beside(files, free).is_some() && !damage.affects(files);
             if may_run == paused.contains(&files.family) {
                 set_option(db, files.family, "disable_auto_compactions", !may_run);
                 paused.retain(|family| *family != files.family);
@@ -77,6 +79,7 @@ impl WorkingSpace {
         let backlog_max = (free / 4).max(2 * self.sizes.base_level_bytes);
         self.backlog_percent.store(100 * backlog / backlog_max, Ordering::Relaxed);
         self.compaction_bytes.store(largest, Ordering::Relaxed);
+        all
     }
 
     /// Returns how much of `free` the next compaction of these SST files would leave for blobs, or
@@ -87,8 +90,9 @@ impl WorkingSpace {
         (free - COMPACTION_MARGIN_BYTES.min(free / 2)).checked_sub(output)
     }
 
+    /// Returns the input size of the largest compaction, times the number that can run at once.
     fn input_bytes(&self, files: &FileSet) -> u64 {
-        files.largest_compaction_bytes(self.sizes.compaction_bytes)
+        files.largest_compaction_bytes(self.sizes.compaction_bytes) * self.sizes.concurrent
     }
 
     pub(super) fn bytes(&self) -> u64 {

@@ -1,0 +1,225 @@
+//! One Bloom filter over all keys, which shows with a single memory access that a key is new.
+//!
+//! Every write looks up its key. RocksDB has a filter for each file, so it searches dozens of them
+//! for a new key during a load, even if they are unpartitioned and pinned. They remain responsible
+//! for the keys that pass this filter.
+//!
+//! The filter is not stored. A background scan builds it once lookups of missing keys have cost
+//! about as much as that scan. The same rule replaces a filter that has become too small or is full
+//! of deleted keys. Its memory comes from the block cache and is limited, so a growing share of new
+//! keys passes the filter of a very large store.
+
+use std::{
+    hash::BuildHasher,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use foldhash::quality::RandomState;
+use parking_lot::RwLock;
+use rocksdb::{DB, ReadOptions};
+
+use super::{
+    column_families::{ENTRIES, property},
+    options::SharedResources,
+};
+use crate::{
+    limits::{KEY_FILTER_BYTES_MIN, KEY_FILTER_MISSES_MIN, KEY_FILTER_TABLE_BYTES_MIN},
+    stop_signal::StopSignal,
+    write_back::write_set::WriteSet,
+};
+
+/// Scanning this much of the SST files costs about as much as looking up a missing key.
+const SCANNED_BYTES_PER_LOOKUP: u64 = 1 << 10;
+/// A scan takes a new iterator after this much, because an iterator keeps flushed write buffers in
+/// memory and compacted files on the disk.
+const SCAN_STEP_BYTES: usize = 4 << 20;
+/// The size of a new filter, which stays effective until the store has grown eightfold.
+const BYTES_PER_KEY: u64 = 8;
+/// With more keys than this, a filter rejects too few lookups to be worth its scan.
+const KEYS_PER_BYTE_MAX: u64 = 5;
+
+pub(super) struct KeyFilter {
+    resources: Arc<SharedResources>,
+    bloom: RwLock<Option<Arc<BloomFilter>>>,
+    /// The lookups of missing keys that have reached RocksDB since the last scan.
+    misses: AtomicU64,
+}
+
+impl KeyFilter {
+    pub(super) fn new(resources: &Arc<SharedResources>) -> Arc<Self> {
+        // The filter of a replaced database may have borrowed memory.
+        resources.lend_cache_memory(0);
+        Arc::new(Self {
+            resources: Arc::clone(resources),
+            bloom: RwLock::default(),
+            misses: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns `true` only if no completed write has left the key in the database. An older
+    /// snapshot may still have the key.
+    pub(super) fn excludes(&self, key: &[u8]) -> bool {
+        self.bloom.read().as_ref().is_some_and(|bloom| bloom.excludes(key))
+    }
+
+    pub(super) fn record_miss(&self) {
+        self.misses.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Adds keys after they have been written. In that order, a key either reaches a new filter
+    /// here, or was in the database before that filter's scan began.
+    pub(super) fn add(&self, written: &WriteSet) {
+        let Some(bloom) = self.bloom.read().clone() else { return };
+        let mut new_keys = 0;
+        for change in written.changes() {
+            bloom.insert(change.key.as_bytes());
+            new_keys += u64::from(change.before.is_none());
+        }
+        bloom.keys.fetch_add(new_keys, Ordering::Relaxed);
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bloom.read().as_ref().map_or(0, |bloom| bloom.size().bytes)
+    }
+
+    /// Builds a new filter if that is worth a scan.
+    pub(super) fn refresh(&self, db: &DB, stop: &StopSignal) {
+        let misses = self.misses.load(Ordering::Relaxed);
+        if misses < KEY_FILTER_MISSES_MIN {
+            return;
+        }
+        let table_bytes = property(db, ENTRIES, "rocksdb.live-sst-files-size");
+        let keys = property(db, ENTRIES, "rocksdb.estimate-num-keys");
+        let wanted = FilterSize::for_keys(keys, self.resources.key_filter_bytes_max());
+        let current = self.bloom.read().as_ref().map(|bloom| bloom.size());
+        if table_bytes >= KEY_FILTER_TABLE_BYTES_MIN
+            && misses >= table_bytes / SCANNED_BYTES_PER_LOOKUP
+            && wanted.improves_on(current)
+        {
+            self.rebuild(db, wanted.bytes, stop);
+        }
+    }
+
+    fn rebuild(&self, db: &DB, bytes: u64, stop: &StopSignal) {
+        self.replace(None);
+        let bloom = Arc::new(BloomFilter::new(bytes));
+        self.replace(Some(Arc::clone(&bloom)));
+        match bloom.insert_stored_keys(db, stop) {
+            Ok(is_complete) => bloom.is_complete.store(is_complete, Ordering::Release),
+            Err(error) => {
+                tracing::warn!(%error, "could not read all keys, so writes of new keys stay \
+                    slower; run `kvstore check` to find the cause");
+                self.replace(None);
+            }
+        }
+        self.misses.store(0, Ordering::Relaxed);
+    }
+
+    fn replace(&self, bloom: Option<Arc<BloomFilter>>) {
+        // The memory is freed after the lock is released.
+        let _previous = std::mem::replace(&mut *self.bloom.write(), bloom);
+        self.resources.lend_cache_memory(self.bytes());
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct FilterSize {
+    keys: u64,
+    bytes: u64,
+}
+
+impl FilterSize {
+    fn for_keys(keys: u64, bytes_max: u64) -> Self {
+        Self {
+            keys,
+            bytes: keys.saturating_mul(BYTES_PER_KEY).max(KEY_FILTER_BYTES_MIN).min(bytes_max),
+        }
+    }
+
+    /// Returns whether this filter is useful, and at most half as full as a crowded current one.
+    fn improves_on(self, current: Option<Self>) -> bool {
+        let keys_per_kib = |size: Self| size.keys / (size.bytes >> 10).max(1);
+        self.keys < self.bytes * KEYS_PER_BYTE_MAX
+            && current.is_none_or(|current| {
+                current.keys > current.bytes && keys_per_kib(self) * 2 <= keys_per_kib(current)
+            })
+    }
+}
+
+/// Each key sets three bits of one word. The share of false positives is 1% with two bytes per key,
+/// 4% with one byte, and 32% with a third of a byte.
+struct BloomFilter {
+    words: Box<[AtomicU64]>,
+    hasher: RandomState,
+    /// The approximate number of keys, including those that have been deleted.
+    keys: AtomicU64,
+    /// Whether the keys that are older than the filter have been added.
+    is_complete: AtomicBool,
+}
+
+impl BloomFilter {
+    fn new(bytes: u64) -> Self {
+        Self {
+            words: (0..bytes / 8).map(|_| AtomicU64::new(0)).collect(),
+            hasher: RandomState::default(),
+            keys: AtomicU64::new(0),
+            is_complete: AtomicBool::new(false),
+        }
+    }
+
+    fn size(&self) -> FilterSize {
+        FilterSize {
+            keys: self.keys.load(Ordering::Relaxed),
+            bytes: size_of_val(&*self.words) as u64,
+        }
+    }
+
+    fn excludes(&self, key: &[u8]) -> bool {
+        self.is_complete.load(Ordering::Acquire)
+            && self
+                .bits(key)
+                .is_some_and(|(word, mask)| word.load(Ordering::Acquire) & mask != mask)
+    }
+
+    fn insert(&self, key: &[u8]) {
+        if let Some((word, mask)) = self.bits(key) {
+            word.fetch_or(mask, Ordering::Release);
+        }
+    }
+
+    /// Returns `false` if the scan was stopped.
+    fn insert_stored_keys(&self, db: &DB, stop: &StopSignal) -> Result<bool, rocksdb::Error> {
+        let mut from = Vec::new();
+        while !stop.is_stopped() {
+            let mut options = ReadOptions::default();
+            options.fill_cache(false);
+            let mut cursor = db.raw_iterator_opt(options);
+            cursor.seek(&from);
+            let mut bytes = 0;
+            while let Some((key, record)) = cursor.item().filter(|_| bytes < SCAN_STEP_BYTES) {
+                self.insert(key);
+                self.keys.fetch_add(1, Ordering::Relaxed);
+                bytes += key.len() + record.len();
+                cursor.next();
+            }
+            cursor.status()?;
+            let Some(next) = cursor.key() else { return Ok(true) };
+            from = next.to_vec();
+        }
+        Ok(false)
+    }
+
+    /// The high bits of the hash choose the word, and its low bits choose the mask.
+    fn bits(&self, key: &[u8]) -> Option<(&AtomicU64, u64)> {
+        let hash = self.hasher.hash_one(key);
+        let index = (u128::from(hash) * self.words.len() as u128) >> 64;
+        let mask = 1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63);
+        Some((self.words.get(index as usize)?, mask))
+    }
+}
+
+#[cfg(test)]
+mod tests;
