@@ -1,9 +1,12 @@
 //! Reads items from NDJSON or from a JSON array.
 
+use std::sync::LazyLock;
+
 use anyhow::Context;
 use kvstore_client::{ImportLine, Lines};
 use kvstore_storage::{Clock, SystemClock};
 use kvstore_types::MediaType;
+use memchr::memmem::Finder;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
@@ -170,10 +173,9 @@ fn check_content_type(item: &[u8]) -> Result<(), String> {
         value: &'a RawValue,
         content_type: Option<String>,
     }
+    static FIELD: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(br#""content_type""#));
     // Avoid parsing the most common items a second time.
-    if item.ends_with(br#","content_type":"application/json"}"#)
-        || memchr::memmem::find(item, br#""content_type""#).is_none()
-    {
+    if item.ends_with(br#","content_type":"application/json"}"#) || FIELD.find(item).is_none() {
         return Ok(());
     }
     let TypedItem { value, content_type } =
