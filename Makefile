@@ -14,7 +14,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -89,6 +89,9 @@ bench-redis: shipped ## Compare mixed traffic and single commands with Redis, Va
 
 bench-large: shipped ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP
 	python3 -B scripts/bench/compare.py large $(SHIPPED) --output $(BIN) $(ARGS)
+
+bench-load: shipped ## Chart the rate of a bulk load against the data size, next to Kvrocks
+	python3 -B scripts/bench/load.py $(SHIPPED) --svg $(BIN)/load.svg $(ARGS)
 
 bench-postgres: shipped ## Measure the change feed, expiry and large batches on PostgreSQL
 	python3 -B scripts/bench/postgres_feed.py $(SHIPPED) $(ARGS)

@@ -35,7 +35,7 @@ pub(crate) const COMPACTION: Figure = ratio(
     "p99 vs. p50 of PUT at half the peak rate (open loop) while at least 1 GiB is compacted",
 );
 pub(crate) const REOPEN: Figure =
-    figure("reopen", "recovery after kill -9 with 64 MiB of log to replay", "s");
+    figure("reopen", "recovery after kill -9 following 64 MiB of writes", "s");
 pub(crate) const WATCH_LATENCY: Figure = figure(
     "listener",
     "p99 latency from sending a PUT until a watcher receives it, at 1,000 writes per second",

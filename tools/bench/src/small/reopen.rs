@@ -24,7 +24,7 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport)
     let mut server = Kvstore::start(bench.setup()).await?;
     let (mut slowest, mut min_log_bytes, mut batches) = (Duration::ZERO, u64::MAX, 0);
     for _ in 0..bench.schedule.rounds {
-        // The log starts empty after startup, so the next recovery will replay exactly the bytes
+        // The log starts empty after startup, so the next recovery will replay at most the bytes
         // that are written here.
         let bytes = fill_log(&server, &mut batches).await?;
         server.process.kill().await?;
