@@ -164,17 +164,17 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         };
         let reservation = ValueReservation::reserve(budget, key, record.header.value_len)?;
         let found = entry(key, &record, Some(view.value(key, &record)?));
-        self.fill_cache_if_out_of_line(&found);
+        self.fill_cache_if_out_of_line(&found, tier);
         Ok(Some(Entry { value: found.value.map(|value| reservation.attach(value)), ..found }))
     }
 
     /// Offers an entry to the cache if it is still current. A ticket from before the read would
     /// rarely be valid on a busy store, because reading a large value takes too long.
-    pub(super) fn fill_cache_if_out_of_line(&self, entry: &Entry) {
+    pub(super) fn fill_cache_if_out_of_line(&self, entry: &Entry, tier: ReadTier) {
         let Entry { key, header, .. } = entry;
         if is_out_of_line(header.value_len)
             && let Some(ticket) = self.cache.ticket_if_missing(key)
-            && self.stored_header(key, ReadTier::Memory).is_ok_and(|now| now == Some(*header))
+            && self.stored_header(key, tier).is_ok_and(|now| now == Some(*header))
             && let Some(value) = &entry.value
         {
             let value = Value::from_stored(value.clone(), entry.media_type.clone());

@@ -26,7 +26,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             self.cache.find_all(keys, || (self.storage.snapshot(), self.position()));
         let view = ReadView { storage: &self.storage, snapshot, mode: ReadMode::Cached };
         view.get_many(keys, &cached, now.max(position.stamp), budget, |entry| {
-            self.fill_cache_if_out_of_line(entry);
+            self.fill_cache_if_out_of_line(entry, ReadTier::Disk);
         })
     }
 

@@ -70,9 +70,17 @@ impl<L: StripeLock> DirtyIndex<L> {
         Self { stripes, hasher: RandomState::default() }
     }
 
-    pub(super) fn find(&self, key: &Key) -> EntryCacheLookup {
+    /// Calls `update_cache` if the key is dirty.
+    pub(super) fn find(
+        &self,
+        key: &Key,
+        update_cache: impl FnOnce(&Arc<CachedKeyState>),
+    ) -> EntryCacheLookup {
         self.stripe(key).with(|stripe| match stripe.dirty.get(key) {
-            Some(state) => EntryCacheLookup::Hit(Arc::clone(state)),
+            Some(state) => {
+                update_cache(state);
+                EntryCacheLookup::Hit(Arc::clone(state))
+            }
             None => EntryCacheLookup::Miss(FillTicket {
                 writes: stripe.writes,
                 record: stripe.last_record,

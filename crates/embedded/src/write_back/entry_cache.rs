@@ -174,11 +174,12 @@ impl EntryCache {
     #[inline]
     fn latest(&self, key: &Key) -> EntryCacheLookup {
         let hot = self.hot.get_small(key.as_str()).or_else(|| self.hot.get_large(key));
-        hot.map_or_else(|| self.dirty.find(key), EntryCacheLookup::Hit)
+        let admit = |state: &_| self.hot.offer(key, Arc::clone(state));
+        hot.map_or_else(|| self.dirty.find(key, admit), EntryCacheLookup::Hit)
     }
 
     fn peek(&self, key: &Key) -> EntryCacheLookup {
-        self.hot.peek_small(key).map_or_else(|| self.dirty.find(key), EntryCacheLookup::Hit)
+        self.hot.peek_small(key).map_or_else(|| self.dirty.find(key, |_| ()), EntryCacheLookup::Hit)
     }
 }
 

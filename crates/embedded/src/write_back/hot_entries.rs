@@ -30,7 +30,7 @@ pub(super) struct HotEntries {
     /// The capacity of `small` while nothing is borrowed from it.
     small_bytes_max: u64,
     large: Cache<Key, Arc<LargeEntry>, ByteWeighter, RandomState>,
-    /// The keys of the large values that were recently read from the storage engine.
+    /// The keys of the large values that were recently offered once.
     candidates: Cache<Key, ()>,
     /// When idle values were last evicted. The lock also orders changes of capacity.
     last_sweep: Mutex<Instant>,
@@ -81,7 +81,7 @@ impl HotEntries {
         Some(Arc::clone(&entry.state))
     }
 
-    /// Offers a state that was read from the storage engine.
+    /// Offers a state that a reader did not find here.
     pub(super) fn offer(&self, key: &Key, state: Arc<CachedKeyState>) {
         if state.value_len() <= SMALL_VALUE_BYTES_MAX {
             self.small.insert(key.clone(), state);

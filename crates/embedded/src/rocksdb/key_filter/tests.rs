@@ -34,7 +34,8 @@ fn write(engine: &RocksEngine, numbers: Range<u64>, length: Option<u64>) {
     let batch = WriteBatch::new(numbers.map(item).collect(), None).expect("a batch");
     let headers = engine.prefetch(&batch, ReadTier::Disk).expect("headers");
     engine.apply(&[WriteProposal::new(batch.into(), Some(headers))], NOW).expect("a commit");
-    assert!(engine.database.load().try_write_back());
+    // Each call waits only briefly for the background thread.
+    assert!((0..60).any(|_| engine.database.load().try_write_back()));
 }
 
 fn version(engine: &RocksEngine, number: u64) -> Option<u64> {

@@ -48,7 +48,8 @@ impl CachedKeyModel {
 
     fn read(&self) -> u64 {
         let cached = *self.cache.lock().expect("no panic");
-        cached.unwrap_or_else(|| match self.index.find(&self.key) {
+        let admit = |state: &std::sync::Arc<CachedKeyState>| self.set_cached(Some(state.record));
+        cached.unwrap_or_else(|| match self.index.find(&self.key, admit) {
             EntryCacheLookup::Hit(state) => state.record,
             EntryCacheLookup::Miss(ticket) => {
                 let value = self.engine.load(Ordering::SeqCst);

@@ -141,11 +141,23 @@ fn bulk_load_leaves_the_cache_unchanged() {
         let weight = map.cache.weight();
         for batch in keys("load", 32_768).chunks(batch_size) {
             map.write(batch, Some(200));
-            assert!(batch.iter().all(|key| map.read(key)), "dirty keys must be readable");
+            assert_eq!(map.uncached_count(batch), 0, "dirty keys must be in memory");
             map.write_back(usize::MAX);
             assert_eq!(map.uncached_count(batch), batch_size);
         }
         assert_eq!((map.cache.weight(), map.uncached_count(&hot)), (weight, 0));
+    }
+}
+
+#[test]
+fn reads_before_write_back_make_a_key_hot() {
+    for (count, length) in [(BULK_RECORD_KEYS_MIN, 100), (1, 1 << 20)] {
+        let mut map = CachedMap::new();
+        let keys = keys("key", count);
+        map.write(&keys, Some(length));
+        assert!(map.read(&keys[0]) && map.read(&keys[0]));
+        map.write_back(usize::MAX);
+        assert!(map.read(&keys[0]), "{length} bytes");
     }
 }
 
