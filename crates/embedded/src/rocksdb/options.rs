@@ -202,7 +202,8 @@ impl SharedResources {
         // would load and decompress that megabyte.
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
-        // With smaller partitions, finding the right one causes more CPU cache misses.
+        // With smaller partitions, finding the right one causes more CPU cache misses. The cost is
+        // that a read which finds neither partition in the cache loads up to 32 KiB for them.
         table.set_metadata_block_size(16 << 10);
         table.set_bloom_filter(10.0, false);
         table.set_optimize_filters_for_memory(true);

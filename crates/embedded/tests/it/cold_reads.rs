@@ -12,7 +12,7 @@ const ENTRIES: u32 = 60_000;
 const PER_BATCH: u32 = 2_000;
 const VALUE_BYTES: usize = 1_000;
 /// The on-disk size of one data block, one index partition and one filter partition.
-const BYTES_PER_READ_MAX: u64 = 16 << 10;
+const BYTES_PER_READ_MAX: u64 = (5 + 16 + 16) << 10;
 const READS: u32 = 500;
 
 fn key(number: u32) -> Key {
