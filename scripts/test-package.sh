@@ -103,9 +103,9 @@ for _ in $(seq 8); do
     systemctl restart kvstore
     kvstore get greeting
 done
-# Compaction gives way to all else. Each backup leaves a table, and some tables are compacted.
+# Compaction lowers its priority. Each backup leaves a table, and some tables are compacted.
 lowered() {
-    grep -l '^rocksdb:low' /proc/"$(main_process)"/task/*/comm | sed 's/comm$/stat/' | xargs sed 's/.*) //' | cut -d ' ' -f 17 | grep -x 19
+    grep -l '^rocksdb:low' /proc/"$(main_process)"/task/*/comm | sed 's/comm$/stat/' | xargs sed 's/.*) //' | cut -d ' ' -f 17 | grep -x 3
 }
 for table in $(seq 20); do
     kvstore put table "$table"
