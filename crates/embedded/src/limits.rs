@@ -127,5 +127,5 @@ pub(crate) const KEY_FILTER_BYTES_MIN: u64 = 24 << 20;
 pub(crate) const HELD_FILES_MAX: usize = 128;
 /// Deletions are paced only with this much free space beyond twice the threshold.
 pub(crate) const PACED_DELETION_SPARE_BYTES_MIN: u64 = 4 << 30;
-/// The number of compaction threads. This many keep up with the single thread that writes.
+/// The maximum number of compaction threads.
 pub(crate) const COMPACTION_THREADS_MAX: u64 = 4;
