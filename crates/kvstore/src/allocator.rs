@@ -7,12 +7,19 @@
 //! the owning thread, which only processes deferred frees on every hundredth page allocation. With
 //! blocks of several megabytes, a lot of unused memory accumulates in the meantime.
 
-use std::ffi::{c_int, c_long};
+use std::{
+    alloc::System,
+    ffi::{c_int, c_long},
+};
 
-/// Replaces the system allocator, which is slow to release memory when many threads allocate and
-/// free concurrently.
+// Linking mimalloc replaces the C library's `malloc`, which is slow to release memory when many
+// threads allocate and free concurrently.
+use mimalloc as _;
+
+/// Reaches mimalloc through `malloc`. `mimalloc::MiMalloc` would request an alignment for every
+/// block, which takes a slower path.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: System = System;
 
 /// The value of `mi_option_purge_delay` in `mimalloc.h`.
 const OPTION_PURGE_DELAY: c_int = 15;
@@ -36,6 +43,8 @@ unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
     #[cfg(test)]
     safe fn mi_good_size(size: usize) -> usize;
+    #[cfg(test)]
+    safe fn mi_is_in_heap_region(block: *const u8) -> bool;
 }
 
 /// Configures the allocator to release freed memory quickly, unless `MIMALLOC_PURGE_DELAY`
@@ -59,6 +68,13 @@ mod tests {
             mi_good_size(260 << 10),
             (260_usize << 10).next_multiple_of(rustix::param::page_size())
         );
+    }
+
+    #[test]
+    fn rust_allocates_from_mimalloc() {
+        for size in [1, 24, 5_000, 1 << 20] {
+            assert!(mi_is_in_heap_region(vec![1_u8; size].as_ptr()), "{size} bytes");
+        }
     }
 
     /// Options are identified by number, and a different mimalloc version may renumber them.
