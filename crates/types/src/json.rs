@@ -9,10 +9,48 @@ use serde::{
     de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor},
 };
 
-use crate::limits::{JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
+use crate::limits::{INLINE_VALUE_BYTES_MAX, JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
 
 /// Validates a JSON document. The error describes the construct that some clients could not parse.
 pub(crate) fn check_json(text: &str) -> Result<(), String> {
+    // Counters and Redis hashes are rewritten constantly, and have forms that need no parser.
+    if is_short_integer(text.as_bytes()) || check_plain_object(text.as_bytes()).is_some() {
+        return Ok(());
+    }
+    parse_strictly(text)
+}
+
+fn is_short_integer(text: &[u8]) -> bool {
+    text.len() < 20
+        && matches!(text, [b'1'..=b'9', rest @ ..] if rest.iter().all(u8::is_ascii_digit))
+}
+
+/// Accepts an object that has only strings without escape sequences, and no whitespace around them.
+fn check_plain_object(text: &[u8]) -> Option<()> {
+    fn take_string<'a>(rest: &mut &'a [u8], opening: &[u8; 2]) -> Option<&'a [u8]> {
+        let text = rest.strip_prefix(opening)?;
+        let (string, after) = text.split_at(text.iter().position(|byte| *byte == b'"')?);
+        *rest = after.get(1..)?;
+        Some(string)
+    }
+    let is_special = |found, byte: &u8| found | (*byte < b' ') | (*byte == b'\\');
+    if text.len() > INLINE_VALUE_BYTES_MAX
+        || !text.ends_with(b"\"}")
+        || text.iter().fold(false, is_special)
+    {
+        return None;
+    }
+    let mut names = HashSet::with_capacity(text.len() / 8);
+    let mut rest = text;
+    while rest != b"}" {
+        let opening = if names.is_empty() { b"{\"" } else { b",\"" };
+        names.insert(take_string(&mut rest, opening)?).then_some(())?;
+        take_string(&mut rest, b":\"")?;
+    }
+    Some(())
+}
+
+fn parse_strictly(text: &str) -> Result<(), String> {
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let has_number = &Cell::new(false);
     let checked =
@@ -135,7 +173,27 @@ impl<'de> Visitor<'de> for StrictJsonVisitor<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::Value;
+
+    #[test]
+    fn shortcuts_agree_with_the_parser_after_any_two_edits() {
+        let edits = |text: &str| {
+            let mut edited = Vec::new();
+            for at in 0..=text.len() {
+                for new in ["", "\"", "\\", "{", "}", ",", ":", "a", "0", "\n", " "] {
+                    edited.push([&text[..at], new, &text[at..]].concat());
+                    edited.push([&text[..at], new, text.get(at + 1..).unwrap_or("")].concat());
+                }
+            }
+            edited
+        };
+        for valid in [r#"{"a":"1","":""}"#, "10"] {
+            for text in edits(valid).iter().flat_map(|text| edits(text)) {
+                assert_eq!(check_json(&text), parse_strictly(&text), "{text:?}");
+            }
+        }
+    }
 
     #[test]
     fn rejects_json_that_some_clients_cannot_parse() {
