@@ -15,6 +15,7 @@ impl WriteSet {
     /// appears twice, the later row wins.
     pub fn for_each_row(&self, mut row: impl FnMut(Table, &[u8], Option<&[u8]>)) {
         let mut encoded = Vec::new();
+        let mut expiries = Vec::new();
         // Write in key order, so that the engine can start each search at the previous key.
         for (first, last) in self.by_key() {
             let key = &last.key;
@@ -23,7 +24,7 @@ impl WriteSet {
                     row(Table::Values, &value_key(key, revision), None);
                 }
                 if let Some(at) = expires_at {
-                    row(Table::Expiry, &expiry_key(key, revision, at), None);
+                    expiries.push((at, revision, key, None));
                 }
             }
             let Some(CachedEntry { header, value }) = &last.state.entry else {
@@ -37,12 +38,13 @@ impl WriteSet {
                 row(Table::Values, &value_key(key, header.revision), Some(&value.bytes));
             }
             if let Some(at) = header.expires_at {
-                row(
-                    Table::Expiry,
-                    &expiry_key(key, header.revision, at),
-                    Some(&encode_expiry(placement)),
-                );
+                expiries.push((at, header.revision, key, Some(encode_expiry(placement))));
             }
+        }
+        // The expiry index has a different order. The sort is stable, so its keys stay sorted.
+        expiries.sort_by_key(|(at, revision, ..)| (*at, *revision));
+        for (at, revision, key, value) in &expiries {
+            row(Table::Expiry, &expiry_key(key, *revision, *at), value.as_ref().map(AsRef::as_ref));
         }
         for change in &self.idempotency_changes {
             match change {
