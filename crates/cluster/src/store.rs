@@ -14,8 +14,8 @@ use kvstore_embedded::{
 };
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, ForwardTopic,
-    ForwardedRequest, MembershipChange, RejectionReason, ReservedRead, SpaceClass, Store,
-    StoreCapabilities, StoreError, StoreSnapshot, StoreStatus, WriteGate,
+    ForwardedRequest, MembershipChange, RejectionReason, ReservedRead, SpaceClass, StartedRead,
+    Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus, WriteGate,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -230,6 +230,19 @@ impl<E: Replica> Store for ClusterStore<E> {
         let is_exempt = consistency == Consistency::Stale && key.is_of_access_document();
         let now = if is_exempt { self.now() } else { self.prepare_read(consistency).await? };
         self.member.reads.read(key, projection, now).await
+    }
+
+    fn start_read<'a>(
+        &'a self,
+        key: &'a Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> StartedRead<'a> {
+        if consistency == Consistency::Stale && !self.member.exclusion.has_diverged() {
+            self.member.reads.read(key, projection, self.now())
+        } else {
+            StartedRead::Right(self.read(key, projection, consistency))
+        }
     }
 
     async fn read_many(

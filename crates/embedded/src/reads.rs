@@ -6,14 +6,16 @@
 //! time at which to evaluate expiry.
 
 use std::{
+    future::ready,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
+use futures_util::future::Either;
 use kvstore_storage::{
-    Checkpoint, CompactionReporter, EngineError, NO_CHANGE_FEED, ReservedRead, StoreError,
-    StoreSnapshot,
+    Checkpoint, CompactionReporter, EngineError, NO_CHANGE_FEED, ReservedRead, StartedRead,
+    StoreError, StoreSnapshot,
 };
 use kvstore_types::{
     Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp,
@@ -105,15 +107,18 @@ impl<E: Engine> EngineReader<E> {
         }
     }
 
-    pub async fn read(
-        &self,
-        key: &Key,
+    #[inline]
+    pub fn read<'a>(
+        &'a self,
+        key: &'a Key,
         projection: Projection,
         now: Timestamp,
-    ) -> Result<Option<Entry>, StoreError> {
+    ) -> StartedRead<'a> {
         match self.read_from_memory(|tier| self.engine.get(key, projection, now, tier)) {
-            Err(EngineError::WouldBlock) => self.read_key_from_disk(key, projection, now).await,
-            from_memory => from_memory.map_err(StoreError::from),
+            Err(EngineError::WouldBlock) => {
+                Either::Right(Box::pin(self.read_key_from_disk(key, projection, now)))
+            }
+            from_memory => Either::Left(ready(from_memory.map_err(StoreError::from))),
         }
     }
 

@@ -6,8 +6,8 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, NO_CHANGE_FEED,
-    RejectionReason, ReservedRead, SpaceClass, Store, StoreCapabilities, StoreError, StoreSnapshot,
-    StoreState, StoreStatus,
+    RejectionReason, ReservedRead, SpaceClass, StartedRead, Store, StoreCapabilities, StoreError,
+    StoreSnapshot, StoreState, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -54,6 +54,15 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         _: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
         self.reads.read(key, projection, self.writer.time.now()).await
+    }
+
+    fn start_read<'a>(
+        &'a self,
+        key: &'a Key,
+        projection: Projection,
+        _: Consistency,
+    ) -> StartedRead<'a> {
+        self.reads.read(key, projection, self.writer.time.now())
     }
 
     async fn read_many(

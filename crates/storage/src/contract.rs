@@ -108,7 +108,7 @@
 //! **Sequential reads and deadlines**
 //! - C33. `read_each` visits the values of the requested keys in order, as individual reads would
 //!   return them. It may stop early, but it visits at least one key. It stops as soon as `visit`
-//!   returns `false`.
+//!   returns `false`. `start_read` returns the same entry as `read`.
 //! - C34. A TTL has millisecond precision. A write may give an absolute deadline instead of a
 //!   duration. If the deadline is later than the timestamp of the write, the entry expires exactly
 //!   at the deadline. Otherwise, it expires one microsecond after the write.

@@ -61,7 +61,7 @@ pub use response_memory::{
 pub use snapshot::StoreSnapshot;
 pub use space_class::SpaceClass;
 pub use store::{
-    CacheStatus, NO_CHANGE_FEED, PART_PREFIX, Store, StoreCapabilities, StoreStatus, ValueVisitor,
-    owner_record_of,
+    CacheStatus, NO_CHANGE_FEED, PART_PREFIX, StartedRead, Store, StoreCapabilities, StoreStatus,
+    ValueVisitor, owner_record_of,
 };
 pub use store_state::StoreState;

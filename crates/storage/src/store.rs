@@ -1,10 +1,11 @@
 //! Defines `Store`, the interface that the service layer calls and that every deployment
 //! implements.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::Ready, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, Either};
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
     RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, ValueParts, WriteBatch,
@@ -24,6 +25,10 @@ pub const NO_CHANGE_FEED: StoreError = StoreError::NotSupported("this store has 
 /// whether to continue with the next key.
 pub type ValueVisitor<'a> = dyn FnMut(Option<&ValueParts>) -> bool + Send + 'a;
 
+/// A read of one key that has either finished at once or continues in a boxed future.
+pub type StartedRead<'a> = Either<Ready<ReadResult>, BoxFuture<'a, ReadResult>>;
+type ReadResult = Result<Option<Entry>, StoreError>;
+
 /// A key-value store that satisfies the [`contract`](crate::contract).
 ///
 /// Data returned by a read counts against the memory budget from before it is read until the last
@@ -38,6 +43,17 @@ pub trait Store: Send + Sync + 'static {
         projection: Projection,
         consistency: Consistency,
     ) -> Result<Option<Entry>, StoreError>;
+
+    /// Like [`Store::read`], but begins immediately. A store with local data allocates no future if
+    /// the entry is in memory.
+    fn start_read<'a>(
+        &'a self,
+        key: &'a Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> StartedRead<'a> {
+        Either::Right(self.read(key, projection, consistency))
+    }
 
     /// Reads several keys from one snapshot and returns the results in the order of `keys`.
     async fn read_many(

@@ -298,6 +298,14 @@ async fn read_each_matches_single_reads(harness: TestStore) -> Result<(), CaseEr
     let mut expected = Vec::new();
     for key in requested {
         expected.push(harness.value(key).await?);
+        let key = key_of(key)?;
+        for projection in [Projection::Header, Projection::Full] {
+            for consistency in [Consistency::Linearizable, Consistency::Stale] {
+                let started = harness.store.start_read(&key, projection, consistency).await?;
+                let read = harness.store.read(&key, projection, consistency).await?;
+                ensure!(started == read, "start_read and read disagree about {key}");
+            }
+        }
     }
     for wanted in 1..=requested.len() {
         let mut visited = Vec::new();

@@ -21,6 +21,7 @@ use foldhash::fast::FixedState;
 use kvstore_storage::EngineError;
 use kvstore_types::{Header, Key, Value};
 use parking_lot::{RwLock, RwLockWriteGuard};
+use smallvec::SmallVec;
 
 use super::{
     dirty_index::{DirtyIndex, EntryCacheLookup, FillTicket},
@@ -100,13 +101,13 @@ impl EntryCache {
         &self,
         keys: &[&str],
         value_bytes_max: usize,
-    ) -> Vec<Arc<CachedKeyState>> {
+    ) -> SmallVec<[Arc<CachedKeyState>; 4]> {
         let find = |key: &&str| {
             self.hot.get_small(key).filter(|state| {
                 state.record <= self.visible_record() && state.value_len() <= value_bytes_max
             })
         };
-        let mut found = Vec::with_capacity(keys.len());
+        let mut found = SmallVec::with_capacity(keys.len());
         found.extend(keys.iter().map_while(find));
         self.hits.increment(found.len() as u64);
         found
