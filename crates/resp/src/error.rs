@@ -44,17 +44,17 @@ pub(crate) enum CommandError {
     Rejected(Box<ViewError>),
     /// The error that the leader reported for a forwarded transaction.
     Remote(Box<RemoteError>),
-    /// A forwarded transaction must run on the node of its client. No client sees this error.
-    NeedsOrigin,
 }
 
-/// An error message from the leader. Each flag holds the result that the `CommandError` method of
+/// An error message from the leader. Each other field holds the result that the `CommandError` method of
 /// the same name returned on the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct RemoteError {
     pub(crate) text: String,
     pub(crate) is_retryable: bool,
     pub(crate) may_succeed_individually: bool,
+    pub(crate) is_outcome_unknown: bool,
+    pub(crate) reason: Option<RejectionReason>,
 }
 
 impl CommandError {
@@ -95,7 +95,6 @@ impl CommandError {
             Self::Text(text) => return text.into_owned(),
             Self::Limit(text) => return format!("ERR {text}"),
             Self::Remote(error) => return error.text,
-            Self::NeedsOrigin => return "ERR the command cannot run on another node".into(),
             Self::Rejected(error) => *error,
         };
         match error {
@@ -148,10 +147,13 @@ impl CommandError {
         matches!((self, TIMED_OUT), (Self::Limit(text), Self::Limit(timeout)) if *text == timeout)
     }
 
-    /// Returns the reason code if this node rejected the command.
+    /// Returns the reason code if the command was rejected.
     pub(crate) fn reason(&self) -> Option<RejectionReason> {
-        let Self::Rejected(error) = self else { return None };
-        if let ViewError::Service(error) = &**error { error.reason() } else { None }
+        match self {
+            Self::Rejected(error) if let ViewError::Service(error) = &**error => error.reason(),
+            Self::Remote(error) => error.reason,
+            _ => None,
+        }
     }
 
     /// Returns whether the same command may succeed later.
@@ -161,7 +163,7 @@ impl CommandError {
                 matches!(&**error, ViewError::Service(error) if error.is_retryable())
             }
             Self::Remote(error) => error.is_retryable,
-            Self::Text(_) | Self::Limit(_) | Self::NeedsOrigin => false,
+            Self::Text(_) | Self::Limit(_) => false,
         }
     }
 
@@ -189,8 +191,8 @@ impl CommandError {
             Self::Rejected(error) => {
                 matches!(&**error, ViewError::Service(error) if error.is_outcome_unknown())
             }
-            Self::Remote(error) => error.text.starts_with("UNKNOWN "),
-            Self::Text(_) | Self::Limit(_) | Self::NeedsOrigin => false,
+            Self::Remote(error) => error.is_outcome_unknown,
+            Self::Text(_) | Self::Limit(_) => false,
         }
     }
 

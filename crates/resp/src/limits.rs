@@ -25,6 +25,10 @@ pub(crate) const ITERATION_COMMANDS_MAX: usize = 1_000;
 pub(crate) const GROUP_KEYS_MAX: usize = 1_000;
 /// The size of one read from the socket.
 pub(crate) const RECEIVE_BYTES: usize = 16 << 10;
+/// The size of the input buffers that connections borrow from their async worker.
+pub(crate) const SPARE_INPUT_BYTES: usize = 512;
+/// The number of those buffers that a worker keeps.
+pub(crate) const SPARE_INPUTS_MAX: usize = 128;
 /// Buffered replies are sent once they reach this size. A larger value is sent without being
 /// copied.
 pub(crate) const SEND_BYTES: usize = 64 << 10;
@@ -41,6 +45,8 @@ pub(crate) const DISCONNECT_GRACE: Duration = Duration::from_secs(2);
 pub(crate) const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of consecutive commands whose members are looked up in a remote store at once.
 pub(crate) const PREFETCHED_COMMANDS_MAX: usize = 256;
+/// The number of deadline checks that pass on an async worker before the clock is read.
+pub(crate) const INLINE_CHECKS_SKIPPED: u8 = 16;
 /// How long reads of paged collections run on an async worker before they are validated.
 pub(crate) const INLINE_SLICE_TIME: Duration = Duration::from_micros(200);
 /// How long the reads of a pipeline may occupy a thread before they yield it to other clients.

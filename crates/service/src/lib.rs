@@ -102,8 +102,8 @@ pub use session::{ResourceDemand, Session, SessionPauseGuard};
 pub use slow_log::{SlowLog, SlowLogEntry, SlowRequest};
 pub use tokens::{AuthenticationFailure, TokenCache};
 pub use transact::{
-    ReadPool, ReadRequirement, TransactionManager, TransactionSpec, TransactionValue,
-    TransactionView, ViewError,
+    DeclaredKeys, InlineRead, ReadObstacle, ReadPool, ReadRequirement, TransactionManager,
+    TransactionSpec, TransactionValue, TransactionView, ViewError,
 };
 pub use uploads::Upload;
 pub use usage::{KeyUsage, UsagePage, UsageTotals};

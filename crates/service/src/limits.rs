@@ -33,6 +33,8 @@ pub(crate) const BACKUP_STALL_MS: u64 = 10_000;
 
 /// How long a transaction waits for its key locks and a thread, including retries.
 pub(crate) const TRANSACTION_WAIT_MS_MAX: u64 = 10_000;
+/// How often the queue for key locks is checked for transactions that have waited that long.
+pub(crate) const OVERDUE_CHECK_MS: u64 = 100;
 /// How long a write outside a transaction waits for key locks before it ignores them.
 pub(crate) const PLAIN_WRITE_WAIT_MS_MAX: u64 = 5_000;
 /// The maximum number of declared keys in a group of transactions that commit together. A single
@@ -96,6 +98,8 @@ pub(crate) const PREFETCHED_MEMBERS_MAX: usize = 256;
 pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
 /// The size of a transaction's cache of the parts that it has read.
 pub(crate) const PART_CACHE_BYTES_MAX: usize = 4 << 20;
+/// The number of checked tree pages that a view keeps.
+pub(crate) const CHECKED_PAGES_MAX: usize = 112;
 /// A page of elements ends once its JSON has this size.
 pub(crate) const ELEMENTS_PAGE_BYTES_MAX: usize = 1 << 20;
 /// The number of members that a page of a scan has at most, unless many of them share a score.

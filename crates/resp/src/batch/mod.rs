@@ -172,7 +172,7 @@ impl BatchRun<'_> {
         let is_bulk_delete =
             matches!(&*operations, [Operation::Command(call)] if call.deletes_in_batches());
         let (client, operations) = (Arc::clone(&self.client), Operations::new(operations));
-        let mut executor = Executor::new(node, (self.session, self.caller), client, operations);
+        let mut executor = Executor::new(node, self.session, self.caller, client, operations);
         while let Some(CommandResults { results, meter: _meter }) = executor.next(&|| false).await {
             for result in results {
                 match result {
@@ -232,12 +232,7 @@ fn unknown(effect: &str, cause: CommandError) -> CommandError {
 
 fn failure(error: CommandError) -> RedisFailure {
     let mut failure = RedisFailure::default();
-    failure.is_from_server = match &error {
-        CommandError::Text(_) => false,
-        // The leader also reports ordinary errors this way. A rejection ends with its reason code.
-        CommandError::Remote(error) => error.may_succeed_individually || error.text.ends_with(')'),
-        _ => true,
-    };
+    failure.is_from_server = !matches!(error, CommandError::Text(_));
     failure.reason = error.reason();
     failure.text = error.into_text();
     failure.text.truncate(failure.text.floor_char_boundary(FAILURE_BYTES_MAX));

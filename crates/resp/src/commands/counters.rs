@@ -52,7 +52,8 @@ pub(super) fn increment(
     let key = context.key(name)?;
     let current = counter(context, &key)?;
     let sum = parse_integer(digits(&current))?.checked_add(delta).ok_or(OVERFLOW)?;
-    context.view.put(&key, TransactionValue { bytes: sum.to_string().into(), ..current })?;
+    let bytes = Bytes::copy_from_slice(itoa::Buffer::new().format(sum).as_bytes());
+    context.view.put(&key, TransactionValue { bytes, ..current })?;
     Ok(Reply::Integer(sum))
 }
 

@@ -1,6 +1,6 @@
 //! `EVAL` and related commands.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use kvstore_service::Permission;
@@ -28,9 +28,11 @@ pub(super) const SCRIPT: Subcommands =
 /// Rejects a token that cannot access any keys, so that it cannot occupy the script threads.
 fn check_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
-    Ok(caller
-        .prefixes(if caller.has(Permission::Write) { Permission::Write } else { Permission::Read })
-        .map(drop)?)
+    Ok(caller.check(if caller.has(Permission::Write) {
+        Permission::Write
+    } else {
+        Permission::Read
+    })?)
 }
 
 /// Checks the permission for a command that affects all clients, which a token that is limited to
@@ -52,39 +54,37 @@ pub(super) fn check_server_permission(
     .into())
 }
 
-/// Compiles a script unless it is cached. Returns its SHA-1 digest and the compiled script.
+/// Compiles a script unless it is cached.
 fn compile(
     context: &mut CommandContext<'_>,
     source: &[u8],
-) -> Result<(String, CompiledScript), CommandError> {
+) -> Result<Arc<CompiledScript>, CommandError> {
     let sha = lua::sha1_hex(source);
     if let Some(script) = context.node.scripts.lock().get(&sha) {
-        return Ok((sha, script));
+        return Ok(script);
     }
     context.view.require_thread()?;
     let script = lua::compile(source)?;
-    context.node.scripts.lock().insert_evaluated(sha.clone(), script.clone());
-    Ok((sha, script))
+    context.node.scripts.lock().insert_evaluated(&script);
+    Ok(script)
 }
 
 /// Like `compile`, for a script that clients will name by its digest.
 fn load(
     context: &mut CommandContext<'_>,
     source: &[u8],
-) -> Result<(String, CompiledScript), CommandError> {
-    let (sha, script) = compile(context, source)?;
-    context.node.scripts.lock().insert_loaded(sha.clone(), script.clone());
-    Ok((sha, script))
+) -> Result<Arc<CompiledScript>, CommandError> {
+    let script = compile(context, source)?;
+    context.node.scripts.lock().insert_loaded(&script);
+    Ok(script)
 }
 
 /// Looks for a script in this node's cache, and then in those of the other cluster nodes.
-fn find(
-    context: &mut CommandContext<'_>,
-    sha: &[u8],
-) -> Result<(String, CompiledScript), CommandError> {
-    let sha = String::from_utf8_lossy(sha.get(..41).unwrap_or(sha)).to_ascii_lowercase();
+fn find(context: &mut CommandContext<'_>, sha: &[u8]) -> Result<Arc<CompiledScript>, CommandError> {
+    let sha =
+        std::str::from_utf8(sha.get(..41).unwrap_or(sha)).unwrap_or_default().to_ascii_lowercase();
     if let Some(script) = context.node.scripts.lock().get(&sha) {
-        return Ok((sha, script));
+        return Ok(script);
     }
     context.check_deadline()?;
     let sources = context.view.broadcast(|| peer_message::encode(FIND_SCRIPT, sha.as_bytes()))?;
@@ -96,8 +96,7 @@ fn find(
     )
 }
 
-type ScriptLookup =
-    fn(&mut CommandContext<'_>, &[u8]) -> Result<(String, CompiledScript), CommandError>;
+type ScriptLookup = fn(&mut CommandContext<'_>, &[u8]) -> Result<Arc<CompiledScript>, CommandError>;
 
 fn run(
     context: &mut CommandContext<'_>,
@@ -112,7 +111,7 @@ fn run(
     let (keys, values) = rest
         .split_at_checked(count)
         .ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))?;
-    let (sha, script) = lookup(context, script)?;
+    let script = lookup(context, script)?;
     let access = if script.is_read_only { ScriptAccess::Read } else { access };
     let (is_on_thread, runs_on_thread) = (context.view.is_on_thread(), &script.runs_on_thread);
     if !is_on_thread
@@ -120,7 +119,8 @@ fn run(
     {
         context.view.require_thread()?;
     }
-    let invocation = lua::ScriptInvocation { sha: &sha, bytecode: &script.bytecode, keys, values };
+    let invocation =
+        lua::ScriptInvocation { sha: &script.sha, bytecode: &script.bytecode, keys, values };
     context.state.uses_node = false;
     let result = lua::run(context, &invocation, access);
     script.uses_node.store(context.state.uses_node, Relaxed);
@@ -156,7 +156,7 @@ pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     }?;
     match (keyword(subcommand).as_str(), arguments) {
         ("load", [text]) => {
-            let (sha, _) = load(context, text)?;
+            let sha = load(context, text)?.sha.clone();
             // The script must remain available if this node fails.
             context.view.broadcast(|| peer_message::encode(LOAD_SCRIPT, text))?;
             Ok(Reply::bulk(sha))

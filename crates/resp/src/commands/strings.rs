@@ -257,15 +257,15 @@ pub(super) fn getex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 
 pub(super) fn mget(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
     context.charge(names.len() * size_of::<Reply>())?;
-    names
-        .iter()
-        .map(|name| match value(context, &context.key(name)?) {
+    let mut replies = Vec::with_capacity(names.len());
+    for name in names {
+        replies.push(match value(context, &context.key(name)?) {
             // The only possible `Text` error here is `WRONGTYPE`, for which `MGET` returns null.
-            Err(CommandError::Text(_)) => Ok(Reply::Null),
-            bytes => bytes.map(Reply::from),
-        })
-        .collect::<Result<_, _>>()
-        .map(Reply::Array)
+            Err(CommandError::Text(_)) => Reply::Null,
+            bytes => bytes?.into(),
+        });
+    }
+    Ok(Reply::Array(replies))
 }
 
 pub(super) fn mset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

@@ -47,7 +47,7 @@ impl RespConnection<'_> {
                 .subscribe(session, caller, (spec.name, kind), &arguments)
                 .await
                 .unwrap_or_else(|error| vec![Err(error)]),
-            Unsubscribe(kind) => self.unsubscribe((spec.name, kind), arguments),
+            Unsubscribe(kind) => self.unsubscribe((spec.name, kind), arguments.into_vec()),
             Watch => vec![self.watch(session, &arguments).await],
             Monitor => vec![self.start_monitoring(session, caller)],
             Reset => vec![Ok(self.reset())],

@@ -27,7 +27,7 @@ use crate::{
     error::CommandError,
     execution::{
         executor::Executor,
-        operation::{CommandResults, Operation, Operations},
+        operation::{CommandResults, Operations},
     },
     handler::{command::CommandCall, properties::KeyPositions},
     limits::{BLOCKED_RETRY_INTERVAL, DISCONNECT_CHECK_INTERVAL},
@@ -167,9 +167,9 @@ impl RespConnection<'_> {
         if call.spec.keys == KeyPositions::Streams {
             self.resolve_last_ids(&session, caller, call).await?;
         }
-        let operations = Operations::new([Operation::Command(call.clone())]);
+        let operations = Operations::one(call.clone());
         let mut executor =
-            Executor::new(self.node, (&session, caller), Arc::clone(&self.client), operations);
+            Executor::new(self.node, &session, caller, Arc::clone(&self.client), operations);
         // An attempt can wait for an election, during which the client may leave.
         let withdrawn = executor.withdrawn.insert(CancellationToken::new()).clone();
         let watch_client = async {
@@ -211,7 +211,8 @@ impl RespConnection<'_> {
             return Ok(());
         }
         let keys = unresolved.iter().map(|(key, _)| (key.clone(), ReadRequirement::Value));
-        let mut view = session.snapshot(caller, keys.collect(), Consistency::Linearizable).await?;
+        let mut view = session.view(caller, 0);
+        session.load_view(&mut view, keys.collect(), Consistency::Linearizable, false).await?;
         for (key, id) in unresolved {
             match Collection::open(&mut view, key, CollectionKind::Stream) {
                 Ok(stream) => *id = format_stream_id(stream.last_id()).into(),

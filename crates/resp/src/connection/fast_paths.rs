@@ -5,6 +5,7 @@ use std::{io, sync::Arc};
 
 use kvstore_service::{Caller, Session};
 use kvstore_types::{CollectionKind, Item, Mutation, ValueParts};
+use smallvec::SmallVec;
 
 use crate::{
     connection::state::{RespConnection, RespRequest},
@@ -28,14 +29,12 @@ impl RespConnection<'_> {
             (self.client.database, self.client.version, self.client.consistency);
         let mut rest = requests;
         while let Some(first) = rest.first() {
-            let mut key_strings = Vec::with_capacity(rest.len());
-            key_strings.extend(
-                rest.iter().map_while(|request| database.key_text(request.argument(1)).ok()),
-            );
-            let keys: Vec<&str> = key_strings.iter().map(AsRef::as_ref).collect();
-            let (output, mut written, mut large) = (&mut self.socket.output, 0, None);
-            let (mut is_collection, mut misses) = (false, 0);
-            output.reserve((keys.len() * 128).min(SEND_BYTES));
+            let mut key_strings = SmallVec::<[_; 2]>::with_capacity(rest.len());
+            key_strings.extend(rest.iter().map_while(|it| database.key_text(it.argument(1)).ok()));
+            let keys: SmallVec<[&str; 2]> = key_strings.iter().map(AsRef::as_ref).collect();
+            let (mut written, mut misses) = (0, 0);
+            let mut large = None;
+            let mut is_collection = false;
             let mut write_reply = |value: Option<&ValueParts>| {
                 is_collection =
                     CollectionKind::of(value.and_then(|value| value.media_type.as_ref())).is_some();
@@ -44,6 +43,7 @@ impl RespConnection<'_> {
                     large = value.cloned();
                     return false;
                 }
+                let output = self.socket.output_for((keys.len() - written) * 128);
                 write_value(output, value, version);
                 written += 1;
                 misses += usize::from(value.is_none());
@@ -61,7 +61,10 @@ impl RespConnection<'_> {
             self.node.stats.count_lookups(written, misses);
             rest = remaining;
             if is_collection && let Some(request) = rest.split_off_first() {
-                Box::pin(self.read_collection(session, caller, request)).await?;
+                let operations =
+                    Operations::new(Vec::from_iter(request.call().map(Operation::Command)));
+                let requests = [(request, None)].into_iter();
+                Box::pin(self.execute(session, caller, operations, requests)).await?;
                 continue;
             }
             let (result, count) = match (read, large) {
@@ -111,20 +114,10 @@ impl RespConnection<'_> {
                 Some(())
             })?;
         }
-        match session.put_all(&self.node.transactions, puts, &names, requests.len() > 1).await {
+        match session.put_all(puts, &names, requests.len() > 1).await {
             Err(error) if requests.len() > 1 && error.may_succeed_in_parts() => None,
             Err(error) => Some(Err(error.into())),
             Ok(is_done) => is_done.then_some(Ok(Reply::OK)),
         }
-    }
-
-    async fn read_collection(
-        &mut self,
-        session: &Session<'_>,
-        caller: &Arc<Caller>,
-        request: &RespRequest<'_>,
-    ) -> io::Result<()> {
-        let operations = Operations::new(Vec::from_iter(request.call().map(Operation::Command)));
-        self.execute((session, caller), operations, [(request, None)].into_iter()).await
     }
 }

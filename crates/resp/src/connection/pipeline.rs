@@ -4,6 +4,7 @@
 use std::{io, sync::Arc, time::Instant};
 
 use kvstore_service::{Caller, Reservation, Session};
+use smallvec::SmallVec;
 
 use crate::{
     connection::{
@@ -63,12 +64,13 @@ impl RespConnection<'_> {
     /// operation.
     pub(crate) async fn execute<'r>(
         &mut self,
-        (session, caller): (&Session<'_>, &Arc<Caller>),
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
         operations: Operations,
         requests: impl Iterator<Item = (&'r RespRequest<'r>, Option<CommandResult>)>,
     ) -> io::Result<()> {
         let mut executor =
-            Executor::new(self.node, (session, caller), Arc::clone(&self.client), operations);
+            Executor::new(self.node, session, caller, Arc::clone(&self.client), operations);
         let mut requests = requests.peekable();
         loop {
             let stream = &self.socket.stream;
@@ -79,8 +81,9 @@ impl RespConnection<'_> {
                 self.client = Arc::clone(&executor.client);
                 self.register();
             }
-            let (is_finished, mut results, _paused) =
-                (results.is_empty(), results.into_iter(), session.pause());
+            let is_finished = results.is_empty();
+            let mut results = results.into_iter();
+            let _paused = session.pause();
             while let Some(result) =
                 requests.peek_mut().and_then(|(_, ready)| ready.take().or_else(|| results.next()))
                 && let Some((request, _)) = requests.next()
@@ -187,7 +190,7 @@ impl RespConnection<'_> {
         // A monitor must see each command once, but `put_all` may leave them to the executor.
         if group.puts == group.len
             && !self.node.monitors.is_active()
-            && let Some(result) = Box::pin(self.put_all(session, requests)).await
+            && let Some(result) = self.put_all(session, requests).await
         {
             self.may_have_written |= may_be_applied(&result);
             let _paused = session.pause();
@@ -203,20 +206,16 @@ impl RespConnection<'_> {
             return Ok(());
         }
         let mut plan = GroupPlan {
-            operations: Vec::with_capacity(group.len),
-            reservations: Vec::new(),
+            operations: SmallVec::new(),
+            reservations: SmallVec::new(),
             database: self.client.database,
         };
-        let mut ready = Vec::with_capacity(group.len);
+        let mut ready = SmallVec::<[_; 4]>::with_capacity(group.len);
         for (index, request) in requests.iter().enumerate() {
             ready.push(self.plan(&mut plan, request, index >= group.through_last_exec).transpose());
         }
-        Box::pin(self.execute(
-            (session, caller),
-            Operations::new(plan.operations),
-            requests.iter().zip(ready),
-        ))
-        .await
+        let requests = requests.iter().zip(ready.drain(..));
+        self.execute(session, caller, Operations::new(plan.operations), requests).await
     }
 
     /// Returns the reply of a request that only concerns the connection. Any other request adds an
@@ -256,9 +255,9 @@ impl RespConnection<'_> {
 }
 
 struct GroupPlan {
-    operations: Vec<Operation>,
+    operations: SmallVec<[Operation; 1]>,
     /// The memory of the commands in `MULTI` blocks.
-    reservations: Vec<Reservation>,
+    reservations: SmallVec<[Reservation; 1]>,
     /// The database that is selected after the operations.
     database: DatabaseNumber,
 }

@@ -18,6 +18,7 @@ use kvstore_net::{
     ListenerOptions, ListenerProtocol, RequestTracker, listen,
 };
 use kvstore_service::{CallerCache, RejectionReason};
+use smallvec::SmallVec;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -166,7 +167,9 @@ impl RespConnection<'_> {
                 }
                 tracker.start_request();
                 // The future is boxed, so that an idle connection does not hold its memory.
-                let made_progress = match Box::pin(self.process_input(&mut parser)).await {
+                // Allocating first lets the compiler build it in place.
+                let iteration = Box::write(Box::new_uninit(), self.process_input(&mut parser));
+                let made_progress = match Box::into_pin(iteration).await {
                     // The client still gets the replies to its earlier commands.
                     Err(error)
                         if self.is_closing && error.kind() == io::ErrorKind::ConnectionAborted =>
@@ -270,8 +273,9 @@ impl RespConnection<'_> {
             )
         };
         let estimate = (self.socket.input.len() / 32).min(commands_max) + 1;
-        let (mut argument_ranges, mut ends, mut parsed) =
-            (Vec::with_capacity(estimate * 3), Vec::with_capacity(estimate), 0);
+        let mut argument_ranges = SmallVec::with_capacity(estimate * 3);
+        let mut ends = SmallVec::<[_; 4]>::with_capacity(estimate);
+        let mut parsed = 0;
         let mut protocol_error = None;
         while ends.len() < commands_max && parsed < ITERATION_BYTES_MAX {
             match parser.next(&mut self.socket.input, parsed, bounds, &mut argument_ranges) {
@@ -290,7 +294,8 @@ impl RespConnection<'_> {
         } else {
             bytes::Bytes::new()
         };
-        let (mut requests, mut start) = (Vec::with_capacity(ends.len()), 0);
+        let mut requests = SmallVec::<[_; 4]>::with_capacity(ends.len());
+        let mut start = 0;
         for end in ends {
             let argument_ranges =
                 argument_ranges.get(std::mem::replace(&mut start, end)..end).unwrap_or_default();
@@ -332,6 +337,9 @@ impl RespConnection<'_> {
         if node.is_stopping.load(Ordering::Relaxed) && !self.socket.output.is_empty() {
             Box::pin(self.close_with_last_reply()).await;
         }
+        // The input buffer can be reused only if nothing refers to it.
+        drop(requests);
+        drop(bytes);
         self.socket.end_iteration().await?;
         Ok(parsed > 0)
     }

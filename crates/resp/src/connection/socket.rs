@@ -1,7 +1,8 @@
-//! A connection's socket and its buffers, which are only allocated while they contain data. This
+//! A connection's socket and its buffers, which it holds only while they contain data. This
 //! module writes replies but does not interpret commands.
 
 use std::{
+    cell::{Cell, RefCell},
     future::poll_fn,
     io,
     mem::MaybeUninit,
@@ -21,7 +22,7 @@ use tokio::{
 use crate::{
     limits::{
         DISCONNECT_CHECK_INTERVAL, ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT,
-        SEND_TIMEOUT_WITHOUT_MEMORY,
+        SEND_TIMEOUT_WITHOUT_MEMORY, SPARE_INPUT_BYTES, SPARE_INPUTS_MAX,
     },
     node::metrics::{RECEIVED_BYTES, SENT_BYTES},
     protocol::reply::{Reply, ReplyBody, RespVersion, write_value},
@@ -30,6 +31,12 @@ use crate::{
 /// The factor by which the memory for received bytes may exceed their size. The buffer doubles as
 /// it grows, and a value is copied once on its way to the disk.
 const MEMORY_FACTOR: u64 = 2;
+
+thread_local! {
+    // A connection needs its input until its writes are durable, but its output only briefly.
+    static SPARE_INPUTS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
+    static SPARE_OUTPUT: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 pub(crate) struct RespSocket {
     pub(crate) stream: ClientStream,
@@ -62,20 +69,17 @@ struct ReplyBacklog {
 
 impl RespSocket {
     pub(crate) fn new(stream: ClientStream, state: Arc<ConnectionState>, budget: &Budget) -> Self {
-        let (input, output, reservation) =
-            (BytesMut::new(), Vec::new(), budget.empty_reservation());
-        let reply_budget = budget.clone();
         Self {
             stream,
             state,
-            input,
-            output,
+            input: BytesMut::new(),
+            output: Vec::new(),
             received: 0,
-            reservation,
+            reservation: budget.empty_reservation(),
             read_ahead_bytes: 0,
             backlog: None,
             backlog_budget: None,
-            reply_budget,
+            reply_budget: budget.clone(),
         }
     }
 
@@ -136,6 +140,13 @@ impl RespSocket {
         let mut space = [MaybeUninit::uninit(); RECEIVE_BYTES];
         let mut buffer = ReadBuf::uninit(&mut space);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
+        if self.input.capacity() == 0
+            && self.received == 0
+            && buffer.filled().len() <= SPARE_INPUT_BYTES
+        {
+            let spare = SPARE_INPUTS.with_borrow_mut(Vec::pop);
+            self.input = spare.unwrap_or_else(|| BytesMut::with_capacity(SPARE_INPUT_BYTES));
+        }
         self.input.extend_from_slice(buffer.filled());
         RECEIVED_BYTES.fetch_add(buffer.filled().len() as u64, Ordering::Relaxed);
         self.received += buffer.filled().len();
@@ -149,10 +160,16 @@ impl RespSocket {
     /// Flushes the remaining output of an iteration and frees its buffers.
     pub(crate) async fn end_iteration(&mut self) -> io::Result<()> {
         self.flush().await?;
-        self.output = Vec::new();
         if self.input.len() <= RECEIVE_BYTES {
             // Copy the remaining input, because it would keep a large buffer alive.
-            self.input = BytesMut::from(&*self.input);
+            let mut used = std::mem::take(&mut self.input);
+            if !used.is_empty() {
+                self.input.extend_from_slice(&used);
+            } else if self.received <= SPARE_INPUT_BYTES && used.try_reclaim(SPARE_INPUT_BYTES) {
+                SPARE_INPUTS.with_borrow_mut(|spare| {
+                    spare.extend((spare.len() < SPARE_INPUTS_MAX).then_some(used))
+                });
+            }
             self.received = self.input.len();
             let _ = self.reservation.resize(0);
         } else if self.input.len() < self.received / 2 {
@@ -183,12 +200,30 @@ impl RespSocket {
         self.output.len() >= SEND_BYTES
     }
 
+    /// Returns the output buffer, with room for about this many more bytes.
+    pub(crate) fn output_for(&mut self, bytes: usize) -> &mut Vec<u8> {
+        if self.output.capacity() == 0 {
+            self.output = SPARE_OUTPUT.take();
+            // A connection that has to wait keeps its buffer.
+            self.output.shrink_to(RECEIVE_BYTES.max(2 * bytes));
+        }
+        self.output.reserve(bytes.min(SEND_BYTES.saturating_sub(self.output.len())));
+        &mut self.output
+    }
+
     /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
     pub(crate) async fn send(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
-        self.output.reserve(
-            (reply.wire_bytes() * 9 / 8 + 16).min(SEND_BYTES.saturating_sub(self.output.len())),
-        );
-        let (mut next, mut open_aggregates) = (Some(reply), Vec::new());
+        let bytes = reply.wire_bytes();
+        if self.output.len() + bytes >= SEND_BYTES {
+            return Box::pin(self.send_in_pieces(reply, version)).await;
+        }
+        reply.write(self.output_for(bytes * 9 / 8 + 16), version);
+        Ok(())
+    }
+
+    async fn send_in_pieces(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
+        let mut next = Some(reply);
+        let mut open_aggregates = Vec::new();
         loop {
             match next.map(|reply| reply.write_header(&mut self.output, version)) {
                 Some(ReplyBody::Empty) => {}
@@ -198,7 +233,7 @@ impl RespSocket {
                         self.output.extend_from_slice(&bytes);
                     } else {
                         self.flush().await?;
-                        self.write(&bytes, self.output.capacity()).await?;
+                        self.write(&bytes, 0).await?;
                     }
                     self.output.extend_from_slice(b"\r\n");
                 }
@@ -208,6 +243,7 @@ impl RespSocket {
                 self.flush().await?;
             }
             let Some(innermost) = open_aggregates.last_mut() else { return Ok(()) };
+            self.output_for(SEND_BYTES);
             next = innermost.find(|element| match element {
                 Reply::Bulk(bytes) if self.output.len() + bytes.len() < SEND_BYTES => {
                     write_value(&mut self.output, Some(bytes), version);
@@ -219,11 +255,11 @@ impl RespSocket {
     }
 
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
-        if !self.output.is_empty() || self.backlog.is_some() {
-            let output = std::mem::take(&mut self.output);
+        if self.output.capacity() > 0 || self.backlog.is_some() {
+            let mut output = std::mem::take(&mut self.output);
             self.write(&output, output.capacity()).await?;
-            self.output = output;
-            self.output.clear();
+            output.clear();
+            SPARE_OUTPUT.set(output);
         }
         Ok(())
     }

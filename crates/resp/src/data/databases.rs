@@ -68,6 +68,13 @@ impl DatabaseNumber {
     }
 
     pub(crate) fn key(self, name: &[u8]) -> Result<Key, CommandError> {
+        // In database 0, an ASCII name that is a valid key needs no escaping or shortening.
+        if self.0 == 0
+            && name.is_ascii()
+            && let Ok(key) = Key::from_bytes(name)
+        {
+            return Ok(key);
+        }
         Key::new(&self.key_text(name)?).map_err(|error| format!("ERR {error}").into())
     }
 

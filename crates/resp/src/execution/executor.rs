@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use kvstore_service::{Caller, Session, TransactionView};
+use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -35,23 +36,24 @@ pub(crate) struct Executor<'a> {
     /// Whether a transaction has conflicted on this follower, so that the rest go to the leader.
     pub(super) has_conflicted: bool,
     /// The remaining work, which runs from the last element to the first.
-    pub(super) pending: Vec<(Operations, ExecutionMode)>,
-    /// Keeps the memory of the values in the last results reserved while they are sent.
-    pub(super) finished_view: Option<Box<TransactionView>>,
+    pub(super) pending: SmallVec<[(Operations, ExecutionMode); 1]>,
+    /// The view of the last read, which keeps its values reserved while they are sent.
+    pub(super) view: Option<TransactionView>,
 }
 
 pub(super) enum ExecutionMode {
     Transaction,
-    /// The view is that of the preceding reads, if it can still be used.
-    Read(KnownFailures, Option<Box<TransactionView>>),
+    Read(KnownFailures),
+    /// A read that may use the view of the preceding one.
+    ContinuedRead(KnownFailures),
 }
 
 /// The errors that operations get instead of running.
 #[derive(Clone, Default)]
 pub(super) struct KnownFailures {
-    pub(super) of_writes: Option<CommandError>,
-    pub(super) of_execs: Option<CommandError>,
-    pub(super) of_reads: Option<CommandError>,
+    pub(super) of_writes: Option<Box<CommandError>>,
+    pub(super) of_execs: Option<Box<CommandError>>,
+    pub(super) of_reads: Option<Box<CommandError>>,
 }
 
 /// Returns whether the client has stopped sending.
@@ -61,7 +63,8 @@ impl<'a> Executor<'a> {
     /// `operations` must be a single operation, or groupable ones with at most `GROUP_KEYS_MAX` keys.
     pub(crate) fn new(
         node: &'a Arc<RespNode>,
-        (session, caller): (&'a Session<'a>, &'a Arc<Caller>),
+        session: &'a Session<'a>,
+        caller: &'a Arc<Caller>,
         client: Arc<ClientSettings>,
         operations: Operations,
     ) -> Self {
@@ -74,8 +77,8 @@ impl<'a> Executor<'a> {
             may_have_written: false,
             withdrawn: None,
             has_conflicted: false,
-            pending: Vec::with_capacity(1),
-            finished_view: None,
+            pending: SmallVec::new(),
+            view: None,
         };
         executor.schedule(operations);
         executor
@@ -87,19 +90,22 @@ impl<'a> Executor<'a> {
         &mut self,
         is_disconnected: DisconnectCheck<'_>,
     ) -> Option<CommandResults> {
-        self.finished_view = None;
         loop {
+            if !matches!(self.pending.last(), Some((_, ExecutionMode::ContinuedRead(_)))) {
+                self.view = None;
+            }
             let results = match self.pending.pop().filter(|_| !self.is_abandoned)? {
                 (operations, ExecutionMode::Transaction) => {
-                    let written = Box::pin(self.write(operations, is_disconnected)).await;
+                    let written = self.write(operations, is_disconnected).await;
                     self.may_have_written |= written
                         .as_ref()
                         .is_some_and(|done| done.results.iter().any(may_be_applied));
                     written
                 }
-                (operations, ExecutionMode::Read(failures, view)) => {
-                    self.read(operations, failures, view, is_disconnected).await
-                }
+                (
+                    operations,
+                    ExecutionMode::Read(failures) | ExecutionMode::ContinuedRead(failures),
+                ) => self.read(operations, failures, is_disconnected).await,
             };
             if results.is_some() {
                 return results;
@@ -108,7 +114,7 @@ impl<'a> Executor<'a> {
     }
 
     pub(crate) fn only_reads_remain(&self) -> bool {
-        self.pending.iter().all(|(_, mode)| matches!(mode, ExecutionMode::Read(..)))
+        self.pending.iter().all(|(_, mode)| !matches!(mode, ExecutionMode::Transaction))
     }
 
     /// Makes these operations the next ones to run.
@@ -116,7 +122,7 @@ impl<'a> Executor<'a> {
         if operations.iter().any(|operation| self.needs_transaction(operation)) {
             self.pending.push((operations, ExecutionMode::Transaction));
         } else if !operations.is_empty() {
-            self.pending.push((operations, ExecutionMode::Read(KnownFailures::default(), None)));
+            self.pending.push((operations, ExecutionMode::Read(KnownFailures::default())));
         }
     }
 
@@ -163,9 +169,9 @@ impl KnownFailures {
     pub(super) fn of(&self, operation: &Operation) -> Option<&CommandError> {
         match operation {
             Operation::Command(call) if call.spec.kind == CommandKind::Plain => None,
-            _ if operation.may_write() => self.of_writes.as_ref(),
-            Operation::Exec(..) if self.of_execs.is_some() => self.of_execs.as_ref(),
-            _ => self.of_reads.as_ref(),
+            _ if operation.may_write() => self.of_writes.as_deref(),
+            Operation::Exec(..) if self.of_execs.is_some() => self.of_execs.as_deref(),
+            _ => self.of_reads.as_deref(),
         }
     }
 }

@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_service::{ForwardTopic, ForwardedRequest, RejectionReason, ResourceDemand};
-use kvstore_types::{ForwardId, limits::ITEM_OVERHEAD_BYTES};
+use kvstore_types::{ForwardId, keep_alive, limits::ITEM_OVERHEAD_BYTES};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -24,10 +24,13 @@ use crate::{
     error::CommandError,
     execution::{
         executor::Executor,
+        fallback::{
+            Obstacle,
+            TransactionOutcome::{self, Committed, Failed, NotApplied},
+        },
         forwarding_codec::{ForwardedPlan, encode_plan},
         operation::{Operation, Operations},
-        response_codec::LeaderResponse,
-        transaction::{TransactionPlan, TransactionResult},
+        transaction::TransactionPlan,
     },
     handler::{
         command::{CommandCall, CommandOrigin},
@@ -51,19 +54,19 @@ enum Placement {
 
 impl Executor<'_> {
     /// Runs a transaction on the appropriate node.
-    pub(super) async fn transact(&mut self, mut plan: TransactionPlan) -> TransactionResult {
+    pub(super) async fn transact(&mut self, mut plan: TransactionPlan) -> TransactionOutcome {
         plan.withdrawn.clone_from(&self.withdrawn);
         if self.session.is_replicated()
             && let Some(result) = Box::pin(self.transact_in_cluster(&plan)).await
         {
             return result;
         }
-        self.node.transact(self.session, (self.caller, &mut self.client), plan).await
+        self.node.transact(self.session, self.caller, &mut self.client, plan).await
     }
 
     /// Returns `None` if nothing was applied and the transaction must run on this node. The node is
     /// chosen again after a conflict, because the leader may have changed.
-    async fn transact_in_cluster(&mut self, plan: &TransactionPlan) -> Option<TransactionResult> {
+    async fn transact_in_cluster(&mut self, plan: &TransactionPlan) -> Option<TransactionOutcome> {
         for _ in 0..PLACEMENT_ATTEMPTS_MAX {
             let (origin, forwarded_up_to) = match self.has_conflicted {
                 false => (CommandOrigin::Follower, Placement::Leader),
@@ -78,8 +81,8 @@ impl Executor<'_> {
             let can_move = self.session.is_follower() && !self.has_conflicted;
             let retries = if can_move { 0 } else { RETRIES_BEFORE_FALLBACK };
             let local = TransactionPlan { retries, ..plan.clone() };
-            match self.node.transact(self.session, (self.caller, &mut self.client), local).await {
-                Ok(None) => {
+            match self.node.transact(self.session, self.caller, &mut self.client, local).await {
+                NotApplied(Obstacle::Conflict) => {
                     self.has_conflicted = true;
                     Arc::make_mut(&mut self.client).has_large_reads = false;
                 }
@@ -94,24 +97,16 @@ impl Executor<'_> {
         &mut self,
         plan: &TransactionPlan,
         origin: CommandOrigin,
-    ) -> Option<TransactionResult> {
+    ) -> Option<TransactionOutcome> {
         let mut plan = TransactionPlan { origin, ..plan.clone() };
         let mut response = self.ask_leader(&plan).await;
-        if matches!(response, Ok(Some(LeaderResponse::ScriptMissing))) {
+        if matches!(response, Ok(Some(NotApplied(Obstacle::ScriptMissing)))) {
             plan.operations = self.node.with_sources(&plan.operations)?;
             response = self.ask_leader(&plan).await;
         }
         let result = match response {
-            // A leader of an earlier version does not decline requests while it shuts down.
-            Ok(Some(LeaderResponse::Finished(Err(CommandError::Remote(error)))))
-                if error.is_retryable
-                    && ["(shutting_down)", "(no_leader)"]
-                        .iter()
-                        .any(|code| error.text.ends_with(code)) =>
-            {
-                return None;
-            }
-            Ok(Some(LeaderResponse::Finished(result))) => result,
+            Ok(Some(NotApplied(Obstacle::NeedsOrigin | Obstacle::ScriptMissing))) => return None,
+            Ok(Some(outcome)) => outcome,
             // A script that uses no keys needs no leader.
             Err(error)
                 if error.is_unavailable()
@@ -119,11 +114,10 @@ impl Executor<'_> {
             {
                 return None;
             }
-            Err(error) if plan.operations.iter().any(Operation::may_write) => Err(error),
+            Err(error) if plan.operations.iter().any(Operation::may_write) => Failed(error),
             _ => return None,
         };
-        let finished =
-            result.as_ref().ok().and_then(Option::as_ref).map_or(0, |done| done.results.len());
+        let finished = if let Committed(done) = &result { done.results.len() } else { 0 };
         let calls = plan.operations.iter().take(finished).flat_map(Operation::calls);
         let database =
             calls.fold(self.client.database, |database, call| call.database_after(database));
@@ -136,7 +130,7 @@ impl Executor<'_> {
     async fn ask_leader(
         &self,
         plan: &TransactionPlan,
-    ) -> Result<Option<LeaderResponse>, CommandError> {
+    ) -> Result<Option<TransactionOutcome>, CommandError> {
         let request = encode_plan(self.caller, self.client.database, plan);
         let Some(body) = self
             .session
@@ -145,10 +139,13 @@ impl Executor<'_> {
         else {
             return Ok(None);
         };
-        let mut response = LeaderResponse::decode(&body).map_err(|error| {
-            kvstore_service::ServiceError::from(RejectionReason::Unspecified.outcome_unknown(error))
-        })?;
-        if let LeaderResponse::Finished(Ok(Some(results))) = &mut response {
+        let mut response =
+            TransactionOutcome::decode(&body, plan.is_removal_batch).map_err(|error| {
+                kvstore_service::ServiceError::from(
+                    RejectionReason::Unspecified.outcome_unknown(error),
+                )
+            })?;
+        if let Committed(results) = &mut response {
             // The transaction has been applied, so its replies are sent even if the memory budget
             // is exhausted.
             let _ = results.meter.add(&self.node.reply_budget, body.len());
@@ -165,46 +162,43 @@ impl RespNode {
             async move {
                 match node.respond(&body, id).await {
                     // The follower's log will reveal the outcome.
-                    Some(LeaderResponse::Finished(Err(error))) if error.is_outcome_unknown() => {}
-                    result => drop(response.send(result.map(LeaderResponse::encode))),
+                    Some(Failed(error)) if error.is_outcome_unknown() => {}
+                    outcome => {
+                        let body = outcome.as_ref().and_then(TransactionOutcome::encode);
+                        let meter = if let Some(Committed(done)) = outcome {
+                            Some(done.meter)
+                        } else {
+                            None
+                        };
+                        drop(response.send(body.map(|body| keep_alive(body, meter))));
+                    }
                 }
             }
         };
         self.service.serve_forwarded(ForwardTopic::RedisCommands, &shutdown, respond).await;
     }
 
-    /// Returns `None` for a request that this version does not understand, that needs the node of
-    /// its client, or that another leader must run.
+    /// Returns `None` for a request that this version does not understand.
     async fn respond(
         self: &Arc<Self>,
         body: &Bytes,
         id: Option<ForwardId>,
-    ) -> Option<LeaderResponse> {
+    ) -> Option<TransactionOutcome> {
         let ForwardedPlan { caller, database, mut plan } = ForwardedPlan::decode(body).ok()?;
         plan.forward_id = id;
-        let is_pipeline = plan.operations.len() > 1;
         let needs_script = |call: &&CommandCall| call.spec.options.with_source.is_some();
         if plan.operations.calls().filter(needs_script).any(|call| self.script_of(call).is_none()) {
-            return Some(LeaderResponse::ScriptMissing);
+            return Some(NotApplied(Obstacle::ScriptMissing));
         }
         let keys: usize =
             plan.operations.calls().map(|call| call.spec.keys_max(call.arguments.len())).sum();
         let demand = ResourceDemand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 };
         let (caller, client) = (Arc::new(caller), ClientSettings::new(0, None, Instant::now()));
         let mut client = Arc::new(ClientSettings { database, ..client });
-        let result = match self.service.enter(&caller, demand) {
-            Ok(session) => self.transact(&session, (&caller, &mut client), plan).await,
-            Err(error) => Err(error.into()),
-        };
-        match result {
-            Err(error) if error.is_unavailable() => None,
-            Err(CommandError::NeedsOrigin) => None,
-            // The follower halves the pipeline, as it does after conflicts.
-            Err(error) if is_pipeline && error.is_too_large_to_read() => {
-                Some(LeaderResponse::Finished(Ok(None)))
-            }
-            result => Some(LeaderResponse::Finished(result)),
-        }
+        Some(match self.service.enter(&caller, demand) {
+            Ok(session) => self.transact(&session, &caller, &mut client, plan).await,
+            Err(error) => error.into(),
+        })
     }
 
     fn placement(&self, operations: &[Operation], client: &ClientSettings) -> Placement {
@@ -235,7 +229,7 @@ impl RespNode {
     }
 
     /// Returns the cached script of an `EVAL` or `EVALSHA`.
-    fn script_of(&self, call: &CommandCall) -> Option<CompiledScript> {
+    fn script_of(&self, call: &CommandCall) -> Option<Arc<CompiledScript>> {
         let script = call.arguments.first()?;
         let sha = match call.spec.options.with_source.is_some() {
             true => {
@@ -255,7 +249,7 @@ impl RespNode {
         });
         for call in calls {
             if let Some(name) = call.spec.options.with_source {
-                *call.arguments.first_mut()? = self.script_of(call)?.source;
+                *call.arguments.first_mut()? = self.script_of(call)?.source.clone();
                 (_, call.spec) = COMMAND_TABLE.find(name.as_bytes())?;
             }
         }

@@ -120,7 +120,7 @@ fn take_operations(
     let calls = take_list(rest, |rest| {
         let (_, spec) = COMMAND_TABLE.find(rest.take_bytes()?).ok_or(INVALID)?;
         let arguments = take_list(rest, |rest| Ok(body.slice_ref(rest.take_bytes()?)))?;
-        Ok(CommandCall { spec, arguments })
+        Ok(CommandCall { spec, arguments: arguments.into() })
     })?;
     match layout {
         COMMANDS | REMOVAL_BATCH => Ok(calls.into_iter().map(Operation::Command).collect()),

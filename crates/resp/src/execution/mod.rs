@@ -3,6 +3,7 @@
 
 pub(crate) mod bulk_delete;
 pub(crate) mod executor;
+mod fallback;
 pub(crate) mod forwarding;
 pub(crate) mod forwarding_codec;
 pub(crate) mod operation;

@@ -6,8 +6,9 @@ use std::{
 };
 
 use foldhash::HashMap;
-use kvstore_service::{Collection, ReadRequirement, RejectionReason};
+use kvstore_service::{Collection, DeclaredKeys, ReadRequirement, RejectionReason};
 use kvstore_types::{Key, Projection, Revision};
+use smallvec::SmallVec;
 
 use crate::{
     data::databases::DatabaseNumber,
@@ -33,20 +34,20 @@ pub(crate) enum Operation {
 /// Consecutive operations of one client. Cloning and splitting them is cheap.
 #[derive(Clone)]
 pub(crate) struct Operations {
-    all: Arc<[Operation]>,
+    all: Arc<SmallVec<[Operation; 1]>>,
     range: Range<usize>,
 }
 
 /// The results of several operations, together with their memory reservation.
 #[derive(Default)]
 pub(crate) struct CommandResults {
-    pub(crate) results: Vec<CommandResult>,
+    pub(crate) results: SmallVec<[CommandResult; 1]>,
     pub(crate) meter: MemoryMeter,
 }
 
 impl CommandResults {
     pub(crate) fn one(result: CommandResult) -> Self {
-        Self { results: vec![result], meter: MemoryMeter::default() }
+        Self { results: [result].into(), meter: MemoryMeter::default() }
     }
 }
 
@@ -113,8 +114,12 @@ impl Operation {
 }
 
 impl Operations {
-    pub(crate) fn new(all: impl Into<Arc<[Operation]>>) -> Self {
-        let all = all.into();
+    pub(crate) fn one(call: CommandCall) -> Self {
+        Self::new([Operation::Command(call)])
+    }
+
+    pub(crate) fn new(all: impl Into<SmallVec<[Operation; 1]>>) -> Self {
+        let all = Arc::new(all.into());
         Self { range: 0..all.len(), all }
     }
 
@@ -134,15 +139,16 @@ impl Operations {
         &self,
         mut database: DatabaseNumber,
         runs: impl Fn(&Operation) -> bool,
-    ) -> Vec<(Key, ReadRequirement)> {
-        let mut keys = Vec::with_capacity(self.len());
+    ) -> DeclaredKeys {
+        let mut keys = DeclaredKeys::with_capacity(self.len());
         for operation in self.iter().filter(|operation| runs(operation)) {
-            keys.extend(
-                operation.watched().iter().map(|(key, _)| (key.clone(), ReadRequirement::Header)),
-            );
+            for (key, _) in operation.watched() {
+                keys.push((key.clone(), ReadRequirement::Header));
+            }
             for call in operation.calls() {
                 database = call.database_after(database);
-                keys.extend(call.keys(database));
+                keys.reserve(call.spec.key_names(&call.arguments).size_hint().0);
+                call.keys(database).for_each(|key| keys.push(key));
             }
         }
         keys

@@ -52,11 +52,11 @@ impl RespNode {
                         .ok()?
                         .ok()?,
                 };
-                self.scripts.lock().insert_loaded(sha, script);
+                self.scripts.lock().insert_loaded(&script);
             }
             FIND_SCRIPT => {
                 let sha = String::from_utf8(payload.into()).ok()?;
-                return Some(self.scripts.lock().get(&sha)?.source);
+                return Some(self.scripts.lock().get(&sha)?.source.clone());
             }
             EVENT_FLAGS => *self.channels.event_flags.lock() = EventFlags::parse(&payload)?,
             FLUSH_SCRIPTS => self.scripts.lock().clear(),

@@ -2,28 +2,29 @@
 //! about one socket buffer. Listings and reads of large values run on a separate thread, so that
 //! they do not delay the other connections of an async worker.
 
-use std::{pin::pin, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
-use kvstore_service::{ReadPool, ReadRequirement, TransactionView};
+use kvstore_service::{InlineRead, ReadObstacle, ReadPool, ReadRequirement, TransactionView};
 use kvstore_types::Consistency;
+use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::{COMMAND_TABLE, KeyCounts},
-    error::CommandError,
+    error::{ABANDONED, CommandError},
     execution::{
         executor::{DisconnectCheck, ExecutionMode, Executor, KnownFailures},
         operation::{CommandResults, Operation, Operations, prefetch_members},
     },
     handler::{
-        command::{CommandCall, CommandContext, CommandResult, GroupState},
+        command::{CommandCall, CommandContext, GroupState},
         deadline::Deadline,
         memory_meter::MemoryMeter,
         properties::{CommandFlag, CommandKind},
     },
     limits::{
-        ARGUMENT_BYTES, INLINE_SLICE_TIME, LISTING_TIME_MAX, PREFETCHED_COMMANDS_MAX,
-        READ_SLICE_TIME, SEND_BYTES, TRANSACTION_TIME_MAX,
+        ARGUMENT_BYTES, GROUP_KEYS_MAX, INLINE_SLICE_TIME, LISTING_TIME_MAX,
+        PREFETCHED_COMMANDS_MAX, READ_SLICE_TIME, SEND_BYTES, TRANSACTION_TIME_MAX,
     },
     node::{client::ClientSettings, state::RespNode},
 };
@@ -34,11 +35,10 @@ impl Executor<'_> {
         &mut self,
         operations: Operations,
         failures: KnownFailures,
-        view: Option<Box<TransactionView>>,
         is_disconnected: DisconnectCheck<'_>,
     ) -> Option<CommandResults> {
         let count = operations.len();
-        match (self.read_slice(&operations, &failures, view, is_disconnected).await, &*operations) {
+        match (self.read_slice(&operations, &failures, is_disconnected).await, &*operations) {
             (Ok(results), _) => return (!results.results.is_empty()).then_some(results),
             (Err(error), [Operation::Exec(..)]) if error.is_too_large_to_read() => {
                 self.pending.push((operations, ExecutionMode::Transaction));
@@ -47,22 +47,21 @@ impl Executor<'_> {
                 return Some(CommandResults::one(Err(error)));
             }
             (Err(error), _) if error.may_succeed_individually() || failures.of_reads.is_some() => {
-                let single = |at| {
-                    (operations.slice(at..at + 1), ExecutionMode::Read(failures.clone(), None))
-                };
+                let single =
+                    |at| (operations.slice(at..at + 1), ExecutionMode::Read(failures.clone()));
                 self.pending.extend((0..count).rev().map(single));
             }
             // After `READONLY`, only `EXEC` needs the leader.
             (Err(error), all)
                 if self.client.consistency == Consistency::Stale && failures.runs_exec(all) =>
             {
-                let failures = KnownFailures { of_execs: Some(error), ..failures };
-                self.pending.push((operations, ExecutionMode::Read(failures, None)));
+                let failures = KnownFailures { of_execs: Some(error.into()), ..failures };
+                self.pending.push((operations, ExecutionMode::Read(failures)));
             }
             // Commands such as `SELECT` must still run.
             (Err(error), _) => {
-                let failures = KnownFailures { of_reads: Some(error), ..failures };
-                self.pending.push((operations, ExecutionMode::Read(failures, None)));
+                let failures = KnownFailures { of_reads: Some(error.into()), ..failures };
+                self.pending.push((operations, ExecutionMode::Read(failures)));
             }
         }
         None
@@ -72,7 +71,6 @@ impl Executor<'_> {
         &mut self,
         operations: &Operations,
         failures: &KnownFailures,
-        view: Option<Box<TransactionView>>,
         is_disconnected: DisconnectCheck<'_>,
     ) -> Result<CommandResults, CommandError> {
         let running = || {
@@ -86,56 +84,72 @@ impl Executor<'_> {
             &self.node.reply_budget,
             running().map(|call| call.arguments.len() * ARGUMENT_BYTES).sum(),
         )?;
-        let is_shared = operations.len() > 1 || view.is_some();
-        let view = match view {
-            Some(view) => view,
-            None => self.load(operations, failures).await?,
+        let is_shared = operations.len() > 1 || self.view.is_some();
+        if self.view.is_none() {
+            self.load(operations, failures).await?;
+        }
+        let Self { node, client, view: Some(view), .. } = self else { return Err(ABANDONED) };
+        let attempt = match pool_for(running(), view) {
+            Some(pool) => InlineRead::Unfinished(ReadObstacle::NeedsThread(pool)),
+            None => {
+                let slice = ReadSlice { node, client, operations, failures };
+                self.session.read_inline(view, |view| slice.run(view, None)).await?
+            }
         };
-        let pool = pool_for(running(), &view);
-        let slice = ReadSlice {
-            node: Arc::clone(self.node),
-            client: Arc::clone(&self.client),
-            operations: operations.clone(),
-            failures: failures.clone(),
-            abandoned: pool.map(|_| CancellationToken::new()),
-        };
-        let _stop_on_drop = slice.abandoned.clone().map(CancellationToken::drop_guard);
-        let read = pin!(self.session.read_view(view, pool, move |view| slice.run(view)));
-        let ((mut results, client), view) = match pool {
-            Some(_) => Box::pin(self.while_connected(is_disconnected, read)).await?,
-            None => read.await?,
+        let (mut results, client) = match attempt {
+            InlineRead::Finished(done) => done,
+            InlineRead::Unfinished(obstacle) => {
+                Box::pin(self.finish_read(operations, failures, obstacle, is_disconnected)).await?
+            }
         };
         self.client = client;
-        let is_exhausted =
-            |result: &mut CommandResult| is_shared && result.as_ref().is_err_and(may_succeed_alone);
-        if results.results.pop_if(is_exhausted).is_some() {
+        let done = results.results.len();
+        if is_shared
+            && matches!(results.results.last(), Some(Err(error)) if may_succeed_alone(error))
+        {
             // Repeat the operation once the values of its neighbors have been released.
-            let at = results.results.len();
-            for range in [at + 1..operations.len(), at..at + 1] {
+            results.results.pop();
+            for range in [done..operations.len(), done - 1..done] {
                 if !range.is_empty() {
-                    self.pending.push((
-                        operations.slice(range),
-                        ExecutionMode::Read(failures.clone(), None),
-                    ));
+                    self.pending
+                        .push((operations.slice(range), ExecutionMode::Read(failures.clone())));
                 }
             }
-            self.finished_view = view.filter(|_| at > 0);
-        } else if results.results.len() < operations.len() {
-            let rest = operations.slice(results.results.len()..operations.len());
-            self.pending.push((rest, ExecutionMode::Read(failures.clone(), view)));
-        } else {
-            self.finished_view = view;
+        } else if done < operations.len() {
+            let rest = operations.slice(done..operations.len());
+            self.pending.push((rest, ExecutionMode::ContinuedRead(failures.clone())));
         }
         Ok(results)
     }
 
-    /// Reads the keys of the operations into a view.
-    async fn load(
-        &self,
+    /// Runs a slice on a thread, which needs its own copy of the inputs.
+    async fn finish_read(
+        &mut self,
         operations: &Operations,
         failures: &KnownFailures,
-    ) -> Result<Box<TransactionView>, CommandError> {
-        let Self { node, session, caller, client, .. } = self;
+        obstacle: ReadObstacle,
+        is_disconnected: DisconnectCheck<'_>,
+    ) -> Result<(CommandResults, Arc<ClientSettings>), CommandError> {
+        let view = Box::new(self.view.take().ok_or(ABANDONED)?);
+        let inputs = (self.node.clone(), self.client.clone(), operations.clone(), failures.clone());
+        let abandoned = CancellationToken::new();
+        let _stop_on_drop = abandoned.clone().drop_guard();
+        let read = self.session.finish_read(view, obstacle, move |view| {
+            let (node, client, operations, failures) = &inputs;
+            ReadSlice { node, client, operations, failures }.run(view, Some(&abandoned))
+        });
+        let (done, view) = self.while_connected(is_disconnected, read).await?;
+        self.view = view.map(|view| *view);
+        Ok(done)
+    }
+
+    /// Reads the keys of the operations into a new view.
+    async fn load(
+        &mut self,
+        operations: &Operations,
+        failures: &KnownFailures,
+    ) -> Result<(), CommandError> {
+        let Self { node, session, caller, client, view, .. } = self;
         let single = if let [Operation::Command(call)] = &**operations { Some(call) } else { None };
         if single.is_some_and(|call| {
             call.spec.has(CommandFlag::Status)
@@ -143,19 +157,11 @@ impl Executor<'_> {
         }) {
             Box::pin(node.keyspace.refresh(&node.service, caller)).await;
         }
-        let consistency = if failures.runs_exec(operations) {
-            Consistency::Linearizable
-        } else {
-            client.consistency
-        };
-        let keys =
-            || operations.keys(client.database, |operation| failures.of(operation).is_none());
-        Ok(match session.snapshot(caller, keys(), consistency).await {
-            Err(error) if single.is_some() && error.is_too_large_to_read() => {
-                Box::pin(session.view_key_by_key(caller, keys(), consistency)).await?
-            }
-            view => view?,
-        })
+        let runs_exec = failures.runs_exec(operations);
+        let consistency = if runs_exec { Consistency::Linearizable } else { client.consistency };
+        let keys = operations.keys(client.database, |operation| failures.of(operation).is_none());
+        let view = view.insert(session.view(caller, keys.len().min(GROUP_KEYS_MAX)));
+        Ok(session.load_view(view, keys, consistency, single.is_some()).await?)
     }
 }
 
@@ -165,7 +171,8 @@ fn may_succeed_alone(error: &CommandError) -> bool {
 
 fn uses_paged_head(context: &CommandContext<'_>, call: &CommandCall) -> bool {
     context.view.has_paged_heads()
-        && call.keys(context.client.database).any(|(key, _)| context.view.is_paged_head(&key))
+        && (context.view.has_one_key()
+            || call.keys(context.client.database).any(|(key, _)| context.view.is_paged_head(&key)))
 }
 
 /// Returns the thread pool that the commands need, or `None` if they can start on an async worker.
@@ -190,36 +197,42 @@ fn pool_for<'a>(
     (steps > 0 && view.is_heavy(steps)).then_some(pool)
 }
 
-struct ReadSlice {
-    node: Arc<RespNode>,
-    client: Arc<ClientSettings>,
-    operations: Operations,
-    failures: KnownFailures,
-    abandoned: Option<CancellationToken>,
+struct ReadSlice<'a> {
+    node: &'a RespNode,
+    client: &'a Arc<ClientSettings>,
+    operations: &'a [Operation],
+    failures: &'a KnownFailures,
 }
 
-impl ReadSlice {
+impl ReadSlice<'_> {
     /// Runs at least one operation, and more until the replies fill a socket buffer or the time
     /// slice is over.
-    fn run(&self, view: &mut TransactionView) -> (CommandResults, Arc<ClientSettings>) {
-        let started = Instant::now();
-        let [deadline, exec_deadline] = &[LISTING_TIME_MAX, TRANSACTION_TIME_MAX]
-            .map(|time| Deadline { at: started + time, abandoned: self.abandoned.clone() });
+    fn run(
+        &self,
+        view: &mut TransactionView,
+        abandoned: Option<&CancellationToken>,
+    ) -> (CommandResults, Arc<ClientSettings>) {
+        let started = view.started();
+        let after = |time| Deadline::at(started + time).or_when(abandoned).on(view);
+        let deadline = &after(LISTING_TIME_MAX);
+        let exec_deadline = &after(TRANSACTION_TIME_MAX);
         let slice_time = if view.is_on_thread() {
             Some(READ_SLICE_TIME)
         } else {
             view.has_paged_heads().then_some(INLINE_SLICE_TIME)
         };
-        let (mut client, mut state) = (Arc::clone(&self.client), GroupState::default());
+        let mut client = Arc::clone(self.client);
+        let mut state = GroupState::default();
         let context = &mut CommandContext {
-            node: &self.node,
+            node: self.node,
             table: &COMMAND_TABLE,
             client: &mut client,
             view,
             state: &mut state,
             deadline,
         };
-        let (mut results, mut slice_end) = (Vec::new(), None);
+        let mut results = SmallVec::new();
+        let mut slice_end = None;
         for (index, operation) in self.operations.iter().enumerate() {
             // The time slice starts after the first command, which may have parsed a hash that the
             // others reuse.
@@ -228,7 +241,7 @@ impl ReadSlice {
             let before = context.state.meter.bytes();
             if index > 0
                 && (before >= SEND_BYTES
-                    || context.view.has_failed()
+                    || context.view.is_interrupted()
                     || slice_time.is_some_and(is_over))
             {
                 break;

@@ -1,6 +1,8 @@
-//! The encoding of the leader's response to a forwarded transaction.
+//! The encoding of the leader's response to a forwarded transaction. The details of its errors come
+//! last, where earlier versions ignore them.
 
 use bytes::Bytes;
+use kvstore_service::RejectionReason;
 use kvstore_types::{
     DecodeError, Receipt,
     encoding::{Reader as _, Writer as _},
@@ -8,89 +10,138 @@ use kvstore_types::{
 
 use crate::{
     error::{CommandError, RemoteError},
-    execution::operation::CommandResults,
-    handler::{command::CommandResult, memory_meter::MemoryMeter},
+    execution::{
+        fallback::{Obstacle, TransactionOutcome},
+        operation::CommandResults,
+    },
     limits::TABLE_DEPTH_MAX,
     protocol::reply::{Reply, decode_strings},
 };
 
 pub(super) const INVALID: DecodeError = DecodeError::OutOfRange;
 
-pub(crate) enum LeaderResponse {
-    /// Nothing was run, because the leader does not have a script that `EVALSHA` names.
-    ScriptMissing,
-    /// The results, or `None` if every attempt conflicted.
-    Finished(Result<Option<CommandResults>, CommandError>),
-}
-
-impl LeaderResponse {
-    pub(crate) fn encode(self) -> Bytes {
+impl TransactionOutcome {
+    /// Returns `None` if the leader declines the request.
+    pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(64);
+        let mut details = Vec::new();
         match self {
-            Self::ScriptMissing => out.push(0),
-            Self::Finished(Ok(None)) => out.push(1),
-            Self::Finished(Err(error)) => {
+            Self::NotApplied(Obstacle::NeedsOrigin | Obstacle::Flush) => return None,
+            Self::NotApplied(Obstacle::ScriptMissing) => out.push(0),
+            Self::NotApplied(Obstacle::Conflict | Obstacle::LargeValues) => out.push(1),
+            Self::Failed(error) if error.is_unavailable() => return None,
+            Self::Failed(error) => {
                 out.push(2);
-                put_error(&mut out, error);
+                put_error(&mut out, &mut details, error);
             }
-            Self::Finished(Ok(Some(CommandResults { results, meter }))) => {
-                put_results(&mut out, &results);
-                return kvstore_types::keep_alive(out, meter);
+            Self::Committed(done) | Self::PartlyRemoved(done, _) => {
+                // The indexes of an incomplete removal are sent as one more result.
+                let mut extra = None;
+                if let Self::PartlyRemoved(_, indexes) = self {
+                    let indexes = indexes.iter().flatten().copied().map(Reply::Integer);
+                    extra = Some(Ok(Reply::Array(indexes.collect())));
+                }
+                out.push(3);
+                put_list(
+                    &mut out,
+                    Vec::from_iter(done.results.iter().chain(&extra)),
+                    |out, result| {
+                        out.push(result.is_ok().into());
+                        match result {
+                            Ok(reply) => put_reply(out, reply),
+                            Err(error) => put_error(out, &mut details, error),
+                        }
+                    },
+                );
             }
         }
-        out.into()
+        out.append(&mut details);
+        Some(out)
     }
 
-    pub(crate) fn decode(body: &Bytes) -> Result<Self, DecodeError> {
+    pub(super) fn decode(body: &Bytes, is_removal_batch: bool) -> Result<Self, DecodeError> {
+        use RejectionReason::{NoLeader, ShuttingDown};
         let rest = &mut &body[..];
         let take_result = |rest: &mut &[u8]| match rest.take_u8()? {
             0 => take_error(rest).map(Err),
             _ => take_reply(body, rest, 0).map(Ok),
         };
-        Ok(match rest.take_u8()? {
-            0 => Self::ScriptMissing,
-            1 => Self::Finished(Ok(None)),
-            2 => Self::Finished(Err(take_error(rest)?)),
-            3 => Self::Finished(Ok(Some(CommandResults {
-                results: take_list(rest, take_result)?,
-                meter: MemoryMeter::default(),
-            }))),
+        let results = match rest.take_u8()? {
+            0 => return Ok(Self::NotApplied(Obstacle::ScriptMissing)),
+            1 => return Ok(Self::NotApplied(Obstacle::Conflict)),
+            2 => {
+                let error = with_details(take_error(rest)?, rest);
+                // A leader of an earlier version reports these instead of declining the request.
+                let declines =
+                    error.is_retryable() && matches!(error.reason(), Some(NoLeader | ShuttingDown));
+                return Ok(if declines {
+                    Self::NotApplied(Obstacle::NeedsOrigin)
+                } else {
+                    error.into()
+                });
+            }
+            3 => take_list(rest, take_result)?.into_iter(),
             _ => return Err(INVALID),
+        };
+        let mut done = CommandResults::default();
+        done.results
+            .extend(results.map(|result| result.map_err(|error| with_details(error, rest))));
+        if !is_removal_batch || done.results.len() < 2 {
+            return Ok(Self::Committed(done));
+        }
+        let Some(Ok(Reply::Array(indexes))) = done.results.pop() else { return Err(INVALID) };
+        Ok(match *indexes {
+            [Reply::Integer(start), Reply::Integer(stop)] => {
+                Self::PartlyRemoved(done, Some([start, stop]))
+            }
+            _ => Self::PartlyRemoved(done, None),
         })
     }
-}
 
-/// Returns the response that a transaction with these results will have if it commits.
-pub(super) fn receipt(results: &[CommandResult]) -> Receipt {
-    let bytes: usize = results.iter().flatten().map(Reply::wire_bytes).sum();
-    if bytes > Receipt::BYTES_MAX {
-        return Receipt::TooLarge;
-    }
-    let mut out = Vec::with_capacity(bytes + 32);
-    put_results(&mut out, results);
-    Receipt::Response(out.into())
-}
-
-fn put_results(out: &mut Vec<u8>, results: &[CommandResult]) {
-    out.push(3);
-    put_list(out, results, |out, result| {
-        out.push(result.is_ok().into());
-        match result {
-            Ok(reply) => put_reply(out, reply),
-            Err(error) => put_error(out, error.clone()),
+    /// Returns the response that a transaction with this outcome will have if it commits.
+    pub(super) fn receipt(&self) -> Receipt {
+        if let Self::Committed(done) = self
+            && done.results.iter().flatten().map(Reply::wire_bytes).sum::<usize>()
+                > Receipt::BYTES_MAX
+        {
+            return Receipt::TooLarge;
         }
-    });
+        self.encode().map_or(Receipt::TooLarge, |response| Receipt::Response(response.into()))
+    }
 }
 
-fn put_error(out: &mut Vec<u8>, error: CommandError) {
+fn put_error(out: &mut Vec<u8>, details: &mut Vec<u8>, error: &CommandError) {
     out.extend([u8::from(error.is_retryable()), error.may_succeed_individually().into()]);
-    out.put_bytes(error.into_text().as_bytes());
+    out.put_bytes(error.clone().into_text().as_bytes());
+    details.push(matches!(error, CommandError::Text(_)).into());
+    details.put_bytes(error.reason().map_or("", RejectionReason::code).as_bytes());
 }
 
-fn take_error(rest: &mut &[u8]) -> Result<CommandError, DecodeError> {
+fn take_error(rest: &mut &[u8]) -> Result<RemoteError, DecodeError> {
     let [is_retryable, may_succeed_individually] = rest.take_array()?.map(|flag| flag != 0);
     let text = String::from_utf8_lossy(rest.take_bytes()?).into_owned();
-    Ok(CommandError::Remote(Box::new(RemoteError { text, is_retryable, may_succeed_individually })))
+    // Only an earlier version responds if the outcome is unknown.
+    let is_outcome_unknown = text.starts_with("UNKNOWN ");
+    Ok(RemoteError {
+        text,
+        is_retryable,
+        may_succeed_individually,
+        is_outcome_unknown,
+        reason: None,
+    })
+}
+
+/// An earlier version sends no details, but ends the text of a rejection with its reason code.
+fn with_details(mut error: RemoteError, details: &mut &[u8]) -> CommandError {
+    let suffix = error.text.strip_suffix(')').and_then(|text| text.rsplit('(').next());
+    let is_ordinary = details.take_u8().map(|flag| flag != 0);
+    let code = details.take_bytes().ok().or(suffix.map(str::as_bytes));
+    error.reason =
+        RejectionReason::ALL.iter().copied().find(|it| Some(it.code().as_bytes()) == code);
+    if is_ordinary.unwrap_or(error.reason.is_none() && !error.may_succeed_individually) {
+        return error.text.into();
+    }
+    CommandError::Remote(Box::new(error))
 }
 
 /// Encodes a reply without choosing a protocol version.
@@ -177,4 +228,42 @@ pub(super) fn take_list<'a, T>(
         items.push(take(rest)?);
     }
     Ok(items)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{TransactionOutcome::*, *};
+
+    /// Sends an error as the only result, without this many bytes at the end.
+    fn forward(error: CommandError, omitted: usize) -> CommandError {
+        let mut body = Committed(CommandResults::one(Err(error))).encode().unwrap();
+        body.truncate(body.len() - omitted);
+        let Ok(Committed(mut done)) = TransactionOutcome::decode(&body.into(), false) else {
+            panic!("the response should have results")
+        };
+        done.results.pop().unwrap().unwrap_err()
+    }
+
+    #[test]
+    fn rejection_keeps_its_reason_whichever_version_the_leader_runs() {
+        for &reason in RejectionReason::ALL {
+            for omitted in [0, 2 + reason.code().len()] {
+                assert_eq!(forward(reason.into(), omitted).reason(), Some(reason));
+            }
+            let imitation = CommandError::from(reason).into_text().into();
+            assert!(matches!(forward(imitation, 0), CommandError::Text(_)), "{reason:?}");
+        }
+    }
+
+    #[test]
+    fn incomplete_removal_keeps_its_indexes() {
+        for sent in [None, Some([0, -7])] {
+            let body = PartlyRemoved(CommandResults::one(Ok(Reply::OK)), sent).encode().unwrap();
+            let Ok(PartlyRemoved(done, indexes)) = TransactionOutcome::decode(&body.into(), true)
+            else {
+                panic!("the removal should be incomplete")
+            };
+            assert_eq!((done.results.len(), indexes), (1, sent));
+        }
+    }
 }

@@ -4,14 +4,18 @@ use std::{sync::Arc, time::Instant};
 
 use kvstore_service::{Caller, Session, TransactionSpec, TransactionView, mutant};
 use kvstore_types::ForwardId;
+use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::COMMAND_TABLE,
-    error::{ABANDONED, CommandError},
+    error::ABANDONED,
     execution::{
+        fallback::{
+            Obstacle,
+            TransactionOutcome::{self, Committed, Failed, NotApplied, PartlyRemoved},
+        },
         operation::{CommandResults, Operation, Operations, prefetch_members},
-        response_codec::receipt,
     },
     handler::{
         command::{CommandCall, CommandContext, CommandOrigin, GroupState, RemovalBatch},
@@ -22,19 +26,13 @@ use crate::{
         PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS, TRANSACTION_TIME_MAX,
     },
     node::{client::ClientSettings, state::RespNode},
-    protocol::reply::Reply,
 };
-
-/// The results of a transaction, or `None` if every attempt conflicted.
-pub(crate) type TransactionResult = Result<Option<CommandResults>, CommandError>;
 
 /// Everything that a node needs to run a transaction for a client.
 #[derive(Clone)]
 pub(crate) struct TransactionPlan {
     pub(crate) operations: Operations,
-    /// Whether the only command removes part of a range. If it must be repeated, its reply is
-    /// followed by a second result. That result is an array with the indexes for the next batch, if
-    /// the command takes indexes.
+    /// Whether the only command removes part of a range.
     pub(crate) is_removal_batch: bool,
     /// Whether it may return the results of only the first operations, without running the others.
     pub(crate) may_end_early: bool,
@@ -64,14 +62,14 @@ impl TransactionPlan {
     }
 
     /// Runs the operations in order. A failed one does not affect the others, unless it has run out
-    /// of a resource that they share.
+    /// of a resource that they share. An `Err` rolls the transaction back.
     fn run(
         &self,
         context: &mut CommandContext<'_>,
         end: Instant,
-    ) -> Result<CommandResults, CommandError> {
+    ) -> Result<TransactionOutcome, TransactionOutcome> {
         if self.is_withdrawn() {
-            return Err(ABANDONED);
+            return Err(ABANDONED.into());
         }
         context.state.origin = self.origin;
         context.state.removal = self.is_removal_batch.then_some(RemovalBatch {
@@ -79,7 +77,8 @@ impl TransactionPlan {
             is_incomplete: false,
             indexes: None,
         });
-        let (mut results, mut wire_bytes) = (Vec::with_capacity(self.operations.len()), 0);
+        let mut results = SmallVec::with_capacity(self.operations.len());
+        let mut wire_bytes = 0;
         let ends_at_large_reads =
             self.may_end_early && self.origin == CommandOrigin::FollowerAfterConflict;
         'all: for operations in self.operations.chunks(PREFETCHED_COMMANDS_MAX) {
@@ -87,14 +86,18 @@ impl TransactionPlan {
             for operation in operations {
                 let writes = context.state.writes;
                 match operation.run(context, &mut wire_bytes) {
+                    _ if context.state.needs_origin => {
+                        return Err(NotApplied(Obstacle::NeedsOrigin));
+                    }
                     Err(error)
                         if self.may_end_early && error.is_timeout() && Instant::now() >= end =>
                     {
                         break 'all;
                     }
-                    Err(error @ CommandError::NeedsOrigin) => return Err(error),
-                    Err(error) if error.is_resource_exhaustion() || context.view.has_failed() => {
-                        return Err(error);
+                    Err(error)
+                        if error.is_resource_exhaustion() || context.view.is_interrupted() =>
+                    {
+                        return Err(error.into());
                     }
                     result if ends_at_large_reads && has_large_reads(context.state) => {
                         // The follower runs every operation that has no result, so only a read may
@@ -109,28 +112,28 @@ impl TransactionPlan {
             }
         }
         if context.state.has_flushed && self.operations.len() > 1 {
-            // An undo reverses the whole commit. As after any limit, the operations run separately.
-            return Err(CommandError::Limit("a flush cannot share its commit with other commands"));
+            return Err(NotApplied(Obstacle::Flush));
         }
         if context.state.writes > 0 {
             let is_large = has_large_reads(context.state);
             if is_large && self.origin == CommandOrigin::Follower {
-                return Err(CommandError::NeedsOrigin);
+                return Err(NotApplied(Obstacle::NeedsOrigin));
             }
             if is_large != context.client.has_large_reads && context.node.service.is_follower() {
                 context.settings_mut().has_large_reads = is_large;
             }
         }
         context.state.hashes.evict_all(context.view)?;
-        if let Some(batch) = context.state.removal.take().filter(|batch| batch.is_incomplete) {
-            let indexes = batch.indexes.into_iter().flatten().map(Reply::Integer);
-            results.push(Ok(Reply::Array(indexes.collect())));
-        }
         if !context.state.has_added {
             context.view.mark_as_removal();
         }
-        context.view.attach_receipt(self.forward_id, || receipt(&results));
-        Ok(CommandResults { results, meter: std::mem::take(&mut context.state.meter) })
+        let results = CommandResults { results, meter: std::mem::take(&mut context.state.meter) };
+        let outcome = match context.state.removal.take() {
+            Some(batch) if batch.is_incomplete => PartlyRemoved(results, batch.indexes),
+            _ => Committed(results),
+        };
+        context.view.attach_receipt(self.forward_id, || outcome.receipt());
+        Ok(outcome)
     }
 
     /// Returns whether a full disk could accept some of the writes and reject others.
@@ -144,9 +147,10 @@ impl RespNode {
     pub(super) async fn transact(
         self: &Arc<Self>,
         session: &Session<'_>,
-        (caller, client): (&Arc<Caller>, &mut Arc<ClientSettings>),
+        caller: &Arc<Caller>,
+        client: &mut Arc<ClientSettings>,
         plan: TransactionPlan,
-    ) -> TransactionResult {
+    ) -> TransactionOutcome {
         let transaction = TransactionSpec {
             caller: Arc::clone(caller),
             keys: plan.operations.keys(client.database, |_| true),
@@ -158,51 +162,57 @@ impl RespNode {
         };
         let replies_early = mutant::is_enabled("read-before-sync")
             && !plan.operations.iter().all(Operation::may_write);
-        let (node, original_client) = (Arc::clone(self), Arc::clone(client));
+        let is_pipeline = transaction.is_pipeline;
+        let node = Arc::clone(self);
+        let original_client = Arc::clone(client);
         let closure = move |view: &mut TransactionView| {
-            let (mut client, mut state) = (Arc::clone(&original_client), GroupState::default());
-            let at = Instant::now()
-                + if plan.may_end_early { GROUP_TIME_MAX } else { TRANSACTION_TIME_MAX };
-            let deadline = &Deadline::at(view.time_limit().map_or(at, |limit| limit.min(at)));
-            let result = plan.run(
-                &mut CommandContext {
-                    node: &node,
-                    table: &COMMAND_TABLE,
-                    client: &mut client,
-                    view,
-                    state: &mut state,
-                    deadline,
-                },
-                at,
-            );
-            result.map(|result| (result, client, state.counted))
+            let mut client = Arc::clone(&original_client);
+            let mut state = GroupState::default();
+            let time = if plan.may_end_early { GROUP_TIME_MAX } else { TRANSACTION_TIME_MAX };
+            let end = view.started() + time;
+            let deadline =
+                Deadline::at(view.time_limit().map_or(end, |limit| limit.min(end))).on(view);
+            let mut context = CommandContext {
+                node: &node,
+                table: &COMMAND_TABLE,
+                client: &mut client,
+                view,
+                state: &mut state,
+                deadline: &deadline,
+            };
+            plan.run(&mut context, end).map(|outcome| (outcome, client, state.counted))
         };
-        if replies_early {
+        let result = if replies_early {
             let (sender, mut early) = tokio::sync::mpsc::unbounded_channel();
             let closure = move |view: &mut TransactionView| {
-                closure(view).map(|done| drop(sender.send(done.0)))
+                closure(view).map(|done| sender.send(done).is_ok())
             };
             let reply = async move {
                 tokio::select! {
                     biased;
-                    Some(results) = early.recv() => Ok(Some(results)),
+                    Some(done) = early.recv() => Ok(Some(Ok(done))),
                     done = session.transact(&self.transactions, transaction, closure) => {
-                        done?.transpose().map(|_| early.try_recv().ok())
+                        Ok(done?.transpose().map(|_| early.try_recv().ok()).transpose())
                     }
                 }
             };
-            return Box::pin(reply).await;
-        }
-        // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers cannot
-        // finish unsubscribing. It can be dropped once the transaction has ended, because the
-        // transaction's messages are in the log by then.
-        let Some((result, new_client, _counted)) =
-            session.transact(&self.transactions, transaction, closure).await?.transpose()?
-        else {
-            return Ok(None);
+            Box::pin(reply).await
+        } else {
+            session.transact(&self.transactions, transaction, closure).await
         };
-        *client = new_client;
-        Ok(Some(result))
+        match result.unwrap_or_else(|error| Some(Err(error.into()))) {
+            // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers cannot
+            // finish unsubscribing. The transaction's messages are in the log by now.
+            Some(Ok((outcome, new_client, _counted))) => {
+                *client = new_client;
+                outcome
+            }
+            Some(Err(Failed(error))) if is_pipeline && error.is_too_large_to_read() => {
+                NotApplied(Obstacle::LargeValues)
+            }
+            Some(Err(outcome)) => outcome,
+            None => NotApplied(Obstacle::Conflict),
+        }
     }
 }
 

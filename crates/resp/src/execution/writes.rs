@@ -1,13 +1,14 @@
-//! Runs operations as one transaction, and chooses the fallback if it conflicts or fails.
+//! Runs operations as one transaction, and carries out the fallback if it conflicts or fails.
 
 use kvstore_service::{BatchItemOutcome, BatchOutcome, RejectionReason};
 use kvstore_types::{Edit, Patch, PatchError};
 
 use crate::{
-    error::{CommandError, NOT_INTEGER, OVERFLOW},
+    error::{NOT_INTEGER, OVERFLOW},
     execution::{
         bulk_delete::{delete_all, flush},
         executor::{DisconnectCheck, ExecutionMode, Executor, KnownFailures},
+        fallback::{Fallback, Shape, TransactionOutcome},
         operation::{CommandResults, Operation, Operations},
         transaction::TransactionPlan,
     },
@@ -27,10 +28,8 @@ impl Executor<'_> {
         operations: Operations,
         is_disconnected: DisconnectCheck<'_>,
     ) -> Option<CommandResults> {
-        let (count, single) = match &*operations {
-            [Operation::Command(call)] => (1, Some(call)),
-            all => (all.len(), None),
-        };
+        let count = operations.len();
+        let single = if let [Operation::Command(call)] = &*operations { Some(call) } else { None };
         if let Some(call) = single
             && call.deletes_in_batches()
         {
@@ -40,64 +39,63 @@ impl Executor<'_> {
                 Box::pin(self.delete_in_batches(call, is_disconnected)).await,
             ));
         }
-        let patch = single.and_then(|call| self.equivalent_patch(call));
-        let retries =
-            if patch.is_some() || count > 1 { RETRIES_BEFORE_FALLBACK } else { RETRIES_MAX };
-        let result = match (
-            self.transact(TransactionPlan::new(operations.clone(), retries)).await,
-            single,
-            patch,
-        ) {
-            (Ok(Some(results)), ..) => {
-                let done = results.results.len();
-                if done < count {
+        let mut shape = match single {
+            _ if count > 1 => Shape::Pipeline,
+            Some(call) if call.spec.options.patch.is_some() => Shape::Patchable,
+            Some(call) if call.spec.has(CommandFlag::RemovesRange) => Shape::RangeRemoval,
+            _ => Shape::Other,
+        };
+        let result = loop {
+            let has_fallback = matches!(shape, Shape::Pipeline | Shape::Patchable);
+            let retries = if has_fallback { RETRIES_BEFORE_FALLBACK } else { RETRIES_MAX };
+            let plan = TransactionPlan::new(operations.clone(), retries);
+            match self.transact(plan).await.or_fallback(shape) {
+                Ok(results) if results.results.len() >= count => return Some(results),
+                Ok(results) => {
                     // The interrupted operation may be slow, so it must lock only its own keys.
                     // Reads take no locks, and can stay together.
+                    let done = results.results.len();
                     let rest = operations.iter().skip(done);
                     let reads = rest.take_while(|operation| !self.needs_transaction(operation));
-                    let end = done + reads.count().max(1);
-                    self.schedule(operations.slice(end..count));
-                    self.schedule(operations.slice(done..end));
+                    let next = reads.count().max(1);
+                    self.schedule_parts(&operations, &[next, count - done - next]);
+                    return (done > 0).then_some(results);
                 }
-                return (done > 0).then_some(results);
+                Err(Fallback::Halve) => {
+                    self.schedule_parts(&operations, &[count / 2, count.div_ceil(2)])
+                }
+                Err(Fallback::OneByOne) => {
+                    let is_read = |operation: &_| !self.needs_transaction(operation);
+                    let parts = operations.chunk_by(|a, b| is_read(a) && is_read(b));
+                    self.schedule_parts(&operations, &Vec::from_iter(parts.map(<[_]>::len)));
+                }
+                Err(Fallback::FailWrites(error)) => {
+                    self.may_have_written |= error.is_outcome_unknown();
+                    let failures =
+                        KnownFailures { of_writes: Some(error.into()), ..KnownFailures::default() };
+                    self.pending.push((operations, ExecutionMode::Read(failures)));
+                }
+                Err(Fallback::Patch) => match self.equivalent_patch(single?) {
+                    Some((name, patch)) => break Box::pin(self.apply_patch(name, patch)).await,
+                    None => {
+                        shape = Shape::Other;
+                        continue;
+                    }
+                },
+                Err(Fallback::RemoveInBatches) => {
+                    break Box::pin(self.remove_in_batches(single?.clone())).await;
+                }
+                Err(Fallback::Fail(error)) => break Err(error),
             }
-            (failed, ..) if count > 1 => {
-                self.schedule_parts(operations, failed.err());
-                return None;
-            }
-            (Ok(None), _, Some((name, patch))) => Box::pin(self.apply_patch(name, patch)).await,
-            (Ok(None), ..) => Err(RejectionReason::Contention.into()),
-            (Err(error), Some(call), _)
-                if error.may_succeed_individually() && call.spec.has(CommandFlag::RemovesRange) =>
-            {
-                Box::pin(self.remove_in_batches(call.clone())).await
-            }
-            (Err(error), ..) => Err(error),
+            return None;
         };
         Some(CommandResults::one(result))
     }
 
-    /// Continues after a transaction of several operations has failed with an error, or without
-    /// one because of conflicts.
-    fn schedule_parts(&mut self, operations: Operations, error: Option<CommandError>) {
+    /// Schedules the last operations as parts of these lengths.
+    fn schedule_parts(&mut self, operations: &Operations, lengths: &[usize]) {
         let mut end = operations.len();
-        let lengths = match error.filter(|error| !error.is_too_large_to_read()) {
-            // Halving isolates contended operations and large values with far fewer syncs than
-            // running each operation separately.
-            None => vec![end / 2, end.div_ceil(2)],
-            Some(error) if error.may_succeed_individually() => {
-                let are_reads =
-                    |a: &_, b: &_| !self.needs_transaction(a) && !self.needs_transaction(b);
-                operations.chunk_by(are_reads).map(<[_]>::len).collect()
-            }
-            of_writes => {
-                self.may_have_written |=
-                    of_writes.as_ref().is_some_and(CommandError::is_outcome_unknown);
-                let failures = KnownFailures { of_writes, ..KnownFailures::default() };
-                return self.pending.push((operations, ExecutionMode::Read(failures, None)));
-            }
-        };
-        for length in lengths.into_iter().rev() {
+        for length in lengths.iter().rev() {
             self.schedule(operations.slice(end - length..end));
             end -= length;
         }
@@ -129,42 +127,39 @@ impl Executor<'_> {
         Some((call.arguments.first()?, Patch { edit, expiry, value_bytes_max }))
     }
 
-    async fn remove_batch(&mut self, call: CommandCall) -> Result<Vec<Reply>, CommandError> {
-        let plan = TransactionPlan::new(Operations::new([Operation::Command(call)]), RETRIES_MAX);
-        let results = self.transact(TransactionPlan { is_removal_batch: true, ..plan }).await?;
-        results.ok_or(RejectionReason::Contention)?.results.into_iter().collect()
-    }
-
     /// Removes a range of elements that is too large for one transaction. Like a large `DEL`, this
     /// is not atomic.
     async fn remove_in_batches(&mut self, mut call: CommandCall) -> CommandResult {
-        let (mut removed, mut has_begun) = (0, false);
-        loop {
-            let mut results = match self.remove_batch(call.clone()).await {
-                Ok(results) => results.into_iter(),
-                Err(error) if has_begun => {
-                    let cause = error.into_text();
-                    return Err(
-                        format!("UNKNOWN only part of the range was removed: {cause}").into()
-                    );
-                }
-                Err(error) => return Err(error),
-            };
-            let reply = match results.next() {
-                Some(Reply::Integer(count)) => {
+        let mut removed = 0;
+        let mut has_begun = false;
+        let error = loop {
+            let plan = TransactionPlan::new(Operations::one(call.clone()), RETRIES_MAX);
+            let (mut done, rest) =
+                match self.transact(TransactionPlan { is_removal_batch: true, ..plan }).await {
+                    TransactionOutcome::Committed(done) => (done, None),
+                    TransactionOutcome::PartlyRemoved(done, indexes) => (done, Some(indexes)),
+                    TransactionOutcome::NotApplied(_) => break RejectionReason::Contention.into(),
+                    TransactionOutcome::Failed(error) => break error,
+                };
+            let reply = match done.results.pop() {
+                Some(Ok(Reply::Integer(count))) => {
                     removed += count;
                     Reply::Integer(removed)
                 }
+                Some(Err(error)) => break error,
                 _ => Reply::OK,
             };
-            let Some(Reply::Array(indexes)) = results.next() else { return Ok(reply) };
-            for (argument, index) in call.arguments.iter_mut().skip(1).zip(indexes) {
-                if let Reply::Integer(index) = index {
-                    *argument = index.to_string().into();
-                }
+            let Some(indexes) = rest else { return Ok(reply) };
+            for (argument, index) in call.arguments.iter_mut().skip(1).zip(indexes.iter().flatten())
+            {
+                *argument = index.to_string().into();
             }
             has_begun = true;
+        };
+        if !has_begun {
+            return Err(error);
         }
+        Err(format!("UNKNOWN only part of the range was removed: {}", error.into_text()).into())
     }
 
     async fn apply_patch(&self, name: &[u8], patch: Patch) -> CommandResult {

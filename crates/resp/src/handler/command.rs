@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvstore_service::{Permission, ReadRequirement, ServiceError, TransactionView};
+use kvstore_service::{Permission, ReadRequirement, ServiceError, TransactionView, ViewError};
 use kvstore_types::Key;
+use smallvec::SmallVec;
 
 use crate::{
     data::{databases::DatabaseNumber, hash_cache::HashCache},
@@ -124,6 +125,7 @@ impl CommandSpec {
         }
     }
 
+    #[inline]
     pub(crate) fn key_names<'a>(
         &self,
         arguments: &'a [Bytes],
@@ -158,7 +160,9 @@ impl CommandSpec {
             }
         };
         let destination = arguments.first().filter(|_| self.keys == KeyPositions::FirstAndCounted);
-        destination.into_iter().chain(arguments.iter().skip(skipped).step_by(step).take(count))
+        let names = arguments.split_at(skipped.min(arguments.len())).1;
+        let names = names.get(..count).unwrap_or(names);
+        destination.into_iter().chain(names.iter().step_by(step))
     }
 }
 
@@ -166,7 +170,7 @@ impl CommandSpec {
 #[derive(Debug, Clone)]
 pub(crate) struct CommandCall {
     pub(crate) spec: &'static CommandSpec,
-    pub(crate) arguments: Vec<Bytes>,
+    pub(crate) arguments: SmallVec<[Bytes; 3]>,
 }
 
 impl CommandCall {
@@ -257,6 +261,8 @@ pub(crate) struct GroupState {
     pub(crate) origin: CommandOrigin,
     /// Whether a command has used the state of this node.
     pub(crate) uses_node: bool,
+    /// Whether a forwarded transaction was interrupted because it needs the node of its client.
+    pub(crate) needs_origin: bool,
     /// Whether the running operation is a script or a `MULTI` block.
     pub(crate) is_compound: bool,
     /// The result of `TIME`, once the running script or `MULTI` block has asked for it.
@@ -356,7 +362,10 @@ impl CommandContext<'_> {
             match self.state.origin {
                 CommandOrigin::Client => self.state.uses_node = true,
                 CommandOrigin::FollowerAfterConflict if spec.has(CommandFlag::Publishes) => {}
-                _ => return Err(CommandError::NeedsOrigin),
+                _ => {
+                    self.state.needs_origin = true;
+                    return Err(ViewError::Interrupted.into());
+                }
             }
             spec.check_flush(self.client)?;
         }

@@ -1,24 +1,41 @@
 //! The deadline of a command. A command stops at a fixed time, or earlier if its client
 //! disconnects.
 
-use std::time::Instant;
+use std::{cell::Cell, time::Instant};
 
+use kvstore_service::TransactionView;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::{CommandError, TIMED_OUT};
+use crate::{
+    error::{CommandError, TIMED_OUT},
+    limits::INLINE_CHECKS_SKIPPED,
+};
 
-#[derive(Debug, Clone)]
 pub(crate) struct Deadline {
     pub(crate) at: Instant,
-    pub(crate) abandoned: Option<CancellationToken>,
+    abandoned: Option<CancellationToken>,
+    checks_to_skip: Cell<u8>,
 }
 
 impl Deadline {
     pub(crate) const fn at(at: Instant) -> Self {
-        Self { at, abandoned: None }
+        Self { at, abandoned: None, checks_to_skip: Cell::new(0) }
+    }
+
+    pub(crate) fn or_when(self, abandoned: Option<&CancellationToken>) -> Self {
+        Self { abandoned: abandoned.cloned(), ..self }
+    }
+
+    /// An async worker gets only small values, so a short command there need not read the clock.
+    pub(crate) fn on(self, view: &TransactionView) -> Self {
+        self.checks_to_skip.set(if view.is_on_thread() { 0 } else { INLINE_CHECKS_SKIPPED });
+        self
     }
 
     pub(crate) fn check(&self) -> Result<(), CommandError> {
+        if self.checks_to_skip.replace(self.checks_to_skip.get().saturating_sub(1)) > 0 {
+            return Ok(());
+        }
         let is_abandoned = self.abandoned.as_ref().is_some_and(CancellationToken::is_cancelled);
         if Instant::now() < self.at && !is_abandoned { Ok(()) } else { Err(TIMED_OUT) }
     }

@@ -3,13 +3,13 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
     rc::Rc,
     sync::LazyLock,
     time::Instant,
 };
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use kvstore_service::Budget;
 use mlua::{
     Function, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState,
@@ -23,7 +23,7 @@ use super::{
     json_encode::encode,
     msgpack_decode::unpack,
     msgpack_encode::pack,
-    quota::ScriptQuota,
+    quota::{ELEMENT_BYTES, ScriptQuota},
 };
 use crate::{
     error::{CommandError, TIMED_OUT, display_bytes},
@@ -37,6 +37,11 @@ static LIBRARY: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
     [include_str!("interruptible.luau"), include_str!("struct.luau"), include_str!("library.luau")]
         .map(|source| Compiler::new().compile(source).unwrap_or_default())
 });
+
+type CommandCallback<'a> = dyn FnMut(&Lua, &Table, usize) -> mlua::Result<Value> + 'a;
+
+// Lends the running script's transaction to `redis.call`, whose Lua function is created only once.
+scoped_tls_hkt::scoped_thread_local!(static mut COMMAND: for<'a> &'a mut CommandCallback<'a>);
 
 /// A script with its arguments.
 pub(crate) struct ScriptInvocation<'a> {
@@ -59,6 +64,8 @@ pub(super) struct ScriptHost<'a> {
 #[derive(Debug)]
 pub(super) enum ScriptInterruption {
     OutOfMemory,
+    /// A pattern match may be too slow for an async worker.
+    NeedsThread,
     Failed(CommandError),
 }
 
@@ -77,7 +84,6 @@ impl Interpreter {
             StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::BIT | StdLib::DEBUG,
             LuaOptions::new(),
         )?;
-        lua.set_memory_limit(usize::MAX)?;
         let quota = Rc::new(Cell::new(ScriptQuota {
             deadline: Instant::now(),
             heap_bytes: 0,
@@ -85,7 +91,11 @@ impl Interpreter {
         }));
         let [for_encode, for_decode, for_pack, for_unpack, for_interrupt, for_match] =
             [(); 6].map(|()| Rc::clone(&quota));
+        let command = lua.create_function(|lua, (arguments, count): (Table, usize)| {
+            ScriptQuota::suspend(lua, || COMMAND.with(|command| command(lua, &arguments, count)))
+        })?;
         let natives = (
+            command,
             lua.create_function(|lua, text: LuaString| ScriptQuota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes()))))?,
             lua.create_function(|_, text: LuaString| {
                 tracing::debug!(text = ?display_bytes(&text.as_bytes()), "log message from a script");
@@ -114,7 +124,10 @@ impl Interpreter {
             .each_ref()
             .map(|chunk| lua.load(&**chunk).set_mode(ChunkMode::Binary).set_name("=redis"));
         let require_thread = lua.create_function(move |lua, ()| {
-            let needs_thread = || mlua::Error::runtime("the script needs a blocking thread");
+            let needs_thread = || {
+                lua.set_app_data(ScriptInterruption::NeedsThread);
+                mlua::Error::runtime("the script needs a blocking thread")
+            };
             ScriptQuota::suspend(lua, || {
                 for_match.get().is_on_thread.then_some(()).ok_or_else(needs_thread)
             })
@@ -142,8 +155,10 @@ impl Interpreter {
                 Err(ScriptInterruption::Failed(TIMED_OUT))
             }
             // The runner function in `library.luau` returns the script's own errors as values, so
-            // any other error comes from a failed allocation.
-            (None, Err(_)) => Err(ScriptInterruption::OutOfMemory),
+            // an error with no recorded cause comes from a failed allocation.
+            (None, Err(_)) => {
+                Err(self.lua.remove_app_data().unwrap_or(ScriptInterruption::OutOfMemory))
+            }
         }
     }
 
@@ -185,34 +200,29 @@ impl Interpreter {
             (&self.lua, self.quota.get(), host);
         let script = self.load(invocation)?;
         let list = |items: &[Bytes]| {
-            to_lua(lua, quota, Reply::Array(items.iter().cloned().map(Reply::Bulk).collect()))
+            quota.check(lua, items.len() * ELEMENT_BYTES)?;
+            let table = lua.create_table_with_capacity(items.len(), 0)?;
+            items.iter().try_for_each(|item| table.raw_push(quota.create_string(lua, item)?))?;
+            mlua::Result::Ok(table)
         };
-        let (keys, values) = (list(invocation.keys)?, list(invocation.values)?);
-        let (status, result, line): (LuaString, Value, Option<i64>) = lua.scope(|scope| {
-            let command =
-                scope.create_function_mut(|lua, (arguments, count): (Table, usize)| {
-                    ScriptQuota::suspend(lua, || {
-                        let mut exporter = LuaValueExporter::new(quota, budget);
-                        match exporter
-                            .arguments(&arguments, count, command_bytes_max)
-                            .and_then(|arguments| call(&arguments))
-                        {
-                            Ok(reply) => to_lua(lua, quota, reply),
-                            Err(error @ CommandError::Text(_)) => {
-                                to_lua(lua, quota, error.into_reply())
-                            }
-                            Err(error) => {
-                                *fatal = Some(error);
-                                Err(mlua::Error::runtime("the command was rejected"))
-                            }
-                        }
-                    })
-                })?;
-            quota.enforce(lua, || self.runner.call((script, command, keys, values)))
-        })?;
-        match (&*status.as_bytes(), &result) {
-            (b"ok", _) => Ok(LuaValueExporter::new(quota, budget).reply(&result, 0)),
-            (b"error", Value::String(text)) => {
+        let inputs = (script, list(invocation.keys)?, list(invocation.values)?);
+        let mut command = |lua: &Lua, arguments: &Table, count: usize| {
+            let mut exporter = LuaValueExporter::new(quota, budget);
+            let arguments = exporter.arguments(arguments, count, command_bytes_max);
+            match arguments.and_then(|arguments| call(&arguments)) {
+                Ok(reply) => to_lua(lua, quota, reply),
+                Err(error @ CommandError::Text(_)) => to_lua(lua, quota, error.into_reply()),
+                Err(error) => {
+                    *fatal = Some(error);
+                    Err(mlua::Error::runtime("the command was rejected"))
+                }
+            }
+        };
+        let (has_succeeded, result, line): (Option<bool>, Value, Option<i64>) =
+            COMMAND.set(&mut command, || quota.enforce(lua, || self.runner.call(inputs)))?;
+        match (has_succeeded, &result) {
+            (Some(true), _) => Ok(LuaValueExporter::new(quota, budget).reply(&result, 0)),
+            (Some(false), Value::String(text)) => {
                 let position =
                     line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
                 Ok(Err(format!("{} script: {}{position}", text.to_string_lossy(), invocation.sha)

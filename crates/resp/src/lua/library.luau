@@ -1,11 +1,11 @@
 -- The environment of scripts: the Redis library on top of a subset of Luau's. Every table is read-only, so a script cannot leave anything
 -- behind for the next one. This chunk returns the environment and the function that runs a script.
-local struct, sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
+local struct, command, sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
 
 local find, gsub, sub = string.find, string.gsub, string.sub
 
 -- The state of the running script.
-local command, keys, arguments, json_settings
+local keys, arguments, json_settings
 
 -- Errors
 
@@ -360,19 +360,19 @@ local function note_line(fault)
     return fault
 end
 
--- Returns "ok" and the result, "fatal" and the error, or "error" with the text and the line.
+-- Returns true and the result, nil and a fatal error, or false with the text and the line.
 return environment, function(script, ...)
-    command, keys, arguments = ...
+    keys, arguments = ...
     json_settings, failed_line = JSON_DEFAULTS, nil
     local succeeded, result = xpcall(script, note_line)
-    command, keys, arguments = nil, nil, nil
+    keys, arguments = nil, nil
     if succeeded then
-        return "ok", result
+        return true, result
     elseif is_fatal(result) then
-        return "fatal", result
+        return nil, result
     elseif type(result) == "table" then
         local text = rawget(result, "err")
-        return "error", if type(text) == "string" then text else "ERR unknown error", failed_line
+        return false, if type(text) == "string" then text else "ERR unknown error", failed_line
     end
-    return "error", "ERR " .. reword(tostring(result), failed_line), failed_line
+    return false, "ERR " .. reword(tostring(result), failed_line), failed_line
 end

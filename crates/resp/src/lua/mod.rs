@@ -45,7 +45,7 @@ pub(crate) enum ScriptAccess {
 
 /// Compiles a client's source code. Bytecode is never accepted from a client, because Luau does not
 /// validate it.
-pub(crate) fn compile(source: &[u8]) -> Result<CompiledScript, CommandError> {
+pub(crate) fn compile(source: &[u8]) -> Result<Arc<CompiledScript>, CommandError> {
     if source.len() > SCRIPT_BYTES_MAX {
         return Err(CommandError::over_limit(
             "script size",
@@ -67,13 +67,14 @@ pub(crate) fn compile(source: &[u8]) -> Result<CompiledScript, CommandError> {
             .ok()
     });
     match compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))? {
-        Ok(bytecode) => Ok(CompiledScript {
+        Ok(bytecode) => Ok(Arc::new(CompiledScript {
+            sha: sha1_hex(source),
             source: Bytes::copy_from_slice(source),
-            uses_node: Arc::default(),
+            uses_node: false.into(),
             bytecode: bytecode.into(),
             is_read_only,
-            runs_on_thread: Arc::default(),
-        }),
+            runs_on_thread: 0.into(),
+        })),
         Err(message) => {
             Err(format!("ERR Error compiling script (new function): user_script:{message}").into())
         }
@@ -143,14 +144,9 @@ pub(crate) fn run(
             .take()
             .map_or_else(Interpreter::new, Ok)
             .map_err(|error| format!("ERR {error}"))?;
-        let (quota, charged) = (
-            ScriptQuota {
-                deadline: context.deadline.at,
-                heap_bytes,
-                is_on_thread: context.view.is_on_thread(),
-            },
-            context.state.meter.bytes(),
-        );
+        let is_on_thread = context.view.is_on_thread();
+        let quota = ScriptQuota { deadline: context.deadline.at, heap_bytes, is_on_thread };
+        let charged = context.state.meter.bytes();
         let result = context.atomically(|context| {
             let call = &mut |arguments: &[Bytes]| {
                 // The reply to the previous command has already been copied to the script's heap.
@@ -175,9 +171,7 @@ pub(crate) fn run(
             context.settings_mut().database = database;
         }
         match result {
-            // Retry with the next heap size. A pattern match that may be too slow for an async
-            // worker is also reported as `OutOfMemory`, so that the retry moves the script to a
-            // blocking thread.
+            Err(ScriptInterruption::NeedsThread) => context.view.require_thread()?,
             Err(ScriptInterruption::OutOfMemory) => {}
             Err(ScriptInterruption::Failed(failure)) => return Err(failure),
             Ok(reply) => {

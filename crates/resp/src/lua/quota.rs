@@ -31,7 +31,8 @@ impl ScriptQuota {
 
     /// Runs a Rust callback without the hard limit.
     pub(super) fn suspend<T>(lua: &Lua, run: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
-        with_limit(lua, usize::MAX, run)
+        // Zero means no limit, and also spares each allocation a protected call.
+        with_limit(lua, 0, run)
     }
 
     pub(super) fn check_time(self) -> mlua::Result<()> {

@@ -2,10 +2,9 @@
 //! libraries, it never evicts a newly inserted entry before older ones. This matters because a
 //! client uses a script or a cursor right after it is stored.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    hash::Hash,
-};
+use std::{collections::BTreeMap, hash::Hash};
+
+use foldhash::HashMap;
 
 pub(crate) struct LruCache<K, V> {
     /// Each value with the sequence number of its last use.
@@ -21,7 +20,7 @@ pub(crate) struct LruCache<K, V> {
 impl<K: Hash + Eq + Clone, V: Clone> LruCache<K, V> {
     pub(crate) fn new(entries_max: usize, bytes_max: usize) -> Self {
         Self {
-            values: HashMap::new(),
+            values: HashMap::default(),
             order: BTreeMap::new(),
             uses: 0,
             bytes: 0,

@@ -13,25 +13,26 @@ use crate::{
 };
 
 /// A compiled script.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct CompiledScript {
+    pub(crate) sha: String,
     /// The source code, which a follower sends to a leader that does not know the script.
     pub(crate) source: Bytes,
     /// Whether its last run on this node called a command that depends on the node. A follower
     /// then runs it without asking the leader first.
-    pub(crate) uses_node: Arc<AtomicBool>,
+    pub(crate) uses_node: AtomicBool,
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.
     pub(crate) is_read_only: bool,
     /// How many more runs go directly to a blocking thread, because a recent run could not finish
     /// on an async worker.
-    pub(crate) runs_on_thread: Arc<AtomicU8>,
+    pub(crate) runs_on_thread: AtomicU8,
 }
 
 /// A client relies on the scripts that it has loaded, so those of `EVAL` never evict them.
 pub(crate) struct ScriptCache {
-    loaded: LruCache<String, CompiledScript>,
-    evaluated: LruCache<String, CompiledScript>,
+    loaded: LruCache<String, Arc<CompiledScript>>,
+    evaluated: LruCache<String, Arc<CompiledScript>>,
 }
 
 impl Default for ScriptCache {
@@ -44,19 +45,17 @@ impl Default for ScriptCache {
 }
 
 impl ScriptCache {
-    pub(crate) fn get(&mut self, sha: &String) -> Option<CompiledScript> {
+    pub(crate) fn get(&mut self, sha: &String) -> Option<Arc<CompiledScript>> {
         self.loaded.get(sha).or_else(|| self.evaluated.get(sha))
     }
 
-    pub(crate) fn insert_evaluated(&mut self, sha: String, script: CompiledScript) {
-        let bytes = script.memory_bytes();
-        self.evaluated.insert(sha, script, bytes);
+    pub(crate) fn insert_evaluated(&mut self, script: &Arc<CompiledScript>) {
+        self.evaluated.insert(script.sha.clone(), Arc::clone(script), script.memory_bytes());
     }
 
-    pub(crate) fn insert_loaded(&mut self, sha: String, script: CompiledScript) {
-        let bytes = script.memory_bytes();
-        self.evaluated.remove(&sha);
-        self.loaded.insert(sha, script, bytes);
+    pub(crate) fn insert_loaded(&mut self, script: &Arc<CompiledScript>) {
+        self.evaluated.remove(&script.sha);
+        self.loaded.insert(script.sha.clone(), Arc::clone(script), script.memory_bytes());
     }
 
     pub(crate) fn clear(&mut self) {

@@ -4,6 +4,8 @@
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 use crate::{limits::LINE_BYTES_MAX, protocol::numbers::integer};
 
 /// The maximum size of a length line. A length has a sign and at most 19 digits.
@@ -29,6 +31,7 @@ pub(crate) enum ProtocolError {
     Http,
 }
 
+pub(crate) type ArgumentRanges = SmallVec<[Range<usize>; 8]>;
 type ParseResult<T> = Result<Option<T>, ProtocolError>;
 
 /// The parser state of one connection.
@@ -38,7 +41,7 @@ pub(crate) struct RespParser(Option<Box<PartialArray>>);
 /// A partially received array. Its offsets are relative to its first byte.
 #[derive(Debug)]
 struct PartialArray {
-    arguments: Vec<Range<usize>>,
+    arguments: ArgumentRanges,
     /// The offset of the next argument and the number of missing arguments.
     next: (usize, usize),
 }
@@ -52,7 +55,7 @@ impl RespParser {
         input: &mut [u8],
         start: usize,
         limits: CommandLimits,
-        arguments: &mut Vec<Range<usize>>,
+        arguments: &mut ArgumentRanges,
     ) -> ParseResult<usize> {
         let (command, before) = (input.get_mut(start..).unwrap_or_default(), arguments.len());
         let length = match command.first() {
@@ -75,7 +78,7 @@ impl RespParser {
         &mut self,
         input: &[u8],
         limits: CommandLimits,
-        arguments: &mut Vec<Range<usize>>,
+        arguments: &mut ArgumentRanges,
     ) -> ParseResult<usize> {
         if let Some(mut incomplete) = self.0.take() {
             let end =
@@ -98,7 +101,8 @@ impl RespParser {
         }
         let end = parse_bulk_strings(input, &mut next, limits, arguments)?;
         if end.is_none() {
-            self.0 = Some(Box::new(PartialArray { arguments: arguments.split_off(before), next }));
+            let arguments = arguments.drain(before..).collect();
+            self.0 = Some(Box::new(PartialArray { arguments, next }));
         }
         Ok(end)
     }
@@ -111,7 +115,7 @@ fn parse_bulk_strings(
     input: &[u8],
     (at, missing): &mut (usize, usize),
     limits: CommandLimits,
-    arguments: &mut Vec<Range<usize>>,
+    arguments: &mut ArgumentRanges,
 ) -> ParseResult<usize> {
     while *missing > 0 {
         let Some(argument) = bulk(input, *at, limits)? else { return Ok(None) };
@@ -187,7 +191,7 @@ fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usi
 fn inline(
     input: &mut [u8],
     limits: CommandLimits,
-    arguments: &mut Vec<Range<usize>>,
+    arguments: &mut ArgumentRanges,
 ) -> ParseResult<usize> {
     let limit = LINE_BYTES_MAX.min(limits.bytes);
     let Some(end) = memchr::memchr(b'\n', input.get(..limit).unwrap_or(input)) else {
@@ -278,7 +282,7 @@ mod tests {
         for chunk in input.chunks(chunk) {
             buffer.extend_from_slice(chunk);
             loop {
-                let mut arguments = Vec::new();
+                let mut arguments = ArgumentRanges::new();
                 match parser.next(
                     &mut buffer,
                     start,

@@ -110,8 +110,27 @@ impl Reply {
             }
     }
 
+    pub(crate) fn write(self, out: &mut Vec<u8>, version: RespVersion) {
+        match self.write_header(out, version) {
+            ReplyBody::Empty => {}
+            ReplyBody::Bytes(bytes) => {
+                out.extend_from_slice(&bytes);
+                out.extend_from_slice(b"\r\n");
+            }
+            ReplyBody::Elements(all) => {
+                for element in all {
+                    match element {
+                        Self::Bulk(bytes) => write_string(out, &bytes),
+                        other => other.write(out, version),
+                    }
+                }
+            }
+        }
+    }
+
     /// Appends the reply's header and returns its body. The caller writes the body, so that it can
     /// flush in between.
+    #[inline(never)]
     pub(crate) fn write_header(self, out: &mut Vec<u8>, version: RespVersion) -> ReplyBody {
         let is_resp3 = version == RespVersion::Resp3;
         let (kind, count, elements) = match self {
@@ -124,7 +143,8 @@ impl Reply {
                 return write_line(out, b',', format_double(number).as_bytes());
             }
             Self::Double(number) => {
-                return Self::bulk(format_double(number)).write_header(out, version);
+                write_string(out, format_double(number).as_bytes());
+                return ReplyBody::Empty;
             }
             Self::Null | Self::NullArray if is_resp3 => return write_line(out, b'_', b""),
             Self::Null => return write_line(out, b'$', b"-1"),
@@ -215,8 +235,13 @@ pub(crate) fn write_string(out: &mut Vec<u8>, value: &[u8]) {
 }
 
 fn write_length(out: &mut Vec<u8>, kind: u8, length: usize) {
-    out.push(kind);
-    out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
+    let digit = |unit: usize| b'0' + (length / unit % 10) as u8;
+    match length {
+        0..10 => out.extend_from_slice(&[kind, digit(1)]),
+        10..100 => out.extend_from_slice(&[kind, digit(10), digit(1)]),
+        100..1_000 => out.extend_from_slice(&[kind, digit(100), digit(10), digit(1)]),
+        _ => out.extend([kind].iter().chain(itoa::Buffer::new().format(length).as_bytes())),
+    }
     out.extend_from_slice(b"\r\n");
 }
 

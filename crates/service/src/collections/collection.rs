@@ -10,7 +10,7 @@ use kvstore_types::{CollectionKind, Key, Projection, Ttl, limits::TRANSACTION_IT
 use super::{
     element::{Element, has_members},
     head::{CollectionHead, HeadBody, PagedHead, is_paged_head},
-    paged::{LeafCell, PagedElements, RecentPages},
+    paged::{LeafCell, PagedElements},
     part_keys::{TreeId, hash},
 };
 use crate::{
@@ -30,7 +30,6 @@ pub struct Collection {
     pub(super) ttl: Option<Ttl>,
     exists: bool,
     pub(super) is_changed: bool,
-    pub(super) pages: RecentPages,
 }
 
 impl Collection {
@@ -52,15 +51,7 @@ impl Collection {
         let head = CollectionHead::decode(kind, &value.bytes).map_err(|problem| {
             ServiceError::from(StoreError::Corrupt(format!("the head of {key:?}: {problem}")))
         })?;
-        Ok(Self {
-            key,
-            kind,
-            head,
-            ttl: value.ttl,
-            exists: true,
-            is_changed: false,
-            pages: RecentPages::new(Vec::new()),
-        })
+        Ok(Self { key, kind, head, ttl: value.ttl, exists: true, is_changed: false })
     }
 
     /// Opens a collection for a command that needs the write permission even if it changes nothing.
@@ -79,15 +70,7 @@ impl Collection {
     /// Starts a collection that replaces the key's value when it is saved.
     #[must_use]
     pub const fn empty(key: Key, kind: CollectionKind, ttl: Option<Ttl>) -> Self {
-        Self {
-            key,
-            kind,
-            head: CollectionHead::EMPTY,
-            ttl,
-            exists: false,
-            is_changed: false,
-            pages: RecentPages::new(Vec::new()),
-        }
+        Self { key, kind, head: CollectionHead::EMPTY, ttl, exists: false, is_changed: false }
     }
 
     /// Returns the kind of a paged collection if `value` is its head.
@@ -252,7 +235,7 @@ impl Collection {
             HeadBody::Inline(elements) => {
                 Ok(elements.rank_of(self.kind, sort_key).ok_or_else(|| self.corruption())? as u64)
             }
-            HeadBody::Paged(head) => self.paged(view, *head).rank_of(sort_key),
+            HeadBody::Paged(head) => Ok(self.paged(view, *head).seek(sort_key)?.0),
         }
     }
 
@@ -391,14 +374,7 @@ impl Collection {
         view: &'a mut TransactionView,
         head: PagedHead,
     ) -> PagedElements<'a> {
-        PagedElements {
-            view,
-            key: &self.key,
-            kind: self.kind,
-            head,
-            leaves_max: 0,
-            pages: &self.pages,
-        }
+        PagedElements { view, key: &self.key, kind: self.kind, head, leaves_max: 0 }
     }
 
     fn edit(
@@ -413,11 +389,10 @@ impl Collection {
         self.is_changed = true;
         match &mut self.head.body {
             HeadBody::Inline(elements) => {
-                elements.splice(
-                    self.kind,
-                    range.start as usize..range.end as usize,
-                    element.as_ref(),
-                );
+                let range = range.start as usize..range.end as usize;
+                elements
+                    .splice(self.kind, range, element.as_ref())
+                    .ok_or_else(|| self.corruption())?;
             }
             HeadBody::Paged(head) => {
                 let mut paged = PagedElements {
@@ -426,7 +401,6 @@ impl Collection {
                     kind: self.kind,
                     head: *head,
                     leaves_max: 0,
-                    pages: &self.pages,
                 };
                 paged.splice(range, element)?;
                 *head = paged.head;
@@ -441,8 +415,7 @@ impl Collection {
         let elements = std::mem::take(elements);
         let tree = new_tree(view, &self.key)?;
         self.head.body = HeadBody::Paged(PagedHead { tree, length: 0, bytes: 0, last_part: 0 });
-        view.new_trees.insert(tree.0);
-        self.pages.take();
+        view.parts.new_trees.insert(tree);
         (0..elements.len()).try_for_each(|index| {
             let element = elements.get(self.kind, index).ok_or_else(|| self.corruption())?;
             self.edit(view, self.len()..self.len(), Some(element))

@@ -132,7 +132,7 @@ impl Service {
         // head is still missing, the transaction marks the tree as dead by storing an empty owner
         // record, and the next round deletes the tree.
         let caller = Arc::new(Caller::root().with_staging());
-        self.transact_on_key((caller, key.clone()), 1, move |view| {
+        self.transact_on_key(caller, key.clone(), 1, move |view| {
             let head = view.get(&key, Projection::Full)?;
             if !head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes))
                 && view.read_validated_part(&tree.owner_key())?.as_ref() == Some(&name)

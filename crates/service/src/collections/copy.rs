@@ -37,7 +37,6 @@ impl Collection {
         }
         (self.head.body, self.is_changed) =
             (self.copy(view, self.key.clone(), kept)?.head.body, true);
-        self.pages.take();
         Ok(true)
     }
 

@@ -13,7 +13,7 @@ use kvstore_types::{
 use super::{
     collection::{Collection, new_tree},
     head::{GroupsHead, StreamCounters},
-    page::{ChildRef, TreePage},
+    page::TreePage,
     tree::{CountedTree, PageStore, ROOT_PAGE},
 };
 use crate::{TransactionView, ViewError, limits::PREFETCHED_PARTS_MAX};
@@ -33,8 +33,7 @@ pub struct StreamGroups<'a> {
 pub(super) struct SortedTable {
     pub(super) length: u64,
     root: Bytes,
-    /// The pages of the last path from the root, which have been validated.
-    recent: Vec<(ChildRef, TreePage)>,
+    checked_root: Option<TreePage>,
 }
 
 impl SortedTable {
@@ -47,7 +46,7 @@ impl SortedTable {
     }
 
     pub(super) fn decode(record: &Bytes, mut rest: &[u8]) -> Result<Self, DecodeError> {
-        Ok(Self { length: rest.take_varint()?, root: record.slice_ref(rest), recent: Vec::new() })
+        Ok(Self { length: rest.take_varint()?, root: record.slice_ref(rest), checked_root: None })
     }
 }
 
@@ -132,7 +131,7 @@ impl OpenTable<'_, '_> {
         key: u128,
         count: u64,
     ) -> Result<Vec<(u128, Bytes)>, ViewError> {
-        let start = self.tree().rank_of(self, &key.to_be_bytes())?;
+        let (start, _) = self.tree().seek(self, &key.to_be_bytes())?;
         self.rows(start..start.saturating_add(count))
     }
 
@@ -154,7 +153,7 @@ impl OpenTable<'_, '_> {
         key: u128,
         value: Option<&[u8]>,
     ) -> Result<Option<Bytes>, ViewError> {
-        let rank = self.tree().rank_of(self, &key.to_be_bytes())?;
+        let (rank, _) = self.tree().seek(self, &key.to_be_bytes())?;
         let previous = self.rows(rank..rank + 1)?.pop().filter(|(found, _)| *found == key);
         if previous.is_some() || value.is_some() {
             let cell = value.map(|value| [&key.to_be_bytes()[..], value].concat());
@@ -184,41 +183,24 @@ impl OpenTable<'_, '_> {
 impl PageStore for OpenTable<'_, '_> {
     type Error = ViewError;
 
-    fn read(&mut self, page: u64) -> Result<Option<Bytes>, ViewError> {
-        match self.groups.stream.head.groups {
-            Some(head) if page != ROOT_PAGE => {
-                self.groups.view.read_part(&head.tree.part_key(page))
-            }
-            _ => Ok(Some(self.table.root.clone())),
+    fn read(&mut self, number: u64) -> Result<Option<TreePage>, ViewError> {
+        if let Some(head) = self.groups.stream.head.groups.filter(|_| number != ROOT_PAGE) {
+            return self.groups.view.read_page(head.tree, number, KEY_BYTES);
         }
+        if self.table.checked_root.is_none() {
+            self.table.checked_root = TreePage::decode(self.table.root.clone(), KEY_BYTES);
+        }
+        Ok(self.table.checked_root.clone())
     }
 
-    fn load_page(
-        &mut self,
-        child: ChildRef,
-        key_bytes: usize,
-    ) -> Result<Option<TreePage>, ViewError> {
-        if let Some((_, page)) = self.table.recent.iter().find(|(recent, _)| *recent == child) {
-            return Ok(Some(page.clone()));
-        }
-        let page = self
-            .read(child.page)?
-            .and_then(|bytes| TreePage::decode(bytes, key_bytes, child.count));
-        if let Some(page) = &page {
-            self.table.recent.retain(|(_, recent)| recent.level() != page.level());
-            self.table.recent.push((child, page.clone()));
-        }
-        Ok(page)
-    }
-
-    fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), ViewError> {
-        self.table.recent.retain(|(recent, _)| recent.page != page);
-        if page == ROOT_PAGE {
-            self.table.root = bytes.unwrap_or_default();
+    fn write(&mut self, number: u64, page: Option<TreePage>) -> Result<(), ViewError> {
+        if number == ROOT_PAGE {
+            self.table.root = page.as_ref().map_or_else(Bytes::new, |page| page.bytes().clone());
+            self.table.checked_root = page;
             return Ok(());
         }
-        let key = self.groups.head()?.tree.part_key(page);
-        self.groups.view.write_part(&key, bytes, None)
+        let tree = self.groups.head()?.tree;
+        self.groups.view.write_page(tree, number, page)
     }
 
     fn allocate(&mut self) -> u64 {

@@ -75,20 +75,6 @@ struct InlineJson<'a> {
     last_id: Option<&'a str>,
 }
 
-#[derive(Deserialize)]
-struct PagedJson<'a> {
-    tree: &'a str,
-    length: u64,
-    bytes: u64,
-    #[serde(alias = "parts")]
-    last_part: u64,
-    #[serde(default)]
-    last_member: u64,
-    last_id: Option<&'a str>,
-    /// The number of groups, their tree, its last part, and the two counters.
-    groups: Option<(u64, &'a str, u64, u64, &'a str)>,
-}
-
 /// The amount of data in a collection, which does not depend on how it is stored.
 pub(crate) struct CollectionSize {
     pub(crate) length: u64,
@@ -165,23 +151,8 @@ impl CollectionHead {
         Self { body: HeadBody::Inline(InlineElements::EMPTY), last_key: 0, groups: None };
 
     pub(super) fn decode(kind: CollectionKind, bytes: &Bytes) -> Result<Self, String> {
-        if bytes.starts_with(PAGED_START.as_bytes()) {
-            let json = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8")?;
-            let head: PagedJson<'_> = serde_json::from_str(json).map_err(|e| e.to_string())?;
-            let PagedJson { length, bytes, last_part, .. } = head;
-            let tree = TreeId::parse(head.tree).ok_or("its tree ID is invalid")?;
-            let groups = head.groups.map(|(count, tree, last_part, entries_added, deleted)| {
-                let counters = StreamCounters {
-                    entries_added,
-                    max_deleted_id: parse_stream_id(deleted.as_bytes(), 0)?,
-                };
-                Some(GroupsHead { tree: TreeId::parse(tree)?, count, last_part, counters })
-            });
-            return Ok(Self {
-                groups: groups.map(|groups| groups.ok_or("its groups are invalid")).transpose()?,
-                body: HeadBody::Paged(PagedHead { tree, length, bytes, last_part }),
-                last_key: last_id(kind, head.last_id)?.max(head.last_member.into()),
-            });
+        if let Some(rest) = bytes.strip_prefix(PAGED_START.as_bytes()) {
+            return Self::decode_paged(kind, rest).ok_or_else(|| "it is malformed".into());
         }
         if let Some(head) = Self::split(kind, bytes) {
             return Ok(head);
@@ -194,11 +165,38 @@ impl CollectionHead {
         })
     }
 
+    /// Every version has written paged heads in the layout of [`Self::encode`].
+    fn decode_paged(kind: CollectionKind, mut json: &[u8]) -> Option<Self> {
+        let rest = &mut json;
+        let tree = TreeId::parse(take_string(rest, b"")?)?;
+        let length = take_number(rest, b",\"length\":")?;
+        let bytes = take_number(rest, b",\"bytes\":")?;
+        let last_part =
+            take_number(rest, b",\"last_part\":").or_else(|| take_number(rest, b",\"parts\":"))?;
+        let last_key = match kind {
+            CollectionKind::Stream => {
+                parse_stream_id(take_string(rest, b",\"last_id\":\"")?.as_bytes(), 0)?
+            }
+            _ => take_number(rest, b",\"last_member\":").unwrap_or(0).into(),
+        };
+        let mut groups = None;
+        if let Some(count) = take_number(rest, b",\"groups\":[") {
+            let tree = TreeId::parse(take_string(rest, b",\"")?)?;
+            let last_part = take_number(rest, b",")?;
+            let entries_added = take_number(rest, b",")?;
+            let max_deleted_id = parse_stream_id(take_string(rest, b",\"")?.as_bytes(), 0)?;
+            let counters = StreamCounters { entries_added, max_deleted_id };
+            groups = Some(GroupsHead { tree, count, last_part, counters });
+            *rest = rest.strip_prefix(b"]")?;
+        }
+        let body = HeadBody::Paged(PagedHead { tree, length, bytes, last_part });
+        (json == b"}").then_some(Self { body, last_key, groups })
+    }
+
     /// Opens an inline head without decoding its elements, if it has the layout of [`Self::encode`].
     fn split(kind: CollectionKind, bytes: &Bytes) -> Option<Self> {
-        let rest = bytes.strip_prefix(b"{\"length\":")?;
-        let (digits, rest) = rest.split_at(rest.iter().position(|byte| *byte == b',')?);
-        let length = usize::from(std::str::from_utf8(digits).ok()?.parse::<u8>().ok()?);
+        let mut rest = &bytes[..];
+        let length = usize::from(u8::try_from(take_number(&mut rest, b"{\"length\":")?).ok()?);
         let array = bytes.slice_ref(rest.strip_prefix(b",\"elements\":[")?);
         let (elements, rest) = InlineElements::split(&array, length)?;
         let last_key = match (kind, rest) {
@@ -221,20 +219,21 @@ impl CollectionHead {
         // Writing to memory cannot fail.
         match &self.body {
             HeadBody::Inline(elements) => {
-                let _ = write!(out, "{{\"length\":{},\"elements\":[", elements.len());
+                put_number(&mut out, "{\"length\":", elements.len());
+                out.extend_from_slice(b",\"elements\":[");
                 out.reserve(elements.text().len() + 64);
                 out.extend_from_slice(elements.text());
                 out.push(b']');
             }
             HeadBody::Paged(PagedHead { tree, length, bytes, last_part }) => {
-                let parts = if self.groups.is_some() { "parts" } else { "last_part" };
-                let _ = write!(
-                    out,
-                    "{PAGED_START}{}\",\"length\":{length},\"bytes\":{bytes},\"{parts}\":{last_part}",
-                    tree.as_str()
-                );
+                out.extend_from_slice(PAGED_START.as_bytes());
+                out.extend_from_slice(tree.as_str().as_bytes());
+                put_number(&mut out, "\",\"length\":", *length);
+                put_number(&mut out, ",\"bytes\":", *bytes);
+                let parts = if self.groups.is_some() { ",\"parts\":" } else { ",\"last_part\":" };
+                put_number(&mut out, parts, *last_part);
                 if matches!(kind, CollectionKind::Set | CollectionKind::Hash) {
-                    let _ = write!(out, ",\"last_member\":{}", self.last_key);
+                    put_number(&mut out, ",\"last_member\":", self.last_key);
                 }
             }
         }
@@ -268,6 +267,28 @@ impl CollectionHead {
     pub(super) const fn paged(&self) -> Option<&PagedHead> {
         if let HeadBody::Paged(paged) = &self.body { Some(paged) } else { None }
     }
+}
+
+#[inline(always)]
+fn put_number(out: &mut Vec<u8>, prefix: &str, number: impl itoa::Integer) {
+    out.extend_from_slice(prefix.as_bytes());
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+}
+
+#[inline(always)]
+fn take_number(rest: &mut &[u8], prefix: &[u8]) -> Option<u64> {
+    let text = rest.strip_prefix(prefix)?;
+    let length = text.iter().position(|byte| !byte.is_ascii_digit()).filter(|at| *at > 0)?;
+    let (digits, after) = text.split_at(length);
+    let append = |number: u64, digit: &u8| number.checked_mul(10)?.checked_add((digit & 15).into());
+    digits.iter().try_fold(0, append).inspect(|_| *rest = after)
+}
+
+fn take_string<'a>(rest: &mut &'a [u8], prefix: &[u8]) -> Option<&'a str> {
+    let text = rest.strip_prefix(prefix)?;
+    let (string, after) = text.split_at(memchr::memchr(b'"', text)?);
+    *rest = after.get(1..)?;
+    std::str::from_utf8(string).ok()
 }
 
 /// Decodes an inline head in any layout. Returns its elements and its last key.

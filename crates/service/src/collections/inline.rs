@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kvstore_types::CollectionKind;
 
-use super::element::{Element, write_json_string};
+use super::element::{Element, parse_score, score_key, write_json_string};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct InlineElements {
@@ -50,8 +50,19 @@ impl InlineElements {
 
     /// Decodes an element. Returns `None` if it is missing or corrupt.
     pub(super) fn get(&self, kind: CollectionKind, index: usize) -> Option<Element> {
-        let json = std::str::from_utf8(self.slice(index..index + 1)?).ok()?;
-        let mut element = Element::from_json(kind, json).ok()?;
+        let json = self.slice(index..index + 1)?;
+        let is_plain = json.is_ascii() && memchr::memchr(b'\\', json).is_none();
+        let mut element = match (kind, json) {
+            (CollectionKind::List | CollectionKind::Set, [b'"', text @ .., b'"']) if is_plain => {
+                Element::new(0, Bytes::copy_from_slice(text))
+            }
+            (CollectionKind::SortedSet, [b'[', b'"', text @ .., b'"', b']']) if is_plain => {
+                let (member, rest) = text.split_at(memchr::memchr(b'"', text)?);
+                let score = parse_score(rest.strip_prefix(b"\",\"")?)?;
+                Element::new(score_key(score), Bytes::copy_from_slice(member))
+            }
+            _ => Element::from_json(kind, std::str::from_utf8(json).ok()?).ok()?,
+        };
         if kind == CollectionKind::Set {
             element.sort_key = index as u128 + 1;
         }
@@ -100,29 +111,34 @@ impl InlineElements {
     }
 
     /// Removes a range of elements, which may be empty, and inserts `element` in its place.
+    /// Returns `None` if the range is out of bounds.
     pub(super) fn splice(
         &mut self,
         kind: CollectionKind,
         range: Range<usize>,
         element: Option<&Element>,
-    ) {
+    ) -> Option<()> {
+        self.ends.get(range.clone())?;
         let added = element.map_or(0, |element| element.payload.len() + 32);
         let mut text = Vec::with_capacity(self.text.len() + added);
-        text.extend_from_slice(self.slice(0..range.start).unwrap_or_default());
+        if range.start > 0 {
+            text.extend_from_slice(self.slice(0..range.start)?);
+        }
         let end = element.map(|element| {
             text.extend((!text.is_empty()).then_some(b','));
             element.write_json(kind, &mut text);
             text.len()
         });
-        if let Some(after) = self.slice(range.end..self.len()) {
+        if range.end < self.len() {
             text.extend((!text.is_empty()).then_some(b','));
-            text.extend_from_slice(after);
+            text.extend_from_slice(self.slice(range.end..self.len())?);
         }
         for end in self.ends.iter_mut().skip(range.end) {
             *end = *end + text.len() - self.text.len();
         }
         self.ends.splice(range, end);
         self.text = text.into();
+        Some(())
     }
 
     /// Returns the text of some elements, or `None` if the range is empty.
@@ -143,12 +159,30 @@ fn skip_element(json: &[u8]) -> Option<&[u8]> {
     }
 }
 
+#[inline]
 fn skip_string(json: &[u8]) -> Option<&[u8]> {
     let mut rest = json.strip_prefix(b"\"")?;
     loop {
-        match rest.get(rest.iter().position(|byte| matches!(byte, b'"' | b'\\'))?..)? {
+        match rest.get(find_quote_or_escape(rest)?..)? {
             [b'"', after @ ..] => return Some(after),
             escape => rest = escape.get(2..)?,
         }
     }
+}
+
+/// Tests eight bytes at once, because most strings are too short to repay a call of `memchr`.
+#[inline]
+fn find_quote_or_escape(text: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    for (index, word) in text.as_chunks().0.iter().take(2).enumerate() {
+        // The lowest byte that equals `byte` is the lowest one whose high bit is set.
+        let find = |byte: u8| {
+            let difference = u64::from_le_bytes(*word) ^ (ONES * u64::from(byte));
+            difference.wrapping_sub(ONES) & !difference & (ONES << 7)
+        };
+        if let found @ 1.. = find(b'"') | find(b'\\') {
+            return Some(index * 8 + found.trailing_zeros() as usize / 8);
+        }
+    }
+    memchr::memchr2(b'"', b'\\', text)
 }

@@ -99,25 +99,39 @@ impl Collection {
         sort_key: u128,
         member: &[u8],
     ) -> Result<u64, ViewError> {
-        let start = self.rank_of(view, sort_key)?;
+        Ok(self.locate(view, sort_key, member)?.0)
+    }
+
+    /// Like [`Self::rank_of_member`], but also returns the cell at that rank if it was at hand.
+    fn locate(
+        &self,
+        view: &mut TransactionView,
+        sort_key: u128,
+        member: &[u8],
+    ) -> Result<(u64, Option<LeafCell>), ViewError> {
+        let (start, first) = match self.head.paged() {
+            Some(head) => self.paged(view, *head).seek(sort_key)?,
+            None => (self.rank_of(view, sort_key)?, None),
+        };
         if self.kind != CollectionKind::SortedSet || start == self.len() {
-            return Ok(start);
+            return Ok((start, first));
         }
         // Most scores are unique, so the first candidate usually decides.
         let first = match self.head.paged() {
+            _ if first.is_some() => first,
             Some(head) => self.paged(view, *head).next_cells(&mut (start..start + 1), false)?.pop(),
             None => Some(LeafCell::InPage(self.get(view, start)?)),
         };
-        let is_at_first = |cell: LeafCell| match cell {
+        let is_at_first = |cell: &LeafCell| match cell {
             _ if cell.sort_key() != sort_key => true,
             LeafCell::InPage(element) => *element.payload >= *member,
-            LeafCell::Overflow { member_hash, .. } => member_hash == hash(member),
+            LeafCell::Overflow { member_hash, .. } => *member_hash == hash(member),
         };
-        if first.is_some_and(is_at_first) {
-            return Ok(start);
+        if first.as_ref().is_some_and(is_at_first) {
+            return Ok((start, first));
         }
         let end = self.rank_after(view, sort_key)?;
-        self.partition_point(view, start..end, |other| other < member)
+        Ok((self.partition_point(view, start..end, |other| other < member)?, None))
     }
 
     /// Returns the rank of the first member in a range for which `is_before` returns `false`. The
@@ -171,8 +185,17 @@ impl Collection {
     ) -> Result<(), ViewError> {
         let mut rank = self.rank_of_member(view, element.sort_key, &element.payload)?;
         if let Some(previous) = previous {
-            let old_rank = self.rank_of_member(view, previous, &element.payload)?;
+            let (old_rank, old_cell) = self.locate(view, previous, &element.payload)?;
             rank -= u64::from(rank > old_rank);
+            if let Some(head) = self.head.paged()
+                && matches!(old_cell, Some(LeafCell::InPage(old)) if old.payload == element.payload)
+            {
+                let mut paged = self.paged(view, *head);
+                paged.move_member(old_rank, rank, &element)?;
+                self.head.body = HeadBody::Paged(paged.head);
+                self.is_changed = true;
+                return Ok(());
+            }
             if rank == old_rank {
                 return self.splice(view, rank..rank + 1, element);
             }

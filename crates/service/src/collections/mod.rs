@@ -31,6 +31,7 @@ mod head;
 mod inline;
 mod members;
 mod page;
+mod page_cache;
 mod paged;
 mod part_keys;
 mod patches;
@@ -60,8 +61,10 @@ pub use self::{
 pub(crate) use self::{
     documents::is_hash_head,
     head::{CollectionSize, check_inline_head, is_paged_head},
+    page_cache::PageCache,
     part_keys::{
-        AFTER_PARTS, BEFORE_PARTS, is_part, is_staged_head, name_record_key, name_record_keys,
+        AFTER_PARTS, BEFORE_PARTS, TreeId, is_part, is_staged_head, name_record_key,
+        name_record_keys,
     },
     watched::{AssembledPage, WatchedDocuments},
 };

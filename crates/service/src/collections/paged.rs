@@ -4,7 +4,7 @@
 //! followed by the hash of the member, the number of the overflow value that holds the payload, and
 //! the element's size. An element can therefore be found and removed without reading its payload.
 
-use std::{cell::RefCell, ops::Range};
+use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use kvstore_types::{
@@ -15,7 +15,7 @@ use kvstore_types::{
 use super::{
     element::{Element, has_members, sort_key_bytes},
     head::PagedHead,
-    page::{ChildRef, TreePage},
+    page::TreePage,
     part_keys::hash,
     tree::{CountedTree, PageStore},
 };
@@ -31,12 +31,6 @@ const IN_OVERFLOW: u8 = 1;
 /// one by half.
 const READ_AHEAD_INTERVAL: u64 = PREFETCHED_PARTS_MAX as u64 / 2;
 
-/// The number of recent pages, which is enough for two paths from the root.
-const RECENT_PAGES_MAX: usize = 8;
-
-/// The pages that a command has validated. It usually descends to the same leaf several times.
-pub(super) type RecentPages = RefCell<Vec<(ChildRef, TreePage)>>;
-
 /// A paged collection within a transaction.
 pub(super) struct PagedElements<'a> {
     pub(super) view: &'a mut TransactionView,
@@ -46,7 +40,6 @@ pub(super) struct PagedElements<'a> {
     /// The number of leaves that the last call of `next_cells` could read. It grows, so a long scan
     /// rarely descends from the root, and a scan that stops early reads little.
     pub(super) leaves_max: usize,
-    pub(super) pages: &'a RecentPages,
 }
 
 /// An element as its leaf stores it.
@@ -117,14 +110,15 @@ impl PagedElements<'_> {
         let (tree, mut is_in_page) = (self.tree(), true);
         while is_in_page && !range.is_empty() {
             let start = range.start;
-            tree.visit_leaves(self, range.clone(), (false, PREFETCHED_PARTS_MAX), |leaf, at| {
-                for cell in leaf.cells().take(at.end).skip(at.start) {
-                    match cell.get(tree.key_bytes..) {
+            tree.visit_leaves(self, range.clone(), false, PREFETCHED_PARTS_MAX, |leaf, at| {
+                for index in at {
+                    match leaf.cell(index)?.get(tree.key_bytes..) {
                         Some([IN_PAGE, payload @ ..]) => visit(payload),
                         _ => is_in_page = false,
                     }
                     range.start += 1;
                 }
+                Some(())
             })?;
             if range.start == start {
                 return Err(self.inconsistency());
@@ -147,21 +141,44 @@ impl PagedElements<'_> {
                 if size > INLINE_READ_BYTES_MAX as u64 {
                     self.view.require_thread()?;
                 }
-                self.view.has_read_large_element = true;
-                Ok(Element::new(sort_key, self.read(part)?.ok_or_else(|| self.inconsistency())?))
+                self.view.parts.has_read_large_element = true;
+                let payload = self.view.read_part(&self.head.tree.part_key(part))?;
+                Ok(Element::new(sort_key, payload.ok_or_else(|| self.inconsistency())?))
             }
         }
     }
 
-    /// Returns the number of elements whose sort key is less than `sort_key`.
-    pub(super) fn rank_of(&mut self, sort_key: u128) -> Result<u64, ViewError> {
-        self.tree().rank_of(self, &self.encode_sort_key(sort_key))
+    /// See [`CountedTree::seek`].
+    pub(super) fn seek(&mut self, sort_key: u128) -> Result<(u64, Option<LeafCell>), ViewError> {
+        let key = sort_key.to_be_bytes();
+        let (rank, cell) =
+            self.tree().seek(self, key.split_at(16 - sort_key_bytes(self.kind)).1)?;
+        Ok((rank, cell.and_then(|cell| self.parse(cell))))
+    }
+
+    /// Gives a member that is stored in its page a new sort key. `to` is its rank afterward.
+    pub(super) fn move_member(
+        &mut self,
+        from: u64,
+        to: u64,
+        element: &Element,
+    ) -> Result<(), ViewError> {
+        let sort_key = self.encode_sort_key(element.sort_key);
+        let cell = [&sort_key[..], &[IN_PAGE], &element.payload].concat();
+        let key = self.head.tree.index_key(hash(&element.payload));
+        self.view.write_part(&key, Some(sort_key.into()), None)?;
+        let mut tree = self.tree();
+        if from == to {
+            return tree.splice(self, from..from + 1, Some(&cell));
+        }
+        tree.splice(self, from..from + 1, None)?;
+        tree.splice(self, to..to, Some(&cell))
     }
 
     /// Looks up a member in the index.
     pub(super) fn sort_key_of(&mut self, member: &[u8]) -> Result<Option<u128>, ViewError> {
         let key = self.head.tree.index_key(hash(member));
-        let stored = if self.view.new_trees.contains(&self.head.tree.0) {
+        let stored = if self.view.parts.new_trees.contains(&self.head.tree) {
             self.view.written_part(&key).flatten()
         } else {
             self.view.read_part(&key)?
@@ -195,7 +212,7 @@ impl PagedElements<'_> {
         self.head.length = tree.length;
         // Only pops benefit from reading ahead. Pops and trims both remove elements from one end,
         // but only a pop has read them first.
-        let has_read = std::mem::take(&mut self.view.has_read_large_element);
+        let has_read = std::mem::take(&mut self.view.parts.has_read_large_element);
         let is_pop = has_read && cell.is_none() && (at_front || at_back);
         if is_pop && is_read_ahead_due && self.view.reads_locally() {
             self.read_ahead(at_back)?;
@@ -236,7 +253,7 @@ impl PagedElements<'_> {
             cell.extend_from_slice(&member_hash.to_le_bytes());
             cell.put_varint(part);
             cell.put_varint(size);
-            self.write(part, Some(element.payload))?;
+            self.view.write_part(&self.head.tree.part_key(part), Some(element.payload), None)?;
         } else {
             cell.reserve(1 + element.payload.len());
             cell.push(IN_PAGE);
@@ -248,7 +265,7 @@ impl PagedElements<'_> {
     /// Deletes the overflow value and the index entry of a cell.
     fn release(&mut self, cell: &LeafCell) -> Result<(), ViewError> {
         if let LeafCell::Overflow { part, .. } = cell {
-            self.write(*part, None)?;
+            self.view.write_part(&self.head.tree.part_key(*part), None, None)?;
         }
         self.head.bytes = self.head.bytes.saturating_sub(cell.size(self.kind));
         if has_members(self.kind) {
@@ -282,7 +299,7 @@ impl PagedElements<'_> {
     }
 
     pub(super) fn encode_sort_key(&self, sort_key: u128) -> Vec<u8> {
-        sort_key.to_be_bytes().into_iter().skip(16 - sort_key_bytes(self.kind)).collect()
+        sort_key.to_be_bytes().split_at(16 - sort_key_bytes(self.kind)).1.to_vec()
     }
 
     pub(super) fn tree(&self) -> CountedTree {
@@ -297,40 +314,12 @@ impl PagedElements<'_> {
 impl PageStore for PagedElements<'_> {
     type Error = ViewError;
 
-    fn read(&mut self, page: u64) -> Result<Option<Bytes>, ViewError> {
-        self.view.read_part(&self.head.tree.part_key(page))
+    fn read(&mut self, number: u64) -> Result<Option<TreePage>, ViewError> {
+        self.view.read_page(self.head.tree, number, sort_key_bytes(self.kind))
     }
 
-    fn load_page(
-        &mut self,
-        child: ChildRef,
-        key_bytes: usize,
-    ) -> Result<Option<TreePage>, ViewError> {
-        if let Some((_, page)) = self.pages.borrow().iter().find(|(recent, _)| *recent == child) {
-            self.view.check_time()?;
-            return Ok(Some(page.clone()));
-        }
-        let page = self
-            .read(child.page)?
-            .and_then(|bytes| TreePage::decode(bytes, key_bytes, child.count));
-        let mut pages = self.pages.borrow_mut();
-        if pages.len() == RECENT_PAGES_MAX {
-            pages.clear();
-        }
-        pages.extend(page.clone().map(|page| (child, page)));
-        Ok(page)
-    }
-
-    fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), ViewError> {
-        // Replacing an element usually leaves the pages above its leaf unchanged.
-        let is_same = |(recent, stored): &(ChildRef, TreePage)| {
-            recent.page == page && bytes.as_deref() == Some(stored.as_bytes())
-        };
-        if self.pages.borrow().iter().any(is_same) {
-            return Ok(());
-        }
-        self.pages.borrow_mut().retain(|(recent, _)| recent.page != page);
-        self.view.write_part(&self.head.tree.part_key(page), bytes, None)
+    fn write(&mut self, number: u64, page: Option<TreePage>) -> Result<(), ViewError> {
+        self.view.write_page(self.head.tree, number, page)
     }
 
     fn allocate(&mut self) -> u64 {

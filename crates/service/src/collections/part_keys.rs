@@ -11,8 +11,12 @@
 //!
 //! The prefix is specific enough that no key from an earlier version has it by accident.
 
-use std::sync::LazyLock;
+use std::{
+    hash::{Hash, Hasher},
+    sync::LazyLock,
+};
 
+use arrayvec::ArrayString;
 use kvstore_storage::PART_PREFIX as PREFIX;
 use kvstore_types::{Key, KeyRange};
 
@@ -29,20 +33,30 @@ pub(crate) fn is_part(key: &str) -> bool {
 
 /// The random ID of a tree. It is never reused, even if a key gets a new collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TreeId(pub(super) [u8; 32]);
+pub(crate) struct TreeId(ArrayString<32>);
+
+/// The digits are random, so a few of them are enough.
+impl Hash for TreeId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(
+            self.0.as_bytes().first_chunk().map_or(0, |start| u64::from_le_bytes(*start)),
+        );
+    }
+}
 
 impl TreeId {
     pub(super) fn random() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes)?;
-        let mut digits = [0; 32];
-        digits.copy_from_slice(format!("{:032x}", u128::from_le_bytes(bytes)).as_bytes());
+        let mut digits = ArrayString::new();
+        push_hex(&mut digits, u128::from_le_bytes(bytes), 32);
         Ok(Self(digits))
     }
 
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let digits: [u8; 32] = text.as_bytes().try_into().ok()?;
-        digits.iter().all(u8::is_ascii_hexdigit).then_some(Self(digits))
+        let digits: &[u8; 32] = text.as_bytes().try_into().ok()?;
+        let is_hex = digits.iter().fold(true, |is_hex, digit| is_hex & digit.is_ascii_hexdigit());
+        ArrayString::from(text).ok().filter(|_| is_hex).map(Self)
     }
 
     pub(super) fn from_owner_key(key: &Key) -> Option<Self> {
@@ -50,7 +64,7 @@ impl TreeId {
     }
 
     pub(super) fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).unwrap_or_default()
+        &self.0
     }
 
     pub(super) fn owner_key(&self) -> Key {
@@ -58,11 +72,11 @@ impl TreeId {
     }
 
     pub(super) fn part_key(&self, number: u64) -> Key {
-        self.key_with(b'.', number.into(), number.checked_ilog2().unwrap_or(0) as usize / 4 + 1)
+        self.key_with('.', number.into(), number.checked_ilog2().unwrap_or(0) as usize / 4 + 1)
     }
 
     pub(super) fn index_key(&self, member_hash: u128) -> Key {
-        self.key_with(b':', member_hash, 32)
+        self.key_with(':', member_hash, 32)
     }
 
     /// Returns the range of the index entries.
@@ -75,18 +89,23 @@ impl TreeId {
         KeyRange::prefix(&[PREFIX, "t", self.as_str()].concat())
     }
 
-    /// Appends a hexadecimal number. This is much faster than `format!`, and it runs for every page.
-    fn key_with(&self, separator: u8, mut number: u128, digits: usize) -> Key {
-        let mut text = [b't'; PREFIX.len() + 66];
-        let (start, suffix) = text.split_at_mut(PREFIX.len() + 33);
-        start.split_at_mut(PREFIX.len()).0.copy_from_slice(PREFIX.as_bytes());
-        start.split_at_mut(PREFIX.len() + 1).1.copy_from_slice(&self.0);
-        suffix.fill(separator);
-        for digit in suffix.iter_mut().skip(1).take(digits).rev() {
-            *digit = b"0123456789abcdef".get(number as usize & 15).copied().unwrap_or_default();
-            number >>= 4;
-        }
-        key(std::str::from_utf8(text.split_at(PREFIX.len() + 34 + digits).0).unwrap_or_default())
+    #[inline(always)]
+    fn key_with(&self, separator: char, number: u128, digits: usize) -> Key {
+        let mut text = ArrayString::<{ PREFIX.len() + 66 }>::new();
+        text.push_str(PREFIX);
+        text.push('t');
+        text.push_str(&self.0);
+        text.push(separator);
+        push_hex(&mut text, number, digits);
+        key(&text)
+    }
+}
+
+#[inline(always)]
+fn push_hex<const N: usize>(text: &mut ArrayString<N>, number: u128, digits: usize) {
+    for index in (0..digits).rev() {
+        let digit = (number >> (4 * index)) as u8 & 15;
+        text.push(char::from(digit + if digit < 10 { b'0' } else { b'a' - 10 }));
     }
 }
 

@@ -20,8 +20,8 @@ use kvstore_types::{
 
 use super::{collection::Collection, documents::is_hash_head, prefetch::MemberUse};
 use crate::{
-    ServiceError, Session, TransactionView, ViewError, limits::TRANSACTION_WAIT_MS_MAX,
-    service::BatchWriteOutcome,
+    Service, ServiceError, Session, TransactionManager, TransactionView, ViewError,
+    limits::TRANSACTION_WAIT_MS_MAX, service::BatchWriteOutcome,
 };
 
 /// The result of a patch.
@@ -83,7 +83,8 @@ impl Session<'_> {
                 _ => return Ok(None),
             }
         }
-        let _locks = self.lock_keys(patched().map(|(_, item)| item.key.clone())).await?;
+        let manager = TransactionManager::new(Service::clone(self));
+        let _locks = manager.lock_keys(patched().map(|(_, item)| item.key.clone())).await?;
         for (index, item) in patched() {
             let head = self.store.read(&item.key, Projection::Full, consistency).await?;
             let holds = |head: &Entry| item.condition.is_none_or(|c| c.holds(Some(&head.header)));

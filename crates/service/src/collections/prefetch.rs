@@ -36,7 +36,7 @@ impl Collection {
             && index.is_multiple_of(PREFETCHED_MEMBERS_MAX)
             && let Some(next @ [_, _, ..]) = items.get(index..)
             && view.benefits_from_prefetch()
-            && !view.new_trees.contains(&head.tree.0)
+            && !view.parts.new_trees.contains(&head.tree)
         {
             let members: Vec<_> = next.iter().take(PREFETCHED_MEMBERS_MAX).map(member).collect();
             self.paged(view, *head).fetch_members(&members)?;

@@ -136,7 +136,7 @@ impl Service {
             append.extras.attached.as_ref().map_or(0, |element| element.payload.len());
         let steps = 1 + append.groups.len() + (append.elements.get().len() + attached_bytes) / 64;
         let (store, was_follower) = (Arc::clone(&self.store), self.is_follower());
-        self.transact_on_key((caller, key.clone()), steps, move |view| {
+        self.transact_on_key(caller, key.clone(), steps, move |view| {
             if store.is_follower() && !was_follower {
                 return Ok(None);
             }

@@ -26,7 +26,7 @@ async fn transact<T: Send + 'static>(
     service: &Service,
     body: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
 ) -> Result<T, ServiceError> {
-    service.transact_on_key((Arc::clone(Caller::unrestricted()), key("a")), 1, body).await
+    service.transact_on_key(Arc::clone(Caller::unrestricted()), key("a"), 1, body).await
 }
 
 async fn stored(service: &Service, range: KeyRange) -> Vec<Entry> {

@@ -13,8 +13,9 @@ mod tests;
 use std::ops::Range;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
-use super::page::{ChildRef, TreePage};
+use super::page::{ChildRef, InnerCell, TreePage};
 
 pub(super) const ROOT_PAGE: u64 = 0;
 
@@ -22,17 +23,10 @@ pub(super) const ROOT_PAGE: u64 = 0;
 pub(super) trait PageStore {
     type Error;
 
-    fn read(&mut self, page: u64) -> Result<Option<Bytes>, Self::Error>;
-    /// Reads and validates a page.
-    fn load_page(
-        &mut self,
-        child: ChildRef,
-        key_bytes: usize,
-    ) -> Result<Option<TreePage>, Self::Error> {
-        Ok(self.read(child.page)?.and_then(|bytes| TreePage::decode(bytes, key_bytes, child.count)))
-    }
-    /// Stores a page, or deletes it if `bytes` is `None`.
-    fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), Self::Error>;
+    /// Returns `None` if the page is missing or malformed.
+    fn read(&mut self, number: u64) -> Result<Option<TreePage>, Self::Error>;
+    /// Stores a page, or deletes it if `page` is `None`.
+    fn write(&mut self, number: u64, page: Option<TreePage>) -> Result<(), Self::Error>;
     /// Returns a page number that has never been used.
     fn allocate(&mut self) -> u64;
     /// Announces the pages that are likely to be read next.
@@ -79,7 +73,7 @@ impl CountedTree {
         leaves_max: usize,
     ) -> Result<Vec<Bytes>, S::Error> {
         let mut cells = Vec::with_capacity(range.end.saturating_sub(range.start).min(128) as usize);
-        self.visit_leaves(store, range, (from_end, leaves_max), |leaf, range| {
+        self.visit_leaves(store, range, from_end, leaves_max, |leaf, range| {
             leaf.append_cells(range, &mut cells)
         })?;
         if cells.is_empty() { Err(store.inconsistency()) } else { Ok(cells) }
@@ -90,24 +84,26 @@ impl CountedTree {
         &self,
         store: &mut S,
         range: Range<u64>,
-        (from_end, leaves_max): (bool, usize),
-        mut visit: impl FnMut(&TreePage, Range<usize>),
+        from_end: bool,
+        leaves_max: usize,
+        mut visit: impl FnMut(&TreePage, Range<usize>) -> Option<()>,
     ) -> Result<(), S::Error> {
         let mut append = |leaf: &TreePage, base: u64| {
-            let at = |rank: u64| usize::try_from(rank.saturating_sub(base)).unwrap_or(usize::MAX);
-            visit(leaf, at(range.start)..at(range.end));
+            let at = |rank: u64| rank.saturating_sub(base).min(leaf.count()) as usize;
+            visit(leaf, at(range.start)..at(range.end))
         };
-        let (mut page, mut base) = (self.root(store)?, 0);
+        let mut page = self.root(store)?;
+        let mut base = 0;
         while page.level() > 0 {
-            let mut end = base;
-            let with_start = page.children().map(|child| {
+            let first = page.find_rank(range.start.saturating_sub(base));
+            let (index, start) = first.ok_or_else(|| store.inconsistency())?;
+            let mut end = base + start;
+            let with_start = page.children(index).map(|child| {
                 end += child.count;
                 (end - child.count, child)
             });
-            let mut children: Vec<_> = with_start
-                .skip_while(|(start, child)| start + child.count <= range.start)
-                .take_while(|(start, _)| *start < range.end)
-                .collect();
+            let mut children: SmallVec<[_; 2]> =
+                with_start.take_while(|(start, _)| *start < range.end).collect();
             if from_end {
                 children.reverse();
             }
@@ -117,15 +113,16 @@ impl CountedTree {
                 children.sort_unstable_by_key(|(start, _)| *start);
                 for (index, (start, child)) in children.iter().enumerate() {
                     store.prefetch(children.iter().skip(index).map(|(_, child)| child.page));
-                    append(&self.child(store, &page, *child)?, *start);
+                    append(&self.child(store, &page, *child)?, *start)
+                        .ok_or_else(|| store.inconsistency())?;
                 }
                 return Ok(());
             }
             let &(start, child) = children.first().ok_or_else(|| store.inconsistency())?;
-            (page, base) = (self.child(store, &page, child)?, start);
+            page = self.child(store, &page, child)?;
+            base = start;
         }
-        append(&page, base);
-        Ok(())
+        append(&page, base).ok_or_else(|| store.inconsistency())
     }
 
     /// Returns the leaves that can contain any of these sort keys, which must be in order. It reads
@@ -142,7 +139,7 @@ impl CountedTree {
                 store.prefetch(parents.iter().skip(index).map(|(parent, _)| parent.page));
                 let page = self.load_at(store, *parent, level)?;
                 let lowest = page.cells().map(|cell| cell.get(..self.key_bytes));
-                let mut children = lowest.zip(page.children()).peekable();
+                let mut children = lowest.zip(page.children(0)).peekable();
                 while let Some((lowest, child)) = children.next() {
                     let start = keys.partition_point(|key| Some(&**key) < lowest);
                     // Equal sort keys can span several pages.
@@ -167,24 +164,30 @@ impl CountedTree {
         let mut cells = Vec::new();
         for (index, leaf) in leaves.iter().enumerate() {
             store.prefetch(leaves.iter().skip(index).map(|leaf| leaf.page));
-            self.load_at(store, *leaf, 0)?.append_cells(0..usize::MAX, &mut cells);
+            let leaf = self.load_at(store, *leaf, 0)?;
+            leaf.append_cells(0..leaf.len(), &mut cells).ok_or_else(|| store.inconsistency())?;
         }
         Ok(cells)
     }
 
-    /// Returns the number of cells whose sort key is less than `key`.
-    pub(super) fn rank_of<S: PageStore>(&self, store: &mut S, key: &[u8]) -> Result<u64, S::Error> {
-        let is_less = |cell: &&[u8]| cell.get(..self.key_bytes).is_some_and(|own| own < key);
-        let (mut page, mut rank) = (self.root(store)?, 0);
+    /// Returns the number of cells whose sort key is less than `key`. It also returns the next cell
+    /// if that is in the leaf where the search ends.
+    pub(super) fn seek<S: PageStore>(
+        &self,
+        store: &mut S,
+        key: &[u8],
+    ) -> Result<(u64, Option<Bytes>), S::Error> {
+        let mut page = self.root(store)?;
+        let mut rank = 0;
         while page.level() > 0 {
-            let mut last: Option<ChildRef> = None;
-            for cell in page.cells().take_while(is_less) {
-                rank += last.replace(ChildRef::from_cell(cell)).map_or(0, |child| child.count);
-            }
-            let Some(child) = last else { return Ok(rank) };
-            page = self.child(store, &page, child)?;
+            let Some(index) = page.find_key(key).checked_sub(1) else { return Ok((rank, None)) };
+            rank +=
+                page.children(0).take(index).map(|child| child.count).fold(0, u64::wrapping_add);
+            let child = page.cell(index).ok_or_else(|| store.inconsistency())?;
+            page = self.child(store, &page, ChildRef::from_cell(child))?;
         }
-        Ok(rank + page.cells().take_while(is_less).count() as u64)
+        let index = page.find_key(key);
+        Ok((rank + index as u64, page.cell(index).map(|cell| page.bytes().slice_ref(cell))))
     }
 
     /// Removes a range of ranks, which may be empty, and inserts `cell` in its place. The caller
@@ -203,21 +206,25 @@ impl CountedTree {
             (_, true) => SplitPoint::BeforeLast,
             _ => SplitPoint::Middle,
         };
-        let length = self.length - (range.end - range.start) + u64::from(cell.is_some());
-        let (root, edit) =
-            (self.root(store)?, PageEdit { range, cell, split, is_first: true, is_last: true });
+        let root = self.root(store)?;
+        let edit = PageEdit { range, cell, split, is_first: true, is_last: true };
         let mut root = self.edit(store, &root, edit)?;
-        while let Some(child) = only_child(&root) {
+        while root.level() > 0
+            && root.len() == 1
+            && let Some(child) = root.cell(0).map(ChildRef::from_cell)
+        {
             root = self.child(store, &root, child)?;
             store.write(child.page, None)?;
         }
         if self.must_split(&root) {
-            let (level, number, mut cells) = (root.level(), store.allocate(), Vec::new());
-            self.save(store, (number, root, length), split, &mut cells)?;
-            root = TreePage::empty(level.saturating_add(1)).splice(0..0, &cells);
+            let parent = TreePage::empty(root.level().saturating_add(1));
+            let number = store.allocate();
+            let mut cells = SmallVec::new();
+            self.save(store, number, root, split, &mut cells)?;
+            root = parent.splice(0..0, &cells).ok_or_else(|| store.inconsistency())?;
         }
-        self.length = length;
-        store.write(ROOT_PAGE, (!root.is_empty()).then(|| root.into_bytes()))
+        self.length = root.count();
+        store.write(ROOT_PAGE, (self.length > 0).then_some(root))
     }
 
     /// Applies an edit below a page. Returns the new page, which may be empty or too large.
@@ -229,24 +236,24 @@ impl CountedTree {
     ) -> Result<TreePage, S::Error> {
         let PageEdit { range, mut cell, split, is_first, is_last } = edit;
         if page.level() == 0 {
-            return Ok(page.splice(range.start as usize..range.end as usize, cell.as_slice()));
+            let positions = range.start as usize..range.end as usize;
+            return page.splice(positions, cell.as_slice()).ok_or_else(|| store.inconsistency());
         }
-        let (mut cells, mut underfull, mut replaced) = (Vec::new(), Vec::new(), None);
-        let (mut children, mut end) = (page.children().enumerate().peekable(), 0);
-        while let Some((index, child)) = children.next() {
-            let (start, is_last_child) = (end, children.peek().is_none());
+        let (first_index, mut end) =
+            page.find_rank(range.start).ok_or_else(|| store.inconsistency())?;
+        let mut replaced = first_index..first_index;
+        let mut cells = SmallVec::new();
+        let mut underfull = Vec::new();
+        for child in page.children(first_index) {
+            let start = end;
             end += child.count;
-            if end <= range.start && !is_last_child {
-                continue;
-            }
-            let first_index = replaced.map_or(index, |replaced: Range<usize>| replaced.start);
-            replaced = Some(first_index..index + 1);
+            replaced.end += 1;
             let edit = PageEdit {
                 range: range.start.saturating_sub(start)..range.end.min(end) - start,
                 cell: cell.take(),
                 split,
-                is_first: is_first && index == 0,
-                is_last: is_last && is_last_child,
+                is_first: is_first && start == 0,
+                is_last: is_last && replaced.end == page.len(),
             };
             let removed = edit.range.end - edit.range.start;
             let count = child.count - removed + u64::from(edit.cell.is_some());
@@ -260,43 +267,42 @@ impl CountedTree {
                 if may_merge && edited.size() < self.page_bytes / 4 {
                     underfull.push(first_index + cells.len());
                 }
-                self.save(store, (child.page, edited, count), split, &mut cells)?;
+                self.save(store, child.page, edited, split, &mut cells)?;
             }
             if range.end <= end {
                 break;
             }
         }
-        let page = page.splice(replaced.ok_or_else(|| store.inconsistency())?, &cells);
+        let page = page.splice(replaced, &cells).ok_or_else(|| store.inconsistency())?;
         underfull.into_iter().rev().try_fold(page, |page, index| self.merge(store, page, index))
     }
 
-    /// Stores a page with `count` elements as zero, one or two pages, and appends the cells that
-    /// refer to them.
+    /// Stores a page as zero, one or two pages, and appends the cells that refer to them.
     fn save<S: PageStore>(
         &self,
         store: &mut S,
-        (number, page, count): (u64, TreePage, u64),
+        number: u64,
+        page: TreePage,
         split: SplitPoint,
-        cells: &mut Vec<Vec<u8>>,
+        cells: &mut SmallVec<[InnerCell; 2]>,
     ) -> Result<(), S::Error> {
-        if page.is_empty() {
-            return store.write(number, None);
-        }
-        if !self.must_split(&page) {
-            cells.push(page.parent_cell(self.key_bytes, number, count));
-            return store.write(number, Some(page.into_bytes()));
-        }
-        let last = page.cells().count() - 1;
+        let Some(last) = page.len().checked_sub(1) else { return store.write(number, None) };
+        let mut write = |store: &mut S, number, page: TreePage| {
+            cells.push(
+                page.parent_cell(self.key_bytes, number).ok_or_else(|| store.inconsistency())?,
+            );
+            store.write(number, Some(page))
+        };
         let index = match split {
+            _ if !self.must_split(&page) => return write(store, number, page),
             SplitPoint::AfterFirst => 1,
             SplitPoint::Middle => page.middle().clamp(1, last),
             SplitPoint::BeforeLast => last,
         };
-        for (number, half) in [number, store.allocate()].into_iter().zip(page.split(index)) {
-            cells.push(half.parent_cell(self.key_bytes, number, half.count()));
-            store.write(number, Some(half.into_bytes()))?;
-        }
-        Ok(())
+        let [left, right] = page.split(index).ok_or_else(|| store.inconsistency())?;
+        write(store, number, left)?;
+        let number = store.allocate();
+        write(store, number, right)
     }
 
     /// Merges the child at `index` with its left or right neighbor, if both fit into one page.
@@ -307,15 +313,18 @@ impl CountedTree {
         index: usize,
     ) -> Result<TreePage, S::Error> {
         for first in index.checked_sub(1).into_iter().chain([index]) {
-            let pair: Vec<ChildRef> = parent.children().skip(first).take(2).collect();
+            let pair: Vec<ChildRef> = parent.children(first).take(2).collect();
             let [left, right] = *pair else { continue };
             let joined =
                 self.child(store, &parent, left)?.join(&self.child(store, &parent, right)?);
+            let joined = joined.ok_or_else(|| store.inconsistency())?;
             if !self.must_split(&joined) {
-                let cell = joined.parent_cell(self.key_bytes, left.page, left.count + right.count);
-                store.write(left.page, Some(joined.into_bytes()))?;
+                let mut cells = SmallVec::new();
+                self.save(store, left.page, joined, SplitPoint::Middle, &mut cells)?;
                 store.write(right.page, None)?;
-                return Ok(parent.splice(first..first + 2, &[cell]));
+                return parent
+                    .splice(first..first + 2, &cells)
+                    .ok_or_else(|| store.inconsistency());
             }
         }
         Ok(parent)
@@ -325,7 +334,7 @@ impl CountedTree {
     /// pages are tiny.
     fn must_split(&self, page: &TreePage) -> bool {
         let cells_min = if page.level() == 0 { 2 } else { 4 };
-        page.size() > self.page_bytes && page.cells().nth(cells_min - 1).is_some()
+        page.size() > self.page_bytes && page.len() >= cells_min
     }
 
     fn root<S: PageStore>(&self, store: &mut S) -> Result<TreePage, S::Error> {
@@ -357,11 +366,7 @@ impl CountedTree {
     }
 
     fn load<S: PageStore>(&self, store: &mut S, child: ChildRef) -> Result<TreePage, S::Error> {
-        store.load_page(child, self.key_bytes)?.ok_or_else(|| store.inconsistency())
+        let page = store.read(child.page)?.filter(|page| page.count() == child.count);
+        page.ok_or_else(|| store.inconsistency())
     }
-}
-
-fn only_child(page: &TreePage) -> Option<ChildRef> {
-    let mut children = page.children();
-    children.next().filter(|_| page.level() > 0 && children.next().is_none())
 }

@@ -23,13 +23,13 @@ pub(super) async fn read_concurrently(
     if store.capabilities().store_wide_order
         && let Some((key, projection)) = keys.split_off_first()
     {
-        found(key, store.read(key, *projection, consistency).await?);
+        found(key, store.start_read(key, *projection, consistency).await?);
         consistency = Consistency::Stale;
     }
     for keys in keys.chunks(TRANSACTION_READS_MAX) {
         let (mut pending, mut result) = (Vec::new(), Ok(()));
         for (key, projection) in keys {
-            let mut read = store.read(key, *projection, consistency);
+            let mut read = store.start_read(key, *projection, consistency);
             match poll!(&mut read) {
                 Poll::Ready(entry) => result = result.and(entry.map(|entry| found(key, entry))),
                 Poll::Pending => pending.push(read.map(move |entry| (key, entry))),
@@ -68,7 +68,7 @@ pub(super) async fn read_limited(
         if bytes > limit {
             return Err(StoreError::TooLarge { limit });
         }
-        let mut read = store.read(key, *projection, consistency);
+        let mut read = store.start_read(key, *projection, consistency);
         let entry = match poll!(&mut read) {
             Poll::Ready(entry) => entry?,
             Poll::Pending => {

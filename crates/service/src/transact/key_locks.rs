@@ -17,6 +17,7 @@ use foldhash::{HashMap, HashMapExt, HashSet, HashSetExt};
 use kvstore_types::Key;
 use tokio_util::sync::CancellationToken;
 
+use super::next_step::JobMode;
 use crate::limits::GROUP_KEYS_MAX;
 
 /// A job that can wait for key locks.
@@ -24,18 +25,7 @@ pub(super) trait LockRequest {
     /// Returns the job's ID from [`KeyLocks::next_id`], which determines its position in the queue.
     fn id(&self) -> u64;
     fn keys(&self) -> impl Iterator<Item = &Key>;
-    fn speed(&self) -> JobSpeed;
-}
-
-/// How long a job is expected to run, which determines the jobs that it can be grouped with.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum JobSpeed {
-    /// The job can be grouped with any other fast jobs.
-    Fast,
-    /// The job may be slow, so it is only grouped with jobs that share a key with it.
-    Unknown,
-    /// The job always runs in a group of one.
-    Slow,
+    fn mode(&self) -> JobMode;
 }
 
 /// The locks that transactions hold or wait for. The queue's length is bounded only by admission
@@ -44,6 +34,8 @@ pub(super) struct KeyLocks<J> {
     table: Mutex<LockTable<J>>,
     /// Lets plain writes skip the mutex while no transaction is running.
     is_in_use: AtomicBool,
+    /// Whether a task is checking the queue for overdue jobs.
+    is_watched: AtomicBool,
     next_id: AtomicU64,
 }
 
@@ -67,6 +59,7 @@ impl<J> Default for KeyLocks<J> {
         Self {
             table: Mutex::new(table),
             is_in_use: AtomicBool::new(false),
+            is_watched: AtomicBool::new(false),
             next_id: AtomicU64::new(0),
         }
     }
@@ -108,13 +101,33 @@ impl<J: LockRequest> KeyLocks<J> {
         self.ready_groups(&mut table)
     }
 
-    /// Removes a job from the queue, and returns the groups that can start without it. Returns
-    /// `None` if the job is not waiting.
-    pub(super) fn withdraw(&self, id: u64) -> Option<Vec<Vec<J>>> {
+    /// Call this after queuing a job. If it returns `true`, the caller must call [`Self::withdraw`]
+    /// regularly until that returns `None`.
+    pub(super) fn begin_watch(&self) -> bool {
+        !self.is_watched.swap(true, Ordering::Relaxed)
+    }
+
+    /// Moves the overdue jobs to `withdrawn`, and returns the groups that can start without them.
+    pub(super) fn withdraw(
+        &self,
+        mut is_overdue: impl FnMut(&mut J) -> bool,
+        withdrawn: &mut Vec<J>,
+    ) -> Option<Vec<Vec<J>>> {
         let mut table = self.table();
-        let position = table.waiting.binary_search_by_key(&id, LockRequest::id).ok()?;
-        table.waiting.remove(position)?.keys().for_each(|key| table.stop_awaiting(key));
-        Some(self.ready_groups(&mut table))
+        if table.waiting.is_empty() {
+            // The mutex orders this before the next job's call of `begin_watch`.
+            self.is_watched.store(false, Ordering::Relaxed);
+            return None;
+        }
+        for mut job in std::mem::take(&mut table.waiting) {
+            if is_overdue(&mut job) {
+                job.keys().for_each(|key| table.stop_awaiting(key));
+                withdrawn.push(job);
+            } else {
+                table.waiting.push_back(job);
+            }
+        }
+        Some(if withdrawn.is_empty() { Vec::new() } else { self.ready_groups(&mut table) })
     }
 
     /// Unlocks keys and returns the groups that have acquired their locks as a result.
@@ -190,18 +203,22 @@ impl<J: LockRequest> LockTable<J> {
     /// Dequeues and locks the next group of waiting jobs whose keys are free. A job never overtakes
     /// an earlier job that shares a key with it.
     fn next_group(&mut self) -> Vec<J> {
-        let (mut group, mut size, mut speed) = (Vec::new(), 0, JobSpeed::Fast);
-        let (mut group_keys, mut blocked) = (HashSet::new(), HashSet::new());
+        let mut group = Vec::new();
+        let mut size = 0;
+        let mut mode = JobMode::Quick;
+        let mut group_keys = HashSet::new();
+        let mut blocked = HashSet::new();
         for job in std::mem::take(&mut self.waiting) {
             let keys = job.keys().count();
-            let is_compatible = match speed.max(job.speed()) {
-                JobSpeed::Fast => true,
-                JobSpeed::Unknown => job.keys().any(|key| group_keys.contains(key)),
-                JobSpeed::Slow => false,
+            let is_compatible = match mode.max(job.mode()) {
+                JobMode::Quick => true,
+                JobMode::Trial | JobMode::Thread => job.keys().any(|key| group_keys.contains(key)),
+                JobMode::Alone => false,
             };
             let fits = group.is_empty() || (is_compatible && size + keys <= GROUP_KEYS_MAX);
             if fits && !job.keys().any(|key| self.held.contains(key) || blocked.contains(key)) {
-                (size, speed) = (size + keys, speed.max(job.speed()));
+                size += keys;
+                mode = mode.max(job.mode());
                 group_keys.extend(job.keys().cloned());
                 group.push(job);
             } else {
@@ -219,7 +236,7 @@ impl<J: LockRequest> LockTable<J> {
 mod tests {
     use super::*;
 
-    struct TestLockRequest(u64, Vec<Key>, JobSpeed);
+    struct TestLockRequest(u64, Vec<Key>, JobMode);
 
     impl LockRequest for TestLockRequest {
         fn id(&self) -> u64 {
@@ -230,7 +247,7 @@ mod tests {
             self.1.iter()
         }
 
-        fn speed(&self) -> JobSpeed {
+        fn mode(&self) -> JobMode {
             self.2
         }
     }
@@ -241,12 +258,12 @@ mod tests {
 
     /// Creates locks in which `held` is locked and the given jobs are waiting. The jobs are
     /// numbered from 0.
-    fn locks(held: &str, waiting: &[(&str, JobSpeed)]) -> KeyLocks<TestLockRequest> {
+    fn locks(held: &str, waiting: &[(&str, JobMode)]) -> KeyLocks<TestLockRequest> {
         let locks = KeyLocks::default();
         assert!(locks.try_lock(&keys(held)));
-        for (names, speed) in waiting {
+        for (names, mode) in waiting {
             assert!(
-                locks.lock(TestLockRequest(locks.next_id(), keys(names), *speed)).is_none(),
+                locks.lock(TestLockRequest(locks.next_id(), keys(names), *mode)).is_none(),
                 "{names}"
             );
         }
@@ -260,7 +277,7 @@ mod tests {
     #[test]
     fn jobs_that_share_a_key_keep_their_order_and_run_as_one_group() {
         let locks =
-            locks("a b", &["a", "a", "a b", "a c", "c"].map(|names| (names, JobSpeed::Fast)));
+            locks("a b", &["a", "a", "a b", "a c", "c"].map(|names| (names, JobMode::Quick)));
         assert_eq!(
             ids(&locks.unlock(&keys("a"))),
             [[0, 1]],
@@ -276,11 +293,11 @@ mod tests {
     #[test]
     fn possibly_slow_job_is_grouped_only_with_jobs_sharing_a_key() {
         let waiting = [
-            ("a", JobSpeed::Unknown),
-            ("b", JobSpeed::Fast),
-            ("a", JobSpeed::Fast),
-            ("c", JobSpeed::Slow),
-            ("c", JobSpeed::Fast),
+            ("a", JobMode::Trial),
+            ("b", JobMode::Quick),
+            ("a", JobMode::Quick),
+            ("c", JobMode::Alone),
+            ("c", JobMode::Quick),
         ];
         assert_eq!(
             ids(&locks("a b c", &waiting).unlock(&keys("a b c"))),
@@ -290,15 +307,19 @@ mod tests {
 
     #[test]
     fn withdrawing_a_job_starts_the_jobs_that_waited_only_for_it() {
-        let locks = locks("a", &[("a b", JobSpeed::Fast), ("b", JobSpeed::Fast)]);
+        let locks = locks("a", &[("a b", JobMode::Quick), ("b", JobMode::Quick)]);
         assert!(!locks.try_lock(&keys("b")), "a job is waiting for b");
-        assert_eq!(ids(&locks.withdraw(0).unwrap()), [[1]]);
-        assert!(locks.withdraw(1).is_none(), "the job is running");
+        assert!(locks.begin_watch() && !locks.begin_watch());
+        let mut withdrawn = Vec::new();
+        assert_eq!(ids(&locks.withdraw(|job| job.0 == 0, &mut withdrawn).unwrap()), [[1]]);
+        assert!(locks.withdraw(|_| true, &mut withdrawn).is_none(), "the job is running");
+        assert_eq!(ids(&[withdrawn]), [[0]]);
+        assert!(locks.begin_watch(), "an empty queue ends the watch");
     }
 
     #[test]
     fn plain_write_waits_only_for_the_current_holder() {
-        let locks = locks("a", &[("a b", JobSpeed::Fast)]);
+        let locks = locks("a", &[("a b", JobMode::Quick)]);
         let [release] = locks.releases_of(keys("a b c").iter()).try_into().unwrap();
         assert!(!release.is_cancelled());
         assert_eq!(ids(&locks.unlock(&keys("a"))), [[0]]);
@@ -307,7 +328,7 @@ mod tests {
 
     #[test]
     fn requeued_job_runs_before_later_jobs() {
-        let locks = locks("a", &[("a", JobSpeed::Slow), ("a", JobSpeed::Slow)]);
+        let locks = locks("a", &[("a", JobMode::Alone), ("a", JobMode::Alone)]);
         assert!(locks.requeue(locks.unlock(&keys("a")).remove(0)).is_empty());
         assert_eq!(ids(&locks.unlock(&keys("a"))), [[0]]);
     }

@@ -5,78 +5,96 @@
 //! no keys. No timer is involved: the group starts as soon as its async worker has no other ready
 //! task, so a single client does not wait.
 
-use std::{
-    sync::{Arc, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use kvstore_storage::RejectionReason;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, timeout_at},
-};
+use kvstore_types::Key;
+use tokio::sync::oneshot;
 
 use super::{
-    group::{GroupResources, TransactionGroup},
-    job::{TransactionJob, TransactionSpec, TransactionWork},
-    view::TransactionView,
-    view_error::ViewError,
+    group::{TransactionGroup, start_groups, watch_lock_queue},
+    job::{Job, LockGuard, TransactionJob, TransactionSpec, TransactionWork},
+    next_step::{GroupKind, JobMode, JobState},
+    view::{KeyUsage, TransactionView},
 };
-use crate::{Service, ServiceError, limits::COMBINED_STEPS_MAX};
+use crate::{Caller, Service, ServiceError, limits::COMBINED_STEPS_MAX};
 
-/// How often an overdue transaction checks whether it has returned to the lock queue, where it can
-/// be withdrawn.
-const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The result of a job's closure, or `None` if every attempt conflicted.
+type JobResult<T> = Result<Option<T>, ServiceError>;
 
 /// Runs all transactions of a node. Cloning it is cheap.
 #[derive(Clone)]
 pub struct TransactionManager {
-    pub(super) resources: Arc<GroupResources>,
+    service: Arc<Service>,
 }
 
 impl TransactionManager {
     /// Creates a transaction manager. All managers of a service share its locks and threads.
     #[must_use]
     pub fn new(service: Service) -> Self {
-        let state = Arc::clone(&service.transactions);
-        Self { resources: Arc::new(GroupResources { service, state }) }
+        Self { service: Arc::new(service) }
     }
 
-    /// Runs a closure as a job. If `is_alone` is set, it sees no uncommitted writes of other jobs.
-    pub(super) async fn run<T: Send + 'static, E: Send + 'static>(
+    /// Submits a closure as a job at once, and returns a future for its result.
+    pub(super) fn run<T: Send + 'static, E: Send + 'static>(
         &self,
-        transaction: TransactionSpec,
-        is_alone: bool,
+        spec: TransactionSpec,
+        mode: JobMode,
         closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
-    ) -> Result<Option<Result<T, E>>, ViewError> {
-        let (reply, mut response) = oneshot::channel();
-        let mut job = TransactionJob::new(
-            self.resources.state.locks.next_id(),
-            transaction,
-            Box::new(ClosureWork { closure, result: None, reply }),
-        );
-        job.runs_alone = is_alone;
-        let (id, mut deadline) = (job.id, job.deadline);
+    ) -> impl Future<Output = JobResult<Result<T, E>>> {
+        let (reply, response) = oneshot::channel();
+        self.submit(self.job(
+            spec,
+            mode,
+            ClosureWork { closure, result: None, reply: Some(reply) },
+        ));
+        let interrupted =
+            |_| RejectionReason::StoreFailed.outcome_unknown("the transaction was interrupted");
+        async move { response.await.map_err(interrupted)? }
+    }
+
+    /// Keeps this node's transactions from using some keys. A conditional write of a busy key would
+    /// otherwise always lose against them.
+    pub(crate) async fn lock_keys(
+        &self,
+        keys: impl Iterator<Item = Key>,
+    ) -> Result<LockGuard, ServiceError> {
+        let (owner, guard) = oneshot::channel();
+        let spec = TransactionSpec::new(Arc::clone(Caller::unrestricted()), keys);
+        let closure = |_: &mut TransactionView| Ok::<(), ()>(());
+        let mut job =
+            self.job(spec, JobMode::Alone, ClosureWork { closure, result: None, reply: None });
+        job.lock_owner = Some(owner);
         self.submit(job);
-        loop {
-            if let Ok(result) = timeout_at(deadline, &mut response).await {
-                return Ok(result.unwrap_or_else(|_| {
-                    Err(RejectionReason::StoreFailed
-                        .outcome_unknown("the transaction was interrupted")
-                        .into())
-                })?);
-            }
-            if let Some(groups) = self.resources.state.locks.withdraw(id) {
-                self.resources.start(groups);
-                return Err(ServiceError::from(RejectionReason::WriteQueueTimeout).into());
-            }
-            deadline = Instant::now() + OVERDUE_CHECK_INTERVAL;
-        }
+        guard.await.map_err(|_| RejectionReason::WriteQueueTimeout.into())
+    }
+
+    fn job<W: TransactionWork>(
+        &self,
+        spec: TransactionSpec,
+        mode: JobMode,
+        work: W,
+    ) -> Box<Job<W>> {
+        Box::new(Job {
+            id: self.service.transactions.locks.next_id(),
+            state: JobState { mode, conflicts: 0, conflicts_max: spec.retries, has_written: false },
+            spec,
+            deadline: None,
+            usage: KeyUsage::default(),
+            outcome: None,
+            lock_owner: None,
+            work,
+        })
     }
 
     /// Starts a job, or queues it if another job holds one of its keys.
     fn submit(&self, job: TransactionJob) {
-        let Some(job) = self.resources.state.locks.lock(job) else { return };
+        let Some(job) = self.service.transactions.locks.lock(job) else {
+            return watch_lock_queue(&self.service);
+        };
+        if job.state.mode == JobMode::Alone {
+            return start_groups(&self.service, [vec![job]]);
+        }
         let mut arrivals = self.arrivals();
         arrivals.push(job);
         if arrivals.len() == 1 {
@@ -88,28 +106,28 @@ impl TransactionManager {
     async fn start_arrivals(self) {
         // Tokio resumes this task after the other ready tasks, which may add their jobs first.
         tokio::task::yield_now().await;
-        let mut jobs = std::mem::take(&mut *self.arrivals());
+        let mut jobs = self.arrivals().split_off(0);
         while !jobs.is_empty() {
             let mut steps = 0;
             let fits = |job: &&TransactionJob| {
-                steps += job.transaction.steps.max(job.transaction.keys.len());
+                steps += job.spec.steps.max(job.spec.keys.len());
                 steps <= COMBINED_STEPS_MAX
             };
             let count = jobs.iter().rev().take_while(fits).count().max(1);
             let group = jobs.split_off(jobs.len() - count);
-            tokio::spawn(TransactionGroup::new(&self.resources, &group, count > 1).run(group));
+            tokio::spawn(TransactionGroup::new(&self.service, group, GroupKind::Combined).run());
         }
     }
 
     fn arrivals(&self) -> MutexGuard<'_, Vec<TransactionJob>> {
-        self.resources.state.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.service.transactions.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 struct ClosureWork<F, T> {
     closure: F,
     result: Option<T>,
-    reply: oneshot::Sender<Result<Option<T>, ServiceError>>,
+    reply: Option<oneshot::Sender<JobResult<T>>>,
 }
 
 impl<T: Send, E: Send, F: FnMut(&mut TransactionView) -> Result<T, E> + Send> TransactionWork
@@ -121,8 +139,10 @@ impl<T: Send, E: Send, F: FnMut(&mut TransactionView) -> Result<T, E> + Send> Tr
         self.result.insert((self.closure)(view)).is_ok()
     }
 
-    fn finish(self: Box<Self>, is_committed: Result<bool, ServiceError>) {
-        let Self { result, reply, .. } = *self;
-        let _ = reply.send(is_committed.map(|is_committed| result.filter(|_| is_committed)));
+    fn finish(&mut self, is_committed: Result<bool, ServiceError>) {
+        if let Some(reply) = self.reply.take() {
+            let _ =
+                reply.send(is_committed.map(|is_committed| self.result.take_if(|_| is_committed)));
+        }
     }
 }

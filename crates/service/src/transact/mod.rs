@@ -1,15 +1,54 @@
-//! Transactions with optimistic concurrency control.
+//! Optimistic transactions, and the life of a Redis command.
 //!
-//! A closure runs on a `TransactionView` of the entries, and its writes are committed as one batch.
-//! For each key that the closure read, the batch has a condition that the key still has the same
-//! revision or still does not exist. This is serializable on every backend and needs no special
-//! support from batch evaluation, the log, or Raft.
+//! `resp` collects the commands that have arrived on a connection. If none of them writes, they run
+//! as a read without locks (`reads.rs`). Plain puts of unlocked keys go straight to the store.
+//! Anything else becomes one *job*: a closure, and the keys that it declares.
+//!
+//! 1. **Lock.** The job locks its keys on this node, or waits for them in arrival order.
+//! 2. **Group.** Jobs that arrive together and share no keys form a *combined* group. Jobs that leave
+//!    the lock queue together form a *queued* group. A group of one job is *single*.
+//! 3. **Read.** The group reads the declared keys into a view. This may wait for the disk, so a cache
+//!    miss on a declared key repeats nothing.
+//! 4. **Run.** The closures run in order on an async worker, or on a blocking thread if the values are
+//!    large or a job needs one. A closure that fails or is interrupted is rolled back.
+//! 5. **Commit.** All writes form one batch, on the condition that the keys that were read are
+//!    unchanged. Only writes that bypass the locks, such as those of other nodes, can change them.
+//!
+//! Steps 3 to 5 are one *attempt*. It gives each job one outcome, from which `next_step.rs` chooses
+//! the next step. A job that runs again starts from the beginning of its closure.
+//!
+//! | Outcome | Cause | Next step |
+//! |---|---|---|
+//! | `Committed` | The batch is durable, or nothing had to be written. | Reply. |
+//! | `Conflict` | A condition failed, so nothing was written. | Retry with the locks held, separately if the group is combined. A job gives up if its own keys have conflicted more often than it allows. |
+//! | `NeedsThread` | On an async worker, the job needs a listing, or an undeclared key or a collection's page that is not in memory. Or its group used up its time before the job began. | Requeue for a thread, where reads may block. |
+//! | `TooSlow` | A script or a command on a paged collection passed its time limit: 1 ms on an async worker, or 100 ms for a group of several jobs on a thread. | Requeue for a thread. If it was on one, requeue to run alone, where only the 5 s limit of `resp` can fail it. |
+//! | `MissingLocks` | The job used an undeclared key that is locked. | Declare that key, and requeue. |
+//! | `Invalidated` | Another job's writes were dropped from the batch. | Retry. |
+//! | `CannotShare` | The group reached a size limit or has a bulk delete, or a combined group needs a thread. | Separate. |
+//! | `Overdue` | The job has waited or retried for 10 s. | Fail, or give up if it has conflicted. |
+//! | `Failed` | The job's own read failed on a thread. | Fail. |
+//! | `GroupFailed` | The group's read or commit failed. | Separate after a full disk, a lack of memory or corruption, unless the group is single. Otherwise fail, but separate the combined jobs that wrote nothing. |
+//!
+//! A *requeued* job keeps its place in the lock queue, and the rest of its group continues without it.
+//! *Separated* jobs keep their locks and become single: all at once from a combined group, and one
+//! after another from a queued one. A full disk accepts a batch that only deletes, pops or trims
+//! (`low_space.rs`), so after the separation only the jobs that add data fail.
+//!
+//! If a job gives up or fails, `resp` chooses a fallback (`execution/fallback.rs`). A pipeline allows
+//! one retry after a conflict, and is then halved. After a full disk or a limit, its writes run one
+//! by one. A lone `INCR` or `EXPIRE` also allows one retry, and then becomes a patch, which cannot
+//! conflict. Other commands retry until they are overdue. A script or `MULTI` block is never split,
+//! and a write that may have been applied is never repeated. A cluster follower normally sends the
+//! job to the leader, which runs it as described here (`execution/forwarding.rs`).
 
+mod attempt;
 mod concurrent_reads;
 mod group;
 mod job;
 mod key_locks;
 mod manager;
+mod next_step;
 mod reads;
 mod slot;
 pub(crate) mod state;
@@ -24,11 +63,12 @@ use std::sync::Arc;
 
 use kvstore_storage::RejectionReason;
 use kvstore_types::{Item, Key, Mutation, Patch, WriteBatch, limits::TRANSACTION_KEYS_MAX};
-use tokio::sync::oneshot;
 
+use self::next_step::JobMode;
 pub use self::{
-    job::{ReadRequirement, TransactionSpec},
+    job::{DeclaredKeys, ReadRequirement, TransactionSpec},
     manager::TransactionManager,
+    reads::{InlineRead, ReadObstacle},
     slot::TransactionValue,
     threads::ReadPool,
     view::TransactionView,
@@ -36,7 +76,7 @@ pub use self::{
 };
 use crate::{
     BatchOutcome, Caller, Channel, LongName, Permission, Service, ServiceError, Session,
-    limits::COMBINED_STEPS_MAX, low_space::SpaceClaim, messages,
+    low_space::SpaceClaim, messages,
 };
 
 impl Session<'_> {
@@ -49,7 +89,7 @@ impl Session<'_> {
     pub async fn transact<T: Send + 'static, E: Send + 'static>(
         &self,
         transactions: &TransactionManager,
-        transaction: TransactionSpec,
+        mut transaction: TransactionSpec,
         closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
     ) -> Result<Option<Result<T, E>>, ViewError> {
         debug_assert!(
@@ -59,12 +99,12 @@ impl Session<'_> {
         if transaction.keys.len() > TRANSACTION_KEYS_MAX {
             return Err(ViewError::TooManyKeys);
         }
-        let mut transaction = transaction;
         // A caller must not be able to lock or prefetch keys that it cannot access.
         transaction.keys.retain(|(key, _)| {
             self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
         });
-        transactions.run(transaction, false, closure).await
+        let mode = if transaction.may_block { JobMode::Trial } else { JobMode::Quick };
+        Ok(transactions.run(transaction, mode, closure).await?)
     }
 
     /// Applies a patch instead of a transaction that keeps conflicting. The store computes a patch
@@ -99,7 +139,6 @@ impl Session<'_> {
     /// Fails if the store fails.
     pub async fn put_all(
         &self,
-        transactions: &TransactionManager,
         mut items: Vec<Item>,
         names: &[LongName],
         is_divisible: bool,
@@ -111,7 +150,7 @@ impl Session<'_> {
                 && self.caller.check_key(Permission::Write, &item.key).is_ok()
         };
         if !items.iter().all(is_permitted)
-            || transactions.resources.state.locks.is_any_held(items.iter().map(|item| &item.key))
+            || self.transactions.locks.is_any_held(items.iter().map(|item| &item.key))
         {
             return Ok(false);
         }
@@ -126,54 +165,14 @@ impl Service {
     /// Runs the service's own transaction on one key.
     pub(crate) async fn transact_on_key<T: Send + 'static>(
         &self,
-        (caller, key): (Arc<Caller>, Key),
+        caller: Arc<Caller>,
+        key: Key,
         steps: usize,
         closure: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
     ) -> Result<T, ServiceError> {
-        let keys = vec![(key, ReadRequirement::Value)];
-        let spec = TransactionSpec {
-            caller,
-            keys,
-            steps,
-            may_block: true,
-            is_divisible: false,
-            is_pipeline: false,
-            retries: u32::MAX,
-        };
-        let result = TransactionManager::new(self.clone()).run(spec, false, closure).await?;
+        let spec = TransactionSpec { steps, ..TransactionSpec::new(caller, [key]) };
+        let result =
+            TransactionManager::new(self.clone()).run(spec, JobMode::Trial, closure).await?;
         Ok(result.ok_or(RejectionReason::Contention)??)
-    }
-
-    /// Keeps this node's transactions from using some keys until the result is dropped. A
-    /// conditional write of a busy key would otherwise always lose against them.
-    pub(crate) async fn lock_keys(
-        &self,
-        keys: impl Iterator<Item = Key>,
-    ) -> Result<oneshot::Sender<()>, ServiceError> {
-        let keys = keys.map(|key| (key, ReadRequirement::Nothing)).collect();
-        let (caller, steps) = (Arc::clone(Caller::unrestricted()), COMBINED_STEPS_MAX);
-        let spec = TransactionSpec {
-            caller,
-            keys,
-            steps,
-            may_block: true,
-            is_divisible: false,
-            is_pipeline: false,
-            retries: 0,
-        };
-        let ((lock, locked), (guard, released)) = (oneshot::channel(), oneshot::channel());
-        let mut channels = Some((lock, released));
-        let hold = move |view: &mut TransactionView| {
-            view.require_thread()?;
-            if let Some((lock, released)) = channels.take() {
-                let _ = (lock.send(()), released.blocking_recv());
-            }
-            Ok::<_, ServiceError>(())
-        };
-        let manager = TransactionManager::new(self.clone());
-        tokio::select! {
-            Ok(()) = locked => Ok(guard),
-            result = manager.run(spec, true, hold) => Err(result.err().map_or(RejectionReason::Contention.into(), Into::into)),
-        }
     }
 }

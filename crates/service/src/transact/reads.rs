@@ -7,62 +7,94 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::RejectionReason;
+use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::{Consistency, Entry, Key, Projection, Revision, limits::READ_KEYS_MAX};
+use smallvec::SmallVec;
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{
     concurrent_reads::read_concurrently,
-    job::{ReadRequirement, TransactionSpec},
+    job::{DeclaredKeys, ReadRequirement, TransactionSpec},
     manager::TransactionManager,
+    next_step::{AttemptOutcome, JobMode},
     threads::ReadPool,
     view::TransactionView,
     view_error::ViewError,
 };
 use crate::{
     Caller, Permission, Service, ServiceError, Session,
-    limits::{COMBINED_STEPS_MAX, INLINE_READ_ATTEMPTS_MAX, TRANSACTION_WAIT_MS_MAX},
+    limits::{INLINE_READ_ATTEMPTS_MAX, TRANSACTION_WAIT_MS_MAX},
 };
 
+/// How an attempt to read on an async worker ended.
+pub enum InlineRead<T> {
+    Finished(T),
+    /// The read must continue with [`Session::finish_read`].
+    Unfinished(ReadObstacle),
+}
+
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum ReadObstacle {
+    NeedsThread(ReadPool),
+    /// A collection keeps changing during the read.
+    Conflict,
+}
+
 impl Session<'_> {
-    /// Runs `read` until it has seen one consistent state. Without a `pool`, it starts on the async
-    /// worker. The view is returned if further reads can use it.
+    /// Runs `read` on the async worker. This finishes without waiting if the data is in memory.
     ///
     /// # Errors
-    /// Fails if no thread becomes available in time, or if the store fails.
-    pub async fn read_view<T: Send + 'static>(
+    /// Fails if the store fails.
+    pub async fn read_inline<T>(
         &self,
-        mut view: Box<TransactionView>,
-        mut pool: Option<ReadPool>,
-        mut read: impl FnMut(&mut TransactionView) -> T + Send + 'static,
-    ) -> Result<(T, Option<Box<TransactionView>>), ServiceError> {
+        view: &mut TransactionView,
+        mut read: impl FnMut(&mut TransactionView) -> T,
+    ) -> Result<InlineRead<T>, ServiceError> {
         for attempt in 1.. {
             view.begin_read();
-            let result;
-            match pool {
-                Some(pool) => {
-                    (result, view, read) = Box::pin(self.read_on_thread(pool, view, read)).await?
-                }
-                None => result = read(&mut view),
-            }
-            if view.failure.take().is_some() {
-                pool = Some(ReadPool::Parts);
-                continue;
+            let result = read(view);
+            if view.interruption.take().is_some() {
+                return Ok(InlineRead::Unfinished(ReadObstacle::NeedsThread(ReadPool::Parts)));
             }
             if view.validate_parts().await? {
-                return Ok((result, Some(view)));
+                return Ok(InlineRead::Finished(result));
             }
             let keys = view.keys();
-            if pool.is_some() || attempt >= INLINE_READ_ATTEMPTS_MAX || keys.len() > READ_KEYS_MAX {
+            if attempt >= INLINE_READ_ATTEMPTS_MAX
+                || keys.len() > READ_KEYS_MAX
+                || !view.reads_locally()
+            {
                 break;
             }
-            // Only a local store has parts that can be read on an async worker.
             let Ok(entries) = self.store.read_many(&keys, Consistency::Stale).await else { break };
-            view = self.view(view.caller, keys.len());
+            *view = self.view(&view.caller, keys.len());
             view.insert_all(&keys, entries);
             view.allow_undeclared_reads(true);
         }
-        let (caller, keys) = (Arc::clone(&view.caller), view.keys());
+        Ok(InlineRead::Unfinished(ReadObstacle::Conflict))
+    }
+
+    /// Runs `read` on a thread until it has seen one consistent state. The view is returned if
+    /// further reads can use it.
+    ///
+    /// # Errors
+    /// Fails if no thread becomes available in time, or if the store fails.
+    pub async fn finish_read<T: Send + 'static>(
+        &self,
+        mut view: Box<TransactionView>,
+        obstacle: ReadObstacle,
+        mut read: impl FnMut(&mut TransactionView) -> T + Send + 'static,
+    ) -> Result<(T, Option<Box<TransactionView>>), ServiceError> {
+        if let ReadObstacle::NeedsThread(pool) = obstacle {
+            let result;
+            (result, view, read) = self.read_on_thread(pool, view, read).await?;
+            if view.validate_parts().await? {
+                return Ok((result, Some(view)));
+            }
+        }
+        let caller = Arc::clone(&view.caller);
+        let keys = view.keys();
         drop(view);
         Ok((Box::pin(self.read_snapshot(caller, keys, u32::MAX, read)).await?, None))
     }
@@ -85,72 +117,50 @@ impl Session<'_> {
         Ok(revisions)
     }
 
-    /// Creates a read-only view. Each group of up to [`READ_KEYS_MAX`] keys is read from one
-    /// consistent snapshot. Keys that the caller may not read are omitted.
+    /// Fills an empty view for a read. Each group of up to [`READ_KEYS_MAX`] keys comes from one
+    /// snapshot. If their values are too large for that and `may_split` is set, the keys are read
+    /// separately. Keys that the caller may not read are omitted.
     ///
     /// # Errors
     /// Fails if the memory budget is exhausted or the store fails.
-    pub async fn snapshot(
+    pub async fn load_view(
         &self,
-        caller: &Arc<Caller>,
-        keys: Vec<(Key, ReadRequirement)>,
+        view: &mut TransactionView,
+        keys: DeclaredKeys,
         consistency: Consistency,
-    ) -> Result<Box<TransactionView>, ServiceError> {
-        debug_assert!(
-            std::ptr::eq(self.caller, &**caller),
-            "the view must belong to the session's caller"
-        );
-        if keys.len() < 2 {
-            return self.view_key_by_key(caller, keys, consistency).await;
+        may_split: bool,
+    ) -> Result<(), ServiceError> {
+        debug_assert!(std::ptr::eq(self.caller, &*view.caller), "the view has another caller");
+        let needs_values = keys.iter().any(|(_, need)| *need == ReadRequirement::Value);
+        let projection = if needs_values { Projection::Full } else { Projection::Header };
+        let mut distinct = SmallVec::<[Key; 1]>::with_capacity(keys.len());
+        for (key, _) in keys {
+            if self.caller.may_read(&key) && view.declare(&key) {
+                distinct.push(key);
+            }
         }
-        let (keys, _) = self.readable(keys);
-        let mut view = self.view(Arc::clone(caller), keys.len());
-        for keys in keys.chunks(READ_KEYS_MAX) {
-            view.insert_all(keys, self.store.read_many(keys, consistency).await?);
+        let mut reads_separately = distinct.len() == 1;
+        let mut chunks = distinct.chunks(READ_KEYS_MAX);
+        while !reads_separately && let Some(keys) = chunks.next() {
+            match self.store.read_many(keys, consistency).await {
+                Err(StoreError::TooLarge { .. }) if may_split => {
+                    *view = self.view(&view.caller, distinct.len());
+                    reads_separately = true;
+                }
+                entries => view.insert_all(keys, entries?),
+            }
         }
-        view.allow_undeclared_reads(!keys.is_empty());
-        Ok(view)
-    }
-
-    /// Creates a read-only view by reading each key separately. Use it if the values are too large
-    /// for one consistent read.
-    ///
-    /// # Errors
-    /// Fails if the memory budget is exhausted or the store fails.
-    pub async fn view_key_by_key(
-        &self,
-        caller: &Arc<Caller>,
-        keys: Vec<(Key, ReadRequirement)>,
-        consistency: Consistency,
-    ) -> Result<Box<TransactionView>, ServiceError> {
-        let (keys, projection) = self.readable(keys);
-        let mut view = self.view(Arc::clone(caller), keys.len());
-        for key in &keys {
-            match self.store.read(key, projection, consistency).await {
+        for key in distinct.iter().take_while(|_| reads_separately) {
+            match self.store.start_read(key, projection, consistency).await {
                 Ok(entry) => view.insert(key, entry),
                 Err(error) => {
-                    drop(view);
-                    return Err(self.classify_read_error(error.into(), &keys).await);
+                    *view = self.view(&view.caller, 0);
+                    return Err(Box::pin(self.classify_read_error(error.into(), &distinct)).await);
                 }
             }
         }
-        view.allow_undeclared_reads(!keys.is_empty());
-        Ok(view)
-    }
-
-    /// Returns the distinct keys that the caller may read, and the projection that satisfies all of
-    /// them.
-    fn readable(&self, keys: Vec<(Key, ReadRequirement)>) -> (Vec<Key>, Projection) {
-        let projection = if keys.iter().any(|(_, need)| *need == ReadRequirement::Value) {
-            Projection::Full
-        } else {
-            Projection::Header
-        };
-        let mut keys: Vec<Key> =
-            keys.into_iter().map(|(key, _)| key).filter(|key| self.caller.may_read(key)).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        (keys, projection)
+        view.allow_undeclared_reads(!distinct.is_empty());
+        Ok(())
     }
 }
 
@@ -167,7 +177,7 @@ impl Service {
         head: Entry,
         read: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
     ) -> Result<Option<T>, ServiceError> {
-        let mut view = self.view(Arc::clone(Caller::unrestricted()), 1);
+        let mut view = Box::new(self.view(Caller::unrestricted(), 1));
         view.insert(&head.key.clone(), Some(head));
         view.allow_undeclared_reads(true);
         let (result, mut view, _) = self.read_on_thread(ReadPool::Parts, view, read).await?;
@@ -182,32 +192,23 @@ impl Service {
         retries: u32,
         mut read: impl FnMut(&mut TransactionView) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
-        if let Some(view) = self.snapshot_view(Arc::clone(&caller), &keys).await? {
+        if let Some(view) = self.snapshot_view(&caller, &keys).await? {
             return Ok(self.read_on_thread(ReadPool::Parts, view, read).await?.0);
         }
-        // With the maximum number of steps, it is not combined with other transactions.
-        let spec = TransactionSpec {
-            caller,
-            keys: keys.into_iter().map(|key| (key, ReadRequirement::Value)).collect(),
-            steps: COMBINED_STEPS_MAX,
-            may_block: true,
-            retries,
-            is_divisible: false,
-            is_pipeline: false,
-        };
-        let read = move |view: &mut TransactionView| view.require_thread().map(|()| read(view));
-        let result = TransactionManager::new(self.clone()).run(spec, true, read).await?;
+        let spec = TransactionSpec { retries, ..TransactionSpec::new(caller, keys) };
+        let read = move |view: &mut TransactionView| Ok(read(view));
+        let result = TransactionManager::new(self.clone()).run(spec, JobMode::Alone, read).await?;
         result.ok_or(RejectionReason::Contention)?
     }
 
     /// Creates a view that reads from a snapshot, if the store provides one. It needs a thread.
     pub(super) async fn snapshot_view(
         &self,
-        caller: Arc<Caller>,
+        caller: &Arc<Caller>,
         keys: &[Key],
     ) -> Result<Option<Box<TransactionView>>, ServiceError> {
         let Some(snapshot) = self.store.snapshot().await? else { return Ok(None) };
-        let mut view = self.view(caller, keys.len());
+        let mut view = Box::new(self.view(caller, keys.len()));
         for keys in keys.chunks(READ_KEYS_MAX) {
             match snapshot.read_many(keys).await.map_err(ServiceError::from) {
                 // These keys are read one at a time when they are used.
@@ -236,9 +237,13 @@ impl Service {
         };
         let thread =
             pool.acquire(Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)).await?;
+        view.begin_read();
         view.runtime = Some(Handle::current());
         let (result, mut view, read) = thread.run(move || (read(&mut view), view, read)).await?;
         view.runtime = None;
-        view.failure.take().map_or(Ok((result, view, read)), Err)
+        match view.interruption.take() {
+            Some(AttemptOutcome::Failed(error)) => Err(error),
+            _ => Ok((result, view, read)),
+        }
     }
 }

@@ -78,7 +78,10 @@ impl KeySlot {
             None => condition.map(|_| Mutation::Check)?,
             Some(None) => Mutation::Delete,
             Some(Some(TransactionValue { bytes, media_type, ttl })) => {
-                let value = Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into());
+                let value = match media_type {
+                    None => bytes.into(),
+                    _ => Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into()),
+                };
                 let current_expiry = header
                     .filter(|_| self.dependency == ReadDependency::Revision)
                     .and_then(|header| header.expires_at);

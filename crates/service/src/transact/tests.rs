@@ -54,15 +54,10 @@ impl TransactionFixture {
     ) -> Option<Result<T, ViewError>> {
         let caller = Caller::unrestricted();
         let session = self.service.enter(caller, ResourceDemand::Control).unwrap();
-        let keys = vec![(key(name), ReadRequirement::Value)];
         let spec = TransactionSpec {
-            caller: Arc::clone(caller),
-            keys,
-            steps: 1,
             may_block,
             retries: 3,
-            is_divisible: false,
-            is_pipeline: false,
+            ..TransactionSpec::new(Arc::clone(caller), [key(name)])
         };
         session.transact(&self.transactions, spec, body).await.unwrap()
     }
@@ -171,4 +166,18 @@ async fn listing_of_a_pending_write_waits_for_its_commit() {
             (fixture.run("a", true, list).await, fixture.service.applied_revision())
         });
     assert!(matches!(listed, (Some(Ok(2)), revision) if revision == committed), "{listed:?}");
+}
+
+#[tokio::test]
+async fn locked_key_delays_only_its_own_transactions_until_it_is_released() {
+    let fixture = TransactionFixture::new();
+    let lock = || fixture.transactions.lock_keys([key("a")].into_iter());
+    let guard = lock().await.unwrap();
+    assert!(lock().now_or_never().is_none(), "this request is abandoned while it waits");
+    let (length, ()) = tokio::join!(fixture.append("a"), async {
+        assert_eq!(fixture.append("b").await, 1);
+        assert_eq!(fixture.entry("a").await, None);
+        drop(guard);
+    });
+    assert_eq!(length, 1);
 }

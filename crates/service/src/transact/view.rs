@@ -4,16 +4,13 @@
 
 mod clock;
 mod names;
+mod part_state;
 mod parts;
 mod publishing;
 mod store_reads;
 mod validation;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-    time::Instant,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use foldhash::{HashMap, HashMapExt, HashSet};
@@ -21,33 +18,33 @@ use kvstore_storage::{
     Budget, RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreSnapshot,
 };
 use kvstore_types::{
-    Consistency, Entry, ForwardId, Key, Projection, Receipt, Revision, Timestamp, Ttl,
+    Consistency, Entry, ForwardId, Key, Projection, Receipt, Revision, Timestamp, Ttl, WriteBatch,
     limits::{
         BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX, ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX,
         TRANSACTION_KEYS_MAX,
     },
 };
+use smallvec::SmallVec;
 use tokio::runtime::Handle;
 
+use self::part_state::PartState;
 use super::{
+    next_step::AttemptOutcome,
     slot::{BufferedWrite, KeySlot, ReadDependency, TransactionValue},
     undo_log::UndoLog,
     view_error::ViewError,
 };
 use crate::{
-    Caller, CollectionSettings, DeletionAudit, LongName, Permission, ServiceError,
+    Caller, CollectionSettings, DeletionAudit, LongName, Permission, Service, ServiceError,
     collections::{is_paged_head, is_part},
     limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX, UNRESERVED_BYTES_MAX},
     messages,
 };
 
-/// Most views have so few keys that a hash table would cost more than it saves.
-const UNINDEXED_SLOTS: usize = 2;
-
 /// The keys that one job has used, not counting messages and parts.
 #[derive(Default)]
 pub(super) struct KeyUsage {
-    pub(super) keys: Vec<Key>,
+    pub(super) keys: SmallVec<[Key; 2]>,
     /// Whether the job read any key. A job that only overwrites keys cannot conflict.
     pub(super) has_read: bool,
     /// The number of writes, including those that were rolled back.
@@ -60,6 +57,16 @@ pub(super) struct KeyUsage {
     pub(super) audits: Vec<DeletionAudit>,
     /// Whether the job may have seen the pending writes of an earlier job in its group.
     may_see_others: bool,
+}
+
+/// What the jobs of a group have done to their view.
+pub(super) struct PendingCommit {
+    /// `None` if there is nothing to commit or validate.
+    pub(super) batch: Option<WriteBatch>,
+    /// The keys that changed while the jobs ran.
+    pub(super) torn: HashSet<Key>,
+    pub(super) has_read_parts: bool,
+    pub(super) needs_own_commit: bool,
 }
 
 /// The store and the limits that a view works with.
@@ -84,32 +91,18 @@ pub struct TransactionView {
     /// async worker if they are in memory, and only the first read needs to be linearizable.
     reads_locally: bool,
     consistency: Consistency,
-    has_paged_heads: bool,
-    /// Whether parts were read without a condition, so that their heads must be validated.
-    pub(super) has_read_parts: bool,
-    /// Whether a large element has been read since the last change to a paged collection.
-    pub(crate) has_read_large_element: bool,
-    /// The number of reads for which the running job had to wait.
-    slow_reads: u32,
-    /// Parts that were prefetched or read from a remote store, and their total size.
-    part_cache: (HashMap<Key, Option<Bytes>>, usize),
-    part_accesses: u32,
-    /// The trees that were created in this view, so the store has none of their parts.
-    pub(crate) new_trees: HashSet<[u8; 32]>,
+    pub(crate) parts: PartState,
     /// The snapshot that serves all reads except listings of keys, if there is one.
     pub(super) snapshot: Option<Arc<dyn StoreSnapshot>>,
-    /// A collection of which the view has seen an incomplete commit.
-    pub(super) incomplete: OnceLock<Key>,
-    /// Whether an access was rejected because of the limit on keys, bytes or memory, or the
-    /// job needs a separate commit for another reason.
-    pub(super) has_reached_limit: bool,
+    /// Whether a job has a bulk delete, or has reached a limit that applies per transaction.
+    needs_own_commit: bool,
     pub(super) caller: Arc<Caller>,
     pub(super) now: Timestamp,
     /// Set if the view is on a blocking thread, in which case undeclared keys are read on first
     /// use.
     pub(super) runtime: Option<Handle>,
-    /// The error of a failed read, after which the current transaction must not commit.
-    pub(super) failure: Option<ServiceError>,
+    /// Why the running job must not commit.
+    pub(super) interruption: Option<AttemptOutcome>,
     /// The keys that changed between reading their header and reading their value.
     pub(super) torn: Vec<Key>,
     /// The number of leading slots that were read from one snapshot.
@@ -122,58 +115,60 @@ pub struct TransactionView {
     pub(super) reservations: Vec<Reservation>,
     /// The keys in order of first use, which is also their order in the batch and in the change
     /// feed.
-    slots: Vec<KeySlot>,
-    /// The index of each slot after the first few, which are searched directly.
+    slots: SmallVec<[KeySlot; 1]>,
+    /// The index of each slot but the first, so that a view of one key needs no table.
     slot_indexes: HashMap<Key, usize>,
+    /// The slot that was used last. The next access is usually to that slot or the following one.
+    last_slot: usize,
     undo_log: UndoLog,
     /// The names to store with those of these keys that are written.
     long_names: BTreeMap<Key, LongName>,
 }
 
-impl TransactionView {
+impl Service {
     /// Creates an empty view with capacity for this number of keys.
-    pub(super) fn new(
-        resources: ViewResources,
-        caller: Arc<Caller>,
-        now: Timestamp,
-        keys: usize,
-    ) -> Self {
-        Self {
-            resources,
+    #[must_use]
+    #[inline]
+    pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
+        let limits = self.limits();
+        TransactionView {
+            resources: ViewResources {
+                store: Arc::clone(&self.store),
+                budget: self.budget().clone(),
+                value_bytes_max: limits.value_bytes_max,
+                written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
+                collections: self.collections,
+            },
             written_bytes: 0,
             written_keys: 0,
             unreserved_bytes: 0,
             messages: 0,
             reads_locally: false,
             consistency: Consistency::Linearizable,
-            has_paged_heads: false,
-            has_read_parts: false,
-            has_read_large_element: false,
-            part_cache: Default::default(),
-            part_accesses: 0,
-            new_trees: HashSet::default(),
+            parts: PartState::default(),
             snapshot: None,
-            incomplete: OnceLock::new(),
-            slow_reads: 0,
             started: None,
-            has_reached_limit: false,
-            caller,
-            now,
+            needs_own_commit: false,
+            caller: Arc::clone(caller),
+            now: self.store_clock(),
             runtime: None,
-            failure: None,
+            interruption: None,
             torn: Vec::new(),
             snapshot_slot_count: 0,
             job: 0,
             usage: KeyUsage::default(),
             time_limit: None,
             reservations: Vec::new(),
-            slots: Vec::with_capacity(keys),
-            slot_indexes: HashMap::with_capacity(keys.saturating_sub(UNINDEXED_SLOTS)),
+            slots: SmallVec::with_capacity(keys),
+            last_slot: 0,
+            slot_indexes: HashMap::with_capacity(keys.saturating_sub(1)),
             undo_log: UndoLog::default(),
             long_names: BTreeMap::new(),
         }
     }
+}
 
+impl TransactionView {
     /// Returns the store clock, which does not advance during a transaction.
     #[must_use]
     pub const fn now(&self) -> Timestamp {
@@ -186,11 +181,15 @@ impl TransactionView {
         &self.caller
     }
 
-    /// Returns the time at which the transaction must fail because it is delaying the others in its
-    /// group. It then runs again in a group of one.
+    /// Returns the time at which the transaction must stop because it is delaying others.
     #[must_use]
     pub const fn time_limit(&self) -> Option<Instant> {
         self.time_limit
+    }
+
+    /// Returns when the running transaction or read began.
+    pub fn started(&mut self) -> Instant {
+        *self.started.get_or_insert_with(Instant::now)
     }
 
     /// Returns whether the transaction runs on a thread that may block, instead of an async worker.
@@ -302,7 +301,7 @@ impl TransactionView {
     /// Logs a bulk delete after the commit, because only then is its revision known.
     pub fn audit_on_commit(&mut self, audit: DeletionAudit) {
         // An undo reverses the whole commit, so other transactions must not share it.
-        self.has_reached_limit = true;
+        self.needs_own_commit = true;
         self.usage.audits.push(audit);
     }
 
@@ -313,7 +312,7 @@ impl TransactionView {
     /// most of the budget, because a retry would fail too.
     pub fn reserve(&mut self, bytes: usize) -> Result<Reservation, ServiceError> {
         self.resources.budget.reserve(bytes as u64).ok_or_else(|| {
-            self.has_reached_limit = true;
+            self.needs_own_commit = true;
             let limit = self.resources.budget.limit() / 2;
             let is_too_large = (self.bytes_read()
                 + self.written_bytes
@@ -344,15 +343,24 @@ impl TransactionView {
         } else {
             self.undo_log.roll_back(savepoint, &mut self.slots);
             (self.written_bytes, self.written_keys) = written;
+            self.parts.pages.clear();
         }
         result
+    }
+
+    /// Adds a key whose entry will be inserted later. Returns `false` if the view already has it.
+    pub(super) fn declare(&mut self, key: &Key) -> bool {
+        self.slots.len() == self.find_or_add(key)
     }
 
     /// Records the stored entry for a key.
     pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
         entry.iter().for_each(|entry| self.advance_time(entry.header.updated_at));
-        self.has_paged_heads |= entry.as_ref().is_some_and(is_paged_entry);
-        self.push_slot(KeySlot::new(key.clone(), Some(entry)));
+        self.parts.has_paged_heads |= entry.as_ref().is_some_and(is_paged_entry);
+        let index = self.find_or_add(key);
+        if let Some(slot) = self.slots.get_mut(index) {
+            slot.stored = Some(entry);
+        }
     }
 
     pub(super) fn insert_all(&mut self, keys: &[Key], read: ReservedRead<Vec<Option<Entry>>>) {
@@ -362,12 +370,17 @@ impl TransactionView {
 
     pub(super) fn begin_job(
         &mut self,
-        caller: Arc<Caller>,
+        caller: &Arc<Caller>,
         now: Instant,
         time_limit: Option<Instant>,
     ) {
-        (self.started, self.slow_reads) = (Some(now), 0);
-        (self.job, self.caller, self.time_limit) = (self.job + 1, caller, time_limit);
+        if !Arc::ptr_eq(&self.caller, caller) {
+            self.caller = Arc::clone(caller);
+        }
+        self.job += 1;
+        self.started = Some(now);
+        self.time_limit = time_limit;
+        self.parts.slow_reads = 0;
     }
 
     /// Returns the total size of the values that were read.
@@ -376,11 +389,11 @@ impl TransactionView {
     }
 
     fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
-        let index = self.index_of(key).unwrap_or(self.slots.len());
-        if index == self.slots.len() && index < TRANSACTION_KEYS_MAX {
-            self.push_slot(KeySlot::new(key.clone(), None));
+        if self.slots.len() >= TRANSACTION_KEYS_MAX && self.index_of(key).is_none() {
+            self.needs_own_commit = true;
+            return Err(ViewError::TooManyKeys);
         }
-        self.has_reached_limit |= index == self.slots.len();
+        let index = self.find_or_add(key);
         let slot = self.slots.get_mut(index).ok_or(ViewError::TooManyKeys)?;
         let last_job = std::mem::replace(&mut slot.last_job, self.job);
         if last_job != self.job && !messages::is_reserved(key.as_str()) && !is_part(key.as_str()) {
@@ -434,17 +447,20 @@ impl TransactionView {
     }
 
     fn index_of(&self, key: &Key) -> Option<usize> {
-        self.slot_indexes
-            .get(key)
-            .copied()
-            .or_else(|| self.slots.iter().take(UNINDEXED_SLOTS).position(|slot| slot.key == *key))
+        let has_key = |index: &usize| self.slots.get(*index).is_some_and(|slot| slot.key == *key);
+        let nearby = [self.last_slot, self.last_slot + 1, 0].into_iter().find(has_key);
+        nearby.or_else(|| self.slot_indexes.get(key).copied())
     }
 
-    fn push_slot(&mut self, slot: KeySlot) {
-        if self.slots.len() >= UNINDEXED_SLOTS {
-            self.slot_indexes.insert(slot.key.clone(), self.slots.len());
-        }
-        self.slots.push(slot);
+    fn find_or_add(&mut self, key: &Key) -> usize {
+        self.last_slot = self.index_of(key).unwrap_or_else(|| {
+            if !self.slots.is_empty() {
+                self.slot_indexes.insert(key.clone(), self.slots.len());
+            }
+            self.slots.push(KeySlot::new(key.clone(), None));
+            self.slots.len() - 1
+        });
+        self.last_slot
     }
 
     fn change(&mut self, key: &Key, change: BufferedWrite) -> Result<(), ViewError> {
@@ -457,11 +473,11 @@ impl TransactionView {
             written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(Some(&change));
         let written_keys = usize::from(slot.change.is_none()) + self.written_keys;
         if written_keys > TRANSACTION_ITEMS_MAX {
-            self.has_reached_limit = true;
+            self.needs_own_commit = true;
             return Err(ViewError::TooManyKeys);
         }
         if written_bytes > limit {
-            self.has_reached_limit = true;
+            self.needs_own_commit = true;
             return Err(ViewError::TooManyBytes(limit));
         }
         (self.written_bytes, self.written_keys) = (written_bytes, written_keys);

@@ -25,6 +25,10 @@ pub enum ViewError {
     #[error("the command ran for too long and was rolled back (the limit is {} seconds, or 60 for a \
          listing)", PARTS_TIME_MS_MAX / 1_000)]
     TimedOut,
+    /// Only ends the closure. The view has recorded the reason, and the closure's result is
+    /// discarded even if it ignores this error.
+    #[error("the transaction was interrupted")]
+    Interrupted,
     /// The key does not hold the expected kind of collection.
     #[error("the key holds a different type of value")]
     WrongType,

@@ -15,13 +15,17 @@ struct MemoryPages {
 impl PageStore for MemoryPages {
     type Error = ();
 
-    fn read(&mut self, page: u64) -> Result<Option<Bytes>, ()> {
-        Ok(self.pages.get(&page).cloned())
+    fn read(&mut self, page: u64) -> Result<Option<TreePage>, ()> {
+        Ok(self.pages.get(&page).and_then(|bytes| TreePage::decode(bytes.clone(), 1)))
     }
 
-    fn write(&mut self, page: u64, bytes: Option<Bytes>) -> Result<(), ()> {
-        match bytes {
-            Some(bytes) => self.pages.insert(page, bytes),
+    fn write(&mut self, page: u64, edited: Option<TreePage>) -> Result<(), ()> {
+        match edited {
+            Some(edited) => {
+                let decoded = TreePage::decode(edited.bytes().clone(), 1).unwrap();
+                assert!(decoded.count() == edited.count() && decoded.cells().eq(edited.cells()));
+                self.pages.insert(page, edited.bytes().clone())
+            }
             None => self.pages.remove(&page),
         };
         Ok(())
@@ -132,7 +136,9 @@ impl TreeModel {
         assert_eq!(middle, self.cells[length / 3..length / 2]);
         for key in [0, 1, 77, 200, 255] {
             let expected = self.cells.partition_point(|cell| cell[0] < key) as u64;
-            assert_eq!(self.tree.rank_of(&mut self.store, &[key]), Ok(expected), "key {key}");
+            let (rank, next) = self.tree.seek(&mut self.store, &[key]).unwrap();
+            assert_eq!(rank, expected, "key {key}");
+            assert!(next.is_none_or(|cell| cell == self.cells[rank as usize]));
         }
         let root = self.tree.root(&mut self.store).unwrap();
         let reachable = self.check_page(&root) + usize::from(length > 0);
@@ -170,7 +176,7 @@ proptest! {
         if let Ok(cells) = old.read(0..length, stale % 2 == 0) {
             prop_assert_eq!(cells.len() as u64, length);
         }
-        prop_assert!(old.tree.rank_of(&mut old.store, &[99]).unwrap_or(0) <= length);
+        prop_assert!(old.tree.seek(&mut old.store, &[99]).unwrap_or_default().0 <= length);
         let _ = old.tree.splice(&mut old.store, length / 3..length / 2, Some(&[99]));
     }
 }
@@ -189,4 +195,14 @@ fn queue_keeps_its_pages_full_and_random_removals_merge_them() {
     }
     model.check();
     assert!(size(&model) < 200 * 10 * 5, "{} bytes", size(&model));
+}
+
+#[test]
+fn edit_outside_a_page_fails_instead_of_truncating_it() {
+    let page = TreePage::empty(0).splice(0..0, &[b"a", b"b"]).unwrap();
+    for (start, end) in (0..5).flat_map(|start| (0..5).map(move |end| (start, end))) {
+        let is_valid = start <= end && end <= 2;
+        assert_eq!(page.splice(start..end, &[b"c"]).is_some(), is_valid, "{start}..{end}");
+    }
+    assert!(page.splice(0..0, &[vec![0; 1 << 16]]).is_none());
 }

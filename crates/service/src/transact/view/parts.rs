@@ -67,13 +67,18 @@ impl TransactionView {
     /// Returns whether the value of any declared key is the head of a paged collection.
     #[must_use]
     pub const fn has_paged_heads(&self) -> bool {
-        self.has_paged_heads
+        self.parts.has_paged_heads
     }
 
     /// Returns whether the value that was read for a key is the head of a paged collection.
     #[must_use]
     pub fn is_paged_head(&self, key: &Key) -> bool {
         self.find_slot(key).and_then(KeySlot::entry).is_some_and(is_paged_entry)
+    }
+
+    #[must_use]
+    pub fn has_one_key(&self) -> bool {
+        self.slots.len() == 1
     }
 
     /// Returns the entry that was read for a key.
@@ -83,13 +88,11 @@ impl TransactionView {
 
     pub(crate) fn read_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {
         self.check_time()?;
-        // The job must wait for the validation of its group.
-        self.usage.may_see_others = true;
         if let Some(written) = self.written_part(key) {
             return Ok(written);
         }
-        self.has_read_parts = true;
-        if let Some(cached) = self.part_cache.0.get(key) {
+        self.parts.needs_validation = true;
+        if let Some(cached) = self.parts.fetched.0.get(key) {
             return Ok(cached.clone());
         }
         if self.reads_locally {
@@ -150,13 +153,13 @@ impl TransactionView {
     #[must_use]
     pub const fn benefits_from_prefetch(&self) -> bool {
         self.is_on_thread()
-            && (!self.reads_locally || self.slow_reads >= SLOW_READS_BEFORE_PREFETCH)
+            && (!self.reads_locally || self.parts.slow_reads >= SLOW_READS_BEFORE_PREFETCH)
     }
 
     /// Makes sure that most of the cache is free, so that a series of fetches stays in it.
     pub(crate) fn trim_part_cache(&mut self) {
-        if self.part_cache.1 > PART_CACHE_BYTES_MAX / 4 {
-            self.part_cache = Default::default();
+        if self.parts.fetched.1 > PART_CACHE_BYTES_MAX / 4 {
+            self.parts.fetched = Default::default();
         }
     }
 
@@ -178,7 +181,7 @@ impl TransactionView {
                 self.insert(&key, entry);
             }
         }
-        self.has_read_parts = true;
+        self.parts.needs_validation = true;
         self.reservations.extend(needs_conditions.then_some(read.reservation));
     }
 
@@ -204,16 +207,18 @@ impl TransactionView {
         } else {
             // This store has no common snapshot, so even the validation can see an incomplete
             // commit. The attempt counts as a conflict, because the data need not be corrupt.
-            self.incomplete.get_or_init(|| head.clone());
+            self.parts.incomplete.get_or_init(|| head.clone());
             RejectionReason::Contention.caused_by(problem)
         };
         ServiceError::from(error).into()
     }
 
-    /// Counts a step of work. Fails if the job must move to a thread or has run out of time.
+    /// Counts an access to a part. Fails if the job must move to a thread or has run out of time.
     pub(crate) fn check_time(&mut self) -> Result<(), ViewError> {
-        self.part_accesses = self.part_accesses.wrapping_add(1);
-        if !self.part_accesses.is_multiple_of(ACCESSES_PER_TIME_CHECK) {
+        // A job that uses parts must wait for the validation of its group.
+        self.usage.may_see_others = true;
+        self.parts.accesses = self.parts.accesses.wrapping_add(1);
+        if !self.parts.accesses.is_multiple_of(ACCESSES_PER_TIME_CHECK) {
             return Ok(());
         }
         let now = Instant::now();
@@ -227,11 +232,12 @@ impl TransactionView {
     }
 
     fn has_part(&self, key: &Key) -> bool {
-        self.part_cache.0.contains_key(key) || self.find_slot(key).is_some()
+        self.parts.fetched.0.contains_key(key) || self.find_slot(key).is_some()
     }
 
     fn cache_part(&mut self, key: Key, value: Option<Bytes>) {
-        let ((parts, total), bytes) = (&mut self.part_cache, value.as_ref().map_or(0, Bytes::len));
+        let ((parts, total), bytes) =
+            (&mut self.parts.fetched, value.as_ref().map_or(0, Bytes::len));
         if bytes as u64 <= PREFETCHED_PART_BYTES_MAX {
             if *total > PART_CACHE_BYTES_MAX {
                 parts.clear();

@@ -16,7 +16,7 @@ impl TransactionView {
         self.caller.check_key(Permission::Write, channel.permission_key())?;
         let key = channel.message_key(self.messages).filter(|_| self.messages < MESSAGES_MAX);
         self.messages += 1;
-        self.has_reached_limit |= key.is_none();
+        self.needs_own_commit |= key.is_none();
         let reserved =
             |bytes| Some(TransactionValue { bytes, media_type: None, ttl: messages::ttl() });
         let payload = self.admit(payload)?;

@@ -9,8 +9,12 @@ use tokio::runtime::Handle;
 
 use super::TransactionView;
 use crate::{
-    Permission, ServiceError, TransactionValue, ViewError, collections::is_part,
-    limits::INLINE_READ_BYTES_MAX, messages, read_page::read_page, transact::slot::ReadDependency,
+    Permission, ServiceError, TransactionValue, ViewError,
+    collections::is_part,
+    limits::INLINE_READ_BYTES_MAX,
+    messages,
+    read_page::read_page,
+    transact::{next_step::AttemptOutcome, slot::ReadDependency},
 };
 
 impl TransactionView {
@@ -18,7 +22,7 @@ impl TransactionView {
     ///
     /// # Errors
     /// Fails on an async worker. The transaction is then rolled back and runs again on a thread.
-    pub fn require_thread(&mut self) -> Result<(), ServiceError> {
+    pub fn require_thread(&mut self) -> Result<(), ViewError> {
         self.block_on_read(async { Ok(()) })
     }
 
@@ -29,12 +33,12 @@ impl TransactionView {
     pub fn broadcast(
         &mut self,
         body: impl FnOnce() -> bytes::Bytes,
-    ) -> Result<Vec<bytes::Bytes>, ServiceError> {
+    ) -> Result<Vec<bytes::Bytes>, ViewError> {
         let store = &self.resources.store;
         if !store.is_replicated() {
             return Ok(Vec::new());
         }
-        block_on(&self.runtime, &mut self.failure, async { Ok(store.broadcast(body()).await) })
+        block_on(&self.runtime, &mut self.interruption, async { Ok(store.broadcast(body()).await) })
     }
 
     /// Calls `visit` for each key in one page of a range, taking pending writes into account. The
@@ -65,7 +69,7 @@ impl TransactionView {
         visit: impl FnMut(&Key, &TransactionValue),
     ) -> Result<Option<Key>, ViewError> {
         self.check_time()?;
-        (self.usage.may_see_others, self.has_read_parts) = (true, true);
+        self.parts.needs_validation = true;
         let (store, snapshot) = (Arc::clone(&self.resources.store), self.snapshot.clone());
         let page = self.block_on_read(match &snapshot {
             Some(snapshot) => snapshot.read_range(query),
@@ -117,14 +121,17 @@ impl TransactionView {
 
     /// Returns whether the current attempt will be discarded, so that further work is wasted.
     #[must_use]
-    pub const fn has_failed(&self) -> bool {
-        self.failure.is_some()
+    pub const fn is_interrupted(&self) -> bool {
+        self.interruption.is_some()
     }
 
     /// Lets the caller report its own error for a read that failed for lack of memory. The caller
     /// must roll back the command that made the read.
     pub fn take_memory_failure(&mut self) {
-        self.failure.take_if(|error| error.reason() == Some(RejectionReason::MemoryFull));
+        self.interruption.take_if(|outcome| match outcome {
+            AttemptOutcome::Failed(error) => error.reason() == Some(RejectionReason::MemoryFull),
+            _ => false,
+        });
     }
 
     pub(crate) const fn reads_locally(&self) -> bool {
@@ -137,24 +144,26 @@ impl TransactionView {
         &mut self,
         key: &Key,
         projection: Projection,
-    ) -> Result<Option<Entry>, ServiceError> {
+    ) -> Result<Option<Entry>, ViewError> {
         if let Some(snapshot) = self.snapshot.clone() {
             let read = self.block_on_read(snapshot.read_many(std::slice::from_ref(key)))?;
             let entry = read.value.into_iter().flatten().next();
             drop(read.reservation);
             let reserved = entry.map(|entry| reserve_for_entry(&self.resources.budget, entry));
-            return Ok(reserved.transpose().map_err(StoreError::from)?);
+            return Ok(reserved
+                .transpose()
+                .map_err(|error| ServiceError::from(StoreError::from(error)))?);
         }
-        let mut read = self.resources.store.read(key, projection, self.consistency);
+        let mut read = self.resources.store.start_read(key, projection, self.consistency);
         let is_small = |entry: &Option<Entry>| {
             entry.iter().flat_map(|entry| &entry.value).all(|v| v.len() <= INLINE_READ_BYTES_MAX)
         };
         let entry = match self.reads_locally.then(|| (&mut read).now_or_never()).flatten() {
             Some(Ok(entry)) if self.is_on_thread() || is_small(&entry) => entry,
-            Some(result) => block_on(&self.runtime, &mut self.failure, async { result })?,
+            Some(result) => block_on(&self.runtime, &mut self.interruption, async { result })?,
             None => {
-                self.slow_reads += 1;
-                block_on(&self.runtime, &mut self.failure, read)?
+                self.parts.slow_reads += 1;
+                block_on(&self.runtime, &mut self.interruption, read)?
             }
         };
         if self.reads_locally {
@@ -170,7 +179,7 @@ impl TransactionView {
         dependency: ReadDependency,
     ) -> Result<Option<TransactionValue>, ViewError> {
         self.usage.has_read = true;
-        let (_, slot) = self.slot(key)?;
+        let (_, mut slot) = self.slot(key)?;
         if let Some(change) = &slot.change {
             return Ok(change.clone());
         }
@@ -183,9 +192,9 @@ impl TransactionView {
             self.charge_slot(key, entry.as_ref().and_then(|entry| entry.value.as_ref()))?;
             self.torn
                 .extend(before.filter(|before| *before != revision(&entry)).map(|_| key.clone()));
-            self.slot(key)?.1.stored = Some(entry);
+            (_, slot) = self.slot(key)?;
+            slot.stored = Some(entry);
         }
-        let (_, slot) = self.slot(key)?;
         slot.dependency = slot.dependency.max(dependency);
         Ok(slot.entry().map(TransactionValue::from_entry))
     }
@@ -193,19 +202,20 @@ impl TransactionView {
     pub(super) fn block_on_read<T>(
         &mut self,
         read: impl Future<Output = Result<T, StoreError>>,
-    ) -> Result<T, ServiceError> {
-        block_on(&self.runtime, &mut self.failure, read)
+    ) -> Result<T, ViewError> {
+        block_on(&self.runtime, &mut self.interruption, read)
     }
 }
 
 fn block_on<T>(
     runtime: &Option<Handle>,
-    failure: &mut Option<ServiceError>,
+    interruption: &mut Option<AttemptOutcome>,
     read: impl Future<Output = Result<T, StoreError>>,
-) -> Result<T, ServiceError> {
-    let result = match runtime {
-        Some(runtime) => runtime.block_on(read),
-        None => Err(StoreError::NotSupported("a transaction tried to block an async worker")),
+) -> Result<T, ViewError> {
+    let Some(runtime) = runtime else {
+        *interruption = Some(AttemptOutcome::NeedsThread);
+        return Err(ViewError::Interrupted);
     };
-    result.map_err(|error| failure.insert(error.into()).clone())
+    let result = runtime.block_on(read).map_err(ServiceError::from);
+    Ok(result.inspect_err(|error| *interruption = Some(AttemptOutcome::Failed(error.clone())))?)
 }

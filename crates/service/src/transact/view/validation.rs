@@ -2,7 +2,7 @@
 
 use kvstore_types::{Entry, Item, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 
-use super::{KeyUsage, TransactionView, is_paged_entry};
+use super::{KeyUsage, PendingCommit, TransactionView, is_paged_entry};
 use crate::{
     ServiceError,
     collections::is_part,
@@ -41,18 +41,23 @@ impl TransactionView {
         batch.items().iter().filter(fails).map(|item| item.key.clone())
     }
 
-    /// Returns the batch that commits the writes on the condition that all reads are still valid.
-    /// Returns `None` if there is nothing to commit or validate, because reads of a single key or
-    /// from a single snapshot are already linearizable. That is not true for a collection's parts.
-    pub(in crate::transact) fn into_batch(self) -> Option<WriteBatch> {
+    /// Builds the batch that commits the writes on the condition that all reads are still valid.
+    /// Reads of a single key or from a single snapshot need none, unless they include parts.
+    pub(in crate::transact) fn into_commit(mut self) -> PendingCommit {
         let is_snapshot = self.slots.len() == self.snapshot_slot_count;
         let mut names = self.name_writes();
-        let mut items: Vec<Item> = self.slots.into_iter().filter_map(KeySlot::into_item).collect();
+        let mut items = Vec::with_capacity(self.slots.len());
+        items.extend(self.slots.into_iter().filter_map(KeySlot::into_item));
         items.append(&mut names);
         let needs_nothing = (self.snapshot.is_some()
-            || !self.has_read_parts && (is_snapshot || items.len() == 1))
+            || !self.parts.needs_validation && (is_snapshot || items.len() == 1))
             && items.iter().all(|item| item.mutation == Mutation::Check);
-        if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() }
+        PendingCommit {
+            batch: if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() },
+            torn: self.torn.into_iter().chain(self.parts.incomplete.take()).collect(),
+            has_read_parts: self.parts.needs_validation,
+            needs_own_commit: self.needs_own_commit,
+        }
     }
 
     /// Returns the keys in the view, except for parts.
@@ -67,14 +72,25 @@ impl TransactionView {
 
     /// Returns whether the parts that were read since the last call belong to their heads.
     pub(in crate::transact) async fn validate_parts(&mut self) -> Result<bool, ServiceError> {
-        let mut is_valid = self.torn.is_empty() && self.incomplete.get().is_none();
-        if is_valid && std::mem::take(&mut self.has_read_parts) {
+        let mut is_valid = self.torn.is_empty() && self.parts.incomplete.get().is_none();
+        if is_valid && std::mem::take(&mut self.parts.needs_validation) {
             let guards = self.slots.iter().filter(|slot| {
                 slot.dependency == ReadDependency::Revision
                     && (is_part(slot.key.as_str()) || slot.entry().is_some_and(is_paged_entry))
             });
-            let keys: Vec<_> = guards.map(|slot| (&slot.key, Projection::Header)).collect();
             let revision = |entry: Option<&Entry>| entry.map(|entry| entry.header.revision);
+            if self.reads_locally {
+                for slot in guards {
+                    let current = self.resources.store.start_read(
+                        &slot.key,
+                        Projection::Header,
+                        self.consistency,
+                    );
+                    is_valid &= revision(current.await?.as_ref()) == revision(slot.entry());
+                }
+                return Ok(is_valid);
+            }
+            let keys: Vec<_> = guards.map(|slot| (&slot.key, Projection::Header)).collect();
             let mut check = |key: &Key, current: Option<Entry>| {
                 is_valid &= revision(current.as_ref())
                     == revision(self.find_slot(key).and_then(KeySlot::entry));
@@ -82,14 +98,13 @@ impl TransactionView {
             for keys in keys.chunks(READ_KEYS_MAX) {
                 // Each statement on a sharded table visits every shard, so few statements are faster.
                 if keys.len() > TRANSACTION_READS_MAX
-                    && !self.reads_locally
                     && let keys = Vec::from_iter(keys.iter().map(|(key, _)| (*key).clone()))
                     && let Ok(read) = self.resources.store.read_many(&keys, self.consistency).await
                 {
                     keys.iter().zip(read.value).for_each(|(key, current)| check(key, current));
                 } else {
-                    read_concurrently(&*self.resources.store, keys, self.consistency, &mut check)
-                        .await?;
+                    let store = &*self.resources.store;
+                    Box::pin(read_concurrently(store, keys, self.consistency, &mut check)).await?;
                 }
             }
         }

@@ -1,0 +1,108 @@
+//! The outcomes of a client's transaction, and the fallback for each one that has no results.
+
+use kvstore_service::RejectionReason;
+
+use crate::{error::CommandError, execution::operation::CommandResults};
+
+pub(crate) enum TransactionOutcome {
+    /// The results of at least the first operations.
+    Committed(CommandResults),
+    /// One batch of a range was removed. See `RemovalBatch` for the indexes.
+    PartlyRemoved(CommandResults, Option<[i64; 2]>),
+    NotApplied(Obstacle),
+    Failed(CommandError),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// Every attempt conflicted.
+    Conflict,
+    /// The values of a pipeline are too large to be read together.
+    LargeValues,
+    /// A pipeline has a flush, whose undo would reverse the whole commit.
+    Flush,
+    /// A forwarded transaction must run on the node of its client.
+    NeedsOrigin,
+    /// The leader does not have a script that `EVALSHA` names.
+    ScriptMissing,
+}
+
+/// What a transaction consists of, which determines its fallbacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shape {
+    Pipeline,
+    /// One command that may have an equivalent patch.
+    Patchable,
+    RangeRemoval,
+    Other,
+}
+
+#[derive(Debug)]
+pub(super) enum Fallback {
+    /// This isolates a contended operation or a large value with few syncs.
+    Halve,
+    OneByOne,
+    /// The writes get the error, and the reads run on committed data.
+    FailWrites(CommandError),
+    Patch,
+    RemoveInBatches,
+    Fail(CommandError),
+}
+
+impl TransactionOutcome {
+    /// Returns the results, or else the way to continue.
+    pub(super) fn or_fallback(self, shape: Shape) -> Result<CommandResults, Fallback> {
+        Err(match (self, shape) {
+            (Self::Committed(results) | Self::PartlyRemoved(results, _), _) => return Ok(results),
+            (Self::NotApplied(Obstacle::Flush), Shape::Pipeline) => Fallback::OneByOne,
+            (Self::NotApplied(_), Shape::Pipeline) => Fallback::Halve,
+            (Self::NotApplied(_), Shape::Patchable) => Fallback::Patch,
+            (Self::NotApplied(_), _) => Fallback::Fail(RejectionReason::Contention.into()),
+            (Self::Failed(error), shape) => match (shape, error.may_succeed_individually()) {
+                (Shape::Pipeline, true) => Fallback::OneByOne,
+                (Shape::Pipeline, false) => Fallback::FailWrites(error),
+                (Shape::RangeRemoval, true) => Fallback::RemoveInBatches,
+                _ => Fallback::Fail(error),
+            },
+        })
+    }
+}
+
+impl<E: Into<CommandError>> From<E> for TransactionOutcome {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_service::{ServiceError, ViewError};
+
+    use super::{Obstacle::*, Shape::*, TransactionOutcome::*, *};
+
+    fn fallbacks(outcome: impl Fn() -> TransactionOutcome) -> [String; 4] {
+        [Pipeline, Patchable, RangeRemoval, Other].map(|shape| {
+            let text = outcome().or_fallback(shape).err().map(|step| format!("{step:?}"));
+            text.unwrap_or_default().split('(').next().unwrap().to_owned()
+        })
+    }
+
+    #[test]
+    fn every_outcome_has_the_documented_fallback_for_every_shape() {
+        assert_eq!(fallbacks(|| Committed(CommandResults::default())), [""; 4]);
+        assert_eq!(fallbacks(|| PartlyRemoved(CommandResults::default(), None)), [""; 4]);
+        assert_eq!(fallbacks(|| NotApplied(Flush)), ["OneByOne", "Patch", "Fail", "Fail"]);
+        for obstacle in [Conflict, LargeValues, NeedsOrigin, ScriptMissing] {
+            assert_eq!(fallbacks(|| NotApplied(obstacle)), ["Halve", "Patch", "Fail", "Fail"]);
+        }
+        let in_parts = ["OneByOne", "Fail", "RemoveInBatches", "Fail"];
+        assert_eq!(fallbacks(|| RejectionReason::DiskFull.into()), in_parts);
+        assert_eq!(fallbacks(|| ViewError::TooManyKeys.into()), in_parts);
+        let never_repeated = ["FailWrites", "Fail", "Fail", "Fail"];
+        assert_eq!(fallbacks(|| RejectionReason::NoLeader.into()), never_repeated);
+        for reason in RejectionReason::ALL {
+            let unknown = || ServiceError::from(reason.outcome_unknown("")).into();
+            assert_eq!(fallbacks(unknown), never_repeated, "{reason:?}");
+        }
+    }
+}
