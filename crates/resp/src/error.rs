@@ -150,26 +150,22 @@ impl CommandError {
     /// Returns the reason code if the command was rejected.
     pub(crate) fn reason(&self) -> Option<RejectionReason> {
         match self {
-            Self::Rejected(error) if let ViewError::Service(error) = &**error => error.reason(),
             Self::Remote(error) => error.reason,
-            _ => None,
+            _ => self.service_error()?.reason(),
         }
     }
 
     /// Returns whether the same command may succeed later.
     pub(crate) fn is_retryable(&self) -> bool {
         match self {
-            Self::Rejected(error) => {
-                matches!(&**error, ViewError::Service(error) if error.is_retryable())
-            }
             Self::Remote(error) => error.is_retryable,
-            Self::Text(_) | Self::Limit(_) => false,
+            _ => self.service_error().is_some_and(ServiceError::is_retryable),
         }
     }
 
     /// Returns whether nothing was applied because the store is unavailable, rather than busy.
     pub(crate) fn is_unavailable(&self) -> bool {
-        matches!(self, Self::Rejected(error) if matches!(&**error, ViewError::Service(error) if error.is_unavailable()))
+        self.service_error().is_some_and(ServiceError::is_unavailable)
     }
 
     /// Returns whether nothing was applied, for a reason that may concern only this node. That
@@ -177,22 +173,19 @@ impl CommandError {
     pub(crate) fn may_succeed_elsewhere(&self) -> bool {
         self.is_retryable()
             || self.is_unavailable()
-            || matches!(self, Self::Rejected(error) if matches!(**error, ViewError::Service(ServiceError::TokenRevoked)))
+            || matches!(self.service_error(), Some(ServiceError::TokenRevoked))
     }
 
     /// Returns whether the values of the keys are too large to be read together.
     pub(crate) fn is_too_large_to_read(&self) -> bool {
-        matches!(self, Self::Rejected(error) if matches!(&**error, ViewError::Service(error) if error.is_too_large_to_read()))
+        self.service_error().is_some_and(ServiceError::is_too_large_to_read)
     }
 
     /// Returns whether the command may have been applied.
     pub(crate) fn is_outcome_unknown(&self) -> bool {
         match self {
-            Self::Rejected(error) => {
-                matches!(&**error, ViewError::Service(error) if error.is_outcome_unknown())
-            }
             Self::Remote(error) => error.is_outcome_unknown,
-            Self::Text(_) | Self::Limit(_) => false,
+            _ => self.service_error().is_some_and(ServiceError::is_outcome_unknown),
         }
     }
 
@@ -225,6 +218,11 @@ impl CommandError {
     /// Returns the approximate memory usage. A script can return an error of any length.
     pub(crate) fn memory_bytes(&self) -> usize {
         if let Self::Text(text) = self { text.len() } else { 0 }
+    }
+
+    fn service_error(&self) -> Option<&ServiceError> {
+        let Self::Rejected(error) = self else { return None };
+        if let ViewError::Service(error) = &**error { Some(error) } else { None }
     }
 }
 

@@ -76,10 +76,8 @@ impl Caller {
 
     /// Creates the caller for a token, with the given grants.
     pub(crate) fn from_token(record: &TokenRecord, grants: Vec<PermissionGrant>) -> Self {
-        Self {
-            expires_at: record.expires_at(),
-            ..Self::new(&record.name, grants, record.requests_per_second)
-        }
+        let caller = Self::new(&record.name, grants, record.requests_per_second);
+        Self { expires_at: record.expires_at(), ..caller }
     }
 
     fn new(
@@ -87,12 +85,10 @@ impl Caller {
         grants: Vec<PermissionGrant>,
         requests_per_second: Option<NonZeroU32>,
     ) -> Self {
+        let rights = grants.iter().flat_map(|grant| &grant.rights);
         Self {
             name: name.into(),
-            permission_bits: grants
-                .iter()
-                .flat_map(|grant| &grant.rights)
-                .fold(0, |all, permission| all | *permission as u8),
+            permission_bits: rights.fold(0, |all, permission| all | *permission as u8),
             grants,
             may_stage: false,
             expires_at: None,
@@ -168,11 +164,8 @@ impl Caller {
     /// Charges `commands` commands to the rate limit and returns how many of them are allowed.
     pub(crate) fn acquire_rate_limit(&self, commands: usize) -> Result<usize, RejectionReason> {
         let Some(rate) = &self.rate else { return Ok(commands) };
-        if u32::try_from(commands)
-            .ok()
-            .and_then(NonZeroU32::new)
-            .is_some_and(|all| matches!(rate.check_n(all), Ok(Ok(()))))
-        {
+        let all = u32::try_from(commands).ok().and_then(NonZeroU32::new);
+        if all.is_some_and(|all| matches!(rate.check_n(all), Ok(Ok(())))) {
             return Ok(commands);
         }
         match (0..commands).take_while(|_| rate.check().is_ok()).count() {
@@ -237,12 +230,8 @@ impl Caller {
     pub fn prefixes(&self, permission: Permission) -> Result<Vec<&str>, ServiceError> {
         self.check(permission)?;
         let all = self.grants_with(permission).any(|grant| grant.prefixes.is_empty()).then_some("");
-        Ok(self
-            .grants_with(permission)
-            .flat_map(|grant| &grant.prefixes)
-            .map(|prefix| &**prefix)
-            .chain(all)
-            .collect())
+        let prefixes = self.grants_with(permission).flat_map(|grant| &grant.prefixes);
+        Ok(prefixes.map(|prefix| &**prefix).chain(all).collect())
     }
 
     /// Checks that the caller has a permission for `key`.
@@ -250,23 +239,17 @@ impl Caller {
     /// # Errors
     /// Fails if the permission is missing or does not cover the key.
     pub fn check_key(&self, permission: Permission, key: &Key) -> Result<(), ServiceError> {
-        if messages::is_reserved(key.as_str()) || is_part(key.as_str()) {
-            if self.may_stage && is_staged_head(key.as_str()) {
+        let name = key.as_str();
+        if messages::is_reserved(name) || is_part(name) {
+            if self.may_stage && is_staged_head(name) {
                 return Ok(());
             }
-            let purpose = if is_part(key.as_str()) {
-                "the elements of collections"
-            } else {
-                "published messages"
-            };
-            let keys = format!("{:?}, because that name is reserved for {purpose}", key.as_str());
+            let purpose =
+                if is_part(name) { "the elements of collections" } else { "published messages" };
+            let keys = format!("{name:?}, because that name is reserved for {purpose}");
             return Err(ServiceError::Forbidden { permission, keys: keys.into() });
         }
-        self.check_keys(
-            permission,
-            || format!("{:?}", key.as_str()),
-            |prefix| key.as_str().starts_with(prefix),
-        )
+        self.check_keys(permission, || format!("{name:?}"), |prefix| name.starts_with(prefix))
     }
 
     /// Checks that the caller has a permission for every key in `range`.
@@ -292,12 +275,9 @@ impl Caller {
         if self.covers(permission, matches_prefix) {
             return Ok(());
         }
-        let keys = format!(
-            "{}; it may only {} keys that start with {}",
-            keys(),
-            permission.name(),
-            self.listed_prefixes(permission)
-        );
+        let listed = self.listed_prefixes(permission);
+        let verb = permission.name();
+        let keys = format!("{}; it may only {verb} keys that start with {listed}", keys());
         Err(ServiceError::Forbidden { permission, keys: keys.into() })
     }
 
@@ -314,11 +294,8 @@ impl Caller {
     /// Formats the prefixes of a permission for an error message.
     fn listed_prefixes(&self, permission: Permission) -> String {
         let mut prefixes = self.grants_with(permission).flat_map(|grant| &grant.prefixes);
-        let mut listed: Vec<_> = prefixes
-            .by_ref()
-            .take(LISTED_PREFIXES_MAX)
-            .map(|prefix| format!("{prefix:?}"))
-            .collect();
+        let first = prefixes.by_ref().take(LISTED_PREFIXES_MAX);
+        let mut listed: Vec<_> = first.map(|prefix| format!("{prefix:?}")).collect();
         if let more @ 1.. = prefixes.count() {
             listed.push(format!("{more} more"));
         }

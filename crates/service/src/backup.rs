@@ -79,10 +79,8 @@ impl Service {
         &self,
         cancellation: &CancellationToken,
     ) -> Result<PreparedBackup, ServiceError> {
-        let permit = self
-            .backups
-            .acquire(Instant::now(), cancellation)
-            .ok_or(ServiceError::TooManyBackups)?;
+        let permit = self.backups.acquire(Instant::now(), cancellation);
+        let permit = permit.ok_or(ServiceError::TooManyBackups)?;
         // Reserve one extra chunk for the one that is being filled.
         let chunk_reservation =
             self.reserve((BACKUP_PIECE_BYTES * (BACKUP_PIECES_MAX + 1)) as u64)?;
@@ -98,20 +96,14 @@ impl Service {
         let (checkpoint, permit, chunk_reservation) =
             result.map_err(|error| StoreError::Checkpoint(error.to_string()))?;
         let checkpoint = checkpoint?;
-        tokio::spawn(abort_if_disk_fills(
-            Arc::downgrade(&self.store),
-            Arc::downgrade(&permit.transfer),
-        ));
+        let transfer = Arc::downgrade(&permit.transfer);
+        tokio::spawn(abort_if_disk_fills(Arc::downgrade(&self.store), transfer));
         let Position { revision, stamp } = checkpoint.position();
         let files = checkpoint.files().to_vec();
         let manifest =
             Manifest::new(env!("CARGO_PKG_VERSION"), checkpoint.identity(), revision, stamp, files);
-        Ok(PreparedBackup {
-            manifest,
-            checkpoint,
-            chunk_reservation: Arc::new(chunk_reservation),
-            permit,
-        })
+        let chunk_reservation = Arc::new(chunk_reservation);
+        Ok(PreparedBackup { manifest, checkpoint, chunk_reservation, permit })
     }
 }
 

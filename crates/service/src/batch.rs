@@ -136,11 +136,8 @@ impl Session<'_> {
                         other => other,
                     }
                 });
-                BatchOutcome::Committed {
-                    revision: Some(revision),
-                    items: items.collect(),
-                    replayed,
-                }
+                let items = items.collect();
+                BatchOutcome::Committed { revision: Some(revision), items, replayed }
             }
             BatchWriteOutcome::Unchanged => {
                 let missing = ItemOutcome { kind: Kind::Missing, header: None };

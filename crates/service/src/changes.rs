@@ -242,10 +242,8 @@ impl Watcher {
         };
         let mut page = match page {
             Err(ServiceError::Store(StoreError::Purged)) if self.query.from_beginning => {
-                let restart = ChangesCursor {
-                    feed: self.service.store.changes_end().await?,
-                    known: KnownKeys::None,
-                };
+                let feed = self.service.store.changes_end().await?;
+                let restart = ChangesCursor { feed, known: KnownKeys::None };
                 ChangesPage { is_reset: true, ..self.page_after(&restart, deadline).await? }
             }
             page => page?,
@@ -313,24 +311,14 @@ impl Watcher {
         cursor: &ChangesCursor,
         deadline: Instant,
     ) -> Result<ReservedRead<FeedPage>, ServiceError> {
-        let ChangesQuery { prefix, limit, projection, .. } = &self.query;
-        let mut query = FeedQuery {
-            after: cursor.feed,
-            prefix: prefix.clone(),
-            limit: *limit,
-            projection: *projection,
-        };
+        let ChangesQuery { ref prefix, limit, projection, .. } = self.query;
+        let mut query = FeedQuery { after: cursor.feed, prefix: prefix.clone(), limit, projection };
         let mut documents = WatchedDocuments::default();
         let skip_deadline = deadline.max(Instant::now() + SKIP_TIME_MAX);
         loop {
             let wait = deadline.saturating_duration_since(Instant::now());
-            let mut page = match self
-                .service
-                .store
-                .read_changes(query.clone(), wait)
-                .await
-                .map_err(ServiceError::from)
-            {
+            let read = self.service.store.read_changes(query.clone(), wait).await;
+            let mut page = match read.map_err(ServiceError::from) {
                 Err(error) if error.is_retryable() && !wait.is_zero() => {
                     tokio::time::sleep(RETRY_DELAY.min(wait)).await;
                     continue;

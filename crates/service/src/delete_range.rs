@@ -37,9 +37,8 @@ impl Session<'_> {
             read_page(&*self.store, &query, Consistency::Linearizable).await?;
         let audit =
             DeletionAudit::new(self.caller, self.client, "delete_range", Some(&query.range));
-        let deleted = self
-            .delete_keys(page.entries.into_iter().map(|entry| entry.key).collect(), &audit)
-            .await?;
+        let keys = page.entries.into_iter().map(|entry| entry.key).collect();
+        let deleted = self.delete_keys(keys, &audit).await?;
         if deleted == 0 {
             audit.log_without_keys();
         }
@@ -61,11 +60,8 @@ impl Session<'_> {
         let Ok(batch) = WriteBatch::last_of_each(items.collect()).map(Arc::new) else {
             return Ok(0);
         };
-        match self
-            .write(&batch, SpaceClass::Removal)
-            .await
-            .inspect_err(|_| audit.log_without_keys())?
-        {
+        let outcome = self.write(&batch, SpaceClass::Removal).await;
+        match outcome.inspect_err(|_| audit.log_without_keys())? {
             BatchWriteOutcome::Applied(applied) => Ok(audit.log_commit(&batch, &applied)),
             _ => Ok(0),
         }

@@ -69,11 +69,8 @@ impl Session<'_> {
             ServiceError::TokenConflict("the system's random number generator is unavailable")
         })?;
         let secret = format!("kvt_{}", blake3::Hash::from_bytes(secret).to_hex());
-        let record = TokenRecord::new(
-            token,
-            self.now(),
-            blake3::hash(secret.as_bytes()).to_hex().to_string(),
-        );
+        let hash = blake3::hash(secret.as_bytes()).to_hex().to_string();
+        let record = TokenRecord::new(token, self.now(), hash);
         // An operator may need a token for the workers when the disk is already full.
         self.change_document(SpaceClass::Essential, |document| {
             document.tokens.retain(|existing| existing.is_valid_at(self.now()));

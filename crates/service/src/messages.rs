@@ -59,10 +59,8 @@ impl Channel {
         let beginning = text.chars().take(NAME_CHARS_MAX - 1 - HASH_DIGITS);
         let shortened: String =
             beginning.chain([HASH_MARKER]).chain(hash.chars().take(HASH_DIGITS)).collect();
-        Some(Self {
-            long_name: Some(Bytes::copy_from_slice(name)),
-            ..Self::with_stored_name(&shortened)?
-        })
+        let long_name = Some(Bytes::copy_from_slice(name));
+        Some(Self { long_name, ..Self::with_stored_name(&shortened)? })
     }
 
     /// Returns the messages among a page of changes, each with its channel.
@@ -134,11 +132,8 @@ impl Channel {
     }
 
     fn stored_name(&self) -> &str {
-        self.key
-            .as_str()
-            .strip_prefix(PREFIX)
-            .and_then(|rest| rest.strip_suffix(':'))
-            .unwrap_or_default()
+        let rest = self.key.as_str().strip_prefix(PREFIX);
+        rest.and_then(|rest| rest.strip_suffix(':')).unwrap_or_default()
     }
 }
 

@@ -23,10 +23,8 @@ impl Service {
     pub(crate) async fn run_name_collector(&self) {
         loop {
             sleep(self.collections.collect_every).await;
-            job_health::record(
-                "delete the long names of deleted keys",
-                &self.collect_names().await,
-            );
+            let result = self.collect_names().await;
+            job_health::record("delete the long names of deleted keys", &result);
         }
     }
 

@@ -4,11 +4,13 @@
 use std::sync::Arc;
 
 use kvstore_types::{
-    Condition, Edit, Entry, Expiry, FailedPatch, Header, IdempotencyKey, Item, Key, Kind, Mutation,
+    Condition, Edit, Entry, Expiry, FailedPatch, Header, IdempotencyKey, Item, Key, Mutation,
     Patch, PatchError, RequestHash, WriteBatch,
 };
 
-use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
+use crate::{
+    Permission, ServiceError, Session, put_value::stored_header, service::BatchWriteOutcome,
+};
 
 /// A request to patch one key.
 #[derive(Debug, Clone)]
@@ -67,21 +69,10 @@ impl Session<'_> {
         }
         match self.write_with_patches(&Arc::new(batch)).await? {
             BatchWriteOutcome::Applied(mut applied) => {
-                let stored = applied
-                    .items
-                    .first()
-                    .and_then(|item| item.header.map(|header| (item.kind, header)));
-                let (kind, header) = stored.ok_or_else(ServiceError::unexpected_outcome)?;
-                let entry = self.redact(Entry::with_optional_value(
-                    key,
-                    header,
-                    applied.values.pop().map(|(_, value)| value),
-                ));
-                Ok(PatchOutcome::Stored {
-                    entry,
-                    created: kind == Kind::Created,
-                    replayed: applied.replayed,
-                })
+                let (header, created) = stored_header(&applied)?;
+                let value = applied.values.pop().map(|(_, value)| value);
+                let entry = self.redact(Entry::with_optional_value(key, header, value));
+                Ok(PatchOutcome::Stored { entry, created, replayed: applied.replayed })
             }
             BatchWriteOutcome::ConditionFailed(failed) => {
                 Ok(PatchOutcome::ConditionFailed(failed.first().and_then(|failed| failed.current)))

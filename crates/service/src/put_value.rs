@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use kvstore_types::{
-    Condition, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Value, WriteBatch,
+    Applied, Condition, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Value,
+    WriteBatch,
 };
 
 use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
@@ -50,17 +51,9 @@ impl Session<'_> {
         let batch = Arc::new(WriteBatch::one(item, put.idempotency_key));
         match self.write(&batch, self.caller.space_class(&batch)).await? {
             BatchWriteOutcome::Applied(applied) => {
-                let stored = applied
-                    .items
-                    .first()
-                    .and_then(|item| item.header.map(|header| (item.kind, header)));
-                let (kind, header) = stored.ok_or_else(ServiceError::unexpected_outcome)?;
+                let (header, created) = stored_header(&applied)?;
                 let entry = self.redact(Entry::new(put.key, header, put.value));
-                Ok(PutOutcome::Stored {
-                    entry,
-                    created: kind == Kind::Created,
-                    replayed: applied.replayed,
-                })
+                Ok(PutOutcome::Stored { entry, created, replayed: applied.replayed })
             }
             BatchWriteOutcome::ConditionFailed(failed) => {
                 Ok(PutOutcome::ConditionFailed(failed.first().and_then(|failed| failed.current)))
@@ -70,4 +63,10 @@ impl Session<'_> {
             }
         }
     }
+}
+
+/// Returns the header that a write of one key stored, and whether it created the key.
+pub(crate) fn stored_header(applied: &Applied) -> Result<(Header, bool), ServiceError> {
+    let item = applied.items.first().ok_or_else(ServiceError::unexpected_outcome)?;
+    Ok((item.header.ok_or_else(ServiceError::unexpected_outcome)?, item.kind == Kind::Created))
 }

@@ -29,7 +29,7 @@ pub struct DelimitedQuery<'a> {
 }
 
 /// One page of entries and common prefixes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct DelimitedPage {
     /// The entries that are not grouped under a common prefix.
     pub entries: Vec<Entry>,
@@ -56,12 +56,7 @@ impl Session<'_> {
             query.filter = Some(KeyFilter::contains_behind(prefix, delimiter));
             query.projection = Projection::Header;
         }
-        let mut listing = DelimitedPage {
-            entries: Vec::new(),
-            prefixes: Vec::new(),
-            next: None,
-            reservations: Vec::new(),
-        };
+        let mut listing = DelimitedPage::default();
         let (limit, started) = (query.limit, Instant::now());
         // Read only one key at first, because a common prefix is often followed by another, and any
         // keys read after a common prefix are discarded. The number of keys doubles after each read

@@ -24,16 +24,13 @@ impl Session<'_> {
             .take_while(|key| !key.is_empty() && self.caller.may_read_str(key))
             .count();
         if permitted == 0 {
-            keys.iter()
-                .take(1)
-                .filter_map(|key| Key::new(key).ok())
-                .try_for_each(|key| self.caller.check_key(Permission::Read, &key))?;
+            if let Some(key) = keys.first().and_then(|key| Key::new(key).ok()) {
+                self.caller.check_key(Permission::Read, &key)?;
+            }
             visit(None);
             return Ok(());
         }
-        Ok(self
-            .store
-            .read_each(keys.get(..permitted).unwrap_or_default(), consistency, visit)
-            .await?)
+        let keys = keys.get(..permitted).unwrap_or_default();
+        Ok(self.store.read_each(keys, consistency, visit).await?)
     }
 }

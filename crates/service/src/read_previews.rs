@@ -54,10 +54,8 @@ impl Session<'_> {
             .collect();
         let mut rest = small.as_mut_slice();
         while !rest.is_empty() {
-            let length = count_within_limit(
-                rest.iter().take(READ_KEYS_MAX).map(|entry| &**entry),
-                PREVIEWS_READ_BYTES_MAX,
-            );
+            let candidates = rest.iter().take(READ_KEYS_MAX).map(|entry| &**entry);
+            let length = count_within_limit(candidates, PREVIEWS_READ_BYTES_MAX);
             let (part, later) = rest.split_at_mut(length);
             reservations.push(self.fill_previews(part, bytes, consistency).await?);
             rest = later;

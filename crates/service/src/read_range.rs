@@ -31,11 +31,8 @@ impl Session<'_> {
         self.caller.check_range(Permission::Read, &scan.range)?;
         let ReservedRead { value: mut page, reservation } =
             read_page(&*self.store, scan, consistency).await?;
-        if let Some(last) =
-            self.assemble_documents(&mut page.entries, scan.projection, consistency).await?
-        {
-            page.next = Some(last);
-        }
+        let last = self.assemble_documents(&mut page.entries, scan.projection, consistency).await?;
+        page.next = last.or(page.next);
         Ok(ReadRangeResult { page, reservation })
     }
 

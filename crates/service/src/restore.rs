@@ -50,14 +50,8 @@ impl Session<'_> {
         for RestoreItem { key, header, .. } in batch.items() {
             let Some(name) = names.get(key) else { continue };
             let expires_at = header.expires_at.map(|at| at.plus_seconds(self.name_grace_seconds()));
-            items.push(
-                RestoreItem::new(
-                    name_record_key(key),
-                    Header { expires_at, ..*header },
-                    name.record(),
-                )
-                .ok()?,
-            );
+            let header = Header { expires_at, ..*header };
+            items.push(RestoreItem::new(name_record_key(key), header, name.record()).ok()?);
         }
         RestoreBatch::new(batch.expected(), items).ok()
     }

@@ -206,10 +206,8 @@ impl Service {
 
     /// Updates the request, memory and watcher gauges before a scrape.
     pub fn publish_load(&self) {
-        self.load.publish(
-            self.budget.used(),
-            self.limits.watchers_max - self.watcher_permits.available_permits(),
-        );
+        let watchers = self.limits.watchers_max - self.watcher_permits.available_permits();
+        self.load.publish(self.budget.used(), watchers);
     }
 
     /// For a stale read, returns the revision up to which all changes are included, if the store

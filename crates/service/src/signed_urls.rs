@@ -15,10 +15,8 @@ use crate::{AuthenticationFailure, Caller, Service, ServiceError, Session};
 const CONTEXT: &str = "kvstore 2026-12-22 signed links";
 
 fn mac(key: &[u8; 32], target: &str, expiry_seconds: i64) -> blake3::Hash {
-    blake3::keyed_hash(
-        &blake3::derive_key(CONTEXT, key),
-        format!("{expiry_seconds}\n{target}").as_bytes(),
-    )
+    let message = format!("{expiry_seconds}\n{target}");
+    blake3::keyed_hash(&blake3::derive_key(CONTEXT, key), message.as_bytes())
 }
 
 impl Session<'_> {
@@ -32,17 +30,10 @@ impl Session<'_> {
             return Ok(None);
         }
         let expiry_seconds = self.now().as_micros().div_euclid(1_000_000) + i64::from(ttl_seconds);
-        let signer = self
-            .token_cache()
-            .signer(self.caller.name())
-            .ok()
-            .filter(|_| !self.caller.is_revoked());
+        let name = self.caller.name();
+        let signer = self.token_cache().signer(name).ok().filter(|_| !self.caller.is_revoked());
         let (key, _) = signer.ok_or(ServiceError::TokenRevoked)?;
-        Ok(Some(format!(
-            "{}.{expiry_seconds}.{}",
-            self.caller.name(),
-            mac(&key, target, expiry_seconds).to_hex()
-        )))
+        Ok(Some(format!("{name}.{expiry_seconds}.{}", mac(&key, target, expiry_seconds).to_hex())))
     }
 }
 

@@ -107,6 +107,15 @@ impl TokenTable {
             ..Self::default()
         }
     }
+
+    /// Returns the error for a token that is not in the table.
+    const fn lookup_failure(&self) -> AuthenticationFailure {
+        if self.is_unreadable {
+            AuthenticationFailure::Unreadable
+        } else {
+            AuthenticationFailure::Unknown
+        }
+    }
 }
 
 impl TokenCache {
@@ -187,11 +196,7 @@ impl TokenCache {
             .get(hash.as_bytes())
             .map(|(_, caller)| caller)
             .filter(|caller| !caller.is_revoked());
-        caller.cloned().ok_or(if table.is_unreadable {
-            AuthenticationFailure::Unreadable
-        } else {
-            AuthenticationFailure::Unknown
-        })
+        caller.cloned().ok_or(table.lookup_failure())
     }
 
     /// Returns a metrics-only caller, for use when [`Self::caller`] returns
@@ -218,11 +223,7 @@ impl TokenCache {
             .by_hash
             .iter()
             .find(|(_, (record, caller))| record.name == name && !caller.is_revoked());
-        let (hash, (_, caller)) = found.ok_or(if table.is_unreadable {
-            AuthenticationFailure::Unreadable
-        } else {
-            AuthenticationFailure::Unknown
-        })?;
+        let (hash, (_, caller)) = found.ok_or(table.lookup_failure())?;
         Ok((*blake3::keyed_hash(root.hash.as_bytes(), hash).as_bytes(), Arc::clone(caller)))
     }
 
@@ -267,10 +268,8 @@ impl TokenCache {
             || (!before.has_tokens && !document.tokens.is_empty())
         {
             let is_unconfirmed = is_first || before.is_unconfirmed;
-            self.replace(
-                &before,
-                TokenTable { is_unconfirmed, ..TokenTable::outdated(document.tokens.iter()) },
-            );
+            let outdated = TokenTable::outdated(document.tokens.iter());
+            self.replace(&before, TokenTable { is_unconfirmed, ..outdated });
         }
     }
 
@@ -278,10 +277,8 @@ impl TokenCache {
     pub(crate) fn keep_for(&self, duration: Duration) {
         let (table, now) = (self.table.load_full(), Instant::now());
         if table.valid_until.is_some_and(|at| (now..now + duration).contains(&at)) {
-            self.replace(
-                &table,
-                TokenTable { valid_until: Some(now + duration), ..(*table).clone() },
-            );
+            let valid_until = Some(now + duration);
+            self.replace(&table, TokenTable { valid_until, ..(*table).clone() });
         }
     }
 
@@ -302,9 +299,8 @@ impl TokenCache {
         if !table.has_tokens || table.valid_until.is_none_or(|at| Instant::now() <= at) {
             return;
         }
-        if self
-            .replace(&table, TokenTable::outdated(table.by_hash.values().map(|(record, _)| record)))
-        {
+        let outdated = TokenTable::outdated(table.by_hash.values().map(|(record, _)| record));
+        if self.replace(&table, outdated) {
             tracing::warn!(
                 "cannot read the store's tokens; until this is resolved, this node accepts \
                  KVSTORE_TOKEN for all requests and other tokens only for /metrics"

@@ -75,11 +75,9 @@ impl Session<'_> {
             if after.as_ref().is_some_and(|after| !after.as_str().starts_with(scope)) {
                 continue;
             }
-            let query = RangeQuery {
-                after,
-                projection: Projection::Header,
-                ..RangeQuery::of(KeyRange::prefix(scope))
-            };
+            let range = KeyRange::prefix(scope);
+            let query =
+                RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
             let read = read_page(&*self.store, &query, Consistency::Linearizable).await?;
             let entries = &read.value.entries;
             let sizes = self.collection_sizes(entries).await?;

@@ -39,11 +39,8 @@ pub(super) fn single_bit(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
         Some(Some(bit @ (0 | 1))) => BitfieldAction::Set(bit),
         Some(_) => return Err(CommandError::text("ERR bit is not an integer or out of range")),
     };
-    match execute(
-        context,
-        name,
-        &[BitfieldOperation { field, action, overflow: BitfieldOverflow::Wrap }],
-    )? {
+    let operation = BitfieldOperation { field, action, overflow: BitfieldOverflow::Wrap };
+    match execute(context, name, &[operation])? {
         Reply::Array(mut bits) => bits.pop().ok_or(SYNTAX),
         reply => Ok(reply),
     }

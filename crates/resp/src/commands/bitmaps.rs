@@ -29,10 +29,8 @@ pub(super) fn bitcount(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
         return Ok(Reply::Integer(0));
     }
     let bits = bit_range(&value.bytes, (start, end), parse_unit(options.get(2))?);
-    Ok(masked(&value.bytes, bits, 0)
-        .map(|(_, byte)| u64::from(byte.count_ones()))
-        .sum::<u64>()
-        .into())
+    let counts = masked(&value.bytes, bits, 0).map(|(_, byte)| u64::from(byte.count_ones()));
+    Ok(counts.sum::<u64>().into())
 }
 
 pub(super) fn bitpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -124,12 +122,11 @@ fn bit_range(bytes: &[u8], (start, end): (i64, i64), unit: usize) -> Range<usize
 /// Returns the bytes that contain a range of bits, each with the position of its first bit. They are
 /// XORed with `invert`, and the bits outside the range are cleared.
 fn masked(bytes: &[u8], bits: Range<usize>, invert: u8) -> impl Iterator<Item = (usize, u8)> {
-    bytes.iter().enumerate().take(bits.end.div_ceil(8)).skip(bits.start / 8).map(
-        move |(index, byte)| {
-            let first = index * 8;
-            let (before, after) =
-                (bits.start.saturating_sub(first), (first + 8).saturating_sub(bits.end));
-            (first, (byte ^ invert) & (0xff >> before) & (0xff << after))
-        },
-    )
+    let covered = bytes.iter().enumerate().take(bits.end.div_ceil(8)).skip(bits.start / 8);
+    covered.map(move |(index, byte)| {
+        let first = index * 8;
+        let (before, after) =
+            (bits.start.saturating_sub(first), (first + 8).saturating_sub(bits.end));
+        (first, (byte ^ invert) & (0xff >> before) & (0xff << after))
+    })
 }

@@ -98,11 +98,8 @@ pub(super) fn hello(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
                 (name, options) = (Some(parse_label("Client names", new)?), rest)
             }
             _ => {
-                return Err(format!(
-                    "ERR Syntax error in HELLO option '{}'",
-                    display_bytes(option)
-                )
-                .into());
+                let option = display_bytes(option);
+                return Err(format!("ERR Syntax error in HELLO option '{option}'").into());
             }
         }
     }
@@ -152,17 +149,12 @@ pub(super) fn readwrite(context: &mut CommandContext<'_>, _: &[Bytes]) -> Comman
 
 /// Validates a string that will appear in the output of `CLIENT LIST`.
 fn parse_label(description: &str, text: &[u8]) -> Result<Box<str>, CommandError> {
+    let invalid = |problem: &str| CommandError::from(format!("ERR {description} cannot {problem}"));
     if text.len() > CLIENT_NAME_BYTES_MAX {
-        return Err(format!(
-            "ERR {description} cannot be longer than {CLIENT_NAME_BYTES_MAX} bytes"
-        )
-        .into());
+        return Err(invalid(&format!("be longer than {CLIENT_NAME_BYTES_MAX} bytes")));
     }
     if !text.iter().all(u8::is_ascii_graphic) {
-        return Err(format!(
-            "ERR {description} cannot contain spaces, newlines or special characters."
-        )
-        .into());
+        return Err(invalid("contain spaces, newlines or special characters."));
     }
     Ok(String::from_utf8_lossy(text).into())
 }
@@ -186,11 +178,8 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("unblock", [id] | [id, _]) => {
             return other_clients::unblock(context, id, arguments.get(1));
         }
-        ("getname", []) => {
-            return Ok((!client.name.is_empty())
-                .then(|| Bytes::from(client.name.to_string()))
-                .into());
-        }
+        ("getname", []) if client.name.is_empty() => return Ok(Reply::Null),
+        ("getname", []) => return Ok(Reply::bulk(client.name.to_string())),
         ("setname", [name]) => client.name = parse_label("Client names", name)?,
         ("setinfo", [attribute, value]) => match keyword(attribute).as_str() {
             "lib-name" => client.library = parse_label("lib-name", value)?,
@@ -203,11 +192,9 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         },
         ("reply", [mode]) if keyword(mode) == "skip" => {
             // Skip the reply to this command and the reply to the next one.
-            client.reply_mode = if client.reply_mode == ReplyMode::Off {
-                ReplyMode::Off
-            } else {
-                ReplyMode::Skip(2)
-            };
+            if client.reply_mode != ReplyMode::Off {
+                client.reply_mode = ReplyMode::Skip(2);
+            }
         }
         ("reply", [mode]) => {
             client.reply_mode = if parse_on_off(mode)? { ReplyMode::On } else { ReplyMode::Off }

@@ -104,16 +104,26 @@ pub(super) fn replies_while(
     Ok(replies)
 }
 
+/// Builds the replies for every element in a range of ranks.
+pub(super) fn map_range<R: IntoIterator<Item = Reply>>(
+    context: &mut CommandContext<'_>,
+    collection: &Collection,
+    range: (Range<u64>, bool),
+    replies_for: impl Fn(Element) -> R,
+) -> Result<Vec<Reply>, CommandError> {
+    replies_while(context, collection, range, |element, replies| {
+        replies.extend(replies_for(element));
+        Ok(true)
+    })
+}
+
 /// Returns the payloads in a range of ranks as bulk strings.
 pub(super) fn payloads(
     context: &mut CommandContext<'_>,
     collection: &Collection,
     range: (Range<u64>, bool),
 ) -> Result<Vec<Reply>, CommandError> {
-    replies_while(context, collection, range, |element, replies| {
-        replies.push(Reply::Bulk(element.payload));
-        Ok(true)
-    })
+    map_range(context, collection, range, |element| [Reply::Bulk(element.payload)])
 }
 
 /// Returns the payloads in a range of ranks as an array. A short range is encoded directly.
@@ -207,10 +217,8 @@ pub(super) fn parse_timeout(argument: &[u8]) -> Result<Option<Duration>, Command
 
 /// Parses a timeout in milliseconds.
 pub(super) fn parse_millis(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
-    timeout_from_millis(
-        integer(argument)
-            .ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?,
-    )
+    let invalid = CommandError::text("ERR timeout is not an integer or out of range");
+    timeout_from_millis(integer(argument).ok_or(invalid)?)
 }
 
 fn timeout_from_millis(millis: i64) -> Result<Option<Duration>, CommandError> {

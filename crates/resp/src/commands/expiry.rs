@@ -67,11 +67,10 @@ impl Expiration {
         context: &mut CommandContext<'_>,
         key: &Key,
     ) -> Result<(), CommandError> {
-        Ok(if self.ttl.is_some() {
-            context.view.set_ttl(key, self.ttl)
-        } else {
-            context.view.delete(key)
-        }?)
+        match self.ttl {
+            Some(_) => Ok(context.view.set_ttl(key, self.ttl)?),
+            None => Ok(context.view.delete(key)?),
+        }
     }
 }
 

@@ -38,20 +38,20 @@ struct HashReplyBuilder<'a, 'b> {
 
 impl HashReplyBuilder<'_, '_> {
     fn reply(&mut self, element: Option<HashElement<'_>>) -> CommandResult {
-        self.context.check_deadline()?;
+        let context = &mut *self.context;
+        context.check_deadline()?;
         let Some(element) = element else {
-            return self.context.charge(size_of::<Reply>()).map(|()| Reply::Null);
+            return context.charge(size_of::<Reply>()).map(|()| Reply::Null);
         };
-        match element.bytes() {
-            Cow::Borrowed(bytes) if self.can_slice => self
-                .context
-                .charge(size_of::<Reply>())
-                .map(|()| Reply::Bulk(element.buffer().slice_ref(bytes))),
-            bytes => self
-                .context
-                .charge(size_of::<Reply>() + bytes.len())
-                .map(|()| Reply::bulk(bytes.into_owned())),
+        let bytes = element.bytes();
+        if self.can_slice
+            && let Cow::Borrowed(bytes) = bytes
+        {
+            context.charge(size_of::<Reply>())?;
+            return Ok(Reply::Bulk(element.buffer().slice_ref(bytes)));
         }
+        context.charge(size_of::<Reply>() + bytes.len())?;
+        Ok(Reply::bulk(bytes.into_owned()))
     }
 
     fn replies<'e>(
@@ -121,10 +121,8 @@ fn read(
         return paged(context, &hash);
     }
     let cached = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
-    let result = document(
-        &cached.hash,
-        &mut HashReplyBuilder { context, can_slice: cached.stored_bytes > INLINE_VALUE_BYTES_MAX },
-    );
+    let can_slice = cached.stored_bytes > INLINE_VALUE_BYTES_MAX;
+    let result = document(&cached.hash, &mut HashReplyBuilder { context, can_slice });
     context.state.hashes.put_back(key, cached);
     result
 }
@@ -245,11 +243,8 @@ pub(super) fn hmget(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         context,
         name,
         |hash, builder| {
-            fields
-                .iter()
-                .map(|field| builder.reply(hash.get(field)))
-                .collect::<Result<_, _>>()
-                .map(Reply::Array)
+            let values = fields.iter().map(|field| builder.reply(hash.get(field)));
+            values.collect::<Result<_, _>>().map(Reply::Array)
         },
         |context, hash| {
             collections::read_members(context, hash, (fields, MemberUse::Read), paged_value)
@@ -326,10 +321,8 @@ pub(super) fn hincrby(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
     let delta = parse_integer(delta)?;
     update(context, name, arguments, |hash| {
         let number = hash.get(field)?.map_or(Some(0), |value| integer(&value));
-        let sum = number
-            .ok_or(CommandError::text("ERR hash value is not an integer"))?
-            .checked_add(delta)
-            .ok_or(OVERFLOW)?;
+        let number = number.ok_or(CommandError::text("ERR hash value is not an integer"))?;
+        let sum = number.checked_add(delta).ok_or(OVERFLOW)?;
         hash.set_number(field, &sum.to_string())?;
         Ok(Reply::Integer(sum))
     })
@@ -342,10 +335,8 @@ pub(super) fn hincrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes]
         .ok_or(CommandError::text("ERR value is NaN or Infinity"))?;
     update(context, name, arguments, |hash| {
         let number = hash.get(field)?.map_or(Some(Float::ZERO), |value| Float::parse(&value));
-        let sum = number
-            .ok_or(CommandError::text("ERR hash value is not a float"))?
-            .plus(delta)
-            .ok_or(NOT_FINITE)?;
+        let number = number.ok_or(CommandError::text("ERR hash value is not a float"))?;
+        let sum = number.plus(delta).ok_or(NOT_FINITE)?;
         hash.set_number(field, &sum)?;
         Ok(Reply::bulk(sum))
     })
@@ -365,10 +356,8 @@ pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
             }
             let mut found = Vec::new();
             for [field, value] in hash.pairs() {
-                if options
-                    .pattern
-                    .matches_with_deadline(&field.bytes(), builder.context.deadline)?
-                {
+                let deadline = builder.context.deadline;
+                if options.pattern.matches_with_deadline(&field.bytes(), deadline)? {
                     found.extend([builder.reply(Some(field))?, builder.reply(Some(value))?]);
                 }
             }
@@ -388,10 +377,8 @@ pub(super) fn hrandfield(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
             let pairs: Vec<_> = hash.pairs().collect();
             let ranks = sample.ranks(builder.context, pairs.len() as u64)?;
             let chosen = ranks.into_iter().filter_map(|rank| pairs.get(rank as usize));
-            Ok(sample.reply(
-                builder
-                    .replies(chosen.flat_map(|pair| pair.iter().copied().take(sample.columns)))?,
-            ))
+            let elements = chosen.flat_map(|pair| pair.iter().copied().take(sample.columns));
+            Ok(sample.reply(builder.replies(elements)?))
         },
         |context, hash| {
             sample.read(context, hash, |element| {

@@ -92,23 +92,19 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         RECEIVED_BYTES.load(Ordering::Relaxed),
         SENT_BYTES.load(Ordering::Relaxed),
     );
+    let clients = format!(
+        "connected_clients:{}\nblocked_clients:{}\nmaxclients:{}\n",
+        node.clients.lock().len(),
+        node.waiters.blocked_clients(),
+        node.settings.connections_max
+    );
+    let persistence =
+        "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n";
     let mut sections = vec![
         ("Server", server),
-        (
-            "Clients",
-            format!(
-                "connected_clients:{}\nblocked_clients:{}\nmaxclients:{}\n",
-                node.clients.lock().len(),
-                node.waiters.blocked_clients(),
-                node.settings.connections_max
-            ),
-        ),
+        ("Clients", clients),
         ("Memory", memory_section()),
-        (
-            "Persistence",
-            "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n"
-                .into(),
-        ),
+        ("Persistence", persistence.into()),
         ("Stats", stats),
         ("Replication", "role:master\nconnected_slaves:0\n".into()),
         ("CPU", cpu_section()),
@@ -182,14 +178,12 @@ pub(super) fn memory(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let ("usage", [name, options @ ..]) = (&*keyword(subcommand), arguments) else {
         return MEMORY.other(subcommand, arguments.len());
     };
-    options.chunks(2).try_for_each(|option| -> Result<(), CommandError> {
+    for option in options.chunks(2) {
         let ([option, samples], _) = split(option)?;
-        if keyword(option) == "samples" && parse_integer(samples)? >= 0 {
-            Ok(())
-        } else {
-            Err(SYNTAX)
+        if keyword(option) != "samples" || parse_integer(samples)? < 0 {
+            return Err(SYNTAX);
         }
-    })?;
+    }
     let key = context.key(name)?;
     let Some(content) = context.view.get(&key, Projection::Header)? else { return Ok(Reply::Null) };
     let mut size = key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES;

@@ -43,9 +43,8 @@ pub(super) fn exists(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comma
 
 pub(super) fn type_of(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    Ok(Reply::status(
-        context.view.get(&context.key(name)?, Projection::Full)?.as_ref().map_or("none", type_name),
-    ))
+    let content = context.view.get(&context.key(name)?, Projection::Full)?;
+    Ok(Reply::status(content.as_ref().map_or("none", type_name)))
 }
 
 /// Determines what happens if the destination key exists.
@@ -84,27 +83,16 @@ fn transfer(
     Ok(Some(true))
 }
 
-fn rename_key(
-    context: &mut CommandContext<'_>,
-    from: &Key,
-    to: &Key,
-    if_exists: IfExists,
-) -> Result<Option<bool>, CommandError> {
-    transfer(context, (from, to), if_exists, true)
-}
-
 pub(super) fn rename(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], _) = split(arguments)?;
-    rename_key(context, &context.key(from)?, &context.key(to)?, IfExists::Replace)?
-        .map(|_| Reply::OK)
-        .ok_or(NO_KEY)
+    let (from, to) = (context.key(from)?, context.key(to)?);
+    transfer(context, (&from, &to), IfExists::Replace, true)?.map(|_| Reply::OK).ok_or(NO_KEY)
 }
 
 pub(super) fn renamenx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], _) = split(arguments)?;
-    rename_key(context, &context.key(from)?, &context.key(to)?, IfExists::Keep)?
-        .map(Reply::from)
-        .ok_or(NO_KEY)
+    let (from, to) = (context.key(from)?, context.key(to)?);
+    transfer(context, (&from, &to), IfExists::Keep, true)?.map(Reply::from).ok_or(NO_KEY)
 }
 
 pub(super) fn move_key(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -115,7 +103,7 @@ pub(super) fn move_key(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     if from == to {
         return Err(SAME_KEY);
     }
-    Ok((rename_key(context, &from, &to, IfExists::Keep)? == Some(true)).into())
+    Ok((transfer(context, (&from, &to), IfExists::Keep, true)? == Some(true)).into())
 }
 
 pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

@@ -156,9 +156,8 @@ fn move_element(
     timeout.map(|timeout| parse_timeout(timeout)).transpose()?;
     // Rotating a list must not delete it in between, because it would lose its expiry.
     let popped = update(context, from, List, |context, list| {
-        let Some(Reply::Bulk(payload)) =
-            pop_from(context, list, from_end, 1, ReplyLimit::NONE)?.pop()
-        else {
+        let popped = pop_from(context, list, from_end, 1, ReplyLimit::NONE)?.pop();
+        let Some(Reply::Bulk(payload)) = popped else {
             return Ok(None);
         };
         if from == to {

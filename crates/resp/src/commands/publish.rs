@@ -31,12 +31,8 @@ pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
     }
     let channel = parse_channel(name)?;
     context.view.publish(&channel, message.clone())?;
-    Ok(Reply::count(context.node.channels.count_receivers(
-        name,
-        &channel,
-        &mut context.state.counted,
-        context.deadline,
-    )?))
+    let CommandContext { node, state, deadline, .. } = context;
+    Ok(Reply::count(node.channels.count_receivers(name, &channel, &mut state.counted, deadline)?))
 }
 
 pub(super) fn lists_channels(arguments: &[Bytes]) -> bool {

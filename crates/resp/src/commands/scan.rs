@@ -45,10 +45,8 @@ impl<'a> ScanOptions<'a> {
             match keyword(option).as_str() {
                 "match" => options.pattern = Glob::new(value)?,
                 "count" => {
-                    options.count = usize::try_from(parse_integer(value)?)
-                        .ok()
-                        .filter(|count| *count > 0)
-                        .ok_or(SYNTAX)?
+                    let count = usize::try_from(parse_integer(value)?).ok();
+                    options.count = count.filter(|count| *count > 0).ok_or(SYNTAX)?
                 }
                 "type" => options.type_name = Some(keyword(value)),
                 _ => return Err(SYNTAX),
@@ -59,10 +57,8 @@ impl<'a> ScanOptions<'a> {
 }
 
 pub(super) fn parse_cursor(argument: &[u8]) -> Result<u64, CommandError> {
-    std::str::from_utf8(argument)
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .ok_or(CommandError::text("ERR invalid cursor"))
+    let cursor = std::str::from_utf8(argument).ok().and_then(|text| text.parse().ok());
+    cursor.ok_or(CommandError::text("ERR invalid cursor"))
 }
 
 /// Passes each key of the next page to `visit`. Returns `false` if there are no more pages.
@@ -93,13 +89,9 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let position =
         context.node.cursors.lock().position(cursor, now, context.node.started_at.elapsed());
     let ScanPosition { after, has_restarted } = position.ok_or(UNKNOWN_CURSOR)?;
-    let mut listing = KeyListing::new(
-        context.view.caller(),
-        Permission::Read,
-        database,
-        &options.pattern.prefix(),
-        after,
-    )?;
+    let prefix = options.pattern.prefix();
+    let mut listing =
+        KeyListing::new(context.view.caller(), Permission::Read, database, &prefix, after)?;
     let projection =
         if options.type_name.is_some() { Projection::Full } else { Projection::Header };
     let mut remaining = options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX);
@@ -130,13 +122,8 @@ pub(super) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let ([pattern], _) = split(arguments)?;
     let pattern = Glob::new(pattern)?;
     let database = context.client.database;
-    let mut listing = KeyListing::new(
-        context.view.caller(),
-        Permission::Read,
-        database,
-        &pattern.prefix(),
-        None,
-    )?;
+    let caller = context.view.caller();
+    let mut listing = KeyListing::new(caller, Permission::Read, database, &pattern.prefix(), None)?;
     let mut matches = MatchingNames::new(pattern, context);
     while visit_page(context, &mut listing, KEYS_ONLY, |key, _| matches.add(key))? {
         matches.add_long_names(context, usize::MAX)?;

@@ -28,11 +28,9 @@ pub(super) const SCRIPT: Subcommands =
 /// Rejects a token that cannot access any keys, so that it cannot occupy the script threads.
 fn check_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
-    Ok(caller.check(if caller.has(Permission::Write) {
-        Permission::Write
-    } else {
-        Permission::Read
-    })?)
+    let permission =
+        if caller.has(Permission::Write) { Permission::Write } else { Permission::Read };
+    Ok(caller.check(permission)?)
 }
 
 /// Checks the permission for a command that affects all clients, which a token that is limited to
@@ -88,12 +86,8 @@ fn find(context: &mut CommandContext<'_>, sha: &[u8]) -> Result<Arc<CompiledScri
     }
     context.check_deadline()?;
     let sources = context.view.broadcast(|| peer_message::encode(FIND_SCRIPT, sha.as_bytes()))?;
-    load(
-        context,
-        sources
-            .first()
-            .ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?,
-    )
+    let missing = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
+    load(context, sources.first().ok_or(missing)?)
 }
 
 type ScriptLookup = fn(&mut CommandContext<'_>, &[u8]) -> Result<Arc<CompiledScript>, CommandError>;

@@ -69,13 +69,16 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     };
     let patterns =
         patterns.iter().map(|pattern| Glob::new(pattern)).collect::<Result<Vec<_>, _>>()?;
+    let slow_micros = context.node.service.slow_log_threshold_micros().cast_signed();
+    let events = if context.node.service.has_change_feed() {
+        context.node.channels.event_flags.lock().to_string()
+    } else {
+        String::new()
+    };
     let settings = [
         ("databases", DATABASES.to_string()),
         ("maxclients", context.node.settings.connections_max.to_string()),
-        (
-            "slowlog-log-slower-than",
-            context.node.service.slow_log_threshold_micros().cast_signed().to_string(),
-        ),
+        ("slowlog-log-slower-than", slow_micros.to_string()),
         ("slowlog-max-len", kvstore_service::SLOW_LOG_ENTRIES_MAX.to_string()),
         ("timeout", "0".into()),
         ("save", String::new()),
@@ -84,14 +87,7 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("maxmemory", "0".into()),
         ("maxmemory-policy", "noeviction".into()),
         ("replica-read-only", "yes".into()),
-        (
-            "notify-keyspace-events",
-            if context.node.service.has_change_feed() {
-                context.node.channels.event_flags.lock().to_string()
-            } else {
-                String::new()
-            },
-        ),
+        ("notify-keyspace-events", events),
         ("proto-max-bulk-len", context.node.service.limits().value_bytes_max.to_string()),
     ];
     let found = settings
@@ -152,27 +148,18 @@ pub(super) fn command(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
     let all = || Reply::Array(table.specs.iter().map(command_info).collect());
     let Some((subcommand, arguments)) = arguments.split_first() else { return Ok(all()) };
     let list_matching = |pattern: Glob<'_>| {
-        Reply::Array(
-            table
-                .specs
-                .iter()
-                .filter(|spec| pattern.matches(spec.name.as_bytes()))
-                .map(|spec| Reply::bulk(spec.name))
-                .collect(),
-        )
+        let specs = table.specs.iter().filter(|spec| pattern.matches(spec.name.as_bytes()));
+        Reply::Array(specs.map(|spec| Reply::bulk(spec.name)).collect())
     };
     Ok(match (keyword(subcommand).as_str(), arguments) {
         ("count", []) => Reply::count(table.specs.len()),
         ("info", []) => all(),
         ("info", names) => {
-            let described = names
-                .iter()
-                .map(|name| table.find(name).map_or(Reply::Null, |(_, spec)| command_info(spec)));
-            Reply::Array(
-                described
-                    .map(|reply| context.charge(reply.memory_bytes()).map(|()| reply))
-                    .collect::<Result<_, _>>()?,
-            )
+            let described = names.iter().map(|name| {
+                let reply = table.find(name).map_or(Reply::Null, |(_, spec)| command_info(spec));
+                context.charge(reply.memory_bytes()).map(|()| reply)
+            });
+            Reply::Array(described.collect::<Result<_, _>>()?)
         }
         ("list", []) => list_matching(Glob::ALL),
         ("list", [filter, by, value]) if keyword(filter) == "filterby" => {
@@ -204,55 +191,34 @@ pub(super) fn command(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 /// Returns the `COMMAND INFO` entry of a command. The categories, tips, key specifications and
 /// subcommands are empty.
 fn command_info(spec: &CommandSpec) -> Reply {
+    use KeyPositions::{Counted, CountedFirst, FirstAndCounted, GroupStreams, Streams};
+    let has_movable_keys =
+        matches!(spec.keys, Counted | CountedFirst | Streams | GroupStreams | FirstAndCounted);
+    let is_noscript =
+        matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode);
     let flags = [
         ("write", spec.writes() && !spec.has(CommandFlag::Publishes)),
         ("readonly", spec.uses_store() && !spec.may_write() && spec.kind != CommandKind::Mode),
-        (
-            "noscript",
-            matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode),
-        ),
+        ("noscript", is_noscript),
         ("blocking", spec.kind == CommandKind::Blocking),
-        (
-            "movablekeys",
-            matches!(
-                spec.keys,
-                KeyPositions::Counted
-                    | KeyPositions::CountedFirst
-                    | KeyPositions::Streams
-                    | KeyPositions::GroupStreams
-                    | KeyPositions::FirstAndCounted
-            ),
-        ),
+        ("movablekeys", has_movable_keys),
     ];
     let key_positions = match spec.keys {
-        KeyPositions::None
-        | KeyPositions::Counted
-        | KeyPositions::CountedFirst
-        | KeyPositions::GroupStreams
-        | KeyPositions::Streams => [0, 0, 0],
+        KeyPositions::None | Counted | CountedFirst | GroupStreams | Streams => [0, 0, 0],
         KeyPositions::AllButFirst => [2, -1, 1],
         KeyPositions::AllButLast => [1, -2, 1],
-        KeyPositions::First | KeyPositions::FirstAndCounted => [1, 1, 1],
+        KeyPositions::First | FirstAndCounted => [1, 1, 1],
         KeyPositions::Second => [2, 2, 1],
         KeyPositions::FirstTwo => [1, 2, 1],
         KeyPositions::All => [1, -1, 1],
         KeyPositions::Pairs => [1, -1, 2],
     };
-    let flags = Reply::Set(
-        flags
-            .into_iter()
-            .filter(|(_, is_set)| *is_set)
-            .map(|(flag, _)| Reply::status(flag))
-            .collect(),
-    );
-    let leading_fields = [Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), flags];
-    Reply::Array(
-        leading_fields
-            .into_iter()
-            .chain(key_positions.map(Reply::Integer))
-            .chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4))
-            .collect(),
-    )
+    let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
+    let flags = Reply::Set(flags.map(|(flag, _)| Reply::status(flag)).collect());
+    let mut fields = vec![Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), flags];
+    fields.extend(key_positions.map(Reply::Integer));
+    fields.extend(std::iter::repeat_n(Reply::Set(Vec::new()), 4));
+    Reply::Array(fields)
 }
 
 /// Every node accepts writes, so it reports itself as a master without replicas, as `INFO` does.

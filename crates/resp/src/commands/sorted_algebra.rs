@@ -8,7 +8,7 @@ use kvstore_types::CollectionKind::{Set, SortedSet};
 
 use super::{
     collections::{detached, open, parse_at_least, store},
-    sorted_sets::score_of,
+    sorted_sets::{member_with_score, score_of},
 };
 use crate::{
     error::{CommandError, SYNTAX},
@@ -74,20 +74,12 @@ pub(super) fn combine(
     let mut sorted =
         Vec::from_iter(scores.into_iter().map(|(member, score)| (score_key(score), member)));
     sorted.sort_unstable();
-    let sorted = sorted.into_iter();
+    let sorted = sorted.into_iter().map(|(key, member)| Element::new(key, member));
     Ok(match destination {
-        [name] => store(
-            context,
-            (name, SortedSet),
-            sorted.map(|(key, member)| Element::new(key, member)),
-        )?,
+        [name] => store(context, (name, SortedSet), sorted)?,
         _ if output == SetOutput::Card => count.into(),
-        _ if combination.with_scores => Reply::Pairs(
-            sorted
-                .flat_map(|(key, member)| [Reply::Bulk(member), Reply::Double(score_of(key))])
-                .collect(),
-        ),
-        _ => Reply::Array(sorted.map(|(_, member)| Reply::Bulk(member)).collect()),
+        _ if combination.with_scores => Reply::Pairs(sorted.flat_map(member_with_score).collect()),
+        _ => Reply::Array(sorted.map(|element| Reply::Bulk(element.payload)).collect()),
     })
 }
 
@@ -154,11 +146,9 @@ impl Combination {
         if self.operator != SetOperator::Diff {
             self.operands.sort_by_key(|operand| operand.set.len());
         }
-        let (sources, filters) = self.operands.split_at(if self.operator == SetOperator::Union {
-            self.operands.len()
-        } else {
-            1
-        });
+        let source_count =
+            if self.operator == SetOperator::Union { self.operands.len() } else { 1 };
+        let (sources, filters) = self.operands.split_at(source_count);
         let (mut count, mut scores) = (0, HashMap::new());
         for source in sources {
             source.set.visit(context.view, 0..source.set.len(), false, |view, element| {
@@ -177,10 +167,8 @@ impl Combination {
                 if let Some(total) = scores.get_mut(&element.payload) {
                     *total = (self.aggregate)(*total, score);
                 } else if self.output != SetOutput::Card {
-                    context
-                        .state
-                        .meter
-                        .add(&context.node.reply_budget, MEMBER_BYTES + element.payload.len())?;
+                    let bytes = MEMBER_BYTES + element.payload.len();
+                    context.state.meter.add(&context.node.reply_budget, bytes)?;
                     scores.insert(detached(element.payload), score);
                 }
                 Ok::<_, CommandError>(count != self.limit)

@@ -7,8 +7,8 @@ use kvstore_service::{Collection, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::{
-    collections::{index_range, open, payloads, remove_range, store, take, update},
-    sorted_sets::members_with_scores,
+    collections::{index_range, map_range, open, payloads, remove_range, store, take, update},
+    sorted_sets::member_with_score,
 };
 use crate::{
     error::{CommandError, SYNTAX},
@@ -180,7 +180,7 @@ fn read_range(
         })?;
         store(context, (destination, SortedSet), elements)
     } else if with_scores {
-        members_with_scores(context, &set, (range, reverse)).map(Reply::Pairs)
+        map_range(context, &set, (range, reverse), member_with_score).map(Reply::Pairs)
     } else {
         payloads(context, &set, (range, reverse)).map(Reply::Array)
     }

@@ -1,14 +1,12 @@
 //! The sorted set commands that work on single members or pop them.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use kvstore_service::{Collection, Element, MemberUse, parse_score, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::collections::{
-    RandomSample, detached, open, parse_count, parse_multi_pop, parse_timeout, read_members,
-    replies_while, take, update,
+    RandomSample, detached, open, parse_count, parse_multi_pop, parse_timeout, read_members, take,
+    update,
 };
 use super::reply_limit::ReplyLimit;
 use crate::{
@@ -75,19 +73,7 @@ pub(super) fn score_of(sort_key: u128) -> f64 {
     Element::new(sort_key, Bytes::new()).score()
 }
 
-/// Returns the members in a range of ranks, each followed by its score.
-pub(super) fn members_with_scores(
-    context: &mut CommandContext<'_>,
-    set: &Collection,
-    range: (Range<u64>, bool),
-) -> Result<Vec<Reply>, CommandError> {
-    replies_while(context, set, range, |element, replies| {
-        replies.extend(member_with_score(element));
-        Ok(true)
-    })
-}
-
-fn member_with_score(element: kvstore_service::Element) -> [Reply; 2] {
+pub(super) fn member_with_score(element: Element) -> [Reply; 2] {
     let score = Reply::Double(element.score());
     [Reply::Bulk(element.payload), score]
 }
@@ -200,11 +186,10 @@ pub(super) fn bzpop(
     let (timeout, names) = arguments.split_last().ok_or(SYNTAX)?;
     parse_timeout(timeout)?;
     for name in names {
-        let popped = pop_members(context, name, highest, 1, ReplyLimit::NONE)?;
+        let mut popped = pop_members(context, name, highest, 1, ReplyLimit::NONE)?;
         if !popped.is_empty() {
-            return Ok(Reply::Array(
-                [Reply::Bulk(name.clone())].into_iter().chain(popped).collect(),
-            ));
+            popped.insert(0, Reply::Bulk(name.clone()));
+            return Ok(Reply::Array(popped));
         }
     }
     Ok(Reply::NullArray)

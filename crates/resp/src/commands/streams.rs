@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvstore_service::{Collection, Element, StreamCounters, format_stream_id, parse_stream_id};
 use kvstore_types::CollectionKind::Stream;
 
-use super::collections::{open, parse_millis, remove_range, replies_while, take, update};
+use super::collections::{map_range, open, parse_millis, remove_range, take, update};
 use super::reply_limit::ReplyLimit;
 use crate::{
     error::{CommandError, SYNTAX},
@@ -46,10 +46,8 @@ pub(super) fn id_reply(id: u128) -> Reply {
 }
 
 pub(super) fn entry_reply(entry: &Element) -> Reply {
-    Reply::Array(vec![
-        id_reply(entry.sort_key),
-        Reply::Array(entry.fields().map(Reply::Bulk).collect()),
-    ])
+    let fields = entry.fields().map(Reply::Bulk).collect();
+    Reply::Array(vec![id_reply(entry.sort_key), Reply::Array(fields)])
 }
 
 pub(super) fn entries(
@@ -57,10 +55,7 @@ pub(super) fn entries(
     stream: &Collection,
     range: (Range<u64>, bool),
 ) -> Result<Vec<Reply>, CommandError> {
-    replies_while(context, stream, range, |element, replies| {
-        replies.push(entry_reply(&element));
-        Ok(true)
-    })
+    map_range(context, stream, range, |entry| [entry_reply(&entry)])
 }
 
 /// The entries that trimming keeps.
@@ -271,10 +266,8 @@ pub(super) fn xsetid(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
                 "ERR The entries_added specified in XSETID is smaller than the target stream length",
             ));
         }
-        stream.set_counters(StreamCounters {
-            entries_added,
-            max_deleted_id: deleted.unwrap_or(max_deleted_id),
-        });
+        let max_deleted_id = deleted.unwrap_or(max_deleted_id);
+        stream.set_counters(StreamCounters { entries_added, max_deleted_id });
         stream.set_last_id(id);
         Ok(Reply::OK)
     })
@@ -321,8 +314,7 @@ impl<'a> StreamRead<'a> {
     pub(crate) fn parse(mut arguments: &'a [Bytes], in_group: bool) -> Result<Self, CommandError> {
         let only_for_groups = |option: &str| {
             format!(
-                "ERR The {} option is only supported by XREADGROUP. You called XREAD instead.",
-                option.to_uppercase()
+                "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
             )
         };
         let (mut count, mut block, mut group, mut no_ack) = (u64::MAX, None, None, false);
@@ -351,9 +343,8 @@ impl<'a> StreamRead<'a> {
                     )
                     .into());
                 }
-                (option @ "group", [_, _, ..]) | (option @ "noack", _) => {
-                    return Err(only_for_groups(option).into());
-                }
+                ("group", [_, _, ..]) => return Err(only_for_groups("GROUP").into()),
+                ("noack", _) => return Err(only_for_groups("NOACK").into()),
                 _ => return Err(SYNTAX),
             }
         }

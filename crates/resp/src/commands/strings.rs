@@ -65,15 +65,12 @@ impl<'a> SetOptions<'a> {
                 (_, "pxat") => read_time_option(PXAT)?,
                 _ => return Err(SYNTAX),
             };
-            options.expiry = match (options.expiry, expiry) {
-                (ExpiryOption::At(previous, _), ExpiryOption::At(unit, _)) if previous == unit => {
-                    expiry
-                }
-                (previous, _) if previous == ExpiryOption::Unspecified || previous == expiry => {
-                    expiry
-                }
+            match (options.expiry, expiry) {
+                (ExpiryOption::At(previous, _), ExpiryOption::At(unit, _)) if previous == unit => {}
+                (previous, _) if previous == ExpiryOption::Unspecified || previous == expiry => {}
                 _ => return Err(SYNTAX),
-            };
+            }
+            options.expiry = expiry;
         }
         Ok(options)
     }
@@ -129,11 +126,8 @@ pub(super) fn pairs<'a>(
     command: &str,
     arguments: &'a [Bytes],
 ) -> Result<&'a [[Bytes; 2]], CommandError> {
-    if let (pairs, []) = arguments.as_chunks() {
-        Ok(pairs)
-    } else {
-        Err(CommandError::arity(command))
-    }
+    let (pairs, []) = arguments.as_chunks() else { return Err(CommandError::arity(command)) };
+    Ok(pairs)
 }
 
 fn value(context: &mut CommandContext<'_>, key: &Key) -> Result<Option<Bytes>, CommandError> {
@@ -189,47 +183,26 @@ pub(super) fn set(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Comm
 
 pub(super) fn setex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, time, bytes], _) = split(arguments)?;
-    store(
-        context,
-        "setex",
-        name,
-        bytes,
-        &SetOptions { expiry: ExpiryOption::At(EX, time), ..SetOptions::default() },
-    )
+    let options = SetOptions { expiry: ExpiryOption::At(EX, time), ..SetOptions::default() };
+    store(context, "setex", name, bytes, &options)
 }
 
 pub(super) fn psetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, time, bytes], _) = split(arguments)?;
-    store(
-        context,
-        "psetex",
-        name,
-        bytes,
-        &SetOptions { expiry: ExpiryOption::At(PX, time), ..SetOptions::default() },
-    )
+    let options = SetOptions { expiry: ExpiryOption::At(PX, time), ..SetOptions::default() };
+    store(context, "psetex", name, bytes, &options)
 }
 
 pub(super) fn setnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], _) = split(arguments)?;
-    Ok((store(
-        context,
-        "setnx",
-        name,
-        bytes,
-        &SetOptions { must_exist: Some(false), ..SetOptions::default() },
-    )? == Reply::OK)
-        .into())
+    let options = SetOptions { must_exist: Some(false), ..SetOptions::default() };
+    Ok((store(context, "setnx", name, bytes, &options)? == Reply::OK).into())
 }
 
 pub(super) fn getset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], _) = split(arguments)?;
-    store(
-        context,
-        "getset",
-        name,
-        bytes,
-        &SetOptions { returns_previous: true, ..SetOptions::default() },
-    )
+    let options = SetOptions { returns_previous: true, ..SetOptions::default() };
+    store(context, "getset", name, bytes, &options)
 }
 
 pub(super) fn getdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -298,11 +271,8 @@ pub(super) fn getrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
         if index < 0 { bytes.len().saturating_sub(distance) } else { distance }
     };
     let range = resolve_index(start)..resolve_index(end).saturating_add(1).min(bytes.len());
-    Ok(Reply::Bulk(if range.is_empty() || (start < 0 && start > end) {
-        Bytes::new()
-    } else {
-        bytes.slice(range)
-    }))
+    let is_empty = range.is_empty() || (start < 0 && start > end);
+    Ok(Reply::Bulk(if is_empty { Bytes::new() } else { bytes.slice(range) }))
 }
 
 pub(super) fn append(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

@@ -72,6 +72,7 @@ impl RespConnection<'_> {
         requests: &[RespRequest<'_>],
         metered_max: usize,
     ) -> CommandGroup {
+        use ConnectionAction::{Discard, Exec, Multi, Unwatch};
         let (mut group, mut block) =
             (CommandGroup::default(), self.queue.as_ref().map(|queue| queue.needs));
         let mut watched = self.watched.as_ref().map_or(0, |watched| watched.keys.len());
@@ -79,7 +80,7 @@ impl RespConnection<'_> {
             let (Ok(spec), arguments) = (request.checked_spec(), request.argument_ranges.len())
             else {
                 // Even an invalid `EXEC` ends its block.
-                block.take_if(|_| request.action() == Some(ConnectionAction::Exec));
+                block.take_if(|_| request.action() == Some(Exec));
                 group.len += 1;
                 continue;
             };
@@ -89,16 +90,11 @@ impl RespConnection<'_> {
                     block.get_or_insert_default().add_queued(spec, arguments);
                     GroupNeeds::default()
                 }
-                Some(ConnectionAction::Exec) if let Some(block) = block.take() => {
+                Some(Exec) if let Some(block) = block.take() => {
                     GroupNeeds { keys: block.keys + std::mem::take(&mut watched), ..block }
                 }
-                Some(
-                    action @ (ConnectionAction::Multi
-                    | ConnectionAction::Discard
-                    | ConnectionAction::Exec
-                    | ConnectionAction::Unwatch),
-                ) => {
-                    block = (action == ConnectionAction::Multi).then(|| block.unwrap_or_default());
+                Some(action @ (Multi | Discard | Exec | Unwatch)) => {
+                    block = (action == Multi).then(|| block.unwrap_or_default());
                     GroupNeeds::default()
                 }
                 // The reply to a subscriber's `PING` must follow the messages before it.

@@ -84,11 +84,8 @@ impl RespConnection<'_> {
     pub(crate) fn watched(&mut self) -> &mut WatchedKeys {
         let budget = self.node.service.budget();
         self.watched.get_or_insert_with(|| {
-            Box::new(WatchedKeys {
-                keys: Vec::new(),
-                has_failed: false,
-                reservation: budget.empty_reservation(),
-            })
+            let reservation = budget.empty_reservation();
+            Box::new(WatchedKeys { keys: Vec::new(), has_failed: false, reservation })
         })
     }
 
@@ -100,10 +97,8 @@ impl RespConnection<'_> {
         let watched = self.watched();
         let had_failed = std::mem::replace(&mut watched.has_failed, true);
         if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
-            return Err(CommandError::over_limit(
-                "watched keys",
-                format!("ERR a connection can watch at most {BATCH_ITEMS_MAX} keys"),
-            ));
+            let text = format!("ERR a connection can watch at most {BATCH_ITEMS_MAX} keys");
+            return Err(CommandError::over_limit("watched keys", text));
         }
         let keys: Vec<Key> =
             names.iter().map(|name| database.key(name)).collect::<Result<_, _>>()?;
@@ -121,11 +116,8 @@ impl RespConnection<'_> {
     pub(crate) fn take_block(&mut self) -> Result<Option<(Operation, Reservation)>, CommandError> {
         let TransactionQueue { calls, reservation, is_aborted, .. } =
             *self.queue.take().ok_or(CommandError::text("ERR EXEC without MULTI"))?;
-        let (watched, watch_failed) = self
-            .watched
-            .take()
-            .map(|watched| (watched.keys, watched.has_failed))
-            .unwrap_or_default();
+        let watched = self.watched.take().map(|watched| (watched.keys, watched.has_failed));
+        let (watched, watch_failed) = watched.unwrap_or_default();
         if is_aborted {
             return Err(CommandError::text(
                 "EXECABORT Transaction discarded because of previous errors.",

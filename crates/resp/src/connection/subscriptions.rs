@@ -48,7 +48,7 @@ impl RespConnection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        (command, subscription_kind): (&'static str, SubscriptionKind),
+        (command, kind): (&'static str, SubscriptionKind),
         names: &[Bytes],
     ) -> Result<Vec<CommandResult>, CommandError> {
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
@@ -60,7 +60,7 @@ impl RespConnection<'_> {
         session.check(Permission::Read)?;
         for name in names {
             self.node.unsupported.log_if_missing_event(name);
-            match subscription_kind {
+            match kind {
                 // The permission for a notification depends on its key.
                 SubscriptionKind::Channel if is_notification_topic(name) => {
                     drop(parse_channel(name)?)
@@ -86,7 +86,7 @@ impl RespConnection<'_> {
             true => Some(node.channels.start_notifications(&node.service).await?),
             false => None,
         };
-        let mut count = self.reported_count(subscription_kind);
+        let mut count = self.reported_count(kind);
         let Subscriptions { mailbox, topics, shard_channels, barriers, .. } =
             &mut **self.subscriptions.get_or_insert_with(|| {
                 Box::new(Subscriptions {
@@ -99,19 +99,17 @@ impl RespConnection<'_> {
             });
         let mut confirmations = Vec::with_capacity(names.len());
         for name in names {
-            let subscription =
-                topics.entry((subscription_kind, name.clone())).or_insert_with(|| {
-                    count += 1;
-                    *shard_channels +=
-                        usize::from(subscription_kind == SubscriptionKind::ShardChannel);
-                    let route = MessageRoute {
-                        kind: subscription_kind,
-                        name: name.clone(),
-                        barriers: barriers.added(),
-                        is_cancelled: false.into(),
-                    };
-                    node.channels.subscribe((&pending, caller), route, (self.client.id, mailbox))
-                });
+            let subscription = topics.entry((kind, name.clone())).or_insert_with(|| {
+                count += 1;
+                *shard_channels += usize::from(kind == SubscriptionKind::ShardChannel);
+                let route = MessageRoute {
+                    kind,
+                    name: name.clone(),
+                    barriers: barriers.added(),
+                    is_cancelled: false.into(),
+                };
+                node.channels.subscribe((&pending, caller), route, (self.client.id, mailbox))
+            });
             if let Some(task) = notifications.as_ref().filter(|_| is_notification_topic(&name)) {
                 subscription.notifications.get_or_init(|| Arc::clone(task));
             }
@@ -133,30 +131,26 @@ impl RespConnection<'_> {
     /// all subscriptions of this kind.
     pub(crate) fn unsubscribe(
         &mut self,
-        (command, subscription_kind): (&'static str, SubscriptionKind),
+        (command, kind): (&'static str, SubscriptionKind),
         mut names: Vec<Bytes>,
     ) -> Vec<CommandResult> {
         if names.is_empty() {
             let topics =
                 self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());
-            names.extend(
-                topics.filter(|(kind, _)| *kind == subscription_kind).map(|(_, name)| name.clone()),
-            );
+            names.extend(topics.filter(|(other, _)| *other == kind).map(|(_, name)| name.clone()));
         }
         if names.is_empty() {
-            return vec![confirmation(command, None, self.reported_count(subscription_kind))];
+            return vec![confirmation(command, None, self.reported_count(kind))];
         }
         let mut ending = Vec::new();
         let confirm = |name: Bytes| {
             if let Some(subscriptions) = &mut self.subscriptions
-                && let Some(removed) =
-                    subscriptions.topics.remove(&(subscription_kind, name.clone()))
+                && let Some(removed) = subscriptions.topics.remove(&(kind, name.clone()))
             {
                 ending.push(removed);
-                subscriptions.shard_channels -=
-                    usize::from(subscription_kind == SubscriptionKind::ShardChannel);
+                subscriptions.shard_channels -= usize::from(kind == SubscriptionKind::ShardChannel);
             }
-            confirmation(command, Some(name), self.reported_count(subscription_kind))
+            confirmation(command, Some(name), self.reported_count(kind))
         };
         let confirmations = names.into_iter().map(confirm).collect();
         self.add_barrier(ending);

@@ -13,10 +13,8 @@ impl<'a> Glob<'a> {
 
     pub(crate) fn new(pattern: &'a [u8]) -> Result<Self, CommandError> {
         if pattern.len() > PATTERN_BYTES_MAX {
-            return Err(CommandError::over_limit(
-                "pattern size",
-                format!("ERR pattern must not exceed {PATTERN_BYTES_MAX} bytes"),
-            ));
+            let text = format!("ERR pattern must not exceed {PATTERN_BYTES_MAX} bytes");
+            return Err(CommandError::over_limit("pattern size", text));
         }
         Ok(Self(pattern))
     }

@@ -130,10 +130,8 @@ impl RedisHash {
     /// Removes a field and returns whether it existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
         self.build_index();
-        let existed = self
-            .fields
-            .get_mut(escape::to_text(field).as_bytes())
-            .is_some_and(|json| !std::mem::take(json).is_empty());
+        let json = self.fields.get_mut(escape::to_text(field).as_bytes());
+        let existed = json.is_some_and(|json| !std::mem::take(json).is_empty());
         self.deleted += usize::from(existed);
         self.is_changed |= existed;
         existed
@@ -160,11 +158,9 @@ impl RedisHash {
     fn build_index(&mut self) {
         if let Some(plain) = self.plain.take() {
             self.fields.reserve(plain.len() + 1);
-            self.fields.extend(
-                plain
-                    .pairs()
-                    .map(|(name, json)| (plain.json.slice_ref(name), plain.json.slice_ref(json))),
-            );
+            for (name, json) in plain.pairs() {
+                self.fields.insert(plain.json.slice_ref(name), plain.json.slice_ref(json));
+            }
         }
     }
 

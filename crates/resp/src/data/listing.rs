@@ -83,12 +83,8 @@ impl KeyListing {
     /// Returns the query for the next page, or `None` at the end.
     pub(crate) fn query(&self, limit: usize, projection: Projection) -> Option<RangeQuery> {
         let range = KeyRange::prefix(self.prefixes.last()?);
-        Some(RangeQuery {
-            after: self.after.clone().filter(|after| range.contains(after)),
-            limit,
-            projection,
-            ..RangeQuery::of(range)
-        })
+        let after = self.after.clone().filter(|after| range.contains(after));
+        Some(RangeQuery { after, limit, projection, ..RangeQuery::of(range) })
     }
 
     /// Returns whether a key from a page belongs to the listed database.
@@ -129,8 +125,6 @@ impl KeyListing {
 
 /// Returns the greatest possible key that starts with `prefix`.
 fn last_key_with_prefix(prefix: &str) -> Option<Key> {
-    Key::new(
-        &prefix.chars().chain(std::iter::repeat(char::MAX)).take(KEY_CHARS_MAX).collect::<String>(),
-    )
-    .ok()
+    let padded = prefix.chars().chain(std::iter::repeat(char::MAX)).take(KEY_CHARS_MAX);
+    Key::new(&padded.collect::<String>()).ok()
 }

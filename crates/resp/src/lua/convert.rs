@@ -135,39 +135,32 @@ impl<'a> LuaValueExporter<'a> {
         if let Value::String(text) = field(table, "ok")? {
             return Ok(Some(Reply::Status(self.copy(until_nul(&text.as_bytes()))?)));
         }
-        Ok(
-            match (
-                field(table, "double")?,
-                field(table, "big_number")?,
-                field(table, "verbatim_string")?,
-            ) {
-                (Value::Integer(number), ..) => Some(Reply::Double(number as f64)),
-                (Value::Number(number), ..) => Some(Reply::Double(number)),
-                (_, Value::String(digits), _) => {
-                    let digits = self.copy(&digits.as_bytes())?;
-                    Some(Reply::BigNumber(
-                        digits
-                            .iter()
-                            .map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte })
-                            .collect(),
-                    ))
-                }
-                (_, _, Value::Table(verbatim)) => {
-                    match (field(&verbatim, "format")?, field(&verbatim, "string")?) {
-                        (Value::String(name), Value::String(text)) => {
-                            let mut format = *b"   ";
-                            format
-                                .iter_mut()
-                                .zip(until_nul(&name.as_bytes()))
-                                .for_each(|(target, byte)| *target = *byte);
-                            Some(Reply::Verbatim(format, self.copy(&text.as_bytes())?))
-                        }
-                        _ => None,
+        let double = field(table, "double")?;
+        let big_number = field(table, "big_number")?;
+        Ok(match (double, big_number, field(table, "verbatim_string")?) {
+            (Value::Integer(number), ..) => Some(Reply::Double(number as f64)),
+            (Value::Number(number), ..) => Some(Reply::Double(number)),
+            (_, Value::String(digits), _) => {
+                let digits = self.copy(&digits.as_bytes())?;
+                let on_one_line =
+                    |byte: &u8| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte };
+                Some(Reply::BigNumber(digits.iter().map(on_one_line).collect()))
+            }
+            (_, _, Value::Table(verbatim)) => {
+                match (field(&verbatim, "format")?, field(&verbatim, "string")?) {
+                    (Value::String(name), Value::String(text)) => {
+                        let mut format = *b"   ";
+                        format
+                            .iter_mut()
+                            .zip(until_nul(&name.as_bytes()))
+                            .for_each(|(target, byte)| *target = *byte);
+                        Some(Reply::Verbatim(format, self.copy(&text.as_bytes())?))
                     }
+                    _ => None,
                 }
-                _ => None,
-            },
-        )
+            }
+            _ => None,
+        })
     }
 
     fn collection(&mut self, table: &Table, depth: usize) -> CommandResult {

@@ -121,10 +121,8 @@ impl JsonLexer<'_> {
             JsonToken::End => "T_END",
             JsonToken::Invalid(reason) => reason,
         };
-        LuaCodecError::Invalid(format!(
-            "Expected {expected} but found {found} at character {}",
-            self.start + 1
-        ))
+        let at = self.start + 1;
+        LuaCodecError::Invalid(format!("Expected {expected} but found {found} at character {at}"))
     }
 
     fn rest(&self) -> &[u8] {
@@ -133,11 +131,8 @@ impl JsonLexer<'_> {
 
     fn next(&mut self) -> mlua::Result<JsonToken> {
         self.quota.check(self.lua, 0)?;
-        self.end += self
-            .rest()
-            .iter()
-            .take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'))
-            .count();
+        let is_space = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
+        self.end += self.rest().iter().take_while(is_space).count();
         self.start = self.end;
         let (length, token) = match self.rest() {
             [] | [0, ..] => (0, JsonToken::End),
@@ -196,10 +191,8 @@ fn number(json: &[u8]) -> (usize, JsonToken) {
         .iter()
         .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.'))
         .count();
-    let text = json
-        .get(..length)
-        .filter(|text| !text.starts_with(b"."))
-        .and_then(|text| std::str::from_utf8(text).ok());
+    let bytes = json.get(..length).filter(|text| !text.starts_with(b"."));
+    let text = bytes.and_then(|text| std::str::from_utf8(text).ok());
     match (text.and_then(|text| text.parse().ok()), json) {
         (Some(number), _) => (length, JsonToken::Scalar(Value::Number(number))),
         (None, [b'+' | b'-' | b'0'..=b'9', ..]) => (0, JsonToken::Invalid("invalid number")),
@@ -211,12 +204,8 @@ fn number(json: &[u8]) -> (usize, JsonToken) {
 fn unicode_escape(json: &[u8]) -> Option<(usize, char)> {
     let unit = |at: usize| {
         let digits = json.get(at..at + 6)?.strip_prefix(b"\\u")?;
-        u16::try_from(
-            digits
-                .iter()
-                .try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)?))?,
-        )
-        .ok()
+        let append = |unit: u32, digit: &u8| Some(unit << 4 | char::from(*digit).to_digit(16)?);
+        u16::try_from(digits.iter().try_fold(0, append)?).ok()
     };
     let character = char::decode_utf16([unit(0)?].into_iter().chain(unit(6))).next()?.ok()?;
     Some((character.len_utf16() * 6, character))

@@ -48,10 +48,8 @@ const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
 
 pub(crate) fn parse_channel(name: &[u8]) -> Result<Channel, CommandError> {
     Channel::new(name).ok_or_else(|| {
-        CommandError::over_limit(
-            "channel name",
-            format!("ERR channel name must not exceed {} bytes", Channel::NAME_BYTES_MAX),
-        )
+        let text = format!("ERR channel name must not exceed {} bytes", Channel::NAME_BYTES_MAX);
+        CommandError::over_limit("channel name", text)
     })
 }
 
@@ -134,10 +132,8 @@ impl SubscriptionRegistry {
     }
 
     fn all(&self) -> impl Iterator<Item = &Arc<Subscription>> {
-        [&self.channels, &self.shard_channels, &self.patterns]
-            .into_iter()
-            .flat_map(HashMap::values)
-            .flat_map(HashMap::values)
+        let by_kind = [&self.channels, &self.shard_channels, &self.patterns];
+        by_kind.into_iter().flat_map(HashMap::values).flat_map(HashMap::values)
     }
 }
 
@@ -272,20 +268,16 @@ impl Channels {
             }
             is_open
         };
-        let mut count = self
-            .receivers(name, channel.permission_key(), Some(deadline))?
-            .into_iter()
-            .filter(will_receive)
-            .count();
+        let receivers = self.receivers(name, channel.permission_key(), Some(deadline))?;
+        let mut count = receivers.into_iter().filter(will_receive).count();
         if let Some(cluster) = &self.cluster {
             use SubscriptionKind::{Channel, Pattern, ShardChannel};
             count += cluster.remote_count(Channel, name) + cluster.remote_count(ShardChannel, name);
             let patterns = cluster.remote_names(Pattern);
             let matching = || matching_patterns(patterns.iter(), name, Some(deadline));
             let is_quick = is_quick_to_match(patterns.iter(), name);
-            for pattern in
-                if is_quick { matching() } else { tokio::task::block_in_place(matching) }?
-            {
+            let matched = if is_quick { matching() } else { tokio::task::block_in_place(matching) };
+            for pattern in matched? {
                 count += cluster.remote_count(Pattern, &pattern);
             }
         }
@@ -415,18 +407,14 @@ impl Channels {
         if receivers.is_empty() {
             return;
         }
-        let Some(reservation) =
-            self.reserve(name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES).await
-        else {
+        let bytes = name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
+        let Some(reservation) = self.reserve(bytes).await else {
             return receivers.iter().for_each(|subscription| subscription.mailbox.fail());
         };
         // The payload is copied, because otherwise an unread message would keep its whole page of
         // changes in memory.
-        let message = Arc::new(PubSubMessage {
-            channel: name,
-            payload: Bytes::copy_from_slice(payload),
-            reservation,
-        });
+        let payload = Bytes::copy_from_slice(payload);
+        let message = Arc::new(PubSubMessage { channel: name, payload, reservation });
         for subscription in receivers {
             subscription.mailbox.put((subscription.route.clone(), Arc::clone(&message)), round);
         }
@@ -445,10 +433,8 @@ impl Channels {
                 tokio::time::sleep(RETRY_DELAY).await;
             } else {
                 let registry = self.registry.lock();
-                let longest = registry
-                    .all()
-                    .map(|subscription| &subscription.mailbox)
-                    .max_by_key(|mailbox| mailbox.bytes());
+                let mailboxes = registry.all().map(|subscription| &subscription.mailbox);
+                let longest = mailboxes.max_by_key(|mailbox| mailbox.bytes());
                 longest.filter(|mailbox| mailbox.bytes() > 0)?.fail();
             }
         }

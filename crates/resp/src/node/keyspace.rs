@@ -80,11 +80,8 @@ impl Keyspace {
             tokio::spawn(recount(service.clone(), Arc::clone(caller), estimate.clone()));
         }
         let mut changes = estimate.subscribe();
-        let _ = tokio::time::timeout(
-            WAIT_MAX,
-            changes.wait_for(|estimate| !estimate.is_counting || estimate.is_slow),
-        )
-        .await;
+        let counted = changes.wait_for(|estimate| !estimate.is_counting || estimate.is_slow);
+        let _ = tokio::time::timeout(WAIT_MAX, counted).await;
     }
 
     fn estimate(&self, caller: &Caller) -> Option<watch::Sender<KeyCountEstimate>> {

@@ -46,35 +46,24 @@ impl CommandMetrics {
              The `command` label is the name of the group's first command that uses data. \
              Blocking commands are not recorded."
         );
-        Self(
-            names
-                .chain(["unknown"])
-                .map(|name| CommandMetricHandles { name, ..CommandMetricHandles::default() })
-                .collect(),
-        )
+        let handles = |name| CommandMetricHandles { name, ..CommandMetricHandles::default() };
+        Self(names.chain(["unknown"]).map(handles).collect())
     }
 
     pub(crate) fn count(&self, table_index: usize, has_failed: bool, commands: usize) {
-        let Some(CommandMetricHandles { name, succeeded, failed, successes, failures, .. }) =
-            self.0.get(table_index)
-        else {
-            return;
-        };
+        let Some(handles) = self.0.get(table_index) else { return };
+        let CommandMetricHandles { name, succeeded, failed, successes, failures, .. } = handles;
         let (handle, total, result) =
             if has_failed { (failed, failures, "error") } else { (succeeded, successes, "ok") };
         total.fetch_add(commands as u64, Ordering::Relaxed);
-        handle
-            .get_or_init(
-                || counter!("kvstore_redis_commands_total", "command" => *name, "result" => result),
-            )
-            .increment(commands as u64);
+        let register =
+            || counter!("kvstore_redis_commands_total", "command" => *name, "result" => result);
+        handle.get_or_init(register).increment(commands as u64);
     }
 
     pub(crate) fn record_duration(&self, table_index: usize, elapsed: Duration) {
-        let Some(CommandMetricHandles { name, duration, micros, .. }) = self.0.get(table_index)
-        else {
-            return;
-        };
+        let Some(handles) = self.0.get(table_index) else { return };
+        let CommandMetricHandles { name, duration, micros, .. } = handles;
         duration
             .get_or_init(|| histogram!("kvstore_redis_run_duration_seconds", "command" => *name))
             .record(elapsed.as_secs_f64());

@@ -99,16 +99,14 @@ impl RespNode {
         metrics: CommandMetrics,
     ) -> Self {
         let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
+        let first_client_id =
+            if service.is_replicated() { rand::random_range(1..1 << 48) } else { 1 };
         Self {
             transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(reply_budget.clone(), service.is_replicated())),
             outage: OutageMonitor::default(),
             is_stopping: AtomicBool::new(false),
-            first_client_id: if service.is_replicated() {
-                rand::random_range(1..1 << 48)
-            } else {
-                1
-            },
+            first_client_id,
             monitors: Monitors::default(),
             reply_budget,
             stats: InfoStats::default(),

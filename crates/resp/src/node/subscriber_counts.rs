@@ -88,12 +88,8 @@ impl SubscriberCounts {
 
     pub(crate) fn remote_names(&self, kind: SubscriptionKind) -> HashSet<Bytes> {
         let remote = self.remote();
-        remote
-            .values()
-            .filter_map(|node| node.by_kind.get(kind as usize))
-            .flat_map(HashMap::keys)
-            .cloned()
-            .collect()
+        let counts = remote.values().filter_map(|node| node.by_kind.get(kind as usize));
+        counts.flat_map(HashMap::keys).cloned().collect()
     }
 
     /// Announces this node's counts indefinitely.
@@ -127,10 +123,8 @@ impl SubscriberCounts {
             return Ok(false);
         };
         while !body.is_empty() {
-            let counts = node
-                .by_kind
-                .get_mut(usize::from(body.take_u8()?))
-                .ok_or(DecodeError::OutOfRange)?;
+            let kind = usize::from(body.take_u8()?);
+            let counts = node.by_kind.get_mut(kind).ok_or(DecodeError::OutOfRange)?;
             let (name, count) = (body.take_bytes()?, body.take_varint()? as usize);
             counts.remove(name);
             if count > 0 {

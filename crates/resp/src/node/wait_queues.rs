@@ -141,13 +141,11 @@ impl WaitQueues {
             keys.into_iter()
                 .for_each(|key| table.wake_consumers(&(key.clone(), CollectionKind::Stream)));
         }
-        let changed = events.into_iter().filter_map(|event| match event {
-            ChangeEvent::Put(entry) => {
-                Some((CollectionKind::of(entry.media_type.as_ref())?, entry.key))
-            }
-            _ => None,
+        let changed = events.into_iter().filter_map(|event| {
+            let ChangeEvent::Put(entry) = event else { return None };
+            Some((entry.key, CollectionKind::of(entry.media_type.as_ref())?))
         });
-        let changed: foldhash::HashSet<_> = changed.map(|(kind, key)| (key, kind)).collect();
+        let changed: foldhash::HashSet<_> = changed.collect();
         for key in changed {
             if self.table.lock().wake(&key, 1) > 1 && key.1 != CollectionKind::Stream {
                 let length = service.collection_length(&key.0).await.unwrap_or(0);
@@ -164,11 +162,8 @@ impl WaitTable {
     fn wake(&self, key: &(Key, CollectionKind), count: usize) -> usize {
         let Some(queue) = self.queues.get(key) else { return 0 };
         let count = if key.1 == CollectionKind::Stream { usize::MAX } else { count };
-        queue
-            .values()
-            .filter(|signal| signal.group.is_none())
-            .take(count)
-            .for_each(|signal| self.signal(signal));
+        let ungrouped = queue.values().filter(|signal| signal.group.is_none());
+        ungrouped.take(count).for_each(|signal| self.signal(signal));
         queue.len()
     }
 

@@ -57,10 +57,8 @@ impl Service {
     }
 
     pub(crate) async fn collect_garbage_or_warn(&self) {
-        kvstore_storage::job_health::record(
-            "delete the elements of deleted collections",
-            &self.collect_garbage().await,
-        );
+        let result = self.collect_garbage().await;
+        kvstore_storage::job_health::record("delete the elements of deleted collections", &result);
     }
 
     /// Runs one round. An error in one tree does not keep the others from being collected.

@@ -348,12 +348,9 @@ impl AppendStep {
             Element::from_request(self.kind, json.get())
                 .map_err(|problem| invalid(format!("element {index} {problem}")))
         };
-        let elements: Vec<_> = elements
-            .into_iter()
-            .enumerate()
-            .map(decode)
-            .chain(self.extras.attached.clone().map(Ok))
-            .collect::<Result<_, _>>()?;
+        let decoded = elements.into_iter().enumerate().map(decode);
+        let attached = self.extras.attached.clone().map(Ok);
+        let elements: Vec<_> = decoded.chain(attached).collect::<Result<_, _>>()?;
         for (index, element) in elements.iter().enumerate() {
             if has_members(self.kind) {
                 collection.prefetch(view, (&elements, index), |element| {

@@ -70,10 +70,8 @@ impl StreamGroups<'_> {
         let start_of = |group, stage| GroupCursor { group, stage, from: 0 };
         if at.stage == COUNTERS {
             let StreamCounters { entries_added, max_deleted_id } = self.stream.counters();
-            records.push(GroupRecord::Stream {
-                entries_added,
-                max_deleted_entry_id: format_stream_id(max_deleted_id),
-            });
+            let max_deleted_entry_id = format_stream_id(max_deleted_id);
+            records.push(GroupRecord::Stream { entries_added, max_deleted_entry_id });
             return Ok(Some(start_of(0, GROUP)));
         }
         let Some(id) = self.children(STREAM, at.group, 1)?.pop() else { return Ok(None) };
@@ -81,11 +79,8 @@ impl StreamGroups<'_> {
         let (name, mut last) = (text(&group.name), None);
         let next_stage = if id != at.group || at.stage == GROUP {
             let last_delivered_id = format_stream_id(group.last_delivered_id);
-            records.push(GroupRecord::Group {
-                name,
-                last_delivered_id,
-                entries_read: group.entries_read,
-            });
+            let entries_read = group.entries_read;
+            records.push(GroupRecord::Group { name, last_delivered_id, entries_read });
             Some(start_of(id, CONSUMERS))
         } else if at.stage == CONSUMERS {
             for child in self.children(id, at.from, wanted)? {
@@ -112,10 +107,8 @@ impl StreamGroups<'_> {
             }
             id.checked_add(1).map(|next| start_of(next, GROUP))
         };
-        Ok(last
-            .and_then(|last| last.checked_add(1))
-            .map(|from| GroupCursor { from, ..at })
-            .or(next_stage))
+        let next = last.and_then(|last| last.checked_add(1));
+        Ok(next.map(|from| GroupCursor { from, ..at }).or(next_stage))
     }
 
     /// Creates or updates what the records describe.
@@ -127,10 +120,8 @@ impl StreamGroups<'_> {
             match record {
                 GroupRecord::Stream { entries_added, max_deleted_entry_id } => {
                     let entries_added = self.stream.len().max(*entries_added);
-                    self.head()?.counters = StreamCounters {
-                        entries_added,
-                        max_deleted_id: parse(max_deleted_entry_id)?,
-                    };
+                    let max_deleted_id = parse(max_deleted_entry_id)?;
+                    self.head()?.counters = StreamCounters { entries_added, max_deleted_id };
                 }
                 GroupRecord::Group { name, last_delivered_id, entries_read } => {
                     let mut group = self.group_or_new(&escape::to_bytes(name))?;
@@ -148,11 +139,8 @@ impl StreamGroups<'_> {
                     let mut group = self.imported_group(group)?;
                     let mut consumer = self.consumer_or_new(&group, &escape::to_bytes(consumer))?;
                     consumer.seen_time = consumer.seen_time.max(*delivery_time);
-                    self.assign(
-                        (&mut group, &mut consumer),
-                        parse(id)?,
-                        (*delivery_time, *deliveries),
-                    )?;
+                    let delivery = (*delivery_time, *deliveries);
+                    self.assign((&mut group, &mut consumer), parse(id)?, delivery)?;
                     self.save_consumer(&consumer)?;
                     self.save_group(&group)?;
                 }

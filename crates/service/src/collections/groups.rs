@@ -246,12 +246,8 @@ impl StreamGroups<'_> {
         count: u64,
     ) -> Result<Vec<u128>, ViewError> {
         let mut directory = self.directory(parent)?;
-        Ok(self
-            .table(&mut directory)
-            .rows_from(from, count)?
-            .into_iter()
-            .map(|(id, _)| id)
-            .collect())
+        let rows = self.table(&mut directory).rows_from(from, count)?;
+        Ok(rows.into_iter().map(|(id, _)| id).collect())
     }
 
     pub(super) fn read_group(&mut self, id: u128) -> Result<Option<ConsumerGroup>, ViewError> {
@@ -296,20 +292,15 @@ impl StreamGroups<'_> {
     fn decode_pending(&self, id: u128, mut value: &[u8]) -> Result<PendingEntry, ViewError> {
         let mut decode = || {
             let owner = u128::from_be_bytes(value.take_array()?);
-            Ok(PendingEntry {
-                id,
-                owner,
-                delivery_time: value.take_varint()?,
-                deliveries: value.take_varint()?,
-            })
+            let delivery_time = value.take_varint()?;
+            Ok(PendingEntry { id, owner, delivery_time, deliveries: value.take_varint()? })
         };
         decode().map_err(|_: DecodeError| self.inconsistency())
     }
 
     fn directory(&mut self, parent: u128) -> Result<SortedTable, ViewError> {
-        Ok(self
-            .read_record(!parent, |record| SortedTable::decode(record, record))?
-            .unwrap_or_default())
+        let directory = self.read_record(!parent, |record| SortedTable::decode(record, record))?;
+        Ok(directory.unwrap_or_default())
     }
 
     fn add_child(&mut self, parent: u128, name: &[u8]) -> Result<u128, ViewError> {

@@ -54,11 +54,8 @@ impl WatchedDocuments {
                 _ if last_changes.get(&head.key) != Some(&index) => continue,
                 _ if bytes >= PAGE_BYTES_MAX => None,
                 _ => {
-                    let read = service.document_at(
-                        head.clone(),
-                        query.projection,
-                        Consistency::Linearizable,
-                    );
+                    let consistency = Consistency::Linearizable;
+                    let read = service.document_at(head.clone(), query.projection, consistency);
                     match Box::pin(read).await {
                         Ok(None) => {
                             busy.push(head.key);

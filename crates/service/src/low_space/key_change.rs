@@ -32,11 +32,8 @@ impl BatchChanges {
         let mut changes = Self::default();
         let mut consistency = Consistency::Linearizable;
         // The head of a collection accounts for its parts.
-        for item in batch
-            .items()
-            .iter()
-            .filter(|item| !is_part(item.key.as_str()) || is_staged_head(item.key.as_str()))
-        {
+        let is_counted = |key: &str| !is_part(key) || is_staged_head(key);
+        for item in batch.items().iter().filter(|item| is_counted(item.key.as_str())) {
             match KeyChange::read(store, item, consistency, now).await? {
                 Comparison::Changed(change) => changes.keys.push(change),
                 Comparison::Rewritten(bytes) => changes.rewritten_bytes += bytes,
@@ -99,11 +96,9 @@ impl KeyContents {
         });
         // A hash has the size of its JSON object, so converting it does not count as growth.
         let separators = if kind == Some(CollectionKind::Hash) { 2 } else { size.length };
+        let key_bytes = item.key.as_bytes().len() as u64;
         Self {
-            bytes: ENTRY_OVERHEAD_BYTES
-                + item.key.as_bytes().len() as u64
-                + size.bytes
-                + separators,
+            bytes: ENTRY_OVERHEAD_BYTES + key_bytes + size.bytes + separators,
             length: size.length,
             grouped_last_id: size.grouped_last_id,
             kind,

@@ -19,30 +19,20 @@ pub(super) fn find_group(
     suffix: &str,
 ) -> Result<ConsumerGroup, CommandError> {
     stream.groups(context.view).group(name)?.ok_or_else(|| {
-        format!(
-            "NOGROUP No such key '{}' or consumer group '{}'{suffix}",
-            display_bytes(key),
-            display_bytes(name)
-        )
-        .into()
+        let (key, name) = (display_bytes(key), display_bytes(name));
+        format!("NOGROUP No such key '{key}' or consumer group '{name}'{suffix}").into()
     })
 }
 
 pub(super) fn no_such_group(key: &[u8], name: &[u8]) -> CommandError {
-    format!(
-        "NOGROUP No such consumer group '{}' for key name '{}'",
-        display_bytes(name),
-        display_bytes(key)
-    )
-    .into()
+    let (key, name) = (display_bytes(key), display_bytes(name));
+    format!("NOGROUP No such consumer group '{name}' for key name '{key}'").into()
 }
 
 pub(super) fn subcommand_syntax(command: &str, subcommand: &[u8]) -> CommandError {
-    format!(
-        "ERR unknown subcommand or wrong number of arguments for '{}'. Try {command} HELP.",
-        display_bytes(subcommand)
-    )
-    .into()
+    let name = display_bytes(subcommand);
+    format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP.")
+        .into()
 }
 
 /// Iterates over pending entries while a command changes them. It reads growing batches, so that a

@@ -184,11 +184,8 @@ pub(crate) fn xautoclaim(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
                 ClaimOutcome::ReplyFull => break entry.id,
             }
         };
-        Ok(Reply::Array(vec![
-            id_reply(next),
-            Reply::Array(delivery.finish(context)?),
-            Reply::Array(deleted),
-        ]))
+        let claimed = Reply::Array(delivery.finish(context)?);
+        Ok(Reply::Array(vec![id_reply(next), claimed, Reply::Array(deleted)]))
     })
 }
 
@@ -324,11 +321,8 @@ impl<'s> Delivery<'s> {
             }
             let deliveries =
                 pending.map_or(1, |entry| entry.deliveries).saturating_add((!claim.just_id).into());
-            self.assign(
-                context,
-                id,
-                (claim.delivery_time, claim.deliveries.unwrap_or(deliveries)),
-            )?;
+            let deliveries = claim.deliveries.unwrap_or(deliveries);
+            self.assign(context, id, (claim.delivery_time, deliveries))?;
             self.consumer.active_time = Some(now(context));
         }
         Ok(ClaimOutcome::Done)
@@ -362,11 +356,8 @@ impl<'s> Delivery<'s> {
         delivery: (u64, u64),
     ) -> Result<(), CommandError> {
         self.is_changed = true;
-        Ok(self.stream.groups(context.view).assign(
-            (&mut self.group, &mut self.consumer),
-            id,
-            delivery,
-        )?)
+        let mut groups = self.stream.groups(context.view);
+        Ok(groups.assign((&mut self.group, &mut self.consumer), id, delivery)?)
     }
 
     fn finish(mut self, context: &mut CommandContext<'_>) -> Result<Vec<Reply>, CommandError> {

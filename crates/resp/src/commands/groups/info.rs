@@ -42,11 +42,8 @@ pub(crate) fn xpending(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let (start, end) = (parse_bound(start, false)?, parse_bound(end, true)?);
     let stream = &mut open(context, key, Stream)?;
     let (mut group, mut rows) = (find_group(context, stream, [key, group], "")?, Vec::new());
-    let mut consumer = match name
-        .first()
-        .map(|name| stream.groups(context.view).consumer(&group, name))
-        .transpose()?
-    {
+    let consumer = name.first().map(|name| stream.groups(context.view).consumer(&group, name));
+    let mut consumer = match consumer.transpose()? {
         Some(None) => return Ok(Reply::Array(rows)),
         consumer => consumer.flatten(),
     };
@@ -59,10 +56,8 @@ pub(crate) fn xpending(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
         let idle = now(context).saturating_sub(entry.delivery_time);
         if idle >= min_idle {
             let owner = Reply::Bulk(stream.groups(context.view).owner(&entry)?.name);
-            rows.push(charged(
-                context,
-                Reply::Array(vec![id_reply(entry.id), owner, idle.into(), entry.deliveries.into()]),
-            )?);
+            let row = vec![id_reply(entry.id), owner, idle.into(), entry.deliveries.into()];
+            rows.push(charged(context, Reply::Array(row))?);
         }
     }
     Ok(Reply::Array(rows))
@@ -176,18 +171,14 @@ fn groups(
             let entries = pending_rows(context, stream, (&mut group, None), count)?;
             let consumers =
                 consumers(context, stream, &mut group, |context, stream, group, mut consumer| {
+                    let active_time = consumer.active_time.map_or(Reply::Integer(-1), Reply::from);
+                    let rows = pending_rows(context, stream, (group, Some(&mut consumer)), count)?;
                     Ok(Some(Reply::map([
                         ("name", Reply::Bulk(consumer.name.clone())),
                         ("seen-time", consumer.seen_time.min(now(context)).into()),
-                        (
-                            "active-time",
-                            consumer.active_time.map_or(Reply::Integer(-1), Reply::from),
-                        ),
+                        ("active-time", active_time),
                         ("pel-count", consumer.pending_count().into()),
-                        (
-                            "pending",
-                            pending_rows(context, stream, (group, Some(&mut consumer)), count)?,
-                        ),
+                        ("pending", rows),
                     ])))
                 })?;
             Reply::map([
@@ -200,15 +191,8 @@ fn groups(
                 ("consumers", consumers),
             ])
         } else {
-            let consumers = stream.groups(context.view).consumer_count(&group)?;
-            Reply::map([
-                name,
-                ("consumers", consumers.into()),
-                ("pending", pending),
-                last,
-                read,
-                lag,
-            ])
+            let consumers = stream.groups(context.view).consumer_count(&group)?.into();
+            Reply::map([name, ("consumers", consumers), ("pending", pending), last, read, lag])
         };
         rows.push(charged(context, row)?);
     }
