@@ -32,6 +32,8 @@ pub struct Caller {
     grants: Vec<PermissionGrant>,
     /// The union of the permissions of all grants, as a bit set.
     permission_bits: u8,
+    /// The permissions that cover all keys.
+    unprefixed_bits: u8,
     /// Whether the service itself acts as this caller, and may use the heads of staged collections.
     may_stage: bool,
     expires_at: Option<Timestamp>,
@@ -85,10 +87,13 @@ impl Caller {
         grants: Vec<PermissionGrant>,
         requests_per_second: Option<NonZeroU32>,
     ) -> Self {
+        let add = |all, permission: &Permission| all | *permission as u8;
+        let unprefixed = grants.iter().filter(|grant| grant.prefixes.is_empty());
         let rights = grants.iter().flat_map(|grant| &grant.rights);
         Self {
             name: name.into(),
-            permission_bits: rights.fold(0, |all, permission| all | *permission as u8),
+            unprefixed_bits: unprefixed.flat_map(|grant| &grant.rights).fold(0, add),
+            permission_bits: rights.fold(0, add),
             grants,
             may_stage: false,
             expires_at: None,
@@ -282,9 +287,8 @@ impl Caller {
     }
 
     fn covers(&self, permission: Permission, matches_prefix: impl Fn(&str) -> bool) -> bool {
-        self.grants_with(permission).any(|grant| {
-            grant.prefixes.is_empty() || grant.prefixes.iter().any(|prefix| matches_prefix(prefix))
-        })
+        let matches = |grant: &PermissionGrant| grant.prefixes.iter().any(|it| matches_prefix(it));
+        self.unprefixed_bits & permission as u8 != 0 || self.grants_with(permission).any(matches)
     }
 
     fn grants_with(&self, permission: Permission) -> impl Iterator<Item = &PermissionGrant> {

@@ -38,6 +38,7 @@ impl Key {
     ///
     /// # Errors
     /// See [`KeyError`].
+    #[inline]
     pub fn new(text: &str) -> Result<Self, KeyError> {
         if text.is_empty() {
             return Err(KeyError::Empty);
@@ -50,7 +51,7 @@ impl Key {
                 return Err(KeyError::TooLong { chars });
             }
         }
-        if text.as_bytes().contains(&0) {
+        if memchr::memchr(0, text.as_bytes()).is_some() {
             return Err(KeyError::Nul);
         }
         Ok(Self(SmolStr::new(text)))
@@ -60,6 +61,7 @@ impl Key {
     ///
     /// # Errors
     /// See [`KeyError`].
+    #[inline]
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, KeyError> {
         Self::new(std::str::from_utf8(bytes).map_err(|_| KeyError::NotUtf8)?)
     }
@@ -88,12 +90,14 @@ impl Key {
 
     /// Returns the key as a string.
     #[must_use]
+    #[inline]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// Returns the key's UTF-8 bytes, which determine its sort order.
     #[must_use]
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }

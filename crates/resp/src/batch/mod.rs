@@ -172,7 +172,8 @@ impl BatchRun<'_> {
         let is_bulk_delete =
             matches!(&*operations, [Operation::Command(call)] if call.deletes_in_batches());
         let (client, operations) = (Arc::clone(&self.client), Operations::new(operations));
-        let mut executor = Executor::new(node, self.session, self.caller, client, operations);
+        let mut executor = Executor::new(node, self.session, self.caller, client);
+        executor.schedule(operations);
         while let Some(CommandResults { results, meter: _meter }) = executor.next(&|| false).await {
             for result in results {
                 match result {

@@ -9,7 +9,7 @@ use kvstore_types::{CollectionKind, Projection};
 use super::scan;
 use crate::{
     data::databases::DatabaseNumber,
-    error::{CommandError, SYNTAX},
+    error::SYNTAX,
     handler::{
         arguments::{keyword, parse_integer, split},
         command::{CommandContext, CommandResult},

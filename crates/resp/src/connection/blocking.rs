@@ -168,8 +168,8 @@ impl RespConnection<'_> {
             self.resolve_last_ids(&session, caller, call).await?;
         }
         let operations = Operations::one(call.clone());
-        let mut executor =
-            Executor::new(self.node, &session, caller, Arc::clone(&self.client), operations);
+        let mut executor = Executor::new(self.node, &session, caller, Arc::clone(&self.client));
+        executor.schedule(operations);
         // An attempt can wait for an election, during which the client may leave.
         let withdrawn = executor.withdrawn.insert(CancellationToken::new()).clone();
         let watch_client = async {

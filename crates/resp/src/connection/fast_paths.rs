@@ -63,8 +63,8 @@ impl RespConnection<'_> {
             if is_collection && let Some(request) = rest.split_off_first() {
                 let operations =
                     Operations::new(Vec::from_iter(request.call().map(Operation::Command)));
-                let requests = [(request, None)].into_iter();
-                Box::pin(self.execute(session, caller, operations, requests)).await?;
+                let requests = std::slice::from_ref(request);
+                Box::pin(self.execute(session, caller, operations, requests, &mut [None])).await?;
                 continue;
             }
             let (result, count) = match (read, large) {

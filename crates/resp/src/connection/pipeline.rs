@@ -60,18 +60,18 @@ impl RespConnection<'_> {
         Ok(())
     }
 
-    /// Runs operations and sends the replies. A request that has no result gets that of the next
-    /// operation.
-    pub(crate) async fn execute<'r>(
+    /// Runs operations and sends the replies. A request that has no result in `replies` gets that
+    /// of the next operation.
+    pub(crate) async fn execute(
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
         operations: Operations,
-        requests: impl Iterator<Item = (&'r RespRequest<'r>, Option<CommandResult>)>,
+        mut requests: &[RespRequest<'_>],
+        mut replies: &mut [Option<CommandResult>],
     ) -> io::Result<()> {
-        let mut executor =
-            Executor::new(self.node, session, caller, Arc::clone(&self.client), operations);
-        let mut requests = requests.peekable();
+        let mut executor = Executor::new(self.node, session, caller, Arc::clone(&self.client));
+        executor.schedule(operations);
         loop {
             let stream = &self.socket.stream;
             let CommandResults { results, meter: _meter } =
@@ -83,19 +83,23 @@ impl RespConnection<'_> {
             }
             let is_finished = results.is_empty();
             let mut results = results.into_iter();
-            let _paused = session.pause();
-            while let Some(result) =
-                requests.peek_mut().and_then(|(_, ready)| ready.take().or_else(|| results.next()))
-                && let Some((request, _)) = requests.next()
+            while let Some((request, ready)) = requests.first().zip(replies.first_mut())
+                && let Some(result) = ready.take().or_else(|| results.next())
             {
-                self.send_result(request, result).await?;
+                requests.split_off_first();
+                replies.split_off_first_mut();
+                if let Some(large) = self.buffer_result(request, result)? {
+                    let _paused = session.pause();
+                    Box::pin(self.socket.send(large, self.client.version)).await?;
+                }
             }
-            if is_finished || requests.peek().is_none() {
-                self.is_closing |= executor.is_abandoned || requests.peek().is_some();
+            if is_finished || requests.is_empty() {
+                self.is_closing |= executor.is_abandoned || !requests.is_empty();
                 return Ok(());
             }
             // Sending a reply can change the mode of `CLIENT REPLY`.
             executor.client = Arc::clone(&self.client);
+            let _paused = session.pause();
             // Writing to a disconnected client fails, which stops the rest of its reads.
             if executor.only_reads_remain() && self.socket.stream.is_closed_by_peer() {
                 self.socket.flush().await?;
@@ -214,8 +218,7 @@ impl RespConnection<'_> {
         for (index, request) in requests.iter().enumerate() {
             ready.push(self.plan(&mut plan, request, index >= group.through_last_exec).transpose());
         }
-        let requests = requests.iter().zip(ready.drain(..));
-        self.execute(session, caller, Operations::new(plan.operations), requests).await
+        self.execute(session, caller, Operations::new(plan.operations), requests, &mut ready).await
     }
 
     /// Returns the reply of a request that only concerns the connection. Any other request adds an

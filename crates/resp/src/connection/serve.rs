@@ -277,7 +277,8 @@ impl RespConnection<'_> {
         let mut ends = SmallVec::<[_; 4]>::with_capacity(estimate);
         let mut parsed = 0;
         let mut protocol_error = None;
-        while ends.len() < commands_max && parsed < ITERATION_BYTES_MAX {
+        while ends.len() < commands_max && parsed < self.socket.input.len().min(ITERATION_BYTES_MAX)
+        {
             match parser.next(&mut self.socket.input, parsed, bounds, &mut argument_ranges) {
                 Ok(Some(end)) => parsed = end,
                 unparsed => {

@@ -211,18 +211,20 @@ impl RespSocket {
         &mut self.output
     }
 
-    /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
-    pub(crate) async fn send(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
+    /// Appends a reply to the output buffer, or returns it if it does not fit.
+    #[inline]
+    pub(crate) fn buffer(&mut self, reply: Reply, version: RespVersion) -> Option<Reply> {
         let bytes = reply.wire_bytes();
         if self.output.len() + bytes >= SEND_BYTES {
-            return Box::pin(self.send_in_pieces(reply, version)).await;
+            return Some(reply);
         }
         reply.write(self.output_for(bytes * 9 / 8 + 16), version);
-        Ok(())
+        None
     }
 
-    async fn send_in_pieces(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
-        let mut next = Some(reply);
+    /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
+    pub(crate) async fn send(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
+        let mut next = self.buffer(reply, version);
         let mut open_aggregates = Vec::new();
         loop {
             match next.map(|reply| reply.write_header(&mut self.output, version)) {

@@ -232,6 +232,16 @@ impl RespConnection<'_> {
         request: &RespRequest<'_>,
         result: CommandResult,
     ) -> io::Result<()> {
+        let Some(large) = self.buffer_result(request, result)? else { return Ok(()) };
+        Box::pin(self.socket.send(large, self.client.version)).await
+    }
+
+    /// Like [`Self::send_result`], but returns a reply that does not fit into the output buffer.
+    pub(crate) fn buffer_result(
+        &mut self,
+        request: &RespRequest<'_>,
+        result: CommandResult,
+    ) -> io::Result<Option<Reply>> {
         let reply = match result {
             Ok(reply) => reply,
             Err(error) if self.closes_instead_of(&error) => {
@@ -250,16 +260,18 @@ impl RespConnection<'_> {
         if error.is_some() && self.has_token() {
             request.log_if_unsupported(self.node);
         }
-        self.log(request, error);
+        if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
+            self.log(request, error);
+        }
         let should_send = self.client.reply_mode == ReplyMode::On
             || Arc::make_mut(&mut self.client).should_send_reply();
         // As in Redis, `CLIENT REPLY` does not suppress the confirmations of subscriptions.
         if (should_send || matches!(reply, Reply::Push(_)))
             && let Some(reply) = self.defer(reply)
         {
-            return self.socket.send(reply, self.client.version).await;
+            return Ok(self.socket.buffer(reply, self.client.version));
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Returns whether a node that cannot serve closes the connection instead of sending `error`.

@@ -60,15 +60,14 @@ pub(super) struct KnownFailures {
 pub(crate) type DisconnectCheck<'a> = &'a (dyn Fn() -> bool + Sync);
 
 impl<'a> Executor<'a> {
-    /// `operations` must be a single operation, or groupable ones with at most `GROUP_KEYS_MAX` keys.
+    #[inline(always)]
     pub(crate) fn new(
         node: &'a Arc<RespNode>,
         session: &'a Session<'a>,
         caller: &'a Arc<Caller>,
         client: Arc<ClientSettings>,
-        operations: Operations,
     ) -> Self {
-        let mut executor = Self {
+        Self {
             node,
             session,
             caller,
@@ -79,9 +78,7 @@ impl<'a> Executor<'a> {
             has_conflicted: false,
             pending: SmallVec::new(),
             view: None,
-        };
-        executor.schedule(operations);
-        executor
+        }
     }
 
     /// Returns the results of the next operations, or `None` at the end. Large replies are returned
@@ -91,7 +88,9 @@ impl<'a> Executor<'a> {
         is_disconnected: DisconnectCheck<'_>,
     ) -> Option<CommandResults> {
         loop {
-            if !matches!(self.pending.last(), Some((_, ExecutionMode::ContinuedRead(_)))) {
+            if self.view.is_some()
+                && !matches!(self.pending.last(), Some((_, ExecutionMode::ContinuedRead(_))))
+            {
                 self.view = None;
             }
             let results = match self.pending.pop().filter(|_| !self.is_abandoned)? {
@@ -117,8 +116,9 @@ impl<'a> Executor<'a> {
         self.pending.iter().all(|(_, mode)| !matches!(mode, ExecutionMode::Transaction))
     }
 
-    /// Makes these operations the next ones to run.
-    pub(super) fn schedule(&mut self, operations: Operations) {
+    /// Makes these operations the next ones to run. They must be a single operation, or groupable
+    /// ones with at most `GROUP_KEYS_MAX` keys.
+    pub(crate) fn schedule(&mut self, operations: Operations) {
         if operations.iter().any(|operation| self.needs_transaction(operation)) {
             self.pending.push((operations, ExecutionMode::Transaction));
         } else if !operations.is_empty() {

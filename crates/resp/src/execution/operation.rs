@@ -18,7 +18,7 @@ use crate::{
         memory_meter::MemoryMeter,
         properties::CommandKind,
     },
-    limits::{PREFETCHED_COMMANDS_MAX, REPLIES_BYTES_MAX},
+    limits::{GROUP_KEYS_MAX, PREFETCHED_COMMANDS_MAX, REPLIES_BYTES_MAX},
     protocol::reply::Reply,
 };
 
@@ -147,7 +147,7 @@ impl Operations {
             }
             for call in operation.calls() {
                 database = call.database_after(database);
-                keys.reserve(call.spec.key_names(&call.arguments).size_hint().0);
+                keys.reserve(call.spec.keys_max(call.arguments.len()).min(GROUP_KEYS_MAX));
                 call.keys(database).for_each(|key| keys.push(key));
             }
         }

@@ -73,17 +73,11 @@ impl Executor<'_> {
         failures: &KnownFailures,
         is_disconnected: DisconnectCheck<'_>,
     ) -> Result<CommandResults, CommandError> {
-        let running = || {
-            operations
-                .iter()
-                .filter(|operation| failures.of(operation).is_none())
-                .flat_map(Operation::calls)
-        };
+        let is_running = |operation: &&Operation| failures.of(operation).is_none();
+        let running = || operations.iter().filter(is_running).flat_map(Operation::calls);
+        let arguments: usize = running().map(|call| call.arguments.len()).sum();
         let mut arguments_meter = MemoryMeter::default();
-        arguments_meter.add(
-            &self.node.reply_budget,
-            running().map(|call| call.arguments.len() * ARGUMENT_BYTES).sum(),
-        )?;
+        arguments_meter.add(&self.node.reply_budget, arguments * ARGUMENT_BYTES)?;
         let is_shared = operations.len() > 1 || self.view.is_some();
         if self.view.is_none() {
             self.load(operations, failures).await?;

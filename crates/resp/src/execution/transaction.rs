@@ -18,7 +18,7 @@ use crate::{
         operation::{CommandResults, Operation, Operations, prefetch_members},
     },
     handler::{
-        command::{CommandCall, CommandContext, CommandOrigin, GroupState, RemovalBatch},
+        command::{CommandContext, CommandOrigin, GroupState, RemovalBatch},
         deadline::Deadline,
     },
     limits::{
@@ -151,11 +151,17 @@ impl RespNode {
         client: &mut Arc<ClientSettings>,
         plan: TransactionPlan,
     ) -> TransactionOutcome {
+        let mut steps = 0;
+        let mut may_block = false;
+        plan.operations.calls().for_each(|call| {
+            steps += call.steps();
+            may_block |= call.spec.may_block();
+        });
         let transaction = TransactionSpec {
             caller: Arc::clone(caller),
             keys: plan.operations.keys(client.database, |_| true),
-            steps: plan.operations.calls().map(CommandCall::steps).sum(),
-            may_block: plan.operations.calls().any(|call| call.spec.may_block()),
+            steps,
+            may_block,
             retries: plan.retries,
             is_divisible: plan.is_divisible(),
             is_pipeline: plan.operations.len() > 1,

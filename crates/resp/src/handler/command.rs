@@ -125,7 +125,7 @@ impl CommandSpec {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn key_names<'a>(
         &self,
         arguments: &'a [Bytes],
@@ -216,19 +216,16 @@ impl CommandCall {
 /// The command table, indexed by name.
 pub(crate) struct CommandTable {
     pub(crate) specs: &'static [CommandSpec],
-    indexes: HashMap<&'static [u8], usize>,
+    indexes: HashMap<(u128, usize), usize>,
 }
 
 impl CommandTable {
     pub(crate) fn new(specs: &'static [CommandSpec]) -> Self {
-        Self {
-            specs,
-            indexes: specs
-                .iter()
-                .enumerate()
-                .map(|(index, spec)| (spec.name.as_bytes(), index))
-                .collect(),
-        }
+        let indexes = specs
+            .iter()
+            .zip(0..)
+            .filter_map(|(spec, index)| Some((pack(spec.name.as_bytes())?, index)));
+        Self { specs, indexes: indexes.collect() }
     }
 
     /// Looks up a command and returns its index in the table and its specification.
@@ -236,16 +233,18 @@ impl CommandTable {
         let index = match name {
             b"GET" | b"get" => 0,
             b"SET" | b"set" => 1,
-            _ => {
-                let mut buffer = [0; 16];
-                let lowered = buffer.get_mut(..name.len())?;
-                lowered.copy_from_slice(name);
-                lowered.make_ascii_lowercase();
-                *self.indexes.get(&*lowered)?
-            }
+            _ => *self.indexes.get(&pack(name)?)?,
         };
         Some((index, self.specs.get(index)?))
     }
+}
+
+/// Returns a name in lowercase as a number, with its length.
+fn pack(name: &[u8]) -> Option<(u128, usize)> {
+    let mut padded = [0; 16];
+    padded.get_mut(..name.len())?.copy_from_slice(name);
+    padded.make_ascii_lowercase();
+    Some((u128::from_le_bytes(padded), name.len()))
 }
 
 /// The state that the commands of one transaction or one group of reads share, in addition to their
@@ -318,7 +317,11 @@ impl CommandContext<'_> {
     /// because every loop over keys calls it.
     pub(crate) fn key(&self, name: &[u8]) -> Result<Key, CommandError> {
         self.check_deadline()?;
-        self.client.database.key(name)
+        let is_verbatim = self.client.database.number() == 0 && name.is_ascii();
+        match self.view.next_key(name) {
+            Some(key) if is_verbatim => Ok(key),
+            _ => self.client.database.key(name),
+        }
     }
 
     /// Stores a long name with its key if the transaction writes that key.

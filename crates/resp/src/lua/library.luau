@@ -3,6 +3,8 @@
 local struct, command, sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
 
 local find, gsub, sub = string.find, string.gsub, string.sub
+-- Every run uses these, and a local is faster than a global.
+local select, type, xpcall = select, type, xpcall
 
 -- The state of the running script.
 local keys, arguments, json_settings

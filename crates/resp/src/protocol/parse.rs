@@ -31,7 +31,7 @@ pub(crate) enum ProtocolError {
     Http,
 }
 
-pub(crate) type ArgumentRanges = SmallVec<[Range<usize>; 8]>;
+pub(crate) type ArgumentRanges = SmallVec<[Range<usize>; 12]>;
 type ParseResult<T> = Result<Option<T>, ProtocolError>;
 
 /// The parser state of one connection.
@@ -67,10 +67,9 @@ impl RespParser {
             arguments.truncate(before);
             return length;
         };
-        arguments
-            .iter_mut()
-            .skip(before)
-            .for_each(|argument| *argument = start + argument.start..start + argument.end);
+        for argument in arguments.split_at_mut(before).1 {
+            *argument = start + argument.start..start + argument.end;
+        }
         Ok(Some(start + length))
     }
 
@@ -110,7 +109,7 @@ impl RespParser {
 
 /// Parses the remaining arguments of an array, as far as they have been received, and appends them
 /// to `arguments`. Returns the end offset once all of them have been parsed.
-#[inline]
+#[inline(always)]
 fn parse_bulk_strings(
     input: &[u8],
     (at, missing): &mut (usize, usize),
@@ -125,6 +124,7 @@ fn parse_bulk_strings(
     Ok(Some(*at))
 }
 
+#[cold]
 fn malformed(text: &str) -> ProtocolError {
     ProtocolError::Malformed(format!("ERR Protocol error: {text}"))
 }
@@ -160,6 +160,7 @@ fn long_length(rest: &[u8], at: usize, error_message: &str) -> ParseResult<(i64,
     }
 }
 
+#[inline(always)]
 fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usize>> {
     match input.get(at) {
         None => return Ok(None),
@@ -188,6 +189,7 @@ fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usi
     }
 }
 
+#[cold]
 fn inline(
     input: &mut [u8],
     limits: CommandLimits,

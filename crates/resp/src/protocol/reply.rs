@@ -130,7 +130,7 @@ impl Reply {
 
     /// Appends the reply's header and returns its body. The caller writes the body, so that it can
     /// flush in between.
-    #[inline(never)]
+    #[inline(always)]
     pub(crate) fn write_header(self, out: &mut Vec<u8>, version: RespVersion) -> ReplyBody {
         let is_resp3 = version == RespVersion::Resp3;
         let (kind, count, elements) = match self {

@@ -165,9 +165,6 @@ impl Collection {
 
     /// A faster [`Self::visit`] for the small payloads of a paged collection. Returns `false` if it
     /// has not visited all of the range.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn visit_small(
         &self,
         view: &mut TransactionView,
@@ -179,9 +176,6 @@ impl Collection {
     }
 
     /// Returns the element with this rank.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn get(&self, view: &mut TransactionView, rank: u64) -> Result<Element, ViewError> {
         let mut found = None;
         self.visit(view, rank..rank + 1, false, |_, element| {
@@ -227,9 +221,6 @@ impl Collection {
     }
 
     /// Returns the number of elements whose sort key is less than `sort_key`.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn rank_of(&self, view: &mut TransactionView, sort_key: u128) -> Result<u64, ViewError> {
         match &self.head.body {
             HeadBody::Inline(elements) => {
@@ -240,17 +231,11 @@ impl Collection {
     }
 
     /// Returns the number of elements whose sort key is not greater than `sort_key`.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn rank_after(&self, view: &mut TransactionView, sort_key: u128) -> Result<u64, ViewError> {
         sort_key.checked_add(1).map_or(Ok(self.len()), |next| self.rank_of(view, next))
     }
 
     /// Inserts an element. The caller must keep sort keys in order and members distinct.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn insert(
         &mut self,
         view: &mut TransactionView,
@@ -261,9 +246,6 @@ impl Collection {
     }
 
     /// Replaces a range of ranks with one element.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn splice(
         &mut self,
         view: &mut TransactionView,
@@ -297,9 +279,6 @@ impl Collection {
     }
 
     /// Removes a range of ranks.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn remove(
         &mut self,
         view: &mut TransactionView,
@@ -330,9 +309,6 @@ impl Collection {
 
     /// Writes the head if the collection has changed. Deletes the key if no element remains, unless
     /// it is a stream.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn save(mut self, view: &mut TransactionView) -> Result<(), ViewError> {
         if !self.is_changed {
             return Ok(());
@@ -362,9 +338,6 @@ impl Collection {
 
     /// Makes the key `to` the owner of the tree. The caller must store the same head under that
     /// key.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn transfer_to(&self, view: &mut TransactionView, to: &Key) -> Result<(), ViewError> {
         self.head.trees().try_for_each(|tree| set_owner(view, tree, to))
     }

@@ -13,9 +13,6 @@ use crate::{
 impl Collection {
     /// Removes all other ranks by copying `kept` to a new tree, and leaves the old tree to the
     /// garbage collector. Returns `false` and changes nothing unless this saves much work.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn try_keep_only(
         &mut self,
         view: &mut TransactionView,
@@ -41,9 +38,6 @@ impl Collection {
     }
 
     /// Stores a copy of the elements, the consumer groups and the expiry under the key `to`.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn copy_to(mut self, view: &mut TransactionView, to: Key) -> Result<(), ViewError> {
         view.caller().check_key(Permission::Write, &to)?;
         if has_members(self.kind) && self.len() > TRANSACTION_ITEMS_MAX as u64 {

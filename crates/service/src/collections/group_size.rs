@@ -24,9 +24,6 @@ pub struct GroupsSize {
 
 impl StreamGroups<'_> {
     /// Measures the groups. If there are very many, it extrapolates from a sample.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn size(&mut self) -> Result<GroupsSize, ViewError> {
         let groups = self.stream.group_count();
         if groups == 0 {

@@ -25,7 +25,7 @@ impl InlineElements {
         let (mut rest, mut ends) = (&json[..], Vec::with_capacity(count + 1));
         while !rest.starts_with(b"]") {
             rest = skip_element(if ends.is_empty() { rest } else { rest.strip_prefix(b",")? })?;
-            ends.push(json.len() - rest.len());
+            ends.push(json.len().wrapping_sub(rest.len()));
         }
         Some((Self { text: json.slice(..json.len() - rest.len()), ends }, rest.get(1..)?))
     }
@@ -159,7 +159,7 @@ fn skip_element(json: &[u8]) -> Option<&[u8]> {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn skip_string(json: &[u8]) -> Option<&[u8]> {
     let mut rest = json.strip_prefix(b"\"")?;
     loop {
@@ -171,17 +171,17 @@ fn skip_string(json: &[u8]) -> Option<&[u8]> {
 }
 
 /// Tests eight bytes at once, because most strings are too short to repay a call of `memchr`.
-#[inline]
+#[inline(always)]
 fn find_quote_or_escape(text: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::from_le_bytes([1; 8]);
-    for (index, word) in text.as_chunks().0.iter().take(2).enumerate() {
+    if let Some(word) = text.first_chunk() {
         // The lowest byte that equals `byte` is the lowest one whose high bit is set.
         let find = |byte: u8| {
             let difference = u64::from_le_bytes(*word) ^ (ONES * u64::from(byte));
             difference.wrapping_sub(ONES) & !difference & (ONES << 7)
         };
         if let found @ 1.. = find(b'"') | find(b'\\') {
-            return Some(index * 8 + found.trailing_zeros() as usize / 8);
+            return Some(found.trailing_zeros() as usize / 8);
         }
     }
     memchr::memchr2(b'"', b'\\', text)

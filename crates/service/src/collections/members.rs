@@ -31,9 +31,6 @@ pub struct MemberFilter<'a> {
 
 impl MemberFilter<'_> {
     /// Returns whether the collection has a member.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn contains(&self, view: &mut TransactionView, member: &[u8]) -> Result<bool, ViewError> {
         Ok(match &self.hashes {
             Some((hashes, _)) => hashes.binary_search(&hash(member)).is_ok(),
@@ -44,9 +41,6 @@ impl MemberFilter<'_> {
 
 impl Collection {
     /// Prepares for about this number of membership tests.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn filter(
         &self,
         view: &mut TransactionView,
@@ -72,9 +66,6 @@ impl Collection {
     }
 
     /// Returns the sort key of a member, or `None` if it is not in the collection.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn sort_key_of(
         &self,
         view: &mut TransactionView,
@@ -90,9 +81,6 @@ impl Collection {
     }
 
     /// Returns the rank that a member with this sort key has, or would have if it were added.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn rank_of_member(
         &self,
         view: &mut TransactionView,
@@ -136,9 +124,6 @@ impl Collection {
 
     /// Returns the rank of the first member in a range for which `is_before` returns `false`. The
     /// search starts with the last member, because new members with equal scores usually sort last.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn partition_point(
         &self,
         view: &mut TransactionView,
@@ -158,9 +143,6 @@ impl Collection {
     }
 
     /// Adds a member to a set, and returns whether it is new.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn add_member(
         &mut self,
         view: &mut TransactionView,
@@ -174,9 +156,6 @@ impl Collection {
     }
 
     /// Stores a member of a sorted set. `previous` is the result of [`Self::sort_key_of`].
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn set_score(
         &mut self,
         view: &mut TransactionView,
@@ -205,9 +184,6 @@ impl Collection {
     }
 
     /// Removes a member or a field, and returns whether it existed.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn remove_member(
         &mut self,
         view: &mut TransactionView,
@@ -219,9 +195,6 @@ impl Collection {
     }
 
     /// Returns the value of a hash's field.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn field(
         &self,
         view: &mut TransactionView,
@@ -235,9 +208,6 @@ impl Collection {
     }
 
     /// Sets a hash's field, and returns whether it is new.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn set_field(
         &mut self,
         view: &mut TransactionView,
@@ -253,9 +223,6 @@ impl Collection {
     }
 
     /// Adds a field that the hash is known not to have.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn append_field(
         &mut self,
         view: &mut TransactionView,
@@ -266,9 +233,6 @@ impl Collection {
     }
 
     /// Returns a paged hash as a JSON object, or `None` if that would exceed `max_value_bytes`.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn document(&self, view: &mut TransactionView) -> Result<Option<Bytes>, ViewError> {
         let size = usize::try_from(self.paged_bytes().unwrap_or(0) + 1).unwrap_or(usize::MAX);
         if view.check_value_size(size).is_err() {

@@ -5,7 +5,7 @@
 //! (level 0), the rest of the cell is opaque. In an inner page, the sort key is the lowest one in a
 //! child, and it is followed by the child's page number and its number of elements.
 
-use std::{ops::Range, sync::Arc};
+use std::{num::NonZero, ops::Range, sync::Arc};
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
@@ -59,15 +59,24 @@ impl TreePage {
         let (&level, mut rest) = bytes.split_first()?;
         let mut offsets = Vec::with_capacity(rest.len() / 14 + 1);
         let mut count = 0_u64;
-        while let Some((length, after)) = rest.split_first_chunk() {
-            offsets.push(size.wrapping_sub(rest.len() as u32));
-            let cell;
-            (cell, rest) = after.split_at_checked(u16::from_le_bytes(*length).into())?;
-            let child_bytes = cell.len().checked_sub(key_bytes)?;
-            if level > 0 && (child_bytes != 2 * NUMBER_BYTES || weight(level, cell) == 0) {
-                return None;
+        if level == 0 {
+            while let Some((length, after)) = rest.split_first_chunk() {
+                offsets.push(size.wrapping_sub(rest.len() as u32));
+                let length = usize::from(u16::from_le_bytes(*length));
+                rest = after.get(length..).filter(|_| length >= key_bytes)?;
             }
-            count = count.checked_add(weight(level, cell))?;
+            count = offsets.len() as u64;
+        } else {
+            let length = u16::try_from(key_bytes + 2 * NUMBER_BYTES).ok()?;
+            let cells = rest.chunks_exact(LENGTH_BYTES + usize::from(length));
+            rest = cells.remainder();
+            for cell in cells {
+                let weight = NonZero::new(ChildRef::from_cell(cell).count)?;
+                count = count
+                    .checked_add(weight.get())
+                    .filter(|_| cell.starts_with(&length.to_le_bytes()))?;
+            }
+            offsets.extend((1..size).step_by(LENGTH_BYTES + usize::from(length)));
         }
         offsets.push(size);
         rest.is_empty().then(|| Self(Arc::new(IndexedPage { bytes, offsets, count })))

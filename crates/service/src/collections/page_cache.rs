@@ -38,14 +38,18 @@ impl TransactionView {
         page: Option<TreePage>,
     ) -> Result<(), ViewError> {
         let bytes = page.as_ref().map(|page| page.bytes().clone());
-        let Some((key, previous)) = self.parts.pages.remove(&(tree, number)) else {
-            return self.write_part(&tree.part_key(number), bytes, None);
+        let key = match (self.parts.pages.get_mut(&(tree, number)), page) {
+            // Replacing an element usually leaves the pages above its leaf unchanged.
+            (Some((_, cached)), Some(page)) if cached.bytes() == page.bytes() => return Ok(()),
+            (Some((key, cached)), Some(page)) => {
+                *cached = page;
+                key.clone()
+            }
+            _ => {
+                self.parts.pages.remove(&(tree, number));
+                tree.part_key(number)
+            }
         };
-        // Replacing an element usually leaves the pages above its leaf unchanged.
-        if bytes.as_ref() != Some(previous.bytes()) {
-            self.write_part(&key, bytes, None)?;
-        }
-        self.parts.pages.extend(page.map(|page| ((tree, number), (key, page))));
-        Ok(())
+        self.write_part(&key, bytes, None).inspect_err(|_| self.parts.pages.clear())
     }
 }

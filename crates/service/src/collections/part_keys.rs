@@ -54,9 +54,11 @@ impl TreeId {
     }
 
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let digits: &[u8; 32] = text.as_bytes().try_into().ok()?;
-        let is_hex = digits.iter().fold(true, |is_hex, digit| is_hex & digit.is_ascii_hexdigit());
-        ArrayString::from(text).ok().filter(|_| is_hex).map(Self)
+        // Without branches, the loop tests many digits at once.
+        let excess =
+            |digit: u8| digit.wrapping_sub(b'0').min(digit.wrapping_sub(b'a').saturating_add(4));
+        let is_hex = text.bytes().map(excess).fold(0, u8::max) < 10;
+        ArrayString::from(text).ok().filter(|id| is_hex && id.is_full()).map(Self)
     }
 
     pub(super) fn from_owner_key(key: &Key) -> Option<Self> {
@@ -103,10 +105,15 @@ impl TreeId {
 
 #[inline(always)]
 fn push_hex<const N: usize>(text: &mut ArrayString<N>, number: u128, digits: usize) {
-    for index in (0..digits).rev() {
-        let digit = (number >> (4 * index)) as u8 & 15;
-        text.push(char::from(digit + if digit < 10 { b'0' } else { b'a' - 10 }));
+    let digit = |value: u8| value.wrapping_add(if value < 10 { b'0' } else { b'a' - 10 });
+    let mut all = [[0; 2]; 16];
+    for (pair, byte) in all.iter_mut().zip(&number.to_be_bytes()) {
+        *pair = [digit(byte >> 4), digit(byte & 15)];
     }
+    text.push_str(
+        std::str::from_utf8(all.as_flattened().split_at(32 - digits).1)
+            .expect("hexadecimal digits are ASCII"),
+    );
 }
 
 /// Reverses [`TreeId::index_key`].

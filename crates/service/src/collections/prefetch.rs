@@ -23,9 +23,6 @@ pub enum MemberUse {
 
 impl Collection {
     /// Call this before using the item at `index`. At intervals, it reads ahead for the next items.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn prefetch<T>(
         &self,
         view: &mut TransactionView,

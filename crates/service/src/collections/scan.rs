@@ -37,9 +37,6 @@ type IndexEntry = (u128, u128);
 impl Collection {
     /// Returns about `count` members from a cursor on, and the next cursor, which is 0 at the end.
     /// An inline collection is returned whole, as in Redis.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn scan(
         &self,
         view: &mut TransactionView,

@@ -176,3 +176,42 @@ async fn collector_that_keeps_failing_appears_in_health() {
         );
     }
 }
+
+#[tokio::test]
+async fn rollback_also_restores_the_checked_pages() {
+    let service = service();
+    transact(&service, |view| fill(view, "a")).await.unwrap();
+    let (before, after) = transact(&service, |view| {
+        let before = elements(view, "a", CollectionKind::Set)?;
+        let failing = |view: &mut _| fill(view, "a").and(Err::<(), _>(ViewError::WrongType));
+        assert!(view.atomically(failing).is_err());
+        Ok((before, elements(view, "a", CollectionKind::Set)?))
+    })
+    .await
+    .unwrap();
+    assert_eq!(before, after);
+}
+
+#[test]
+fn paged_head_decodes_only_if_it_is_complete() {
+    let id = "0123456789abcdef".repeat(2);
+    for (kind, end) in [
+        (CollectionKind::List, r#""last_part":0"#.into()),
+        (CollectionKind::Hash, r#""last_part":7,"last_member":9"#.into()),
+        (CollectionKind::Stream, r#""last_part":7,"last_id":"5-1""#.into()),
+        (
+            CollectionKind::Stream,
+            format!(r#""parts":7,"last_id":"5-1","groups":[2,"{id}",3,4,"1-0"]"#),
+        ),
+    ] {
+        let json = format!(r#"{{"tree":"{id}","length":10,"bytes":{},{end}}}"#, u64::MAX);
+        let decode = |json: &str| head::CollectionHead::decode(kind, &json.to_owned().into());
+        assert_eq!(decode(&json).unwrap().encode(kind), json);
+        for at in 0..json.len() {
+            assert!(decode(&json[..at]).is_err());
+            for wrong in ["\0", "/", "`", "z"] {
+                assert!(decode(&[&json[..at], wrong, &json[at + 1..]].concat()).is_err(), "{at}");
+            }
+        }
+    }
+}

@@ -189,7 +189,10 @@ impl TransactionGroup {
     /// Locks the keys that jobs used without declaring them, and returns whether all were free. A
     /// job that committed without those locks could make their holder conflict repeatedly.
     fn lock_undeclared_keys(&mut self) -> bool {
-        if self.jobs.iter().all(|job| job.state.mode == JobMode::Quick) {
+        let is_covered = |job: &TransactionJob| {
+            job.state.mode == JobMode::Quick || job.keys().eq(&job.usage.keys)
+        };
+        if self.jobs.iter().all(is_covered) {
             return true;
         }
         let mut held: HashSet<Key> = self.keys.iter().cloned().collect();

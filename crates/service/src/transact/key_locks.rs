@@ -210,16 +210,21 @@ impl<J: LockRequest> LockTable<J> {
         let mut blocked = HashSet::new();
         for job in std::mem::take(&mut self.waiting) {
             let keys = job.keys().count();
+            let shared = job.keys().filter(|key| group_keys.contains(*key)).count();
             let is_compatible = match mode.max(job.mode()) {
                 JobMode::Quick => true,
-                JobMode::Trial | JobMode::Thread => job.keys().any(|key| group_keys.contains(key)),
+                JobMode::Trial | JobMode::Thread => shared > 0,
                 JobMode::Alone => false,
             };
             let fits = group.is_empty() || (is_compatible && size + keys <= GROUP_KEYS_MAX);
-            if fits && !job.keys().any(|key| self.held.contains(key) || blocked.contains(key)) {
+            let is_taken =
+                |key| (shared < keys && self.held.contains(key)) || blocked.contains(key);
+            if fits && !job.keys().any(is_taken) {
                 size += keys;
                 mode = mode.max(job.mode());
-                group_keys.extend(job.keys().cloned());
+                if shared < keys {
+                    group_keys.extend(job.keys().cloned());
+                }
                 group.push(job);
             } else {
                 blocked.extend(job.keys().cloned());

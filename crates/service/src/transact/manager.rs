@@ -36,6 +36,7 @@ impl TransactionManager {
     }
 
     /// Submits a closure as a job at once, and returns a future for its result.
+    #[inline(always)]
     pub(super) fn run<T: Send + 'static, E: Send + 'static>(
         &self,
         spec: TransactionSpec,

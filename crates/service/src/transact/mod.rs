@@ -1,8 +1,9 @@
 //! Optimistic transactions, and the life of a Redis command.
 //!
 //! `resp` collects the commands that have arrived on a connection. If none of them writes, they run
-//! as a read without locks (`reads.rs`). Plain puts of unlocked keys go straight to the store.
-//! Anything else becomes one *job*: a closure, and the keys that it declares.
+//! as a read without locks, which starts again on a thread if a page is not in memory (`reads.rs`).
+//! Plain puts of unlocked keys go straight to the store. Anything else becomes one *job*: a closure,
+//! and the keys that it declares.
 //!
 //! 1. **Lock.** The job locks its keys on this node, or waits for them in arrival order.
 //! 2. **Group.** Jobs that arrive together and share no keys form a *combined* group. Jobs that leave
@@ -21,7 +22,7 @@
 //! |---|---|---|
 //! | `Committed` | The batch is durable, or nothing had to be written. | Reply. |
 //! | `Conflict` | A condition failed, so nothing was written. | Retry with the locks held, separately if the group is combined. A job gives up if its own keys have conflicted more often than it allows. |
-//! | `NeedsThread` | On an async worker, the job needs a listing, or an undeclared key or a collection's page that is not in memory. Or its group used up its time before the job began. | Requeue for a thread, where reads may block. |
+//! | `NeedsThread` | On an async worker, the job needs a listing, or an undeclared key or a collection's page that is not in memory. Or it has a time limit, and its group used up its own before the job began. | Requeue for a thread, where reads may block. |
 //! | `TooSlow` | A script or a command on a paged collection passed its time limit: 1 ms on an async worker, or 100 ms for a group of several jobs on a thread. | Requeue for a thread. If it was on one, requeue to run alone, where only the 5 s limit of `resp` can fail it. |
 //! | `MissingLocks` | The job used an undeclared key that is locked. | Declare that key, and requeue. |
 //! | `Invalidated` | Another job's writes were dropped from the batch. | Retry. |
@@ -30,17 +31,19 @@
 //! | `Failed` | The job's own read failed on a thread. | Fail. |
 //! | `GroupFailed` | The group's read or commit failed. | Separate after a full disk, a lack of memory or corruption, unless the group is single. Otherwise fail, but separate the combined jobs that wrote nothing. |
 //!
-//! A *requeued* job keeps its place in the lock queue, and the rest of its group continues without it.
+//! A *requeued* job returns to its old place in the lock queue. The rest of its group commits first,
+//! which is safe because a connection has only one job at a time.
 //! *Separated* jobs keep their locks and become single: all at once from a combined group, and one
 //! after another from a queued one. A full disk accepts a batch that only deletes, pops or trims
 //! (`low_space.rs`), so after the separation only the jobs that add data fail.
 //!
 //! If a job gives up or fails, `resp` chooses a fallback (`execution/fallback.rs`). A pipeline allows
 //! one retry after a conflict, and is then halved. After a full disk or a limit, its writes run one
-//! by one. A lone `INCR` or `EXPIRE` also allows one retry, and then becomes a patch, which cannot
-//! conflict. Other commands retry until they are overdue. A script or `MULTI` block is never split,
-//! and a write that may have been applied is never repeated. A cluster follower normally sends the
-//! job to the leader, which runs it as described here (`execution/forwarding.rs`).
+//! by one. An `INCR` or `EXPIRE` outside a pipeline also allows one retry. It then becomes a patch,
+//! which the store computes while it commits. Other commands retry until they are overdue.
+//!
+//! A script or `MULTI` block is never split, and a write that may have been applied is never
+//! repeated. A cluster follower normally sends the job to the leader (`execution/forwarding.rs`).
 
 mod attempt;
 mod concurrent_reads;
@@ -86,25 +89,25 @@ impl Session<'_> {
     ///
     /// # Errors
     /// Fails if the transaction has too many keys or times out, or if the store fails.
-    pub async fn transact<T: Send + 'static, E: Send + 'static>(
+    #[inline(always)]
+    pub fn transact<T: Send + 'static, E: Send + 'static>(
         &self,
         transactions: &TransactionManager,
         mut transaction: TransactionSpec,
         closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
-    ) -> Result<Option<Result<T, E>>, ViewError> {
+    ) -> impl Future<Output = Result<Option<Result<T, E>>, ViewError>> {
         debug_assert!(
             std::ptr::eq(self.caller, &*transaction.caller),
             "the transaction must belong to the session's caller"
         );
-        if transaction.keys.len() > TRANSACTION_KEYS_MAX {
-            return Err(ViewError::TooManyKeys);
-        }
+        let fits = transaction.keys.len() <= TRANSACTION_KEYS_MAX;
         // A caller must not be able to lock or prefetch keys that it cannot access.
         transaction.keys.retain(|(key, _)| {
             self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
         });
         let mode = if transaction.may_block { JobMode::Trial } else { JobMode::Quick };
-        Ok(transactions.run(transaction, mode, closure).await?)
+        let result = if fits { Some(transactions.run(transaction, mode, closure)) } else { None };
+        async move { Ok(result.ok_or(ViewError::TooManyKeys)?.await?) }
     }
 
     /// Applies a patch instead of a transaction that keeps conflicting. The store computes a patch

@@ -40,13 +40,18 @@ impl UndoLog {
     /// records of the slots that it has not saved yet.
     pub(super) fn release(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
         self.depth -= 1;
-        let is_redundant = |record: &mut UndoRecord| {
+        // Each slot has one record here, so their order does not matter.
+        let mut at = start;
+        while let Some(record) = self.records.get(at) {
             if let Some(slot) = slots.get_mut(record.slot) {
                 slot.saved_at_depth = self.depth;
             }
-            record.saved_at_depth == self.depth
-        };
-        self.records.extract_if(start.., is_redundant).for_each(drop);
+            if record.saved_at_depth == self.depth {
+                self.records.swap_remove(at);
+            } else {
+                at += 1;
+            }
+        }
     }
 
     /// Undoes the changes since the innermost savepoint.

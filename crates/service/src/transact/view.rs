@@ -128,7 +128,7 @@ pub struct TransactionView {
 impl Service {
     /// Creates an empty view with capacity for this number of keys.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
         let limits = self.limits();
         TransactionView {
@@ -208,10 +208,15 @@ impl TransactionView {
                 > INLINE_WORK_BYTES_MAX
     }
 
+    /// Returns a declared key with these bytes if it is next in order, which saves building it again.
+    pub fn next_key(&self, bytes: &[u8]) -> Option<Key> {
+        let has_bytes =
+            |index| self.slots.get(index).filter(|slot: &&KeySlot| slot.key.as_bytes() == bytes);
+        let slot = has_bytes(self.last_slot + 1).or_else(|| has_bytes(self.last_slot));
+        slot.map(|slot| slot.key.clone())
+    }
+
     /// Reads a key. With [`Projection::Header`], the value's bytes may be omitted.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn get(
         &mut self,
         key: &Key,
@@ -222,9 +227,6 @@ impl TransactionView {
     }
 
     /// Returns the length of a key's value without reading the value.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn value_len(&mut self, key: &Key) -> Result<Option<u64>, ViewError> {
         let Some(content) = self.get(key, Projection::Header)? else { return Ok(None) };
         let (_, slot) = self.slot(key)?;
@@ -243,9 +245,6 @@ impl TransactionView {
     }
 
     /// Returns the TTL of a key that is about to be written, or `None` if the key does not exist.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn ttl_before_write(&mut self, key: &Key) -> Result<Option<Option<Ttl>>, ViewError> {
         self.caller.check_key(Permission::Write, key)?;
         Ok(self
@@ -254,9 +253,6 @@ impl TransactionView {
     }
 
     /// Returns whether a key still has `revision`, or still does not exist if `revision` is `None`.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn is_unchanged(
         &mut self,
         key: &Key,
@@ -268,9 +264,6 @@ impl TransactionView {
     }
 
     /// Stores a value.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn put(&mut self, key: &Key, content: TransactionValue) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, key)?;
         let bytes = self.admit(content.bytes)?;
@@ -278,9 +271,6 @@ impl TransactionView {
     }
 
     /// Changes the expiry of a key if it exists.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn set_ttl(&mut self, key: &Key, ttl: Option<Ttl>) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, key)?;
         match self.read_value(key, Projection::Full, ReadDependency::Revision)? {
@@ -290,9 +280,6 @@ impl TransactionView {
     }
 
     /// Deletes a key without reading it.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn delete(&mut self, key: &Key) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, key)?;
         self.change(key, None)
@@ -447,20 +434,28 @@ impl TransactionView {
     }
 
     fn index_of(&self, key: &Key) -> Option<usize> {
-        let has_key = |index: &usize| self.slots.get(*index).is_some_and(|slot| slot.key == *key);
-        let nearby = [self.last_slot, self.last_slot + 1, 0].into_iter().find(has_key);
-        nearby.or_else(|| self.slot_indexes.get(key).copied())
+        let is_first = || self.slots.first().is_some_and(|slot| slot.key == *key);
+        self.slot_indexes.get(key).copied().or_else(|| is_first().then_some(0))
     }
 
+    #[inline]
     fn find_or_add(&mut self, key: &Key) -> usize {
-        self.last_slot = self.index_of(key).unwrap_or_else(|| {
-            if !self.slots.is_empty() {
-                self.slot_indexes.insert(key.clone(), self.slots.len());
-            }
-            self.slots.push(KeySlot::new(key.clone(), None));
-            self.slots.len() - 1
-        });
+        let has_key = |index| self.slots.get(index).is_some_and(|slot: &KeySlot| slot.key == *key);
+        self.last_slot = match self.last_slot {
+            last if has_key(last) => last,
+            last if has_key(last + 1) => last + 1,
+            _ => self.index_of(key).unwrap_or_else(|| self.add_slot(key)),
+        };
         self.last_slot
+    }
+
+    #[inline(never)]
+    fn add_slot(&mut self, key: &Key) -> usize {
+        if !self.slots.is_empty() {
+            self.slot_indexes.insert(key.clone(), self.slots.len());
+        }
+        self.slots.push(KeySlot::new(key.clone(), None));
+        self.slots.len() - 1
     }
 
     fn change(&mut self, key: &Key, change: BufferedWrite) -> Result<(), ViewError> {

@@ -8,9 +8,6 @@ use crate::ViewError;
 
 impl TransactionView {
     /// Deletes a key that appears to be missing, if a correction of the clock could bring it back.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn delete_if_hidden(&mut self, key: &Key) -> Result<(), ViewError> {
         if self.resources.store.may_revive_entries() { self.delete(key) } else { Ok(()) }
     }

@@ -24,9 +24,6 @@ impl TransactionView {
 
     /// Like [`Service::original_names`](crate::Service::original_names), but includes the names of
     /// pending writes.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn original_names(&mut self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, ViewError> {
         let store = Arc::clone(&self.resources.store);
         let stored = self.block_on_read(read_names(&*store, keys, Consistency::Linearizable))?;

@@ -9,9 +9,6 @@ use crate::{Channel, Permission, TransactionValue, ViewError, limits::MESSAGES_M
 
 impl TransactionView {
     /// Publishes a message when the transaction commits.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn publish(&mut self, channel: &Channel, payload: Bytes) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, channel.permission_key())?;
         let key = channel.message_key(self.messages).filter(|_| self.messages < MESSAGES_MAX);

@@ -46,9 +46,6 @@ impl TransactionView {
     /// page.
     ///
     /// Listed keys do not become conditions of the commit.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
     pub fn list(
         &mut self,
         query: &RangeQuery,
