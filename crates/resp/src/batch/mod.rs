@@ -120,9 +120,8 @@ impl BatchRun<'_> {
     /// Rejects a command that is invalid or needs a connection.
     fn check(&self, request: &RespRequest<'_>) -> Result<CommandCall, CommandError> {
         use ConnectionAction::{Discard, Exec, Multi, Unwatch, Watch};
-        let spec = request
-            .checked_spec()
-            .inspect_err(|_| request.log_if_unsupported(&self.server.node))?;
+        let node = &self.server.node;
+        let spec = request.checked_spec().inspect_err(|_| request.log_if_unsupported(node))?;
         let call = CommandCall { spec, arguments: request.arguments().collect() };
         let reason = match (spec.kind, spec.options.action) {
             (_, Some(Multi | Exec | Discard | Watch | Unwatch)) => {

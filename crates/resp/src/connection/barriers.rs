@@ -68,13 +68,8 @@ impl Barriers {
             opens.store(true, Ordering::Release);
             mailbox.wakeup.notify_one();
         }));
-        self.waiting.push_back(Barrier {
-            ending,
-            replies: Vec::new(),
-            bytes: BARRIER_BYTES,
-            is_open,
-            _task,
-        });
+        let barrier = Barrier { ending, replies: Vec::new(), bytes: BARRIER_BYTES, is_open, _task };
+        self.waiting.push_back(barrier);
     }
 
     /// Queues a reply behind the last barrier, or returns it if there is none.

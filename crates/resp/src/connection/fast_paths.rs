@@ -106,11 +106,8 @@ impl RespConnection<'_> {
                 if let Some(name) = self.client.database.name_for_write(name) {
                     names.push(name);
                 }
-                puts.push(Item {
-                    key: self.client.database.key(name).ok()?,
-                    mutation,
-                    condition: None,
-                });
+                let key = self.client.database.key(name).ok()?;
+                puts.push(Item { key, mutation, condition: None });
                 Some(())
             })?;
         }

@@ -45,11 +45,10 @@ impl RespConnection<'_> {
             }
             // The time that a client chooses to wait is not latency.
             if BlockingCall::parse(first).is_none() {
-                let (node, elapsed) = (self.node, started.elapsed());
-                node.metrics.record_duration(
-                    group.first_use_of_store.unwrap_or(first.table_index),
-                    elapsed,
-                );
+                let node = self.node;
+                let elapsed = started.elapsed();
+                let timed_index = group.first_use_of_store.unwrap_or(first.table_index);
+                node.metrics.record_duration(timed_index, elapsed);
                 node.service.log_if_slow(elapsed, || {
                     slow_groups::describe("redis", done, &self.client, database)
                 });
@@ -132,10 +131,8 @@ impl RespConnection<'_> {
                                 group = self.next_group(requests, admitted);
                             }
                             let requests = requests.get(..group.len).unwrap_or(only_first);
-                            return self
-                                .dispatch(&session, &caller, &group, requests)
-                                .await
-                                .map(|()| group);
+                            self.dispatch(&session, &caller, &group, requests).await?;
+                            return Ok(group);
                         }
                         Err(error) => error.into(),
                     }
@@ -167,11 +164,9 @@ impl RespConnection<'_> {
         } else {
             self.caller()?
         };
+        let action = &spec.options.action;
         if self.is_resp2_subscriber()
-            && !matches!(
-                spec.options.action,
-                Some(Subscribe(_) | Unsubscribe(_) | Ping | Quit | Reset)
-            )
+            && !matches!(action, Some(Subscribe(_) | Unsubscribe(_) | Ping | Quit | Reset))
         {
             let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
                 allowed in this context";
@@ -209,11 +204,9 @@ impl RespConnection<'_> {
         {
             return Ok(());
         }
-        let mut plan = GroupPlan {
-            operations: SmallVec::new(),
-            reservations: SmallVec::new(),
-            database: self.client.database,
-        };
+        let database = self.client.database;
+        let mut plan =
+            GroupPlan { operations: SmallVec::new(), reservations: SmallVec::new(), database };
         let mut ready = SmallVec::<[_; 4]>::with_capacity(group.len);
         for (index, request) in requests.iter().enumerate() {
             ready.push(self.plan(&mut plan, request, index >= group.through_last_exec).transpose());

@@ -56,16 +56,12 @@ impl RespServer {
         stream: ClientStream,
         tracker: &RequestTracker,
     ) -> Box<RespConnection<'_>> {
-        let id =
-            self.node.stats.connections.fetch_add(1, Ordering::Relaxed) + self.node.first_client_id;
+        let node = &self.node;
+        let id = node.stats.connections.fetch_add(1, Ordering::Relaxed) + node.first_client_id;
         let connection = Box::new(RespConnection {
-            node: &self.node,
+            node,
             client: Arc::new(ClientSettings::new(id, stream.peer_addr().ok(), Instant::now())),
-            socket: RespSocket::new(
-                stream,
-                Arc::clone(&tracker.state),
-                &self.node.anonymous_budget,
-            ),
+            socket: RespSocket::new(stream, Arc::clone(&tracker.state), &node.anonymous_budget),
             callers: CallerCache::default(),
             queue: None,
             watched: None,
@@ -215,11 +211,9 @@ impl RespConnection<'_> {
         });
         let message = async {
             let Some((mailbox, caller)) = subscriber else { return pending().await };
-            caller
-                .revocation()
-                .run_until_cancelled_owned(mailbox.wakeup.notified())
-                .await
-                .ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
+            let revocation = caller.revocation();
+            let woken = revocation.run_until_cancelled_owned(mailbox.wakeup.notified()).await;
+            woken.ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
         };
         let mut monitor = self.monitor.take();
         let line = async {
@@ -264,13 +258,9 @@ impl RespConnection<'_> {
             self.socket.set_authenticated(node.service.budget(), &node.reply_budget, body_bytes);
             (CommandLimits { arguments: ARGUMENTS_MAX, bytes: body_bytes }, ITERATION_COMMANDS_MAX)
         } else {
-            (
-                CommandLimits {
-                    arguments: ANONYMOUS_ARGUMENTS_MAX,
-                    bytes: ANONYMOUS_COMMAND_BYTES_MAX,
-                },
-                1,
-            )
+            let arguments = ANONYMOUS_ARGUMENTS_MAX;
+            let bytes = ANONYMOUS_COMMAND_BYTES_MAX;
+            (CommandLimits { arguments, bytes }, 1)
         };
         let estimate = (self.socket.input.len() / 32).min(commands_max) + 1;
         let mut argument_ranges = SmallVec::with_capacity(estimate * 3);
@@ -305,12 +295,8 @@ impl RespConnection<'_> {
                 continue;
             };
             let (table_index, spec) = COMMAND_TABLE.find(name).unzip();
-            requests.push(RespRequest {
-                spec,
-                table_index: table_index.unwrap_or(COMMAND_TABLE.specs.len()),
-                bytes: &bytes,
-                argument_ranges,
-            });
+            let table_index = table_index.unwrap_or(COMMAND_TABLE.specs.len());
+            requests.push(RespRequest { spec, table_index, bytes: &bytes, argument_ranges });
         }
         self.execute_pipeline(&requests).await?;
         let has_unsubscribed =

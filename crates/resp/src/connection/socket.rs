@@ -175,9 +175,8 @@ impl RespSocket {
         } else if self.input.len() < self.received / 2 {
             self.input = BytesMut::from(&*self.input);
             self.received = self.input.len();
-            let _ = self
-                .reservation
-                .resize(self.reservation.bytes().min(self.received as u64 * MEMORY_FACTOR));
+            let needed = self.received as u64 * MEMORY_FACTOR;
+            let _ = self.reservation.resize(self.reservation.bytes().min(needed));
         }
         Ok(())
     }
@@ -276,9 +275,8 @@ impl RespSocket {
         }
         // While it waits, the connection keeps its output buffer and its parsed commands, which are
         // a few times larger than their encoding.
-        let reservation = self
-            .reply_budget
-            .reserve((buffer_bytes + (4 * self.received).min(2 * ITERATION_BYTES_MAX)) as u64);
+        let needed = buffer_bytes + (4 * self.received).min(2 * ITERATION_BYTES_MAX);
+        let reservation = self.reply_budget.reserve(needed as u64);
         let send_timeout =
             if reservation.is_some() { SEND_TIMEOUT } else { SEND_TIMEOUT_WITHOUT_MEMORY };
         let mut timeout = pin!(tokio::time::sleep(send_timeout));
@@ -316,22 +314,16 @@ impl RespSocket {
     /// Appends bytes to the backlog if they fit, and returns whether they did.
     fn append_to_backlog(&mut self, bytes: &[u8]) -> bool {
         let length = self.backlog_bytes() + bytes.len();
-        let Some(budget) = self
-            .backlog_budget
-            .as_ref()
-            .filter(|_| length.max(ITERATION_BYTES_MAX) <= self.input.len())
-        else {
+        let has_enough_input = length.max(ITERATION_BYTES_MAX) <= self.input.len();
+        let Some(budget) = self.backlog_budget.as_ref().filter(|_| has_enough_input) else {
             return false;
         };
         let backlog = self.backlog.get_or_insert_with(|| {
-            Box::new(ReplyBacklog {
-                bytes: BytesMut::new(),
-                reservation: budget.empty_reservation(),
-            })
+            let reservation = budget.empty_reservation();
+            Box::new(ReplyBacklog { bytes: BytesMut::new(), reservation })
         });
-        let is_reserved = backlog
-            .reservation
-            .resize(backlog.reservation.bytes().max(length as u64 * MEMORY_FACTOR));
+        let needed = length as u64 * MEMORY_FACTOR;
+        let is_reserved = backlog.reservation.resize(backlog.reservation.bytes().max(needed));
         if is_reserved {
             backlog.bytes.extend_from_slice(bytes);
         }

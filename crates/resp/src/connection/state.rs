@@ -45,10 +45,8 @@ pub(crate) struct RespRequest<'a> {
 
 impl<'a> RespRequest<'a> {
     pub(crate) fn argument(&self, index: usize) -> &'a [u8] {
-        self.argument_ranges
-            .get(index)
-            .and_then(|argument| self.bytes.get(argument.clone()))
-            .unwrap_or_default()
+        let range = self.argument_ranges.get(index);
+        range.and_then(|range| self.bytes.get(range.clone())).unwrap_or_default()
     }
 
     /// Returns the specification if the command is known and has a valid number of arguments.
@@ -75,10 +73,8 @@ impl<'a> RespRequest<'a> {
     }
 
     pub(crate) fn changes_subscriptions(&self) -> bool {
-        matches!(
-            self.action(),
-            Some(ConnectionAction::Subscribe(_) | ConnectionAction::Unsubscribe(_))
-        )
+        use ConnectionAction::{Subscribe, Unsubscribe};
+        matches!(self.action(), Some(Subscribe(_) | Unsubscribe(_)))
     }
 
     pub(crate) fn arguments(&self) -> impl Iterator<Item = Bytes> {
@@ -130,11 +126,8 @@ impl<'a> RespRequest<'a> {
             preview +=
                 &format!("'{}' ", display_bytes(argument.get(..remaining).unwrap_or(argument)));
         }
-        format!(
-            "ERR unknown command '{}', with args beginning with: {preview}",
-            display_bytes(self.argument(0))
-        )
-        .into()
+        let name = display_bytes(self.argument(0));
+        format!("ERR unknown command '{name}', with args beginning with: {preview}").into()
     }
 }
 
@@ -297,10 +290,9 @@ impl RespConnection<'_> {
     /// Counts and logs a series of commands with the same name whose replies are already in the
     /// socket's buffer.
     pub(crate) fn record_replies(&self, requests: &[RespRequest<'_>]) {
-        requests
-            .first()
-            .into_iter()
-            .for_each(|first| self.node.metrics.count(first.table_index, false, requests.len()));
+        if let Some(first) = requests.first() {
+            self.node.metrics.count(first.table_index, false, requests.len());
+        }
         if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
             requests.iter().for_each(|request| self.log(request, None));
         }

@@ -35,9 +35,8 @@ pub(crate) async fn flush(
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
             let read = session.read_range(&query, Consistency::Linearizable).await?;
             let keys = read.page.entries.into_iter().map(|entry| entry.key);
-            deleted += session
-                .delete_keys(keys.filter(|key| listing.includes(key)).collect(), &audit)
-                .await?;
+            let included = keys.filter(|key| listing.includes(key)).collect();
+            deleted += session.delete_keys(included, &audit).await?;
             listing.advance(read.page.next)?;
         }
     }
@@ -55,11 +54,8 @@ pub(crate) async fn delete_all(
     client: &ClientSettings,
     call: &CommandCall,
 ) -> CommandResult {
-    let keys = call
-        .arguments
-        .iter()
-        .map(|name| client.database.key(name))
-        .collect::<Result<Vec<_>, _>>()?;
+    let names = call.arguments.iter();
+    let keys = names.map(|name| client.database.key(name)).collect::<Result<Vec<_>, _>>()?;
     keys.iter().try_for_each(|key| caller.check_key(Permission::Write, key))?;
     let audit = DeletionAudit::new(caller, client.peer, call.spec.name, None)
         .in_database(Some(client.database.number()));

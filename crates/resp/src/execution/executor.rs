@@ -87,24 +87,22 @@ impl<'a> Executor<'a> {
         &mut self,
         is_disconnected: DisconnectCheck<'_>,
     ) -> Option<CommandResults> {
+        use ExecutionMode::{ContinuedRead, Read, Transaction};
         loop {
-            if self.view.is_some()
-                && !matches!(self.pending.last(), Some((_, ExecutionMode::ContinuedRead(_))))
-            {
+            if self.view.is_some() && !matches!(self.pending.last(), Some((_, ContinuedRead(_)))) {
                 self.view = None;
             }
             let results = match self.pending.pop().filter(|_| !self.is_abandoned)? {
-                (operations, ExecutionMode::Transaction) => {
+                (operations, Transaction) => {
                     let written = self.write(operations, is_disconnected).await;
                     self.may_have_written |= written
                         .as_ref()
                         .is_some_and(|done| done.results.iter().any(may_be_applied));
                     written
                 }
-                (
-                    operations,
-                    ExecutionMode::Read(failures) | ExecutionMode::ContinuedRead(failures),
-                ) => self.read(operations, failures, is_disconnected).await,
+                (operations, Read(failures) | ContinuedRead(failures)) => {
+                    self.read(operations, failures, is_disconnected).await
+                }
             };
             if results.is_some() {
                 return results;

@@ -132,19 +132,14 @@ impl Executor<'_> {
         plan: &TransactionPlan,
     ) -> Result<Option<TransactionOutcome>, CommandError> {
         let request = encode_plan(self.caller, self.client.database, plan);
-        let Some(body) = self
-            .session
-            .forward(ForwardTopic::RedisCommands, request, &|| plan.is_withdrawn())
-            .await?
+        let topic = ForwardTopic::RedisCommands;
+        let Some(body) = self.session.forward(topic, request, &|| plan.is_withdrawn()).await?
         else {
             return Ok(None);
         };
-        let mut response =
-            TransactionOutcome::decode(&body, plan.is_removal_batch).map_err(|error| {
-                kvstore_service::ServiceError::from(
-                    RejectionReason::Unspecified.outcome_unknown(error),
-                )
-            })?;
+        let mut response = TransactionOutcome::decode(&body, plan.is_removal_batch)
+            .map_err(|error| RejectionReason::Unspecified.outcome_unknown(error))
+            .map_err(kvstore_service::ServiceError::from)?;
         if let Committed(results) = &mut response {
             // The transaction has been applied, so its replies are sent even if the memory budget
             // is exhausted.
@@ -165,10 +160,9 @@ impl RespNode {
                     Some(Failed(error)) if error.is_outcome_unknown() => {}
                     outcome => {
                         let body = outcome.as_ref().and_then(TransactionOutcome::encode);
-                        let meter = if let Some(Committed(done)) = outcome {
-                            Some(done.meter)
-                        } else {
-                            None
+                        let meter = match outcome {
+                            Some(Committed(done)) => Some(done.meter),
+                            _ => None,
                         };
                         drop(response.send(body.map(|body| keep_alive(body, meter))));
                     }
@@ -231,11 +225,10 @@ impl RespNode {
     /// Returns the cached script of an `EVAL` or `EVALSHA`.
     fn script_of(&self, call: &CommandCall) -> Option<Arc<CompiledScript>> {
         let script = call.arguments.first()?;
-        let sha = match call.spec.options.with_source.is_some() {
-            true => {
-                std::str::from_utf8(script.get(..41).unwrap_or(script)).ok()?.to_ascii_lowercase()
-            }
-            false => sha1_hex(script.get(..=SCRIPT_BYTES_MAX).unwrap_or(script)),
+        let sha = if call.spec.options.with_source.is_some() {
+            std::str::from_utf8(script.get(..41).unwrap_or(script)).ok()?.to_ascii_lowercase()
+        } else {
+            sha1_hex(script.get(..=SCRIPT_BYTES_MAX).unwrap_or(script))
         };
         self.scripts.lock().get(&sha)
     }

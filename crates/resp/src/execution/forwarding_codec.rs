@@ -94,14 +94,11 @@ impl ForwardedPlan {
 
 /// Appends some commands or one `EXEC`.
 fn put_operations(out: &mut Vec<u8>, operations: &[Operation]) {
-    put_list(
-        out,
-        operations.first().map(Operation::watched).unwrap_or_default(),
-        |out, (key, revision)| {
-            out.put_bytes(key.as_bytes());
-            out.put_varint(revision.map_or(0, |revision| revision.0 + 1));
-        },
-    );
+    let watched = operations.first().map(Operation::watched).unwrap_or_default();
+    put_list(out, watched, |out, (key, revision)| {
+        out.put_bytes(key.as_bytes());
+        out.put_varint(revision.map_or(0, |revision| revision.0 + 1));
+    });
     put_list(out, Vec::from_iter(operations.iter().flat_map(Operation::calls)), |out, call| {
         out.put_bytes(call.spec.name.as_bytes());
         put_list(out, &call.arguments, |out, argument| out.put_bytes(argument));

@@ -124,10 +124,8 @@ impl Operations {
     }
 
     pub(super) fn slice(&self, range: Range<usize>) -> Self {
-        Self {
-            all: Arc::clone(&self.all),
-            range: self.range.start + range.start..self.range.start + range.end,
-        }
+        let offset = self.range.start;
+        Self { all: Arc::clone(&self.all), range: offset + range.start..offset + range.end }
     }
 
     pub(super) fn calls(&self) -> impl Iterator<Item = &CommandCall> {

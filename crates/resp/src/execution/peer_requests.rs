@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_service::{ForwardTopic, ForwardedRequest};
+use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -47,10 +48,7 @@ impl RespNode {
                 let cached = self.scripts.lock().get(&sha);
                 let script = match cached {
                     Some(script) => script,
-                    None => tokio::task::spawn_blocking(move || lua::compile(&payload))
-                        .await
-                        .ok()?
-                        .ok()?,
+                    None => spawn_blocking(move || lua::compile(&payload)).await.ok()?.ok()?,
                 };
                 self.scripts.lock().insert_loaded(&script);
             }

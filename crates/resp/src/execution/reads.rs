@@ -176,11 +176,8 @@ fn pool_for<'a>(
 ) -> Option<ReadPool> {
     let mut steps = 0;
     for call @ CommandCall { spec, arguments } in calls {
-        if spec
-            .options
-            .is_slow
-            .map_or(spec.kind == CommandKind::Listing, |is_slow| is_slow(arguments))
-        {
+        let is_listing = spec.kind == CommandKind::Listing;
+        if spec.options.is_slow.map_or(is_listing, |is_slow| is_slow(arguments)) {
             return Some(ReadPool::Listing);
         }
         if spec.read_requirement == ReadRequirement::Value && !spec.has(CommandFlag::Opaque) {
@@ -241,10 +238,8 @@ impl ReadSlice<'_> {
                 break;
             }
             if index.is_multiple_of(PREFETCHED_COMMANDS_MAX) {
-                prefetch_members(
-                    context,
-                    self.operations.iter().skip(index).flat_map(Operation::calls),
-                );
+                let upcoming = self.operations.iter().skip(index).flat_map(Operation::calls);
+                prefetch_members(context, upcoming);
             }
             context.deadline = if operation.is_exec() { exec_deadline } else { deadline };
             let result = match (self.failures.of(operation), operation) {

@@ -42,17 +42,14 @@ impl TransactionOutcome {
                     extra = Some(Ok(Reply::Array(indexes.collect())));
                 }
                 out.push(3);
-                put_list(
-                    &mut out,
-                    Vec::from_iter(done.results.iter().chain(&extra)),
-                    |out, result| {
-                        out.push(result.is_ok().into());
-                        match result {
-                            Ok(reply) => put_reply(out, reply),
-                            Err(error) => put_error(out, &mut details, error),
-                        }
-                    },
-                );
+                let results = Vec::from_iter(done.results.iter().chain(&extra));
+                put_list(&mut out, results, |out, result| {
+                    out.push(result.is_ok().into());
+                    match result {
+                        Ok(reply) => put_reply(out, reply),
+                        Err(error) => put_error(out, &mut details, error),
+                    }
+                });
             }
         }
         out.append(&mut details);
@@ -72,13 +69,10 @@ impl TransactionOutcome {
             2 => {
                 let error = with_details(take_error(rest)?, rest);
                 // A leader of an earlier version reports these instead of declining the request.
-                let declines =
-                    error.is_retryable() && matches!(error.reason(), Some(NoLeader | ShuttingDown));
-                return Ok(if declines {
-                    Self::NotApplied(Obstacle::NeedsOrigin)
-                } else {
-                    error.into()
-                });
+                if error.is_retryable() && matches!(error.reason(), Some(NoLeader | ShuttingDown)) {
+                    return Ok(Self::NotApplied(Obstacle::NeedsOrigin));
+                }
+                return Ok(error.into());
             }
             3 => take_list(rest, take_result)?.into_iter(),
             _ => return Err(INVALID),
@@ -90,12 +84,11 @@ impl TransactionOutcome {
             return Ok(Self::Committed(done));
         }
         let Some(Ok(Reply::Array(indexes))) = done.results.pop() else { return Err(INVALID) };
-        Ok(match *indexes {
-            [Reply::Integer(start), Reply::Integer(stop)] => {
-                Self::PartlyRemoved(done, Some([start, stop]))
-            }
-            _ => Self::PartlyRemoved(done, None),
-        })
+        let indexes = match *indexes {
+            [Reply::Integer(start), Reply::Integer(stop)] => Some([start, stop]),
+            _ => None,
+        };
+        Ok(Self::PartlyRemoved(done, indexes))
     }
 
     /// Returns the response that a transaction with this outcome will have if it commits.
@@ -122,13 +115,8 @@ fn take_error(rest: &mut &[u8]) -> Result<RemoteError, DecodeError> {
     let text = String::from_utf8_lossy(rest.take_bytes()?).into_owned();
     // Only an earlier version responds if the outcome is unknown.
     let is_outcome_unknown = text.starts_with("UNKNOWN ");
-    Ok(RemoteError {
-        text,
-        is_retryable,
-        may_succeed_individually,
-        is_outcome_unknown,
-        reason: None,
-    })
+    let reason = None;
+    Ok(RemoteError { text, is_retryable, may_succeed_individually, is_outcome_unknown, reason })
 }
 
 /// An earlier version sends no details, but ends the text of a rejection with its reason code.

@@ -35,9 +35,8 @@ impl Executor<'_> {
         {
             // Earlier batches stay applied if a later one is rejected.
             self.may_have_written = true;
-            return Some(CommandResults::one(
-                Box::pin(self.delete_in_batches(call, is_disconnected)).await,
-            ));
+            let result = Box::pin(self.delete_in_batches(call, is_disconnected)).await;
+            return Some(CommandResults::one(result));
         }
         let mut shape = match single {
             _ if count > 1 => Shape::Pipeline,
@@ -111,18 +110,14 @@ impl Executor<'_> {
             return delete_all(session, caller, &client, call).await;
         }
         call.spec.check_flush(&self.client)?;
-        self.while_connected(
-            is_disconnected,
-            flush(session, caller, &client, self.node.settings, call),
-        )
-        .await
+        let settings = self.node.settings;
+        self.while_connected(is_disconnected, flush(session, caller, &client, settings, call)).await
     }
 
     fn equivalent_patch<'c>(&self, call: &'c CommandCall) -> Option<(&'c [u8], Patch)> {
-        let (edit, expiry) = call.spec.options.patch?(
-            &call.arguments,
-            self.session.store_clock().as_micros() / 1_000,
-        )?;
+        let to_patch = call.spec.options.patch?;
+        let now_ms = self.session.store_clock().as_micros() / 1_000;
+        let (edit, expiry) = to_patch(&call.arguments, now_ms)?;
         let value_bytes_max = self.session.limits().value_bytes_max;
         Some((call.arguments.first()?, Patch { edit, expiry, value_bytes_max }))
     }
@@ -165,11 +160,8 @@ impl Executor<'_> {
     async fn apply_patch(&self, name: &[u8], patch: Patch) -> CommandResult {
         let is_increment = patch.edit != Edit::Keep;
         let database = self.client.database;
-        match self
-            .session
-            .patch_key(database.key(name)?, database.name_for_write(name), patch)
-            .await?
-        {
+        let key = database.key(name)?;
+        match self.session.patch_key(key, database.name_for_write(name), patch).await? {
             result if !is_increment => Ok(matches!(result, BatchOutcome::Committed { .. }).into()),
             BatchOutcome::Committed { items, .. } => match items.first() {
                 Some(BatchItemOutcome::Stored(entry)) => {

@@ -70,10 +70,8 @@ impl CommandSpec {
 
     /// Returns whether the command may be slow or use keys that are not known in advance.
     pub(crate) const fn may_block(&self) -> bool {
-        matches!(
-            self.kind,
-            CommandKind::CrossDb | CommandKind::Listing | CommandKind::Flush | CommandKind::Script
-        )
+        use CommandKind::{CrossDb, Flush, Listing, Script};
+        matches!(self.kind, CrossDb | Listing | Flush | Script)
     }
 
     /// Returns whether the command can share a transaction with unrelated commands, which may be
@@ -98,12 +96,10 @@ impl CommandSpec {
 
     /// Returns whether the command is subject to load shedding.
     pub(crate) const fn uses_store(&self) -> bool {
+        use ConnectionAction::{Exec, Watch};
         match self.kind {
             CommandKind::Plain | CommandKind::Session => false,
-            CommandKind::Mode => matches!(
-                self.options.action,
-                Some(ConnectionAction::Exec | ConnectionAction::Watch)
-            ),
+            CommandKind::Mode => matches!(self.options.action, Some(Exec | Watch)),
             _ => !self.has(CommandFlag::Status),
         }
     }
@@ -131,10 +127,8 @@ impl CommandSpec {
         arguments: &'a [Bytes],
     ) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         let counted = |index: usize| {
-            arguments
-                .get(index)
-                .and_then(|count| usize::try_from(integer(count)?).ok())
-                .unwrap_or(0)
+            let count = arguments.get(index).and_then(|count| integer(count));
+            count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
         };
         let (skipped, step, count) = match self.keys {
             KeyPositions::None => (0, 1, 0),
@@ -202,14 +196,9 @@ impl CommandCall {
         &self,
         database: DatabaseNumber,
     ) -> impl Iterator<Item = (Key, ReadRequirement)> {
-        let need = self
-            .spec
-            .options
-            .needs
-            .map_or(self.spec.read_requirement, |needs| needs(&self.arguments));
-        self.spec
-            .key_names(&self.arguments)
-            .filter_map(move |name| Some((database.key(name).ok()?, need)))
+        let Self { spec, arguments } = self;
+        let need = spec.options.needs.map_or(spec.read_requirement, |needs| needs(arguments));
+        spec.key_names(arguments).filter_map(move |name| Some((database.key(name).ok()?, need)))
     }
 }
 
@@ -221,10 +210,8 @@ pub(crate) struct CommandTable {
 
 impl CommandTable {
     pub(crate) fn new(specs: &'static [CommandSpec]) -> Self {
-        let indexes = specs
-            .iter()
-            .zip(0..)
-            .filter_map(|(spec, index)| Some((pack(spec.name.as_bytes())?, index)));
+        let names = specs.iter().map(|spec| pack(spec.name.as_bytes()));
+        let indexes = names.zip(0..).filter_map(|(name, index)| Some((name?, index)));
         Self { specs, indexes: indexes.collect() }
     }
 
@@ -376,10 +363,8 @@ impl CommandContext<'_> {
             let database = self.client.database;
             spec.key_names(arguments).try_for_each(|name| self.keep_name(database, name))?;
         }
-        let only_removes = spec
-            .options
-            .only_removes
-            .map_or(spec.has(CommandFlag::OnlyRemoves), |test| test(arguments));
+        let has_flag = spec.has(CommandFlag::OnlyRemoves);
+        let only_removes = spec.options.only_removes.map_or(has_flag, |test| test(arguments));
         // A script is judged by the commands that it calls.
         let may_add = !only_removes && spec.kind != CommandKind::Script;
         if spec.has(CommandFlag::Hash) {

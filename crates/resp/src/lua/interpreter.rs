@@ -80,15 +80,10 @@ pub(super) struct Interpreter {
 
 impl Interpreter {
     pub(super) fn new() -> mlua::Result<Self> {
-        let lua = Lua::new_with(
-            StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::BIT | StdLib::DEBUG,
-            LuaOptions::new(),
-        )?;
-        let quota = Rc::new(Cell::new(ScriptQuota {
-            deadline: Instant::now(),
-            heap_bytes: 0,
-            is_on_thread: true,
-        }));
+        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::BIT | StdLib::DEBUG;
+        let lua = Lua::new_with(libraries, LuaOptions::new())?;
+        let quota = ScriptQuota { deadline: Instant::now(), heap_bytes: 0, is_on_thread: true };
+        let quota = Rc::new(Cell::new(quota));
         let [for_encode, for_decode, for_pack, for_unpack, for_interrupt, for_match] =
             [(); 6].map(|()| Rc::clone(&quota));
         let command = lua.create_function(|lua, (arguments, count): (Table, usize)| {
@@ -170,10 +165,9 @@ impl Interpreter {
             return Ok(function.clone());
         }
         let chunk = self.lua.load(invocation.bytecode).set_mode(ChunkMode::Binary);
-        let function = chunk
-            .set_name("@user_script")
-            .set_environment(self.environment.clone())
-            .into_function()?;
+        let environment = self.environment.clone();
+        let function =
+            chunk.set_name("@user_script").set_environment(environment).into_function()?;
         // Even a tiny function needs some memory.
         let size = invocation.bytecode.len().max(LOADED_SCRIPTS_BYTES_MAX / 64);
         if *bytes + size > LOADED_SCRIPTS_BYTES_MAX {

@@ -47,10 +47,8 @@ pub(crate) enum ScriptAccess {
 /// validate it.
 pub(crate) fn compile(source: &[u8]) -> Result<Arc<CompiledScript>, CommandError> {
     if source.len() > SCRIPT_BYTES_MAX {
-        return Err(CommandError::over_limit(
-            "script size",
-            format!("ERR script must not exceed {SCRIPT_BYTES_MAX} bytes"),
-        ));
+        let message = format!("ERR script must not exceed {SCRIPT_BYTES_MAX} bytes");
+        return Err(CommandError::over_limit("script size", message));
     }
     let (shebang, body) = source.split_at(if source.starts_with(b"#!") {
         memchr::memchr(b'\n', source).unwrap_or(source.len())
@@ -60,11 +58,8 @@ pub(crate) fn compile(source: &[u8]) -> Result<Arc<CompiledScript>, CommandError
     let is_read_only = has_no_writes_flag(shebang)?;
     let compiled = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(COMPILER_STACK_BYTES);
-        thread
-            .spawn_scoped(scope, || Compiler::new().compile(body).map_err(error_text))
-            .ok()?
-            .join()
-            .ok()
+        let compile_body = || Compiler::new().compile(body).map_err(error_text);
+        thread.spawn_scoped(scope, compile_body).ok()?.join().ok()
     });
     match compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))? {
         Ok(bytecode) => Ok(Arc::new(CompiledScript {
@@ -89,9 +84,8 @@ fn error_text(error: mlua::Error) -> String {
 fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
     let mut words = shebang.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {
-        return Err(
-            format!("ERR Unexpected engine in script shebang: {}", display_bytes(engine)).into()
-        );
+        let engine = display_bytes(engine);
+        return Err(format!("ERR Unexpected engine in script shebang: {engine}").into());
     }
     let mut is_read_only = false;
     for option in words {
@@ -105,11 +99,8 @@ fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
                 // Upstash's flag for locking only the declared keys, which kvstore always does.
                 b"allow-key-locking" => {}
                 _ => {
-                    return Err(format!(
-                        "ERR Unexpected flag in script shebang: {}",
-                        display_bytes(flag)
-                    )
-                    .into());
+                    let flag = display_bytes(flag);
+                    return Err(format!("ERR Unexpected flag in script shebang: {flag}").into());
                 }
             }
         }
@@ -140,10 +131,8 @@ pub(crate) fn run(
             context.view.require_thread()?;
         }
         let _reservation = (attempt > 0).then(|| context.view.reserve(heap_bytes)).transpose()?;
-        let interpreter = INTERPRETER
-            .take()
-            .map_or_else(Interpreter::new, Ok)
-            .map_err(|error| format!("ERR {error}"))?;
+        let interpreter = INTERPRETER.take().map_or_else(Interpreter::new, Ok);
+        let interpreter = interpreter.map_err(|error| format!("ERR {error}"))?;
         let is_on_thread = context.view.is_on_thread();
         let quota = ScriptQuota { deadline: context.deadline.at, heap_bytes, is_on_thread };
         let charged = context.state.meter.bytes();
@@ -153,11 +142,8 @@ pub(crate) fn run(
                 context.state.meter.release_to(charged);
                 call_command(context, access, arguments)
             };
-            let host = ScriptHost {
-                call,
-                command_bytes_max: node.service.limits().body_bytes_max,
-                budget: &node.reply_budget,
-            };
+            let command_bytes_max = node.service.limits().body_bytes_max;
+            let host = ScriptHost { call, command_bytes_max, budget: &node.reply_budget };
             interpreter.run(invocation, quota, host)
         });
         context.state.meter.release_to(charged);
@@ -199,30 +185,24 @@ fn call_command(
         context.node.unsupported.log(&[name]);
         CommandError::text("ERR Unknown Redis command called from script")
     })?;
+    let subcommand = spec.options.subcommands.zip(rest.first());
     if !spec.accepts(arguments.len())
-        || spec
-            .options
-            .subcommands
-            .zip(rest.first())
-            .is_some_and(|(known, name)| known.has_wrong_arity(name, arguments.len()))
+        || subcommand.is_some_and(|(known, name)| known.has_wrong_arity(name, arguments.len()))
     {
-        return Err(CommandError::text(
-            "ERR Wrong number of args calling Redis command from script",
-        ));
+        let message = "ERR Wrong number of args calling Redis command from script";
+        return Err(CommandError::text(message));
     }
     if matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode) {
         return Err(CommandError::text("ERR This Redis command is not allowed from script"));
     }
     if access == ScriptAccess::Read && spec.writes() {
-        return Err(CommandError::text(
-            "ERR Write commands are not allowed from read-only scripts.",
-        ));
+        let message = "ERR Write commands are not allowed from read-only scripts.";
+        return Err(CommandError::text(message));
     }
     if !spec.writes() && spec.options.waits.is_some_and(|waits| waits(rest).is_some()) {
         let name = display_bytes(name);
-        return Err(
-            format!("ERR {name} command is not allowed with BLOCK option from scripts").into()
-        );
+        let message = format!("ERR {name} command is not allowed with BLOCK option from scripts");
+        return Err(message.into());
     }
     context.call(spec, rest)
 }

@@ -16,9 +16,8 @@ pub(crate) fn integer(text: &[u8]) -> Option<i64> {
         return None;
     }
     digits.iter().try_fold(0_i64, |number, digit| {
-        number
-            .checked_mul(10)?
-            .checked_add(sign * i64::from(digit.is_ascii_digit().then(|| digit - b'0')?))
+        let digit = digit.is_ascii_digit().then(|| digit - b'0')?;
+        number.checked_mul(10)?.checked_add(sign * i64::from(digit))
     })
 }
 
@@ -75,15 +74,10 @@ pub(crate) fn json_number(sum: &str) -> String {
 fn fixed_point(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let shift = exponent
-        .parse::<isize>()
-        .ok()?
-        .checked_add_unsigned(DECIMALS)?
-        .checked_sub_unsigned(fraction.len())?;
-    format!("{whole}{fraction}")
-        .parse::<i128>()
-        .ok()?
-        .checked_mul(10_i128.checked_pow(shift.try_into().ok()?)?)
+    let exponent: isize = exponent.parse().ok()?;
+    let shift = exponent.checked_add_unsigned(DECIMALS)?.checked_sub_unsigned(fraction.len())?;
+    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+    digits.checked_mul(10_i128.checked_pow(shift.try_into().ok()?)?)
 }
 
 #[cfg(test)]

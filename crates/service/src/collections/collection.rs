@@ -147,9 +147,8 @@ impl Collection {
                     let mut cells = paged.next_cells(&mut range, reverse)?.into_iter();
                     for index in 0..cells.len() {
                         if index.is_multiple_of(PREFETCHED_PARTS_MAX) {
-                            paged.prefetch_payloads(
-                                cells.as_slice().iter().take(PREFETCHED_PARTS_MAX),
-                            );
+                            let upcoming = cells.as_slice().iter().take(PREFETCHED_PARTS_MAX);
+                            paged.prefetch_payloads(upcoming);
                         }
                         let Some(cell) = cells.next() else { break };
                         let element = paged.load(cell)?;
@@ -363,18 +362,13 @@ impl Collection {
         match &mut self.head.body {
             HeadBody::Inline(elements) => {
                 let range = range.start as usize..range.end as usize;
-                elements
-                    .splice(self.kind, range, element.as_ref())
-                    .ok_or_else(|| self.corruption())?;
+                let spliced = elements.splice(self.kind, range, element.as_ref());
+                spliced.ok_or_else(|| self.corruption())?;
             }
             HeadBody::Paged(head) => {
-                let mut paged = PagedElements {
-                    view,
-                    key: &self.key,
-                    kind: self.kind,
-                    head: *head,
-                    leaves_max: 0,
-                };
+                let key = &self.key;
+                let mut paged =
+                    PagedElements { view, key, kind: self.kind, head: *head, leaves_max: 0 };
                 paged.splice(range, element)?;
                 *head = paged.head;
             }

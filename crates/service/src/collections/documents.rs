@@ -29,11 +29,8 @@ pub(crate) fn is_hash_head(entry: &Entry) -> bool {
 /// long to read or changes too often. Listings and the change feed then return the head instead of
 /// the JSON object, so that one hash cannot block them.
 pub(super) fn cannot_be_assembled(error: &ServiceError) -> bool {
-    error.is_too_large_to_read()
-        || matches!(
-            error.reason(),
-            Some(RejectionReason::Contention | RejectionReason::ReadTimeout)
-        )
+    use RejectionReason::{Contention, ReadTimeout};
+    error.is_too_large_to_read() || matches!(error.reason(), Some(Contention | ReadTimeout))
 }
 
 impl Service {
@@ -99,9 +96,8 @@ impl Service {
         }
         let (caller, keys, key) =
             (Arc::clone(Caller::unrestricted()), vec![key.clone()], key.clone());
-        Ok(self
-            .read_snapshot(caller, keys, retries, move |view| read_document(view, &key))
-            .await??)
+        let read = move |view: &mut TransactionView| read_document(view, &key);
+        Ok(self.read_snapshot(caller, keys, retries, read).await??)
     }
 
     /// Replaces the heads of paged hashes in a listing. If that makes the page too large or too

@@ -158,11 +158,8 @@ impl CollectionHead {
             return Ok(head);
         }
         let (elements, last_key) = parse_inline(kind, bytes)?;
-        Ok(Self {
-            body: HeadBody::Inline(InlineElements::new(kind, &elements)),
-            last_key,
-            groups: None,
-        })
+        let body = HeadBody::Inline(InlineElements::new(kind, &elements));
+        Ok(Self { body, last_key, groups: None })
     }
 
     /// Every version has written paged heads in the layout of [`Self::encode`].
@@ -207,11 +204,8 @@ impl CollectionHead {
             (_, b"}") => 0,
             _ => return None,
         };
-        (elements.len() == length).then_some(Self {
-            body: HeadBody::Inline(elements),
-            last_key,
-            groups: None,
-        })
+        let is_complete = elements.len() == length;
+        is_complete.then_some(Self { body: HeadBody::Inline(elements), last_key, groups: None })
     }
 
     pub(super) fn encode(&self, kind: CollectionKind) -> Bytes {
@@ -258,10 +252,8 @@ impl CollectionHead {
 
     /// Returns the trees that belong to the collection.
     pub(super) fn trees(&self) -> impl Iterator<Item = TreeId> {
-        self.paged()
-            .map(|paged| paged.tree)
-            .into_iter()
-            .chain(self.groups.map(|groups| groups.tree))
+        let element_tree = self.paged().map(|paged| paged.tree);
+        element_tree.into_iter().chain(self.groups.map(|groups| groups.tree))
     }
 
     pub(super) const fn paged(&self) -> Option<&PagedHead> {

@@ -41,10 +41,9 @@ impl ChildRef {
         let numbers: &[u8; 2 * NUMBER_BYTES] = cell.last_chunk().unwrap_or(&[0; _]);
         let [page @ .., _, _, _, _] = numbers;
         let [_, _, _, _, count @ ..] = numbers;
-        Self {
-            page: u64::from_le_bytes(*page) << 16 >> 16,
-            count: u64::from_le_bytes(*count) >> 16,
-        }
+        let page = u64::from_le_bytes(*page) << 16 >> 16;
+        let count = u64::from_le_bytes(*count) >> 16;
+        Self { page, count }
     }
 }
 
@@ -72,9 +71,8 @@ impl TreePage {
             rest = cells.remainder();
             for cell in cells {
                 let weight = NonZero::new(ChildRef::from_cell(cell).count)?;
-                count = count
-                    .checked_add(weight.get())
-                    .filter(|_| cell.starts_with(&length.to_le_bytes()))?;
+                let has_same_length = cell.starts_with(&length.to_le_bytes());
+                count = count.checked_add(weight.get()).filter(|_| has_same_length)?;
             }
             offsets.extend((1..size).step_by(LENGTH_BYTES + usize::from(length)));
         }
@@ -148,9 +146,8 @@ impl TreePage {
             None => own < key,
         };
         let bytes = &self.bytes()[..];
-        self.0
-            .offsets
-            .partition_point(|at| bytes.get(*at as usize + LENGTH_BYTES..).is_some_and(is_less))
+        let offsets = &self.0.offsets;
+        offsets.partition_point(|at| bytes.get(*at as usize + LENGTH_BYTES..).is_some_and(is_less))
     }
 
     /// Returns the cell that refers to this page in its parent, or `None` if the page is empty.

@@ -303,11 +303,8 @@ impl PagedElements<'_> {
     }
 
     pub(super) fn tree(&self) -> CountedTree {
-        CountedTree {
-            key_bytes: sort_key_bytes(self.kind),
-            page_bytes: self.view.collections().page_bytes,
-            length: self.head.length,
-        }
+        let page_bytes = self.view.collections().page_bytes;
+        CountedTree { key_bytes: sort_key_bytes(self.kind), page_bytes, length: self.head.length }
     }
 }
 

@@ -80,9 +80,8 @@ impl Session<'_> {
         };
         let mut step = AppendStep::from(append);
         if !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None }) {
-            step.audit
-                .insert(DeletionAudit::of_undo(self.caller, self.client))
-                .add_key(key.clone());
+            let audit = step.audit.insert(DeletionAudit::of_undo(self.caller, self.client));
+            audit.add_key(key.clone());
             let outcome = self.run_locally(key, Arc::new(variant(step)), None).await?;
             return Ok(outcome.ok_or(RejectionReason::NoLeader)?);
         }

@@ -288,9 +288,8 @@ impl CountedTree {
     ) -> Result<(), S::Error> {
         let Some(last) = page.len().checked_sub(1) else { return store.write(number, None) };
         let mut write = |store: &mut S, number, page: TreePage| {
-            cells.push(
-                page.parent_cell(self.key_bytes, number).ok_or_else(|| store.inconsistency())?,
-            );
+            let cell = page.parent_cell(self.key_bytes, number);
+            cells.push(cell.ok_or_else(|| store.inconsistency())?);
             store.write(number, Some(page))
         };
         let index = match split {
@@ -322,9 +321,8 @@ impl CountedTree {
                 let mut cells = SmallVec::new();
                 self.save(store, left.page, joined, SplitPoint::Middle, &mut cells)?;
                 store.write(right.page, None)?;
-                return parent
-                    .splice(first..first + 2, &cells)
-                    .ok_or_else(|| store.inconsistency());
+                let spliced = parent.splice(first..first + 2, &cells);
+                return spliced.ok_or_else(|| store.inconsistency());
             }
         }
         Ok(parent)

@@ -178,11 +178,8 @@ impl TransactionGroup {
         let BatchWriteOutcome::ConditionFailed(failed) = outcome else {
             return Ok(HashSet::new());
         };
-        let keys: HashSet<Key> = failed
-            .iter()
-            .filter_map(|failed| batch.items().get(failed.index))
-            .map(|item| item.key.clone())
-            .collect();
+        let items = failed.iter().filter_map(|failed| batch.items().get(failed.index));
+        let keys: HashSet<Key> = items.map(|item| item.key.clone()).collect();
         if keys.is_empty() { Err(ServiceError::unexpected_outcome()) } else { Ok(keys) }
     }
 

@@ -165,9 +165,8 @@ impl<J: LockRequest> KeyLocks<J> {
             return Vec::new();
         }
         let LockTable { held, releases, .. } = &mut *self.table();
-        keys.filter(|key| held.contains(*key))
-            .map(|key| releases.entry(key.clone()).or_default().clone())
-            .collect()
+        let locked = keys.filter(|key| held.contains(*key));
+        locked.map(|key| releases.entry(key.clone()).or_default().clone()).collect()
     }
 
     fn ready_groups(&self, table: &mut LockTable<J>) -> Vec<Vec<J>> {

@@ -44,11 +44,8 @@ impl TransactionManager {
         closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
     ) -> impl Future<Output = JobResult<Result<T, E>>> {
         let (reply, response) = oneshot::channel();
-        self.submit(self.job(
-            spec,
-            mode,
-            ClosureWork { closure, result: None, reply: Some(reply) },
-        ));
+        let work = ClosureWork { closure, result: None, reply: Some(reply) };
+        self.submit(self.job(spec, mode, work));
         let interrupted =
             |_| RejectionReason::StoreFailed.outcome_unknown("the transaction was interrupted");
         async move { response.await.map_err(interrupted)? }

@@ -82,9 +82,9 @@ impl KeySlot {
                     None => bytes.into(),
                     _ => Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into()),
                 };
-                let current_expiry = header
-                    .filter(|_| self.dependency == ReadDependency::Revision)
-                    .and_then(|header| header.expires_at);
+                let depends_on_revision = self.dependency == ReadDependency::Revision;
+                let current_expiry =
+                    header.filter(|_| depends_on_revision).and_then(|it| it.expires_at);
                 // An update keeps the expiry without sending it as an absolute time, which a leader
                 // of an earlier version could not decode.
                 if ttl.is_some() && ttl == current_expiry.map(Ttl::until) {

@@ -230,11 +230,8 @@ impl TransactionView {
     pub fn value_len(&mut self, key: &Key) -> Result<Option<u64>, ViewError> {
         let Some(content) = self.get(key, Projection::Header)? else { return Ok(None) };
         let (_, slot) = self.slot(key)?;
-        Ok(Some(
-            slot.entry()
-                .filter(|_| slot.change.is_none())
-                .map_or(content.bytes.len() as u64, |entry| entry.header.value_len),
-        ))
+        let unchanged = slot.entry().filter(|_| slot.change.is_none());
+        Ok(Some(unchanged.map_or(content.bytes.len() as u64, |entry| entry.header.value_len)))
     }
 
     /// Returns whether a key exists, if the caller has `permission` for it. Write permission can be
@@ -247,9 +244,8 @@ impl TransactionView {
     /// Returns the TTL of a key that is about to be written, or `None` if the key does not exist.
     pub fn ttl_before_write(&mut self, key: &Key) -> Result<Option<Option<Ttl>>, ViewError> {
         self.caller.check_key(Permission::Write, key)?;
-        Ok(self
-            .read_value(key, Projection::Header, ReadDependency::Revision)?
-            .map(|content| content.ttl))
+        let content = self.read_value(key, Projection::Header, ReadDependency::Revision)?;
+        Ok(content.map(|content| content.ttl))
     }
 
     /// Returns whether a key still has `revision`, or still does not exist if `revision` is `None`.

@@ -34,10 +34,8 @@ impl TransactionView {
             !matches!(self.resources.store.check_change_feed(), Err(StoreError::NotSupported(_)))
         };
         if let Some(marker) = messages::silence_marker_for(key).filter(|_| has_feed()) {
-            self.change(
-                &marker,
-                Some(TransactionValue { ttl: messages::ttl(), ..TransactionValue::default() }),
-            )?;
+            let value = TransactionValue { ttl: messages::ttl(), ..TransactionValue::default() };
+            self.change(&marker, Some(value))?;
         }
         self.change(key, Some(content))
     }

@@ -85,10 +85,9 @@ impl TransactionView {
     ) -> Option<Key> {
         let Page { entries, next, .. } = page.value;
         let is_changed = |key| self.find_slot(key).is_some_and(|slot| slot.change.is_some());
-        entries
-            .iter()
-            .filter(|entry| !is_changed(&entry.key))
-            .for_each(|entry| visit(&entry.key, &TransactionValue::from_entry(entry)));
+        for entry in entries.iter().filter(|entry| !is_changed(&entry.key)) {
+            visit(&entry.key, &TransactionValue::from_entry(entry));
+        }
         let is_on_page = |key: &Key| {
             query.range.contains(key)
                 && is_visible(key.as_str())
@@ -147,9 +146,8 @@ impl TransactionView {
             let entry = read.value.into_iter().flatten().next();
             drop(read.reservation);
             let reserved = entry.map(|entry| reserve_for_entry(&self.resources.budget, entry));
-            return Ok(reserved
-                .transpose()
-                .map_err(|error| ServiceError::from(StoreError::from(error)))?);
+            let reserved = reserved.transpose().map_err(StoreError::from);
+            return Ok(reserved.map_err(ServiceError::from)?);
         }
         let mut read = self.resources.store.start_read(key, projection, self.consistency);
         let is_small = |entry: &Option<Entry>| {

@@ -62,12 +62,8 @@ impl TransactionView {
 
     /// Returns the keys in the view, except for parts.
     pub(in crate::transact) fn keys(&self) -> Vec<Key> {
-        self.slots
-            .iter()
-            .map(|slot| &slot.key)
-            .filter(|key| !is_part(key.as_str()))
-            .cloned()
-            .collect()
+        let keys = self.slots.iter().map(|slot| &slot.key);
+        keys.filter(|key| !is_part(key.as_str())).cloned().collect()
     }
 
     /// Returns whether the parts that were read since the last call belong to their heads.
@@ -81,11 +77,8 @@ impl TransactionView {
             let revision = |entry: Option<&Entry>| entry.map(|entry| entry.header.revision);
             if self.reads_locally {
                 for slot in guards {
-                    let current = self.resources.store.start_read(
-                        &slot.key,
-                        Projection::Header,
-                        self.consistency,
-                    );
+                    let store = &self.resources.store;
+                    let current = store.start_read(&slot.key, Projection::Header, self.consistency);
                     is_valid &= revision(current.await?.as_ref()) == revision(slot.entry());
                 }
                 return Ok(is_valid);
