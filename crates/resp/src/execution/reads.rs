@@ -83,7 +83,11 @@ impl Executor<'_> {
             self.load(operations, failures).await?;
         }
         let Self { node, client, view: Some(view), .. } = self else { return Err(ABANDONED) };
-        let attempt = match pool_for(running(), view) {
+        let pool = pool_for(running(), view);
+        // Only a read that is known to be slow stops for a client that may have just half-closed.
+        let is_disconnected: DisconnectCheck<'_> =
+            if pool.is_some() { is_disconnected } else { &|| false };
+        let attempt = match pool {
             Some(pool) => InlineRead::Unfinished(ReadObstacle::NeedsThread(pool)),
             None => {
                 let slice = ReadSlice { node, client, operations, failures };
