@@ -265,13 +265,8 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn time(&self) -> Option<Timestamp> {
-        Some(
-            self.member
-                .clock
-                .now()
-                .unwrap_or_else(|| self.member.clock.local_clock.now())
-                .max(self.now()),
-        )
+        let clock = &self.member.clock;
+        Some(clock.now().unwrap_or_else(|| clock.local_clock.now()).max(self.now()))
     }
 
     async fn read_range(
@@ -483,12 +478,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         // The channel stays open because the state machine owns its sender. This wait therefore
         // ends only if there is a failure.
         let mut failure = self.member.state.failure();
-        failure
-            .wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|reason| reason.clone())
-            .unwrap_or_default()
+        let reason = failure.wait_for(Option::is_some).await.ok();
+        reason.and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
     fn can_be_reopened(&self) -> bool {

@@ -107,7 +107,7 @@ impl<E: Engine> EngineReader<E> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn read<'a>(
         &'a self,
         key: &'a Key,

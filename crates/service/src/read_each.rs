@@ -1,7 +1,7 @@
 //! Reads the keys of pipelined commands, without copying the values that are in the entry cache.
 
 use kvstore_storage::ValueVisitor;
-use kvstore_types::{Consistency, Key, limits::READ_KEYS_MAX};
+use kvstore_types::{Consistency, Entry, Key, Projection, limits::READ_KEYS_MAX};
 
 use crate::{Permission, ServiceError, Session};
 
@@ -31,6 +31,13 @@ impl Session<'_> {
             return Ok(());
         }
         let keys = keys.get(..permitted).unwrap_or_default();
+        if let [key] = keys
+            && let Ok(key) = Key::new(key)
+        {
+            let entry = self.store.start_read(&key, Projection::Full, consistency).await?;
+            visit(entry.and_then(Entry::into_value).as_ref());
+            return Ok(());
+        }
         Ok(self.store.read_each(keys, consistency, visit).await?)
     }
 }

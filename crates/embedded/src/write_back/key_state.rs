@@ -31,7 +31,7 @@ impl CachedKeyState {
     }
 
     /// Returns the entry, or `None` if it was deleted or has expired.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn live_entry(
         &self,
         key: &Key,

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use kvstore_service::TransactionValue;
 use kvstore_types::{Edit, Expiry, Key, MediaType};
+use smallvec::SmallVec;
 
 use super::values::read_string;
 use crate::{
@@ -52,7 +53,9 @@ pub(super) fn increment(
     let key = context.key(name)?;
     let current = counter(context, &key)?;
     let sum = parse_integer(digits(&current))?.checked_add(delta).ok_or(OVERFLOW)?;
-    let bytes = Bytes::copy_from_slice(itoa::Buffer::new().format(sum).as_bytes());
+    // Unlike a vector, an owner needs no second allocation when the value is shared.
+    let digits = SmallVec::<[u8; 20]>::from_slice(itoa::Buffer::new().format(sum).as_bytes());
+    let bytes = Bytes::from_owner(digits);
     context.view.put(&key, TransactionValue { bytes, ..current })?;
     Ok(Reply::Integer(sum))
 }

@@ -61,7 +61,7 @@ pub use self::{
 pub(crate) use self::{
     documents::is_hash_head,
     head::{CollectionSize, check_inline_head, is_paged_head},
-    page_cache::PageCache,
+    page::TreePage,
     part_keys::{
         AFTER_PARTS, BEFORE_PARTS, TreeId, is_part, is_staged_head, name_record_key,
         name_record_keys,

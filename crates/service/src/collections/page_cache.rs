@@ -1,14 +1,8 @@
 //! Keeps the tree pages that a view has read or written. All commands that share the view then
 //! check a page and build its key only once.
 
-use foldhash::HashMap;
-use kvstore_types::Key;
-
 use super::{page::TreePage, part_keys::TreeId};
 use crate::{TransactionView, ViewError, limits::CHECKED_PAGES_MAX};
-
-/// Each page with its key, by its tree and its number.
-pub(crate) type PageCache = HashMap<(TreeId, u64), (Key, TreePage)>;
 
 impl TransactionView {
     /// Returns `None` if the page is missing or malformed.

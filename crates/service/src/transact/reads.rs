@@ -18,7 +18,7 @@ use super::{
     manager::TransactionManager,
     next_step::{AttemptOutcome, JobMode},
     threads::ReadPool,
-    view::TransactionView,
+    view::{TransactionView, ViewResources},
     view_error::ViewError,
 };
 use crate::{
@@ -165,6 +165,21 @@ impl Session<'_> {
 }
 
 impl Service {
+    /// Creates an empty view with capacity for this number of keys.
+    #[must_use]
+    #[inline(always)]
+    pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
+        let limits = self.limits();
+        let resources = ViewResources {
+            store: Arc::clone(&self.store),
+            budget: self.budget().clone(),
+            value_bytes_max: limits.value_bytes_max,
+            written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
+            collections: self.collections,
+        };
+        TransactionView::new(resources, Arc::clone(caller), self.store_clock(), keys)
+    }
+
     /// Returns whether a read of several keys never sees part of a commit.
     #[must_use]
     pub fn has_common_snapshot(&self) -> bool {

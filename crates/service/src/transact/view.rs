@@ -35,7 +35,7 @@ use super::{
     view_error::ViewError,
 };
 use crate::{
-    Caller, CollectionSettings, DeletionAudit, LongName, Permission, Service, ServiceError,
+    Caller, CollectionSettings, DeletionAudit, LongName, Permission, ServiceError,
     collections::{is_paged_head, is_part},
     limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX, UNRESERVED_BYTES_MAX},
     messages,
@@ -125,20 +125,16 @@ pub struct TransactionView {
     long_names: BTreeMap<Key, LongName>,
 }
 
-impl Service {
-    /// Creates an empty view with capacity for this number of keys.
-    #[must_use]
+impl TransactionView {
     #[inline(always)]
-    pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
-        let limits = self.limits();
-        TransactionView {
-            resources: ViewResources {
-                store: Arc::clone(&self.store),
-                budget: self.budget().clone(),
-                value_bytes_max: limits.value_bytes_max,
-                written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
-                collections: self.collections,
-            },
+    pub(super) fn new(
+        resources: ViewResources,
+        caller: Arc<Caller>,
+        now: Timestamp,
+        keys: usize,
+    ) -> Self {
+        Self {
+            resources,
             written_bytes: 0,
             written_keys: 0,
             unreserved_bytes: 0,
@@ -149,8 +145,8 @@ impl Service {
             snapshot: None,
             started: None,
             needs_own_commit: false,
-            caller: Arc::clone(caller),
-            now: self.store_clock(),
+            caller,
+            now,
             runtime: None,
             interruption: None,
             torn: Vec::new(),
@@ -166,9 +162,7 @@ impl Service {
             long_names: BTreeMap::new(),
         }
     }
-}
 
-impl TransactionView {
     /// Returns the store clock, which does not advance during a transaction.
     #[must_use]
     pub const fn now(&self) -> Timestamp {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use foldhash::{HashMap, HashSet};
 use kvstore_types::Key;
 
-use crate::collections::{PageCache, TreeId};
+use crate::collections::{TreeId, TreePage};
 
 #[derive(Default)]
 pub(crate) struct PartState {
@@ -20,8 +20,8 @@ pub(crate) struct PartState {
     pub(super) accesses: u32,
     /// Parts that were prefetched or read from a remote store, and their total size.
     pub(super) fetched: (HashMap<Key, Option<Bytes>>, usize),
-    /// Checked pages, including pending writes. A rollback clears them.
-    pub(crate) pages: PageCache,
+    /// Checked pages by their tree and number, including pending writes. A rollback clears them.
+    pub(crate) pages: HashMap<(TreeId, u64), (Key, TreePage)>,
     /// The trees that were created in this view, so the store has none of their parts.
     pub(crate) new_trees: HashSet<TreeId>,
     /// A collection of which the view has seen an incomplete commit.
