@@ -27,7 +27,7 @@ pub(crate) enum Obstacle {
     ScriptMissing,
 }
 
-/// What a transaction consists of, which determines its fallbacks.
+/// The composition of a transaction, which determines its fallbacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shape {
     Pipeline,

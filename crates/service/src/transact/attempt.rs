@@ -20,7 +20,7 @@ use super::{
 use crate::{Caller, ServiceError, low_space::SpaceClaim, service::BatchWriteOutcome};
 
 impl TransactionGroup {
-    /// Returns the outcome for the jobs that have none of their own.
+    /// Returns the outcome for the jobs that have no separate outcome.
     pub(super) async fn attempt(&mut self) -> Result<AttemptOutcome, ServiceError> {
         let now = Instant::now();
         let deadlines = self.jobs.iter_mut().map(|job| job.deadline(now));

@@ -23,7 +23,7 @@
 //! | `Committed` | The batch is durable, or nothing had to be written. | Reply. |
 //! | `Conflict` | A condition failed, so nothing was written. | Retry with the locks held, separately if the group is combined. A job gives up if its own keys have conflicted more often than it allows. |
 //! | `NeedsThread` | On an async worker, the job needs a listing, or an undeclared key or a collection's page that is not in memory. Or it has a time limit, and its group used up its own before the job began. | Requeue for a thread, where reads may block. |
-//! | `TooSlow` | A script or a command on a paged collection passed its time limit: 1 ms on an async worker, or 100 ms for a group of several jobs on a thread. | Requeue for a thread. If it was on one, requeue to run alone, where only the 5 s limit of `resp` can fail it. |
+//! | `TooSlow` | A script or a command on a paged collection passed its time limit: 1 ms on an async worker, or 100 ms for a group of several jobs on a thread. | Requeue for a thread. If it was on one, requeue as a single job, where only the 5 s limit of `resp` can fail it. |
 //! | `MissingLocks` | The job used an undeclared key that is locked. | Declare that key, and requeue. |
 //! | `Invalidated` | Another job's writes were dropped from the batch. | Retry. |
 //! | `CannotShare` | The group reached a size limit or has a bulk delete, or a combined group needs a thread. | Separate. |

@@ -59,7 +59,7 @@ pub(super) struct KeyUsage {
     may_see_others: bool,
 }
 
-/// What the jobs of a group have done to their view.
+/// The changes that the jobs of a group have made to their view.
 pub(super) struct PendingCommit {
     /// `None` if there is nothing to commit or validate.
     pub(super) batch: Option<WriteBatch>,

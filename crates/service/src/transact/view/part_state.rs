@@ -1,4 +1,4 @@
-//! What a view remembers about the parts of paged collections.
+//! A view's state for the parts of paged collections.
 
 use std::sync::OnceLock;
 
