@@ -10,7 +10,7 @@ SHIPPED = $(dir $(BIN))$(shell PATH="$(PATH)" rustc --print host-tuple)/dist/kvs
 RUN_TESTS = $(firstword $(wildcard /usr/bin/python3) python3) -Bu scripts/tests/run.py $@
 # The seed of test-random and fuzz-api. Set it on the command line to repeat a run.
 SEED := $(shell echo $$RANDOM$$RANDOM)
-# Options for a benchmark, such as `make bench ARGS="--only put --seconds 5"`.
+# Options for a benchmark, such as `make bench ARGS="--only traffic --seconds 2"`.
 ARGS :=
 
 .DEFAULT_GOAL := help
@@ -67,8 +67,10 @@ test-system: deps-system ## Run the linters, slow tests, browser tests, client l
 test-release: deps-system ## Run the long and random tests, which take hours
 	@$(RUN_TESTS)
 
-lint: deps ## Run Clippy with warnings as errors
-	cargo clippy --locked --workspace --all-targets -- -D warnings
+lint: deps ## Run all linters and type checkers, and check the licenses and versions of crates
+	@scripts/install-deps.sh lint
+	@scripts/install-packages.sh lint
+	@$(RUN_TESTS)
 
 fmt: ## Format the code
 	cargo fmt --all
@@ -79,32 +81,30 @@ docs: deps ## Build the API documentation
 reference: deps ## Regenerate docs/reference and crates/api/openapi.json from the source code
 	UPDATE_REFERENCE=1 cargo test --locked -p kvstore -p kvstore-api --lib --bins reference::
 
-bench: shipped ## Measure the server against its peers on this machine
-	$(BIN)/kvstore-bench --server $(SHIPPED) --svg $(BIN)/rates.svg $(ARGS)
-
 # Valkey (valkey-server) and Kvrocks (kvrocks) are measured if they are on the PATH.
-bench-redis: shipped ## Compare mixed traffic and single commands with Redis, Valkey and Kvrocks
-	python3 -B scripts/bench/traffic.py $(SHIPPED) --replay $(BIN)/kvstore-replay $(ARGS)
-	python3 -B scripts/bench/compare.py small $(SHIPPED) --output $(BIN) $(ARGS)
+BENCH = $(BIN)/kvstore-bench --server $(SHIPPED) --charts $(BIN)
+bench: shipped ## Measure both protocols and all three deployments against their peers
+	$(BENCH) $(ARGS)
 
-bench-large: shipped ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP
-	python3 -B scripts/bench/compare.py large $(SHIPPED) --output $(BIN) $(ARGS)
+bench-redis: shipped ## Compare application traffic and single commands with Valkey and Kvrocks
+	$(BENCH) --only traffic,commands $(ARGS)
 
-bench-load: shipped ## Chart the rate of a bulk load against the data size, next to Kvrocks
-	python3 -B scripts/bench/load.py $(SHIPPED) --svg $(BIN)/load.svg $(ARGS)
+bench-postgres: shipped ## Measure PostgreSQL nodes, their cache and their change feed
+	$(BENCH) --only postgres,feed $(ARGS)
 
-bench-postgres: shipped ## Measure the change feed, expiry and large batches on PostgreSQL
-	python3 -B scripts/bench/postgres_feed.py $(SHIPPED) $(ARGS)
+bench-queues: shipped ## Compare job queues with Valkey, and large collections with small ones
+	$(BENCH) --only queues,collections $(ARGS)
 
-bench-queues: shipped ## Compare job queues with Redis, and large collections with small ones
-	python3 -B scripts/bench/queues.py $(SHIPPED) $(ARGS)
-	python3 -B scripts/bench/groups.py $(SHIPPED)
+bench-large: shipped ## Compare a bulk load, and data larger than the cache, with Kvrocks
+	$(BENCH) --only large $(ARGS)
 
-bench-capped: shipped ## Measure 16 million entries under a memory cap of 1 GiB
-	$(BIN)/kvstore-bench --server $(SHIPPED) large $(ARGS)
+bench-load: bench-large
 
-bench-archive: shipped ## Measure a restore of 2 GB and 3.6 million writes, and throughput with archiving enabled
-	$(BIN)/kvstore-bench --server $(SHIPPED) archive $(ARGS)
+bench-capped: shipped ## Measure data that is three times as large as the server's memory limit
+	$(BENCH) --only capped $(ARGS)
+
+bench-archive: shipped ## Measure restores, and throughput with archiving enabled
+	$(BENCH) --only archive $(ARGS)
 
 # The tool exits with 3 where a part could not run; make says "Error 3" then, and itself always exits with 2.
 torture: tools ## Test one node with 200 kill -9 cycles, power loss, disk faults, archive faults and 100,000 jobs

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs what building, testing and measuring need from Debian's archive, and only what is missing.
-# Usage: scripts/install-deps.sh [build|package|test|system|queues|spreadsheet]
+# Usage: scripts/install-deps.sh [build|package|test|lint|system|queues|spreadsheet]
 #   build   compilers and libclang: enough for `make run`
 #   package the same, and what makes a Debian package
 #   test    the build packages and the servers that `make test` starts
+#   lint    the build packages and the programs that `make lint` needs
 #   system  all of these, and what the other tests and the benchmarks use
 #   queues  Laravel's queue and Symfony Messenger, for `make test-queues`
 #   spreadsheet  LibreOffice, for `make test-spreadsheet`
@@ -18,10 +19,13 @@ fi
 if [ "$what" = package ] || [ "$what" = system ]; then
     packages+=(debhelper dpkg-dev nodejs python3 python3-venv)
 fi
+if [ "$what" = lint ] || [ "$what" = system ]; then
+    packages+=(git python3 python3-venv shellcheck)
+fi
 if [ "$what" = system ]; then
     packages+=(patroni python3-etcd haproxy nginx etcd-server etcd-client strace e2fsprogs procps
-        apt jq wrk prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container mmdebstrap
-        dnsmasq-base iproute2 shellcheck)
+        apt jq prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container mmdebstrap
+        dnsmasq-base iproute2)
     packages+=(php-cli php-redis php-predis php-symfony-cache php-illuminate-cache php-illuminate-redis ruby ruby-redis ruby-activesupport ruby-sidekiq)
 fi
 

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Installs the PyPI, npm and conda-forge packages of the tests into target/packages, so that no test
 # downloads anything. A set of packages is installed again only if its versions change.
-# Usage: scripts/install-packages.sh [system|queues]
+# Usage: scripts/install-packages.sh [lint|system|queues]
+#   lint    the linters and type checkers for `make lint`, and cargo-deny
 #   system  the packages for `make test-system`, the tortures and the benchmarks
 #   queues  the additional libraries for `make test-queues`, and Traefik, which needs micromamba
 set -euo pipefail
@@ -50,7 +51,7 @@ from_conda_forge() {
         echo "micromamba is missing. Install it from https://mamba.readthedocs.io, then try again." >&2
         return 1
     fi
-    micromamba create --quiet --yes --prefix "$PWD/env" --override-channels --channel conda-forge --file "$1"
+    micromamba create --quiet --yes --prefix "$PWD/env" --override-channels --channel conda-forge --file "$1" || return
     ln -s env/bin .
 }
 
@@ -71,19 +72,36 @@ next_example() {
     PATH=$PWD/bin:$PATH npm install --silent --no-fund --no-audit --no-save --no-package-lock "${@:2}"
 }
 
+cargo_deny() {
+    if command -v micromamba >/dev/null && from_conda_forge "$1"; then
+        return
+    fi
+    echo "== compiling cargo-deny, because micromamba is missing or could not install it" >&2
+    cargo install --quiet --locked --root "$PWD" "$(sed 's/==/@/' "$1")"
+}
+
+# The type checkers share these environments with the tests, because they read the same libraries.
+clients_and_linters() {
+    once clients-python python_client "$root/clients/python/tests/requirements.txt"
+    once generated-clients generators "$root/examples/generated-clients/package.json" \
+        "$(cksum <examples/generated-clients/install.sh)"
+    once clients-node next_example "$root/examples/next-todos/package.json" oxlint@1.99.0
+    once upstash-python from_pypi "$tests/upstash/requirements.txt" --no-deps
+}
+
 mkdir -p "$packages"
 once pip shared_pip "$root/clients/python/pyproject.toml"
 case ${1:-system} in
+    lint)
+        clients_and_linters
+        once cargo-deny cargo_deny "$root/scripts/lint/cargo-deny.txt"
+        ;;
     system)
-        once clients-python python_client "$root/clients/python/tests/requirements.txt"
-        once generated-clients generators "$root/examples/generated-clients/package.json" \
-            "$(cksum <examples/generated-clients/install.sh)"
-        once clients-node next_example "$root/examples/next-todos/package.json" oxlint@1.99.0
+        clients_and_linters
         once moto from_pypi "$root/tools/testkit/src/object_storage/requirements.txt" --no-deps
         once schemathesis from_pypi "$root/scripts/schemathesis-requirements.txt" --no-deps
         once redis-python from_pypi "$tests/redis_programs/requirements.txt" --no-deps
         once redis-node from_npm "$tests/redis_programs/package-lock.json"
-        once upstash-python from_pypi "$tests/upstash/requirements.txt" --no-deps
         once upstash-node from_npm "$tests/upstash/package-lock.json"
         once queues-python from_pypi "$tests/job_queues/requirements/basic.txt" --no-deps
         once queues-node from_npm "$tests/job_queues/package-lock.json" --omit=dev
@@ -96,7 +114,7 @@ case ${1:-system} in
         once queues-traefik from_conda_forge "$tests/job_queues/requirements/traefik-conda.txt"
         ;;
     *)
-        echo "usage: $0 [system|queues]" >&2
+        echo "usage: $0 [lint|system|queues]" >&2
         exit 2
         ;;
 esac

@@ -29,3 +29,6 @@ jobs:
       - run: make test
       - run: make test-system
         if: ${{ !cancelled() }}
+      # This check is not in `make lint`, because it downloads a database that changes daily.
+      - run: target/packages/cargo-deny/bin/cargo-deny --locked check advisories
+        if: ${{ !cancelled() }}

@@ -10,12 +10,13 @@ import json
 import re
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
-ACCEPTED = set("Apache-2.0 BSD-2-Clause BSD-3-Clause BSL-1.0 ISC MIT Unicode-3.0 Zlib".split())
+ACCEPTED = set(tomllib.loads((ROOT / "deny.toml").read_text())["licenses"]["allow"])
 NOTICE_FILE = re.compile(r"licen[cs]e|^copying|^notice|^copyright", re.IGNORECASE)
 # These are the GPL alternatives of dual-licensed code, and directories that are not compiled.
 UNUSED = re.compile(r"GPL|^(rocksdb|zstd)/COPYING$|^snappy/|^liblz4/(?!lib/)")
@@ -45,7 +46,7 @@ def crate_notices(package: dict[str, Any]) -> list[str]:
     name, expression = package["name"], package["license"] or "none"
     directory = Path(package["manifest_path"]).parent
     if not is_accepted(expression):
-        sys.exit(f"{name} has the license {expression}, which is not in ACCEPTED")
+        sys.exit(f"{name} has the license {expression}, which deny.toml does not allow")
     texts = notice_files(directory)
     if name == "luau0-src":
         # The notice of Luau and Lua is the last comment in this header.

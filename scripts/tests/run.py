@@ -22,6 +22,7 @@ THREADS = {"shared": CORES + 2, "elections": CORES + 1, "alone": 1}
 CI_TIERS = ["test", "test-system"]
 # In those tiers, a program or command that runs for longer is considered hung.
 SECONDS_MAX = 30 * 60
+WITHOUT_RUST_TESTS = ["lint", "test-release"]
 OTHER_TIERS = """
 These tiers did not run:
   make test-system   linters, slow tests, the browser, client libraries and short tortures
@@ -45,7 +46,7 @@ class Run:
             kinds = {"unit tests": ["--lib", "--bins"], "integration tests": ["--test=*"]}
             for name, selection in kinds.items():
                 self.rust_tests(name, self.build(name, *selection, *excluded))
-        elif self.target != "test-release":
+        elif self.target not in WITHOUT_RUST_TESTS:
             programs = self.build("Rust tests", "--tests")
             self.check_tiers(programs)
             self.rust_tests("Rust tests", programs)
@@ -127,7 +128,7 @@ def main() -> int:
     tiers = Tiers.load()
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "target", choices=[*CI_TIERS, "test-release", "test-random", *tiers.ignored]
+        "target", choices=[*CI_TIERS, *WITHOUT_RUST_TESTS, "test-random", *tiers.ignored]
     )
     parser.add_argument(
         "options",

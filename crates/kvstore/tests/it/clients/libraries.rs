@@ -38,7 +38,7 @@ pub(crate) fn client_path(name: &str) -> PathBuf {
         .expect("the path exists")
 }
 
-/// Returns a virtual environment with the dependencies of the Python client and the linters.
+/// Returns a virtual environment with the dependencies of the Python client.
 pub(crate) fn python_environment() -> PathBuf {
     installed_packages("clients-python").expect("packages")
 }
@@ -82,26 +82,6 @@ fn python_client_follows_the_change_feed_on_postgres() {
     let output = run(command, b"");
     expect_exit(&output, 0);
     assert!(!String::from_utf8_lossy(&output.stderr).contains("Ran 0 "), "no test was selected");
-}
-
-#[test]
-fn python_code_passes_lints_and_type_checks() {
-    let environment = python_environment();
-    let checks = r#"ruff check --no-cache --config pyproject.toml . ../../examples/python
-        ruff format --no-cache --config pyproject.toml --check kvstore_client tests ../../examples/python/*.py
-        mypy --cache-dir "$0/mypy" kvstore_client ../../examples/python/service.py
-        (cd ../../crates/kvstore/tests/job_queues; ruff check --no-cache --isolated . ../redis_programs ../upstash)
-        mypy --cache-dir "$0/mypy" --python-executable "$0/../upstash-python/bin/python" ../../crates/kvstore/tests/upstash
-        cd ../../scripts
-        ruff check --no-cache bench release tests
-        ruff format --no-cache --check bench release tests
-        mypy --cache-dir "$0/mypy" bench release tests"#;
-    let mut command = Command::new("bash");
-    command
-        .args(["-ec", &format!("PATH=$0/bin:$PATH\n{checks} >&2")])
-        .arg(&environment)
-        .current_dir(client_path("python"));
-    expect_exit(&run(command, b""), 0);
 }
 
 #[test]

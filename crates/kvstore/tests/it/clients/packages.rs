@@ -90,13 +90,7 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     run_script(r#""$CLIENTS/js/test/consumer/install.sh" ."#);
     run_script(
         r#"exec >&2
-        oxlint --deny-warnings --no-ignore client/*.*js client/test app
-        (cd "$CLIENTS/../crates/kvstore/tests/job_queues" && oxlint --deny-warnings --no-ignore .)
-        (cd "$CLIENTS/../crates/kvstore/tests/upstash" && oxlint --deny-warnings --no-ignore .)
-        (cd "$CLIENTS/../tools/torture/application" && oxlint --deny-warnings --no-ignore .)
-        (cd "$CLIENTS/../scripts/bench" && oxlint --deny-warnings --no-ignore .)
         tsc --noEmit --strict --module node16 --target es2022 --typeRoots none types.mts types.cts
-        (cd "$CLIENTS/../crates/api/web" && oxlint --deny-warnings admin/collections admin/overview admin/redis types && tsc --project types)
         node --no-experimental-require-module -e 'require("@kvstore/client").KvStore.name, require("@kvstore/client/react").useLive.name'
         node --test --test-name-pattern 'through a proxy' client/test/outages.test.js"#,
     );
