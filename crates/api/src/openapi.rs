@@ -5,6 +5,7 @@
 
 mod entry_fields;
 mod headers;
+mod markdown;
 mod problems;
 mod reference;
 mod shared_responses;

@@ -6,3 +6,4 @@ pub(crate) mod prometheus;
 pub(crate) mod proxied;
 pub(crate) mod readme;
 mod reference;
+mod rest_api;

@@ -298,7 +298,7 @@ fn report(name: &str, run_count: usize, skipped: &[(usize, &String)]) {
 }
 
 /// Runs all blocks of a document in order. Returns the failures and the number of skipped blocks.
-fn run_document(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
+pub(super) fn run_document(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
     let blocks = blocks(document);
     let unknown = blocks.iter().filter(|block| !BLOCK_LANGUAGES.contains(&block.kind.as_str()));
     let mut failures: Vec<_> = unknown
