@@ -117,7 +117,8 @@ async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> R
         client_request_id: request_id::from_headers(request.headers()),
         log_entry: request_log::is_enabled().then(|| RequestLogEntry::new(peer, &request)),
     };
-    let is_redis = request.uri().path().starts_with(REDIS);
+    let is_redis = request.uri().path().starts_with(REDIS)
+        || (route.is_err() && urls::is_meant_for_redis(&request));
     let result = catch_panic(check_and_dispatch(api, peer, &trace, route, request)).await;
     trace.finish(api, result.map_err(|problem| problem.with_error_field(is_redis)))
 }
@@ -234,34 +235,45 @@ async fn check_and_dispatch(
         .service
         .enter(&caller, demand)
         .map_err(|error| ApiProblem::from(error).close_if_overloaded())?;
-    let operation = route.map_err(|no_route| match no_route {
-        NoRoute::Path => ApiProblem::new(
-            ProblemKind::UnknownPath,
-            format!("This path does not exist. {}", urls::hint(request.uri().path())),
-        ),
-        NoRoute::Method(allowed) => {
-            let problem = ApiProblem::new(
-                ProblemKind::MethodNotAllowed,
-                format!("This path allows only {allowed}."),
-            );
-            match HeaderValue::from_str(&allowed) {
-                Ok(allowed) => problem.header(header::ALLOW, allowed),
-                Err(_) => problem,
-            }
-        }
-    })?;
+    let operation = route.map_err(|no_route| no_route_problem(no_route, &request))?;
     let (context, uri) =
         (api.with_session(session.with_client(peer), &caller, peer), request.uri().clone());
     let result = views::call(&context, operation, request).await;
-    // Redis commands are logged under their own names.
-    if operation.can_be_shed() && !uri.path().starts_with(REDIS) {
-        trace.log_if_slow(&context.session, peer, || slow_requests::key_of(operation, &uri));
+    // Redis commands are logged under their own names. Usage scans are slow by design, and would
+    // displace the requests of applications.
+    if operation.can_be_shed()
+        && operation != Operation::ReadUsage
+        && !uri.path().starts_with(REDIS)
+    {
+        let key = || context.body_key.get().cloned().or(slow_requests::key_of(operation, &uri));
+        trace.log_if_slow(&context.session, peer, key);
     }
     let mut response = result?;
     if let Some(signed_url) = signed_url {
         signed_url.add_headers(&mut response);
     }
     Ok(response)
+}
+
+fn no_route_problem(no_route: NoRoute, request: &Request) -> ApiProblem {
+    let redis_hint = urls::is_meant_for_redis(request).then_some(urls::REDIS_HINT);
+    match no_route {
+        NoRoute::Path => {
+            let hint = redis_hint.unwrap_or_else(|| urls::hint(request.uri().path()));
+            ApiProblem::new(ProblemKind::UnknownPath, format!("This path does not exist. {hint}"))
+        }
+        NoRoute::Method(allowed) => {
+            let hint = redis_hint.map(|hint| format!(" {hint}")).unwrap_or_default();
+            let problem = ApiProblem::new(
+                ProblemKind::MethodNotAllowed,
+                format!("This path allows only {allowed}.{hint}"),
+            );
+            match HeaderValue::from_str(&allowed) {
+                Ok(allowed) => problem.header(header::ALLOW, allowed),
+                Err(_) => problem,
+            }
+        }
+    }
 }
 
 /// Returns whether the body uses any transfer coding other than a single `chunked`. This check is

@@ -1,6 +1,6 @@
 //! Maps a request's method and path to an operation, using the route table in `operation.rs`.
 
-use http::{Method, Uri};
+use http::{Method, Request, Uri};
 
 use crate::{
     operation::{ELEMENTS, KV, MEMBERS, Operation, ROUTES, TOKENS},
@@ -14,6 +14,9 @@ const COLLECTION: &str = "/kv-store/v1/elements/{key}/";
 const MEMBER: &str = "/kv-store/v1/cluster/members/{id}/";
 const TOKEN: &str = "/kv-store/v1/tokens/{name}/";
 const ASSET: &str = "/kv-store/assets/{file}";
+
+pub(crate) const REDIS_HINT: &str = "POST a Redis command as a JSON array to /kv-store/v1/redis, \
+    which is also the path for an Upstash client's URL. To subscribe, use the Redis port.";
 
 /// The reason why a request matches no route.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,6 +47,18 @@ pub(crate) fn operation(method: &Method, uri: &Uri) -> Result<Operation, NoRoute
     }
 }
 
+/// Returns whether a request that matches no route was probably meant for the Redis endpoints.
+pub(crate) fn is_meant_for_redis<B>(request: &Request<B>) -> bool {
+    let segments = request.uri().path().split('/');
+    let mut segments = segments.filter(|segment| !matches!(*segment, "" | "kv-store" | "v1"));
+    let has_redis_path = match segments.clone().next() {
+        None => request.method() == Method::POST,
+        Some("redis" | "get" | "set") => true,
+        Some(_) => matches!(segments.next_back(), Some("redis" | "pipeline" | "multi-exec")),
+    };
+    has_redis_path || request.headers().keys().any(|name| name.as_str().starts_with("upstash-"))
+}
+
 /// Returns a hint for an unknown path. The hint names the path that the client probably meant.
 pub(crate) fn hint(path: &str) -> &'static str {
     match path.trim_matches('/').trim_start_matches("kv-store/").trim_start_matches("v1/") {
@@ -55,12 +70,6 @@ pub(crate) fn hint(path: &str) -> &'static str {
         "docs" | "openapi.json" | "redoc" | "schema" | "swagger" => {
             "The API documentation is at /kv-store/docs/, and its OpenAPI document is at \
              /kv-store/schema/."
-        }
-        path if path.split('/').next() == Some("redis")
-            || matches!(path, "pipeline" | "multi-exec") =>
-        {
-            "POST a Redis command as a JSON array to /kv-store/v1/redis. To subscribe, use the \
-             Redis port."
         }
         _ => "Keys are at /kv-store/v1/kv/<key>/.",
     }

@@ -173,8 +173,8 @@ impl From<OpenError> for FatalError {
             OpenError::InUse(_)
             | OpenError::Unusable { .. }
             | OpenError::NotPermitted { .. }
-            | OpenError::NotADataDir(_)
-            | OpenError::NotEmpty(_)
+            | OpenError::NotADataDir { .. }
+            | OpenError::NotEmpty { .. }
             | OpenError::Newer { .. } => Exit::DataDir,
             OpenError::Corrupt(_) | OpenError::Incomplete(_) => Exit::Corrupt,
             OpenError::Cache(_) => Exit::Error,
@@ -200,7 +200,8 @@ impl From<BackupError> for FatalError {
             BackupError::Format { .. }
             | BackupError::UnusableDirectory { .. }
             | BackupError::Read { .. }
-            | BackupError::Write { .. } => Self::new(Exit::DataDir, error.to_string()),
+            | BackupError::Write { .. }
+            | BackupError::Remove { .. } => Self::new(Exit::DataDir, error.to_string()),
         }
     }
 }

@@ -165,6 +165,8 @@ impl Service {
             self.store.read(&Key::of_access_document(), Projection::Full, consistency).await?;
         let Some(entry) = entry else { return Ok((AccessDocument::default(), Condition::Absent)) };
         let document = AccessDocument::parse(&entry.value.unwrap_or_default());
+        let public = document.as_ref().map_err(|_| "see the server log");
+        kvstore_storage::job_health::record("read the store's tokens", &public);
         let document = document.map_err(|reason| {
             tracing::error!(
                 reason,

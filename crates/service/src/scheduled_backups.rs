@@ -5,6 +5,7 @@
 //! backup in the directory. `BackupCollection` defines the directory's layout.
 
 use std::{
+    io::ErrorKind,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -13,6 +14,7 @@ use std::{
 use kvstore_storage::{
     BackupCollection, BackupDir, BackupError, CheckFinding, Clock, NewBackup,
     background::{self, CheckDatabase, IoThrottle, first_finding},
+    job_health,
 };
 use kvstore_types::{Revision, Timestamp};
 use tokio_util::sync::CancellationToken;
@@ -24,6 +26,8 @@ use crate::{
         SCHEDULED_BACKUP_BYTES_PER_SECOND,
     },
 };
+
+const BACKUP_JOB: &str = "create a scheduled backup";
 
 /// The settings for scheduled backups.
 #[derive(Debug, Clone)]
@@ -46,6 +50,8 @@ enum ScheduledBackupError {
     Checkpoint(#[from] ServiceError),
     #[error(transparent)]
     Write(#[from] BackupError),
+    #[error("{error}; {others}")]
+    FullWithOtherBackups { error: BackupError, others: String },
     #[error(
         "the backup failed checksum verification and was removed: {0}. Check the backup disk for \
          errors (dmesg)"
@@ -58,6 +64,27 @@ enum ScheduledBackupError {
     StoreCorrupt(String),
     #[error("the backup was interrupted")]
     Interrupted,
+}
+
+impl ScheduledBackupError {
+    /// Names the backups of other stores if the disk is full, because they may be the cause.
+    fn from_write(error: BackupError, backups: &BackupCollection) -> Self {
+        if let BackupError::Write { source, .. } = &error
+            && matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+            && let Some(others) = backups.describe_other_stores()
+        {
+            return Self::FullWithOtherBackups { error, others };
+        }
+        Self::Write(error)
+    }
+
+    /// Returns the text for the health response, which needs no token and so must not name keys.
+    fn public_text(&self) -> String {
+        match self {
+            Self::StoreCorrupt(_) => "the store's data is corrupt".to_owned(),
+            other => other.to_string(),
+        }
+    }
 }
 
 /// The summary of a successful backup.
@@ -100,6 +127,7 @@ impl Service {
                     let (path, seconds) = (path.display(), timer.elapsed().as_secs());
                     tracing::info!(%path, revision = revision.0, bytes, seconds, removed, "scheduled backup completed and verified");
                     (failures, due) = (0, next);
+                    job_health::clear(BACKUP_JOB);
                     self.backup_tracker.succeeded(started_at);
                 }
                 Err(error) => {
@@ -108,6 +136,7 @@ impl Service {
                     tracing::error!(%error, next_try_in_seconds, "scheduled backup failed; \
                         earlier backups are kept");
                     (failures, due) = (failures + 1, plus(clock.now(), wait));
+                    job_health::record_failure(BACKUP_JOB, error.public_text());
                     self.backup_tracker
                         .failed(matches!(error, ScheduledBackupError::StoreCorrupt(_)));
                 }
@@ -146,6 +175,9 @@ async fn last_backup_before(backups: &BackupCollection, now: Timestamp) -> Optio
     let backups = backups.clone();
     let read = move || {
         backups.remove_leftovers();
+        if let Some(others) = backups.describe_other_stores() {
+            tracing::warn!("{others}");
+        }
         backups.complete_backups()
     };
     // If the directory is unreadable, the next backup reports the error.
@@ -166,14 +198,16 @@ fn write(
     let mut throttle = IoThrottle::new(SCHEDULED_BACKUP_BYTES_PER_SECOND, stop);
     new.write(manifest, schedule.free_space_floor_bytes, |file| backup.open(file), &mut |bytes| {
         throttle.wait_blocking(bytes)
-    })?;
+    })
+    .map_err(|error| ScheduledBackupError::from_write(error, backups))?;
     // Release the checkpoint's disk space before the slow verification.
     drop(backup);
     verify(&new, schedule, throttle)?;
     let path = new.finish()?;
     // The new backup succeeded even if this fails, and the next backup will retry the removal.
-    let removed = backups.remove_old(schedule.keep, &path).unwrap_or_default();
-    Ok(CompletedBackup { path, revision, bytes, removed })
+    let removed = backups.remove_old(schedule.keep, &path);
+    job_health::record_without_retry("delete old backups", &removed);
+    Ok(CompletedBackup { path, revision, bytes, removed: removed.unwrap_or_default() })
 }
 
 /// Verifies a backup by reading all of it, as `kvstore check` does.

@@ -218,12 +218,15 @@ pub enum OpenError {
     )]
     NotPermitted { file: PathBuf, owner: String, user: String, remedy: String },
     #[error(
-        "{0} is not empty and is not a kvstore data directory; choose an empty or new directory \
-         with --data-dir"
+        "{path} is not a kvstore data directory, and it contains {found}; move its contents \
+         elsewhere, or choose a new directory with --data-dir, such as a subdirectory"
     )]
-    NotADataDir(PathBuf),
-    #[error("{0} already contains data; choose an empty or new directory with --data-dir")]
-    NotEmpty(PathBuf),
+    NotADataDir { path: PathBuf, found: String },
+    #[error(
+        "{path} already contains {found}; move that elsewhere, or choose an empty or new \
+         directory with --data-dir"
+    )]
+    NotEmpty { path: PathBuf, found: String },
     #[error(
         "the data directory {path} has format {found}, but this version only reads formats up to \
          {supported}; use a newer version of kvstore"

@@ -18,10 +18,37 @@ static FAILURES: Mutex<JobFailures> = Mutex::new(BTreeMap::new());
 
 /// Records the result of one round. `job` completes the sentence "The node cannot ...".
 pub fn record<T>(job: &'static str, result: &Result<T, impl Display>) {
+    update(job, result, 0);
+}
+
+/// Like [`record`], but reports the first failure. Use it for work that is not retried soon, such
+/// as the reload of a file.
+pub fn record_without_retry<T>(job: &'static str, result: &Result<T, impl Display>) {
+    update(job, result, JOB_FAILURES_REPORTED_MIN);
+}
+
+/// Records a round that failed.
+pub fn record_failure(job: &'static str, error: impl Display) {
+    record(job, &Err::<(), _>(error));
+}
+
+/// Forgets the failures of a job that has succeeded, or that this node no longer runs.
+pub fn clear(job: &'static str) {
+    record(job, &Ok::<_, &str>(()));
+}
+
+/// Describes the jobs that keep failing, if there are any.
+#[must_use]
+pub fn problem() -> Option<String> {
+    failing(&FAILURES.lock()).reduce(|all, next| format!("{all}; {next}"))
+}
+
+fn update<T>(job: &'static str, result: &Result<T, impl Display>, count_min: u64) {
     let mut jobs = FAILURES.lock();
     if let Err(error) = result {
         let (count, last) = jobs.entry(job).or_default();
-        (*count, *last) = (*count + 1, error.to_string());
+        *count = count_min.max(*count + 1);
+        *last = error.to_string();
         if *count % JOB_FAILURES_PER_WARNING == JOB_FAILURES_REPORTED_MIN {
             tracing::warn!(job, %error, "a background job keeps failing");
         } else {
@@ -31,12 +58,6 @@ pub fn record<T>(job: &'static str, result: &Result<T, impl Display>) {
         tracing::info!(job, "a background job works again");
     }
     metrics::publish(vec![("failing_jobs", f64::from(failing(&jobs).count() as u32))]);
-}
-
-/// Describes the jobs that keep failing, if there are any.
-#[must_use]
-pub fn problem() -> Option<String> {
-    failing(&FAILURES.lock()).reduce(|all, next| format!("{all}; {next}"))
 }
 
 fn failing(jobs: &JobFailures) -> impl Iterator<Item = String> {

@@ -35,3 +35,5 @@ pub const RESERVE_FREE_BYTES_MIN: u64 = 64 << 20;
 pub const ESSENTIAL_FREE_BYTES_MIN: u64 = 48 << 20;
 /// Clocks that differ by at most this much are considered to agree.
 pub const CLOCK_TOLERANCE_MICROS: i64 = 5_000_000;
+/// A message names at most this many entries of a directory.
+pub(crate) const NAMES_SHOWN_MAX: usize = 3;

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use kvstore_text::StrayText;
 use serde::{
     Deserialize, Deserializer,
     de::{MapAccess, Visitor},
@@ -70,15 +71,20 @@ pub(crate) fn add_field(json: &mut Vec<u8>, name: &str, text: &str) {
     json.extend_from_slice(format!(",\"{name}\":{}}}", string(text)).as_bytes());
 }
 
-/// Describes a syntax error that is caused by a number such as `NaN`, which Python writes by
-/// default. `format_position` receives the text that precedes the number on the same line, and
-/// returns the position to show in the message.
-pub(crate) fn non_finite_number(
+/// Describes a syntax error that is caused by stray text, or by a number such as `NaN`, which Python
+/// writes by default. `format_position` receives the text that precedes the cause on the same line,
+/// and returns the position to show in the message.
+pub fn explain_syntax_error(
     json: &str,
     error: &serde_json::Error,
     format_position: impl FnOnce(&str) -> String,
 ) -> Option<String> {
     let line = json.split('\n').nth(error.line().checked_sub(1)?)?;
+    let start: usize = json.split_inclusive('\n').take(error.line() - 1).map(str::len).sum();
+    let (before, rest) = json.split_at_checked(start + error.column().checked_sub(1)?)?;
+    if let Some(stray) = StrayText::in_json(before, rest).filter(|_| error.is_syntax()) {
+        return Some(stray.message(&format_position(before.get(start..)?)));
+    }
     let is_letter = |character: char| character.is_ascii_alphabetic();
     let before = line.get(..error.column().checked_sub(1)?)?.trim_end_matches(is_letter);
     let word = line.get(before.len()..)?.split(|character| !is_letter(character)).next()?;

@@ -35,6 +35,7 @@ pub use import::{
     ImportBatchError, ImportFormat, ImportOptions, ImportOutcome, ImportReport, ImportTotals,
     OpenedSource, RowOptions,
 };
+pub use json::explain_syntax_error;
 pub use kvstore_text::decode;
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 pub use named_key::NamedKey;

@@ -303,3 +303,29 @@ async fn problem_detail_ends_with_a_single_period() {
         assert!(detail.ends_with('.') && !detail.ends_with(".."), "{detail}");
     }
 }
+
+#[tokio::test]
+async fn wrong_upstash_urls_name_the_right_path_in_the_error_field() {
+    let server = ApiTestServer::start().await;
+    let upstash: &[(&str, &str)] = &[("Upstash-Encoding", "base64")];
+    for (base, headers) in [
+        ("", &[][..]),
+        ("/kv-store", &[]),
+        ("/kv-store/v1/", &[]),
+        ("/redis", &[]),
+        ("/kv-store/v2/redis", &[]),
+        ("/kv-store/v1/redis/0", &[]),
+        ("/set/a/1", &[]),
+        ("/kv-store/v1/kv", upstash),
+        ("/kv-store/admin", upstash),
+        ("/anything", upstash),
+    ] {
+        for endpoint in ["/", "/pipeline", "/multi-exec"] {
+            let path = format!("{base}{endpoint}");
+            let problem = server.raw(&request("POST", &path, headers, b"[]")).await.json();
+            let error = problem["error"].as_str().unwrap_or_default();
+            assert!(error.contains("/kv-store/v1/redis"), "{path}: {problem}");
+        }
+    }
+    assert!(!server.post_json(A, "{}").await.text().contains("Redis"));
+}

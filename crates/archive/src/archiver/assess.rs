@@ -2,12 +2,13 @@
 
 use std::{collections::HashSet, ptr, sync::Arc};
 
-use kvstore_storage::RecordId;
+use kvstore_storage::{RecordId, job_health};
 use kvstore_types::Timestamp;
 
 use super::{
     context::ArchiverContext,
     expected::ExpectedObjects,
+    jobs,
     status::{ArchiverStatus, BaseSnapshots},
 };
 use crate::{
@@ -45,12 +46,14 @@ pub(super) async fn rescan(
     let mut scan =
         ArchiveScan::read(&context.archive, context.archive.list_merged().await?).await?;
     let comparison = HistoryComparison::compare(context, &scan, record).await?;
+    job_health::clear(jobs::SCAN);
     if retention == RetentionMode::Run {
         let deleted = if comparison.missing.is_empty() {
             delete_expired(context, store, record, &mut scan).await
         } else {
             Ok(())
         };
+        job_health::record(jobs::RETENTION, &deleted);
         if let Err(error) = &deleted {
             tracing::error!(%error, "failed to delete expired objects from the archive");
         }

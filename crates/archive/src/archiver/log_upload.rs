@@ -7,11 +7,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_storage::{EngineError, Reservation};
+use kvstore_storage::{EngineError, Reservation, job_health};
 
 use super::{
     backoff::ArchiverBackoff,
     context::{ArchiverContext, report_progress_file_error},
+    jobs,
     resume::ArchiveCursor,
 };
 use crate::{
@@ -91,6 +92,7 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
                         tracing::error!(%error, next_try_in_seconds, "failed to archive the log; \
                             retaining it until the upload succeeds");
                     }
+                    job_health::record_failure(jobs::UPLOAD, &error);
                     context.status.lock().log_problem = Some(error.to_string());
                 }
             }
@@ -190,6 +192,7 @@ impl LogUploader<'_> {
         let mut status = status.lock();
         status.archived = Some(stored.last);
         if status.log_problem.take().is_some() {
+            job_health::clear(jobs::UPLOAD);
             tracing::info!("log archiving has resumed");
         }
     }

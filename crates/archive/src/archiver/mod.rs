@@ -10,6 +10,7 @@ mod assess;
 mod backoff;
 mod context;
 mod expected;
+mod jobs;
 mod log_upload;
 mod resume;
 mod schedule;
@@ -261,6 +262,7 @@ async fn session(context: &Arc<ArchiverContext>, store: Arc<str>) -> SessionEnd 
         cancel.cancel();
     };
     let (finished, ()) = tokio::join!(work, watch);
+    jobs::clear_all();
     if !context.abort.is_cancelled() {
         *context.status.lock() = ArchiverStatus::default();
         context.publish_metrics();

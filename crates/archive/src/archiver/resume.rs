@@ -16,10 +16,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId};
+use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId, job_health};
 use kvstore_types::Timestamp;
 
-use super::{assess::HistoryComparison, backoff::ArchiverBackoff, context::ArchiverContext};
+use super::{assess::HistoryComparison, backoff::ArchiverBackoff, context::ArchiverContext, jobs};
 use crate::{
     archive::{ArchiveHandle, MARKER},
     error::ArchiveError,
@@ -52,6 +52,7 @@ pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> Archi
                     tracing::error!(%error, next_try_in_seconds, "cannot open the archive; \
                         retaining the log until it is available");
                 }
+                job_health::record_failure(jobs::UPLOAD, &error);
                 context.status.lock().log_problem = Some(error.to_string());
                 backoff.wait(context).await;
             }
@@ -90,6 +91,7 @@ async fn try_resume(
     let mut status = context.status.lock();
     status.caught_up_at =
         Some(unarchived_since.map_or_else(Instant::now, |time| instant_of(context, time)));
+    job_health::clear(jobs::UPLOAD);
     (status.archived, status.log_problem) = (Some(cursor.0), None);
     *expected = comparison.update_status(context, store, &scan, cursor.0, &mut status);
     if let Some(time) = restorable_until(&scan, cursor.0).filter(|_| status.base.is_none()) {

@@ -13,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kvstore_storage::job_health;
 use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +21,7 @@ use super::{
     assess::{RetentionMode, rescan},
     backoff::ArchiverBackoff,
     context::ArchiverContext,
+    jobs,
     snapshot::take_snapshot,
 };
 use crate::{
@@ -82,6 +84,7 @@ pub(super) async fn run_snapshot_schedule(
             // accepts uploads but loses them, the archiver would otherwise take snapshots in a
             // tight loop.
             if matches!(confirmed, Some(Ok(()))) {
+                job_health::clear(jobs::SNAPSHOT);
                 (is_confirmed, backoff, scans.last) = (true, ArchiverBackoff::default(), now);
             }
             confirmed
@@ -104,6 +107,7 @@ pub(super) async fn run_snapshot_schedule(
                     tracing::error!(%error, next_try_in_seconds, "an archive snapshot failed; the \
                         earlier snapshots are unchanged");
                 }
+                job_health::record_failure(jobs::SNAPSHOT, &error);
                 context.status.lock().snapshot_problem = Some(error.to_string());
             }
         }
@@ -140,9 +144,15 @@ impl PeriodicScans {
         {
             return;
         }
-        // Do not report the error, because uploads and verifications already report an unavailable
-        // object store.
-        self.has_failed = rescan(context, store, RetentionMode::Run).await.is_err();
+        let scanned = rescan(context, store, RetentionMode::Run).await;
+        self.has_failed = scanned.is_err();
+        if let Err(error) = scanned {
+            let status = context.status.lock();
+            // Uploads and verifications already report an outage, and notice its end sooner.
+            if status.log_problem.is_none() && status.verification_problem.is_none() {
+                job_health::record_failure(jobs::SCAN, error);
+            }
+        }
         self.retry_wait = if is_failing {
             (self.retry_wait * 2).min(SCAN_INTERVAL_MAX)
         } else {

@@ -11,13 +11,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_storage::ArchiveRole;
+use kvstore_storage::{ArchiveRole, job_health};
 
 use super::{
     assess::{RetentionMode, rescan},
     backoff::ArchiverBackoff,
     context::ArchiverContext,
     expected::ExpectedObjects,
+    jobs,
 };
 use crate::{
     archive::MARKER,
@@ -83,7 +84,9 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
             }
             Ok::<(), ArchiveError>(())
         };
-        let problem = verified.await.err().map(|error| error.to_string());
+        let verified = verified.await;
+        job_health::record(jobs::VERIFICATION, &verified);
+        let problem = verified.err().map(|error| error.to_string());
         if let Some(error) = &problem {
             if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
                 tracing::error!(%error, next_try_in_seconds, "failed to verify the archive");

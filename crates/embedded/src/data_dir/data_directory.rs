@@ -37,7 +37,7 @@ use super::{
     current::{self, CurrentFile},
     identity::{
         DirectoryOwner, Lineage, bootstrap_identity, bootstrap_record, check_identity,
-        missing_identity_error, new_identity, restored_at,
+        foreign_files, missing_identity_error, new_identity, restored_at,
     },
     lock::{DirectoryLock, check_unlocked, lock},
 };
@@ -307,9 +307,9 @@ fn reject_foreign_directory(root: &Path) -> Result<(), OpenError> {
             "a restore into this directory did not finish; run the restore again".to_owned(),
         ));
     }
-    match contains_foreign_files(root) {
-        Ok(false) => Ok(()),
-        Ok(true) => Err(missing_identity_error(root)),
+    match foreign_files(root) {
+        Ok(None) => Ok(()),
+        Ok(Some(_)) => Err(missing_identity_error(root)),
         Err(error) => Err(unusable(error.to_string())),
     }
 }
@@ -344,23 +344,4 @@ pub(crate) fn inspect(root: &Path) -> Result<DirectoryView, OpenError> {
     let identity = check_identity(root, &identity, None)?;
     let database = current::read(root)?.map(|current| root.join(current.database));
     Ok(DirectoryView { identity, database, _lock: lock })
-}
-
-/// Returns whether the directory exists and contains any files other than those left by an
-/// interrupted first startup.
-pub(crate) fn contains_foreign_files(root: &Path) -> io::Result<bool> {
-    match fs::read_dir(root) {
-        Ok(files) => {
-            let names: Vec<_> =
-                files.map(|file| file.map(|file| file.file_name())).collect::<Result<_, _>>()?;
-            // A new file system has lost+found.
-            Ok(names.iter().any(|name| {
-                !["LOCK", "IDENTITY.new", "RESTORING.new", "lost+found"]
-                    .iter()
-                    .any(|ours| name == ours)
-            }))
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
-    }
 }

@@ -20,7 +20,7 @@ use super::{
     data_directory::{self, DataDirectory, RESTORING},
     identity::{self, Lineage},
     lock,
-    unwritten::is_unwritten,
+    unwritten::{is_unwritten, not_empty_error},
 };
 use crate::{
     disk::{
@@ -72,7 +72,7 @@ impl RestoreDestination {
             // "the directory contains data".
             lock::check_unlocked(root)?;
             if !is_unwritten::<T>(root) {
-                return Err(OpenError::NotEmpty(root.to_owned()));
+                return Err(not_empty_error::<T>(root));
             }
         }
         let identity =
@@ -82,7 +82,7 @@ impl RestoreDestination {
         let lock = lock::lock(root)?;
         // Check again, because a server may have written data before the lock was acquired.
         if contains_data(root).map_err(unusable)? && !is_unwritten::<T>(root) {
-            return Err(OpenError::NotEmpty(root.to_owned()));
+            return Err(not_empty_error::<T>(root));
         }
         remove_world_access(root);
         let target =
@@ -148,7 +148,7 @@ pub(crate) fn contains_store<T: StorageEngine>(root: &Path) -> bool {
 /// restore.
 fn contains_data(root: &Path) -> io::Result<bool> {
     Ok(root.join("IDENTITY").exists()
-        || (!root.join(RESTORING).exists() && data_directory::contains_foreign_files(root)?))
+        || (!root.join(RESTORING).exists() && identity::foreign_files(root)?.is_some()))
 }
 
 impl Drop for RestoreDestination {

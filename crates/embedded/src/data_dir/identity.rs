@@ -229,7 +229,8 @@ pub(crate) fn new_identity(owner: DirectoryOwner) -> io::Result<(String, String)
 /// Returns the error for a directory that has no valid identity file.
 pub(crate) fn missing_identity_error(root: &Path) -> OpenError {
     if !current::databases(root).is_ok_and(|databases| !databases.is_empty()) {
-        return OpenError::NotADataDir(root.to_owned());
+        let found = foreign_files(root).ok().flatten().unwrap_or_else(|| "no store".to_owned());
+        return OpenError::NotADataDir { path: root.to_owned(), found };
     }
     OpenError::Incomplete(format!(
         "{} is missing or malformed, but the directory contains databases. Nothing was changed. \
@@ -238,4 +239,13 @@ pub(crate) fn missing_identity_error(root: &Path) -> OpenError {
          that come after `store` in MARK",
         root.join("IDENTITY").display()
     ))
+}
+
+/// Names the files in a directory, other than those left by an interrupted first startup.
+pub(crate) fn foreign_files(root: &Path) -> io::Result<Option<String>> {
+    // A new file system has lost+found.
+    kvstore_storage::describe_entries(
+        root,
+        &["LOCK", "IDENTITY.new", "RESTORING.new", "lost+found"],
+    )
 }

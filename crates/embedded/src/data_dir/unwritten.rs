@@ -1,14 +1,15 @@
 //! Detects a store that has never been written to, such as one created by a package that starts its
 //! service on installation. A restore may replace such a store because no data can be lost.
 
-use std::{fs, path::Path};
+use std::{fs, io, path::Path};
 
+use kvstore_storage::{OpenError, describe_entries};
 use kvstore_types::Revision;
 
 use super::{
     current::{self, FIRST_DATABASE},
     data_directory::RESTORING,
-    identity::{DirectoryOwner, check_identity},
+    identity::{DirectoryOwner, check_identity, foreign_files},
 };
 use crate::{
     disk::reserve,
@@ -39,21 +40,29 @@ const STARTUP_FILES: [&str; 9] = [
 /// of them could have been lost.
 pub(super) fn is_unwritten<T: StorageEngine>(root: &Path) -> bool {
     // A directory that cannot be read might contain data.
-    check_unwritten::<T>(root).unwrap_or(false)
+    matches!(unknown_files(root), Ok(None)) && check_unwritten::<T>(root).unwrap_or(false)
+}
+
+/// Returns the error for a directory that a restore must not replace.
+pub(super) fn not_empty_error<T: StorageEngine>(root: &Path) -> OpenError {
+    let files = if !root.join("IDENTITY").exists() {
+        foreign_files(root)
+    } else if check_unwritten::<T>(root) == Some(true) {
+        unknown_files(root)
+    } else {
+        Ok(None)
+    };
+    let found = files.ok().flatten().unwrap_or_else(|| "data from an existing store".to_owned());
+    OpenError::NotEmpty { path: root.to_owned(), found }
+}
+
+fn unknown_files(root: &Path) -> io::Result<Option<String>> {
+    // Checkpoints only duplicate the database and are deleted at startup. `lost+found` belongs to
+    // the volume, and a restore does not touch it.
+    describe_entries(root, &[STARTUP_FILES.as_slice(), &["checkpoints", "lost+found"]].concat())
 }
 
 fn check_unwritten<T: StorageEngine>(root: &Path) -> Option<bool> {
-    for file in fs::read_dir(root).ok()? {
-        let name = file.ok()?.file_name();
-        // Checkpoints only duplicate the database and are deleted at startup. `lost+found` belongs
-        // to the volume, and a restore does not touch it.
-        if name != "checkpoints"
-            && name != "lost+found"
-            && !STARTUP_FILES.iter().any(|known| name == *known)
-        {
-            return Some(false);
-        }
-    }
     let store = check_identity(
         root,
         &fs::read_to_string(root.join("IDENTITY")).ok()?,

@@ -115,23 +115,20 @@ impl BackupCommand {
 /// Rejects a target directory that is not empty or cannot be replaced by a rename.
 fn check_target(dir: &Path) -> Result<(), FatalError> {
     let reject = |reason: String| Err(FatalError::new(Exit::DataDir, reason));
-    match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+    match kvstore_storage::describe_entries(dir, &[]) {
         Err(error) => {
             reject(format!("cannot use {}: {error}; specify a new directory", dir.display()))
         }
-        Ok(mut files) => match files.next() {
-            None if is_symlink_or_mount_point(dir) => reject(format!(
-                "{0} is a symbolic link or a mount point, so a backup cannot replace it; specify \
-                 a new directory inside it, such as {0}/backup",
-                dir.display()
-            )),
-            None => Ok(()),
-            Some(_) => reject(format!(
-                "{} is not empty; specify a new directory for each backup",
-                dir.display()
-            )),
-        },
+        Ok(None) if dir.exists() && is_symlink_or_mount_point(dir) => reject(format!(
+            "{0} is a symbolic link or a mount point, so a backup cannot replace it; specify a \
+             new directory inside it, such as {0}/backup",
+            dir.display()
+        )),
+        Ok(None) => Ok(()),
+        Ok(Some(found)) => reject(format!(
+            "{} is not empty, because it contains {found}; specify a new directory for each backup",
+            dir.display()
+        )),
     }
 }
 

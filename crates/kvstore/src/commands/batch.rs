@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use kvstore_client::{ClientError, EncodedItems, ValidationError};
-use kvstore_transfer::{decode, read_error_message};
+use kvstore_transfer::{decode, explain_syntax_error, read_error_message};
 use kvstore_types::{
     IdempotencyKey,
     limits::{BATCH_ITEMS_MAX, BODY_BYTES_MAX_DEFAULT},
@@ -155,19 +155,32 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
     error
 }
 
+/// Returns an error for the first syntax error in the input, if its cause is well known.
+fn stray_text_error(text: &str) -> Option<anyhow::Error> {
+    let error =
+        serde_json::Deserializer::from_str(text).into_iter::<&RawValue>().find_map(Result::err)?;
+    let place = |before: &str| format!("column {}", before.chars().count() + 1);
+    let cause = explain_syntax_error(text, &error, place)?;
+    Some(anyhow!("line {}: invalid JSON: {cause}", error.line()))
+}
+
 /// Parses the input as a JSON array, an object with an `items` field, or NDJSON.
 fn parse_items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
     let trimmed = text.trim();
     let raw: Vec<&RawValue> = if trimmed.starts_with('[') {
-        serde_json::from_str(trimmed)
-            .map_err(|error| anyhow!("the input is not a valid array of items: {error}"))?
+        serde_json::from_str(trimmed).map_err(|error| {
+            stray_text_error(text)
+                .unwrap_or_else(|| anyhow!("the input is not a valid array of items: {error}"))
+        })?
     } else if let Ok(BatchDocument { items }) = serde_json::from_str(trimmed) {
         items
     } else {
         let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
         let parsed = lines.map(|(at, line)| {
-            serde_json::from_str(line)
-                .map_err(|error| anyhow!("line {}: invalid JSON: {error}", at + 1))
+            serde_json::from_str(line).map_err(|error| {
+                stray_text_error(text)
+                    .unwrap_or_else(|| anyhow!("line {}: invalid JSON: {error}", at + 1))
+            })
         });
         parsed.collect::<Result<_, _>>()?
     };

@@ -112,7 +112,7 @@ impl CheckCommand {
             check_backup(&dir, &mut observer)
         } else {
             let to_fatal = |error| match error {
-                OpenError::NotADataDir(_) | OpenError::Unusable { .. }
+                OpenError::NotADataDir { .. } | OpenError::Unusable { .. }
                     if !dir.join("IDENTITY").exists() =>
                 {
                     wrong_directory::error_for(&dir, "data directory, backup or archive")

@@ -8,7 +8,7 @@ use std::{
 };
 
 use kvstore_archive::is_archive;
-use kvstore_storage::{BackupDir, permissions};
+use kvstore_storage::{BackupDir, describe_entries, permissions};
 
 use crate::{error::FatalError, exit::Exit};
 
@@ -59,10 +59,13 @@ fn hint(dir: &Path, entries: &[PathBuf]) -> String {
     // Scheduled backups are named by timestamp, so this puts the newest first.
     inside.sort_by(|one, other| other.cmp(one));
     match inside.len() {
-        0 if entries.is_empty() => "it is empty; check the path, or mount the directory".into(),
-        0 => "specify the directory that `kvstore backup` created, or the one that was passed to \
-            `serve --archive`"
-            .into(),
+        0 => match describe_entries(dir, &[]).ok().flatten() {
+            None => "it is empty; check the path, or mount the directory".into(),
+            Some(found) => format!(
+                "it contains {found}; specify the directory that `kvstore backup` created, or the \
+                 one that was passed to `serve --archive`"
+            ),
+        },
         1..=NAMES_MAX => {
             format!("specify one of the backups or archives inside it: {}", inside.join(", "))
         }

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use kvstore_service::Service;
+use kvstore_storage::job_health;
 
 use crate::{serve::reload::ReloadWatcher, settings};
 
@@ -12,7 +13,12 @@ pub(crate) async fn watch(path: PathBuf, service: Service) {
     let Ok(mut reloads) = ReloadWatcher::new(vec![path.clone()]) else { return };
     loop {
         reloads.next().await;
-        match settings::read_token(&path) {
+        let result = settings::read_token(&path);
+        // The health response needs no token, so it must not describe the file's content.
+        let public =
+            result.as_ref().map_err(|_| "the previous token stays valid until you fix the file");
+        job_health::record_without_retry("reload the token file", &public);
+        match result {
             Ok(token) => {
                 service.token_cache().set_root(&token);
                 tracing::info!(path = %path.display(), "reloaded the token");

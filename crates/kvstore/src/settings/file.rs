@@ -11,6 +11,7 @@ use figment::{
     providers::{Format, Toml},
     value::{Dict, Value},
 };
+use kvstore_text::StrayText;
 use serde_json::Value as RawSetting;
 
 use super::{ServerSettings, unexpanded::shell_syntax_tip};
@@ -25,6 +26,12 @@ pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow:
     let text = kvstore_text::read_text(path)
         .with_context(|| format!("cannot read the settings file {file_name}"))?;
     let given: serde_json::Map<String, RawSetting> = Toml::from_str(&text)
+        .map_err(|error| {
+            error
+                .span()
+                .and_then(|span| stray_text_error(&text, span.start))
+                .unwrap_or_else(|| error.into())
+        })
         .with_context(|| format!("cannot read the settings file {file_name}"))?;
     let command = expand_paths(ServerSettings::augment_args(Command::new("settings")))
         .mut_args(|argument| argument.env(None));
@@ -37,6 +44,14 @@ pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow:
         ensure!(settings.insert(name, value).is_none(), "{}: the setting occurs twice", location());
     }
     Ok(settings)
+}
+
+/// Explains the syntax error at a byte offset, if its cause is well known.
+fn stray_text_error(text: &str, offset: usize) -> Option<anyhow::Error> {
+    let (before, rest) = text.split_at_checked(offset)?;
+    let line = before.split('\n').count();
+    let column = before.rsplit('\n').next()?.chars().count() + 1;
+    Some(anyhow!(StrayText::at(before, rest)?.message(&format!("line {line}, column {column}"))))
 }
 
 /// Parses a value with the parser of the corresponding flag.
@@ -165,6 +180,15 @@ mod tests {
                 b"[server]\nport = 1",
                 "line 1: invalid setting server: the settings file does not support sections",
             ),
+            (b"```toml\nport = 1\n```", "Markdown code fence at line 1, column 1; remove"),
+            (b"port = 1\n```", "Markdown code fence at line 2"),
+            (b"port = 1,\nlog = 'info'", "trailing comma at line 1, column 9; remove"),
+            (b"port = 1 // HTTP", "a comment at line 1"),
+            ("port =\u{a0}1".as_bytes(), "no-break space (U+00A0) at line 1, column 7; remove"),
+            ("port\u{202f}= 1".as_bytes(), "U+202F"),
+            ("port = 1\u{200b}".as_bytes(), "U+200B"),
+            ("port = 1\n\u{feff}log = 'info'".as_bytes(), "(U+FEFF) at line 2"),
+            ("log = “info”".as_bytes(), "use straight double quotes"),
             (b"port = [1, 2]", "expected a single value"),
             (b"storage = \"oracle\"", "embedded, postgres"),
             (b"port = 1\n\"port\" = 2", "duplicate key"),

@@ -29,6 +29,7 @@ use super::{
     location::{EnclosingDir, find_enclosing_dir},
     writer::{publish_backup, write_entries},
 };
+use crate::dir_entries::quote_names;
 
 const PARTIAL: &str = "partial";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -71,11 +72,31 @@ impl BackupCollection {
         Ok(complete_backups)
     }
 
+    /// Names the scheduled backups of other stores, if there are any. They are never removed,
+    /// because another server may share the directory.
+    #[must_use]
+    pub fn describe_other_stores(&self) -> Option<String> {
+        let is_other = |name: &str| {
+            let store = name.rsplit('-').next().unwrap_or_default();
+            !store.starts_with(self.identity_prefix())
+                && Self::new(&self.dir, store).parse(name.trim_end_matches(".partial")).is_some()
+        };
+        let names = fs::read_dir(&self.dir).ok()?.flatten().map(|file| file.file_name());
+        let names =
+            quote_names(names.filter(|name| name.to_str().is_some_and(is_other)).collect())?;
+        Some(format!(
+            "{} contains backups of another store, or from before a restore: {names}. \
+             --backup-keep does not apply to them, so delete them when you no longer need them",
+            self.dir.display()
+        ))
+    }
+
     /// Removes the leftovers of backups that were interrupted, for example by a crash.
     pub fn remove_leftovers(&self) {
         // If the directory is unreadable, the next backup reports the error.
         for (leftover, _) in self.list(PARTIAL).unwrap_or_default() {
-            remove(&leftover);
+            // `remove_old` reports a leftover that stays.
+            let _ = remove(&leftover);
         }
     }
 
@@ -104,26 +125,28 @@ impl BackupCollection {
 
     /// Removes the oldest backups so that `keep` remain, and returns the number removed. `newest`
     /// is always kept, regardless of its timestamp.
+    ///
+    /// # Errors
+    /// Fails if an old backup or a leftover stays. The others are still removed.
     pub fn remove_old(&self, keep: usize, newest: &Path) -> Result<usize, BackupError> {
         let complete_backups = self.complete_backups()?;
         let others =
             complete_backups.iter().map(|backup| &*backup.path).filter(|path| *path != newest);
         let kept: Vec<_> = others.take(keep.saturating_sub(1)).chain([newest]).collect();
-        let Some(cutoff) = complete_backups
+        let cutoff = complete_backups
             .iter()
             .filter(|backup| !kept.contains(&&*backup.path))
             .map(|backup| backup.started_at)
-            .max()
-        else {
-            return Ok(0);
-        };
+            .max();
         // List the directory again to include incomplete backups. They do not count toward `keep`,
         // but are removed if they started at or before the cutoff.
         let old = self
             .list("")?
             .into_iter()
-            .filter(|(path, started_at)| *started_at <= cutoff && !kept.contains(&&**path));
-        Ok(old.filter(|(path, _)| remove(path)).count())
+            .filter(|(path, started_at)| Some(*started_at) <= cutoff && !kept.contains(&&**path));
+        let results: Vec<_> =
+            old.chain(self.list(PARTIAL)?).map(|(path, _)| remove(&path)).collect();
+        results.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))
     }
 
     fn unusable(&self, reason: &str) -> BackupError {
@@ -198,7 +221,7 @@ impl BackupCollection {
 
 /// Removes a backup. It is renamed first, so that a partially removed backup cannot be mistaken for
 /// a complete one.
-fn remove(path: &Path) -> bool {
+fn remove(path: &Path) -> Result<(), BackupError> {
     let partial = path.with_extension(PARTIAL);
     let removed = if partial == path { Ok(()) } else { fs::rename(path, &partial) }
         .and_then(|()| fs::remove_dir_all(&partial));
@@ -206,7 +229,7 @@ fn remove(path: &Path) -> bool {
         tracing::warn!(path = %path.display(), %error, "failed to remove an old or incomplete \
             backup; delete it manually");
     }
-    removed.is_ok()
+    removed.map_err(|source| BackupError::Remove { path: path.to_owned(), source })
 }
 
 /// A backup that is being written. It is deleted on drop unless it has been finished.
@@ -271,7 +294,7 @@ impl NewBackup {
 impl Drop for NewBackup {
     fn drop(&mut self) {
         if self.partial.exists() {
-            remove(&self.partial);
+            let _ = remove(&self.partial);
         }
     }
 }

@@ -31,6 +31,8 @@ pub enum BackupError {
     Corrupt(String),
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
+    #[error("cannot remove {path}: {source}; delete it manually")]
+    Remove { path: PathBuf, source: io::Error },
     #[error("cannot write {path}: {source}; the partial output has been removed")]
     Write { path: PathBuf, source: io::Error },
     #[error("cannot store backups in {path}: {reason}")]

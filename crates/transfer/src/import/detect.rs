@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail, ensure};
+use kvstore_text::StrayText;
 
 use super::{
     binary_input::{BINARY, is_binary, is_rdb},
@@ -17,7 +18,7 @@ use super::{
     outline::ObjectOutline,
     row_options::RowOptions,
     table::CsvHeader,
-    unknown_format::{resembled_format, starts_with_section, unknown_format},
+    unknown_format::{is_decorated_json, resembled_format, starts_with_section, unknown_format},
 };
 use crate::{large_line::MARKED_START, limits::IMPORT_HEADER_BYTES_MAX, text_encoding::strip_bom};
 
@@ -155,8 +156,11 @@ fn detect_from_object(
     let has_ndjson_extension = file
         .extension()
         .is_some_and(|end| end.eq_ignore_ascii_case("ndjson") || end.eq_ignore_ascii_case("jsonl"));
+    if !is_only_object && outline.is_incomplete_item() {
+        return Ok(items);
+    }
+    json.reject_stray_text()?;
     let other = match outline.paginated_rows_field() {
-        _ if !is_only_object && outline.is_incomplete_item() => return Ok(items),
         _ if json.peek()?.is_some_and(|byte| byte.is_ascii_alphabetic()) => bail!(
             "line {}: the JSON object is followed by other text, such as a tool's status message; \
              remove that text",
@@ -208,6 +212,12 @@ fn detect_from_text(
         || strip_bom(&beginning).split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"));
     if !is_csv && has_items() {
         return Ok(DetectedFormat::Lines);
+    }
+    let text = String::from_utf8_lossy(strip_bom(&beginning));
+    if let Some(stray) = StrayText::in_json("", text.trim_ascii_start())
+        && (matches!(stray, StrayText::Invisible(_)) || is_decorated_json(&text))
+    {
+        bail!(stray.message("the start of the input"));
     }
     if let resembled @ Some(_) = resembled_format(&beginning) {
         return Err(unknown_format(resembled));

@@ -3,6 +3,7 @@
 
 use std::io::{self, BufRead};
 
+use kvstore_text::StrayText;
 use kvstore_types::json_error;
 use serde_json::value::RawValue;
 
@@ -26,6 +27,8 @@ pub(super) struct JsonReader<'r> {
     /// Whether an object or array was just opened, so that no comma is expected before the next
     /// element.
     is_first: bool,
+    /// The bracket, comma or colon that was just consumed, if no value has followed it.
+    punctuation: Option<char>,
 }
 
 impl<'r> JsonReader<'r> {
@@ -33,7 +36,14 @@ impl<'r> JsonReader<'r> {
         let beginning = reader.fill_buf().map_err(JsonReadError::Read)?;
         let bom_len = beginning.len() - strip_bom(beginning).len();
         reader.consume(bom_len);
-        Ok(Self { reader, value: Vec::new(), line: 1, column: 0, is_first: false })
+        Ok(Self {
+            reader,
+            value: Vec::new(),
+            line: 1,
+            column: 0,
+            is_first: false,
+            punctuation: None,
+        })
     }
 
     /// Returns the current line number.
@@ -82,6 +92,8 @@ impl<'r> JsonReader<'r> {
 
     /// Reads and validates the next JSON value.
     pub(super) fn value(&mut self) -> Result<&str, JsonReadError> {
+        self.reject_stray_text()?;
+        self.punctuation = None;
         if matches!(self.peek()?, Some(b',' | b']' | b'}')) {
             return Err(self.syntax_error("expected a value"));
         }
@@ -124,11 +136,24 @@ impl<'r> JsonReader<'r> {
 
     /// Checks that only whitespace remains.
     pub(super) fn end(&mut self) -> Result<(), JsonReadError> {
+        self.reject_stray_text()?;
         if self.peek()?.is_some() {
             Err(self.syntax_error("unexpected data after the end of the JSON document"))
         } else {
             Ok(())
         }
+    }
+
+    /// Fails if the next token is a well-known mistake. Do not call this if a comma may follow.
+    pub(super) fn reject_stray_text(&mut self) -> Result<(), JsonReadError> {
+        if self.peek()?.is_none_or(|byte| byte.is_ascii_alphanumeric() || b"\"{[-".contains(&byte))
+        {
+            return Ok(());
+        }
+        let rest = String::from_utf8_lossy(self.reader.fill_buf().map_err(JsonReadError::Read)?);
+        let before = self.punctuation.map(String::from).unwrap_or_default();
+        let Some(stray) = StrayText::in_json(&before, &rest) else { return Ok(()) };
+        Err(self.syntax_error(&stray.message(&format!("column {}", self.column + 1))))
     }
 
     fn has_next(&mut self, closing: u8) -> Result<bool, JsonReadError> {
@@ -146,10 +171,12 @@ impl<'r> JsonReader<'r> {
     fn expect(&mut self, expected: u8) -> Result<(), JsonReadError> {
         match self.peek()? {
             Some(byte) if byte == expected => {
+                self.punctuation = Some(char::from(byte));
                 self.consume_byte();
                 Ok(())
             }
             Some(_) => {
+                self.reject_stray_text()?;
                 let (expected, column) = (char::from(expected), self.column + 1);
                 Err(self.syntax_error(&format!("expected `{expected}` at column {column}")))
             }
@@ -173,7 +200,7 @@ const TRUNCATED: &str = "unexpected EOF: the input may be truncated";
 fn describe(value: &str, error: &serde_json::Error, columns_before: usize) -> String {
     let columns_before = if error.line() > 1 { 0 } else { columns_before };
     let place = |before: &str| format!("column {}", columns_before + before.chars().count() + 1);
-    json::non_finite_number(value, error, place).unwrap_or_else(|| {
+    json::explain_syntax_error(value, error, place).unwrap_or_else(|| {
         let line = value.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
         let before = line.as_bytes().get(..error.column().saturating_sub(1)).unwrap_or_default();
         format!("{} at {}", json_error(error), place(&String::from_utf8_lossy(before)))

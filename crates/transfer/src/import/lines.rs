@@ -45,14 +45,18 @@ pub(super) fn read(
             Ok(SplitResult::Record) => parse_line(splitter.text(), parse_mode(), &mut json),
             Ok(SplitResult::LastLine) => match parse_line(splitter.text(), parse_mode(), &mut json)
             {
-                (ParsedLine::Invalid(reason), _) => (
-                    ParsedLine::Invalid(format!(
-                        "{reason}; this is the last line and it has no line break, so the input \
+                (ParsedLine::Invalid(reason), _)
+                    if syntax_error_cause(splitter.text()).is_none() =>
+                {
+                    (
+                        ParsedLine::Invalid(format!(
+                            "{reason}; this is the last line and it has no line break, so the input \
                          may be truncated"
-                    )),
-                    None,
-                ),
-                valid => valid,
+                        )),
+                        None,
+                    )
+                }
+                other => other,
             },
             Ok(SplitResult::TooLong) => (ParsedLine::Invalid(too_long()), None),
             Ok(SplitResult::Truncated) => (
@@ -208,16 +212,10 @@ fn resembles_consul(text: &[u8]) -> bool {
 fn syntax_error_cause(text: &[u8]) -> Option<String> {
     let text = str::from_utf8(text).ok()?;
     let error = serde_json::from_str::<IgnoredAny>(text).err()?;
-    if text.starts_with("```") {
-        return Some("Markdown backticks are not valid JSON".into());
-    }
-    if text.starts_with('#') || text.starts_with("//") {
-        return Some("JSON does not allow comments".into());
-    }
     if text.contains("}\r{") {
         return Some("its entries are separated by CR, but NDJSON needs LF or CRLF".into());
     }
-    json::non_finite_number(text, &error, |before| match error.line() {
+    json::explain_syntax_error(text, &error, |before| match error.line() {
         1 => format!("character {}", before.chars().count() + 1),
         line => format!("line {line} of the item"),
     })

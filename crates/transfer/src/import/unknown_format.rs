@@ -14,7 +14,7 @@ pub(super) fn unknown_format(resembled: Option<&str>) -> anyhow::Error {
 }
 
 /// Returns the name of the format that the input resembles, judging by its first lines. It
-/// recognizes settings files, markup, and JSON that was pasted with other text.
+/// recognizes settings files and markup.
 pub(super) fn resembled_format(beginning: &[u8]) -> Option<&'static str> {
     let text = String::from_utf8_lossy(strip_bom(beginning));
     let lines: Vec<_> = text
@@ -27,20 +27,23 @@ pub(super) fn resembled_format(beginning: &[u8]) -> Option<&'static str> {
         lines.first().is_some_and(|line| has_syntax(line))
             && 2 * lines.iter().filter(|line| has_syntax(line)).count() > lines.len()
     };
-    let is_decoration = |line: &&&str| line.starts_with("//") || line.starts_with("```");
-    let content = lines.iter().find(|line| !is_decoration(line)).copied().unwrap_or_default();
-    if content.starts_with(['[', '{'])
-        && !starts_with_section(content.as_bytes())
-        && !text.trim_start().starts_with(content)
-    {
-        Some("JSON below a comment or Markdown backticks, which JSON does not allow")
-    } else if is_majority(is_assignment) {
+    if is_majority(is_assignment) {
         Some("a .env, TOML or INI file")
     } else if is_majority(is_yaml) {
         Some("YAML")
     } else {
         is_majority(|line| line.starts_with('<')).then_some("XML or HTML")
     }
+}
+
+/// Returns whether JSON follows the comments and Markdown code fences at the start of the input.
+pub(super) fn is_decorated_json(text: &str) -> bool {
+    let is_decoration = |line: &str| {
+        ["#", "//", "/*", "*", "```", "~~~"].iter().any(|start| line.starts_with(start))
+    };
+    let content = text.lines().map(str::trim).find(|line| !line.is_empty() && !is_decoration(line));
+    content
+        .is_some_and(|line| line.starts_with(['[', '{']) && !starts_with_section(line.as_bytes()))
 }
 
 /// Returns whether the input starts with a name in brackets, such as the TOML section `[server]` or

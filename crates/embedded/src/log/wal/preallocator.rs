@@ -152,7 +152,9 @@ fn work((shared, changed): &(Mutex<PreallocationState>, Condvar), store: &str) -
         changed.notify_all();
     }
     for path in deletable {
-        if let Err(error) = fs::remove_file(&path) {
+        let removed = fs::remove_file(&path);
+        kvstore_storage::job_health::record("delete obsolete log segments", &removed);
+        if let Err(error) = removed {
             tracing::warn!(path = %path.display(), %error, "could not delete an obsolete log file");
         }
     }

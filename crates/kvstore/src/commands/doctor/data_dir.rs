@@ -79,10 +79,10 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
             ),
             advice,
         ),
-        Err(OpenError::NotADataDir(_)) if is_empty(dir) => {
+        Err(OpenError::NotADataDir { .. }) if is_empty(dir) => {
             Diagnosis::ok(CHECK, format!("{path} is empty and is writable"))
         }
-        Err(error @ OpenError::NotADataDir(_)) => {
+        Err(error @ OpenError::NotADataDir { .. }) => {
             Diagnosis::problem(CHECK, error.to_string(), "use a separate directory for the store")
         }
         Err(error @ OpenError::Newer { .. }) => {

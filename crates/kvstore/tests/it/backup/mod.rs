@@ -2,6 +2,7 @@
 
 mod check;
 pub(crate) mod create;
+mod failing_jobs;
 mod full_disk;
 mod restore;
 mod scheduled;

@@ -85,7 +85,7 @@ fn restore_does_not_modify_a_non_empty_or_locked_directory() {
     let foreign = dir.path().join("foreign");
     fs::create_dir(&foreign).expect("a directory");
     fs::write(foreign.join("thesis.tex"), "words").expect("a file");
-    assert!(restore_error(&backup_dir, &foreign, 3).contains("already contains data"));
+    assert!(restore_error(&backup_dir, &foreign, 3).contains("thesis.tex"));
     assert_eq!(file_names(&foreign), ["thesis.tex"]);
     assert!(restore_error(&backup_dir, Path::new("/proc/kvstore-data"), 3).contains("--data-dir"));
     let server = ServerProcess::start(&data, &[]);
@@ -124,7 +124,7 @@ fn restore_replaces_only_a_store_that_was_never_written() {
     let notes = data.join("notes.txt");
     fs::write(&notes, "mine").expect("a file");
     assert!(
-        restore_error(&backup_dir, &data, 3).contains("already contains data"),
+        restore_error(&backup_dir, &data, 3).contains("already contains \"notes.txt\";"),
         "a directory with a user's file must not be replaced"
     );
     fs::remove_file(notes).expect("removable");
@@ -370,5 +370,33 @@ fn interrupted_restore_is_not_served_and_can_be_run_again() {
     assert!(!data.join("db-000001/000099.sst").exists());
     let server = ServerProcess::start(&data, &[]);
     assert_eq!(server.client(&["get", "noise/3"], b"").stdout.len(), 1 << 20);
+    server.stop();
+}
+
+#[test]
+fn every_command_that_refuses_a_directory_names_its_entries() {
+    let dir = TempDir::new().expect("a directory");
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+    let backup = path("backup");
+    expect_exit(&server.client(&["backup", &backup], b""), 0);
+    let refused = path("refused");
+    fs::create_dir_all(path("refused/.snapshot")).expect("a directory");
+    for name in [".gitkeep", ".DS_Store", "notes"] {
+        fs::write(Path::new(&refused).join(name), "").expect("a file");
+    }
+    for command in [
+        &["serve", "--listen", "127.0.0.1:0", "--data-dir"][..],
+        &["doctor", "--listen", "127.0.0.1:0", "--data-dir"],
+        &["restore", &backup, "--data-dir"],
+        &["restore", "--data-dir", &path("new")],
+        &["check"],
+        &["backup"],
+    ] {
+        let output = server.client(&[command, &[&refused]].concat(), b"");
+        let message = text(&output.stderr) + &text(&output.stdout);
+        let expected = r#"contains ".DS_Store", ".gitkeep", ".snapshot" and 1 more; "#;
+        assert!(!output.status.success() && message.contains(expected), "{command:?}: {message}");
+    }
     server.stop();
 }

@@ -347,3 +347,49 @@ fn unusable_server_is_reported_before_any_file_is_created() {
     }
     server.stop();
 }
+
+#[test]
+fn stray_text_is_named_in_every_format() {
+    let (server, _dir) = server();
+    let formats = [
+        ("import -", r#"{"a": 1, "b": {"c": 2}}"#),
+        ("import - --format map", "{\n\"a\": 1\n}"),
+        ("import -", r#"{"key": "a", "value": "1"}"#),
+        ("import -", r#"[{"key": "a", "value": "1"}]"#),
+        ("import - --key id", "{\"id\": 1}\n{\"id\": 2}"),
+        ("import - --key id", "[{\n\"id\": \"é\"\n}]"),
+        ("import - --format etcd", r#"{"header": {}, "kvs": [{"key": "YQ==", "value": ""}]}"#),
+        ("import - --format consul", r#"[{"key": "a", "flags": 0, "value": "YQ=="}]"#),
+        ("import -", "key,value\na,1"),
+        ("import - --key id", "id,n\na,1"),
+        ("batch", r#"[{"key": "a", "value": "1"}]"#),
+        ("batch", "{\"items\": [\n{\"key\": \"a\", \"value\": \"1\"}]}"),
+    ];
+    for (command, valid) in formats {
+        let mut variants = vec![
+            (format!("```text\n{valid}\n```\n"), "a Markdown code fence"),
+            (format!("{valid}\n~~~"), "a Markdown code fence"),
+            (format!("\u{200b}{valid}"), "an invisible character (U+200B)"),
+        ];
+        if let Some((before, after)) = valid.rsplit_once('}') {
+            variants.extend([
+                (format!("{before},}}{after}"), "a trailing comma"),
+                (format!("{valid},\n"), "a trailing comma"),
+                (format!("// Data\n{valid}"), "a comment"),
+                (valid.replace(' ', "\u{a0}"), "a no-break space"),
+                (valid.replace('"', "”"), "the quotation mark ”"),
+            ]);
+        }
+        let arguments: Vec<_> = command.split(' ').collect();
+        for (input, cause) in variants {
+            let output = server.client(&arguments, input.as_bytes());
+            let stderr = text(&output.stderr);
+            assert!(
+                stderr.contains(cause) && !stderr.contains("truncated"),
+                "{command} {input:?}: {stderr}"
+            );
+            expect_exit(&output, 2);
+        }
+    }
+    server.stop();
+}

@@ -126,3 +126,20 @@ fn backup_fails_before_filling_the_disk() {
         .expect_err("no disk has that much free space");
     assert!(error.to_string().contains("stay free"), "{error}");
 }
+
+#[test]
+fn only_scheduled_backups_of_other_stores_are_named() {
+    for (name, is_named) in [
+        ("kvstore-20261222T044546Z-ffffffff", true),
+        ("kvstore-20261222T044546Z-ffffffff.partial", true),
+        ("kvstore-20261222T044546Z-0a35aadf", false),
+        ("kvstore-20261222T044546Z-0a35aadf.partial", false),
+        ("kvstore-20261222T044546Z-0a35aadf-kept", false),
+        ("lost+found", false),
+    ] {
+        let dir = TempDir::new().expect("a directory");
+        fs::create_dir(dir.path().join(name)).expect("a directory");
+        let warning = collection(&dir).describe_other_stores();
+        assert_eq!(warning.map(|text| text.contains(name)), is_named.then_some(true), "{name}");
+    }
+}

@@ -4,6 +4,7 @@ use anyhow::{Context, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use foldhash::HashMap;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use kvstore_text::StrayText;
 use kvstore_types::MediaType;
 use serde_json::value::RawValue;
 
@@ -151,6 +152,12 @@ impl<'a> ColumnLayout<'a> {
             ));
         }
         if count < self.cells_min {
+            if let [cell] = cells
+                && let Some(stray @ (StrayText::MarkdownFence | StrayText::Invisible(_))) =
+                    StrayText::at("", cell.trim())
+            {
+                return Err(stray.message("the start of the row"));
+            }
             let cells = wording::counted(count as u64, "cell", "cells");
             return Err(format!(
                 "the row has {cells} but the header has {columns} columns; the input may be \

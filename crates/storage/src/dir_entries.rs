@@ -1,0 +1,28 @@
+//! Names the entries of a directory in a message, because `ls` may not show them.
+
+use std::{ffi::OsString, fs, io, path::Path};
+
+use crate::limits::NAMES_SHOWN_MAX;
+
+/// Names the first few entries of `dir` that are not `ignored`. Returns `None` if there are none,
+/// or if the directory does not exist.
+pub fn describe_entries(dir: &Path, ignored: &[&str]) -> io::Result<Option<String>> {
+    let files = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        files => files?,
+    };
+    let mut names: Vec<_> = files.map(|file| Ok(file?.file_name())).collect::<io::Result<_>>()?;
+    names.retain(|name| !ignored.iter().any(|ignored| name == ignored));
+    Ok(quote_names(names))
+}
+
+pub(crate) fn quote_names(mut names: Vec<OsString>) -> Option<String> {
+    names.sort_unstable();
+    let shown =
+        names.iter().take(NAMES_SHOWN_MAX).map(|name| format!("{:?}", name.to_string_lossy()));
+    let shown = shown.reduce(|all, next| format!("{all}, {next}"))?;
+    Some(match names.len().saturating_sub(NAMES_SHOWN_MAX) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    })
+}
