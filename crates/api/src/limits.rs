@@ -48,3 +48,6 @@ pub(crate) const EVENTS_UNREAD_SECONDS_MAX: u64 = 5;
 pub(crate) const EVENTS_IDLE_SECONDS_MAX: u64 = 10;
 /// The JSON before an attachment can contain the longest Redis name with every byte escaped.
 pub(crate) const ATTACHMENT_JSON_BYTES_MAX: usize = 7 * kvstore_types::limits::REDIS_NAME_BYTES_MAX;
+/// After a burst, one rejected request of each kind is logged in this interval.
+pub(crate) const REJECTION_LOG_INTERVAL_SECONDS: u64 = 10;
+pub(crate) const REJECTION_LOG_BURST: u32 = 10;

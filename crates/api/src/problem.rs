@@ -239,12 +239,14 @@ impl ApiProblem {
         .cause(format!("a handler panicked: {message}"))
     }
 
-    /// Logs the internal cause, if there is one.
+    /// Logs the internal cause, if there is one. Rejections are logged at a limited rate.
     pub(crate) fn log(&self, request_id: &str, operation: &str) {
         if let Some(cause) = &self.0.cause {
             let (status, reason) =
                 (self.0.kind.definition().0.as_u16(), self.0.reason.map(RejectionReason::code));
-            tracing::error!(request_id, operation, status, reason, cause, "request failed");
+            if reason.is_none_or(|reason| log_limit::allows(status, reason)) {
+                tracing::error!(request_id, operation, status, reason, cause, "request failed");
+            }
         }
     }
 
@@ -442,6 +444,7 @@ fn from_store(error: StoreError) -> ApiProblem {
     }
 }
 
+mod log_limit;
 mod reference;
 #[cfg(test)]
 mod tests;

@@ -50,3 +50,25 @@ fn reason_codes_match_in_responses_metrics_logs_and_manual() {
     }
     assert!(recorder.handle().render().contains("kvstore_shed_total 2\n"));
 }
+
+#[test]
+fn repeated_rejections_neither_flood_the_log_nor_hide_other_failures() {
+    let rejected = |reason, class| {
+        from_rejection(Rejection { reason, class, cause: Some("outage".into()), node: None })
+    };
+    for (problem, expected) in [
+        (rejected(RejectionReason::DatabaseUnavailable, RejectionClass::Unavailable), 10..50),
+        (rejected(RejectionReason::DatabaseUnavailable, RejectionClass::OutcomeUnknown), 10..50),
+        (rejected(RejectionReason::StoreFailed, RejectionClass::Unavailable), 10..50),
+        (ApiProblem::panicked("bug"), 50..51),
+    ] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        let log = std::thread::spawn(|| std::io::read_to_string(reader).unwrap());
+        let subscriber = tracing_subscriber::fmt().with_writer(Mutex::new(writer)).finish();
+        tracing::subscriber::with_default(subscriber, || {
+            (0..50).for_each(|_| problem.log("id", "put_value"));
+        });
+        let log = log.join().unwrap();
+        assert!(expected.contains(&log.lines().count()), "{log}");
+    }
+}
