@@ -9,6 +9,7 @@ mod selection;
 
 use std::{
     path::{Path, PathBuf},
+    pin::pin,
     sync::Arc,
 };
 
@@ -23,7 +24,10 @@ use kvstore_service::{ResourceDemand, Service, ServiceLimits};
 use kvstore_storage::{BackupDir, Position, SystemClock};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use kvstore_types::{Consistency, Revision, limits::REDIS_DATABASES};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::Mutex,
+};
 
 use self::{
     copy::PrefixCopy,
@@ -140,22 +144,43 @@ impl UndoCommand {
         let mut signals = ShutdownSignals::register()?;
         let mut hangup = signal(SignalKind::hangup())?;
         let temporary = temporary_directory("kvstore-undo-", self.temp_dir.as_deref())?;
-        let work = async {
-            let restored = self.restore(temporary.path(), &mut selection).await?;
-            let report = self.copy(temporary.path(), &client, &selection).await?;
-            let before_deletion =
-                self.deleted_at.iter().max().map(|last| Revision(last.saturating_sub(1)));
-            let revision = before_deletion.unwrap_or(restored.position.revision);
-            self.report(Position { revision, ..restored.position }, &report)
-        };
-        tokio::select! {
-            exit = work => exit,
-            _ = hangup.recv() => Ok(Exit::Interrupted),
-            _ = signals.next() => {
-                warn(INCOMPLETE)?;
-                Ok(Exit::Interrupted)
+        let mut interrupted = pin!(async {
+            tokio::select! {
+                _ = hangup.recv() => {}
+                _ = signals.next() => warn(INCOMPLETE)?,
             }
-        }
+            anyhow::Ok(Exit::Interrupted)
+        });
+        let restored = tokio::select! {
+            restored = self.restore(temporary.path(), &mut selection) => restored?,
+            exit = &mut interrupted => return exit,
+        };
+        let before_deletion =
+            self.deleted_at.iter().max().map(|last| Revision(last.saturating_sub(1)));
+        let revision = before_deletion.unwrap_or(restored.position.revision);
+
+        let config = EmbeddedConfig::new(temporary.path());
+        let store =
+            open_embedded(&config, Arc::new(SystemClock::default())).map_err(FatalError::from)?;
+        // With this limit, a paged hash is listed as a collection instead of as a JSON object.
+        let limits = ServiceLimits { value_bytes_max: 0, ..ServiceLimits::default() };
+        let service = Service::new(Arc::clone(&store), config.budget, limits);
+        let reading = Mutex::new(());
+        let interrupted_between_reads = async {
+            let exit = interrupted.await;
+            drop(reading.lock().await);
+            exit
+        };
+        let exit = tokio::select! {
+            report = self.copy(&service, &reading, &client, &selection) => {
+                let source = Position { revision, ..restored.position };
+                report.and_then(|report| self.report(source, &report))
+            }
+            exit = interrupted_between_reads => exit,
+        };
+        // The temporary store is deleted next, so a failure to flush it does not matter.
+        let _ = store.shutdown().await;
+        exit
     }
 
     fn start_progress(&self, unit: ProgressUnit) -> TerminalProgress {
@@ -232,16 +257,11 @@ impl UndoCommand {
 
     async fn copy(
         &self,
-        from: &Path,
+        service: &Service,
+        reading: &Mutex<()>,
         target: &Client,
         selection: &UndoSelection,
     ) -> anyhow::Result<UndoReport> {
-        let config = EmbeddedConfig::new(from);
-        let store =
-            open_embedded(&config, Arc::new(SystemClock::default())).map_err(FatalError::from)?;
-        // With this limit, a paged hash is listed as a collection instead of as a JSON object.
-        let limits = ServiceLimits { value_bytes_max: 0, ..ServiceLimits::default() };
-        let service = Service::new(Arc::clone(&store), config.budget, limits);
         service.reload_tokens(Consistency::Linearizable).await;
         let caller = service
             .token_cache()
@@ -249,6 +269,7 @@ impl UndoCommand {
             .map_err(|_| anyhow!("the restored store cannot be read"))?;
         let mut copy = PrefixCopy {
             source: service.enter(&caller, ResourceDemand::Control)?,
+            reading,
             target,
             selection,
             mode: self.mode(),
@@ -269,8 +290,6 @@ impl UndoCommand {
             copy.run(&mut self.start_progress(ProgressUnit::Entries)).await
         }
         .await;
-        // The temporary store is deleted next, so a failure to flush it does not matter.
-        let _ = store.shutdown().await;
         if result.is_err() && copy.report.copied > 0 && !copy.mode.is_dry_run {
             warn(INCOMPLETE)?;
         }
