@@ -1,9 +1,14 @@
 //! The state that handlers use. `RequestContext` combines the caller's service session with the
 //! state that all requests share.
 
-use std::{net::SocketAddr, ops::Deref, sync::Arc};
+use std::{
+    net::SocketAddr,
+    ops::Deref,
+    sync::{Arc, OnceLock},
+};
 
 use kvstore_service::{Caller, Service, Session};
+use kvstore_types::Key;
 
 use crate::{
     allowed_hosts::AllowedHosts, metrics::RequestMetrics, options::ApiOptions,
@@ -15,7 +20,17 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) session: Session<'a>,
     pub(crate) caller: &'a Arc<Caller>,
     pub(crate) peer: Option<SocketAddr>,
+    /// The first key in the request's body, for the slow log.
+    pub(crate) body_key: OnceLock<Key>,
     shared: &'a ApiState,
+}
+
+impl RequestContext<'_> {
+    pub(crate) fn set_body_key(&self, key: Option<&Key>) {
+        if let Some(key) = key {
+            self.body_key.get_or_init(|| key.clone());
+        }
+    }
 }
 
 impl Deref for RequestContext<'_> {
@@ -47,7 +62,7 @@ impl ApiState {
         caller: &'a Arc<Caller>,
         peer: Option<SocketAddr>,
     ) -> RequestContext<'a> {
-        RequestContext { session, caller, peer, shared: self }
+        RequestContext { session, caller, peer, body_key: OnceLock::new(), shared: self }
     }
 
     pub(crate) fn new(service: Service, options: ApiOptions) -> Self {

@@ -155,8 +155,10 @@ pub const SLOW_LOG_MS_DEFAULT: u32 = 100;
 pub const USAGE_RANKED_KEYS_MAX: usize = 10;
 /// The number of collections whose heads a usage scan holds at a time.
 pub(crate) const USAGE_HEADS_PER_READ: usize = 200;
-/// A usage page ends after this many consumer groups, because each one needs further reads.
+/// A usage page ends after this many consumer groups and sampled hashes, which need further reads.
 pub(crate) const USAGE_GROUPS_MAX: u64 = 250;
+/// The size of the sample from which the size of a larger hash is estimated.
+pub(crate) const USAGE_SAMPLE_BYTES: u64 = 64 << 10;
 /// A shorter queue is not ranked as active, so that rate limiters and the like cannot hide a backlog.
 pub(crate) const USAGE_ACTIVE_LENGTH_MIN: u64 = 100;
 /// A batch that deletes this many keys gets an audit line.

@@ -1,15 +1,20 @@
 //! Measures the space that one page of keys uses. The client adds up the pages, so the server keeps
-//! no state for a scan. Only headers, the heads of collections and their consumer groups are read.
+//! no state for a scan. Only headers, the heads of collections, consumer groups and samples of large
+//! hashes are read.
+
+use std::sync::Arc;
 
 use kvstore_types::{
-    CollectionKind, Consistency, Entry, Key, KeyRange, MediaType, Projection, RangeQuery, Timestamp,
+    CollectionKind, Consistency, Entry, Key, KeyRange, MediaType, Projection, RangeQuery,
+    Timestamp, escape,
 };
 
 use crate::{
-    Permission, ServiceError, Session,
-    collections::{CollectionSize, GroupsSize},
+    Caller, Permission, ServiceError, Session, TransactionView, ViewError,
+    collections::{Collection, CollectionSize, GroupsSize, is_hash_head},
     limits::{
         USAGE_ACTIVE_LENGTH_MIN, USAGE_GROUPS_MAX, USAGE_HEADS_PER_READ, USAGE_RANKED_KEYS_MAX,
+        USAGE_SAMPLE_BYTES,
     },
     read_page::read_page,
 };
@@ -107,7 +112,7 @@ impl Session<'_> {
     }
 
     /// Returns a size for each entry that is still a collection. The result ends early if the
-    /// entries have many consumer groups.
+    /// entries have many consumer groups or large hashes.
     async fn collection_sizes(
         &self,
         entries: &[Entry],
@@ -122,7 +127,19 @@ impl Session<'_> {
             let read = self.store.read_many(&keys, Consistency::Linearizable).await?;
             for ((index, _), head) in heads.iter().zip(&read.value) {
                 let Some(head) = head else { continue };
-                let size = CollectionSize::of_entry(head);
+                let mut size = CollectionSize::of_entry(head);
+                // Sampling small hashes or huge fields would make the scan read most of the data.
+                if let Some(size) = size.as_mut().filter(|_| is_hash_head(head))
+                    && (1..size.length).contains(&(size.bytes / USAGE_SAMPLE_BYTES))
+                {
+                    let key = head.key.clone();
+                    let read = move |view: &mut TransactionView| escape_bytes(view, &key);
+                    let caller = Arc::clone(Caller::unrestricted());
+                    let escapes =
+                        self.read_snapshot(caller, vec![head.key.clone()], u32::MAX, read);
+                    size.bytes = size.bytes.saturating_sub(escapes.await??);
+                    group_count += 1;
+                }
                 let mut groups = GroupsSize::default();
                 if size.as_ref().is_some_and(|size| size.grouped_last_id.is_some()) {
                     groups = self.groups_size(head).await?;
@@ -183,6 +200,26 @@ impl UsagePage {
             rank(&mut self.active, &usage, has_same_type, |usage| usage.updated_at);
         }
     }
+}
+
+/// Estimates the bytes of JSON escapes that a hash's head counts, although they are not stored.
+fn escape_bytes(view: &mut TransactionView, key: &Key) -> Result<u64, ViewError> {
+    let hash = match Collection::open(view, key.clone(), CollectionKind::Hash) {
+        // The hash has been replaced since its head was read.
+        Err(ViewError::WrongType) => return Ok(0),
+        hash => hash?,
+    };
+    let mut sampled = 0;
+    let mut escapes = 0;
+    hash.visit(view, 0..hash.len(), false, |_, element| {
+        for field in element.fields() {
+            let json = serde_json::Value::from(&*escape::to_text(&field)).to_string();
+            sampled += (json.len() + ",".len()) as u64;
+            escapes += json.len().saturating_sub(field.len() + r#""""#.len()) as u64;
+        }
+        Ok::<_, ViewError>(sampled < USAGE_SAMPLE_BYTES)
+    })?;
+    Ok(hash.paged_bytes().unwrap_or(0).saturating_mul(escapes) / sampled.max(1))
 }
 
 /// Inserts a key into a descending ranking, in which it competes only with its rivals.

@@ -13,12 +13,16 @@ use axum_core::body::Body;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
-use kvstore_types::{Entry, MediaType, keep_alive, limits::INLINE_VALUE_BYTES_MAX};
+use kvstore_types::{CollectionKind, Entry, MediaType, keep_alive, limits::INLINE_VALUE_BYTES_MAX};
+use percent_encoding::utf8_percent_encode;
 use serde::Serialize;
 use serde_json::ser::Formatter;
 
 use super::time::write_time;
+use crate::{operation::ELEMENTS, request::key::ENCODED};
 
+/// The start of the value of a collection whose elements are stored separately.
+const PAGED_HEAD_START: &[u8] = b"{\"tree\":";
 /// The approximate chunk size. A response up to this size is sent as a single buffer.
 const CHUNK_BYTES: usize = 64 << 10;
 /// The number of value bytes that are encoded at a time. It is a multiple of three so that base64
@@ -130,7 +134,7 @@ fn write_segment(
 /// Writes the part of an entry that follows its value.
 fn write_after_value(
     out: &mut Vec<u8>,
-    Entry { header, media_type, .. }: &Entry,
+    Entry { key, value, header, media_type, .. }: &Entry,
     encoding: Option<JsonValueEncoding>,
 ) {
     match encoding {
@@ -142,6 +146,13 @@ fn write_after_value(
         out.extend_from_slice(b",\"content_type\":\"");
         write_escaped(out, media_type.as_str());
         out.push(b'"');
+        if CollectionKind::of(Some(media_type)).is_some()
+            && value.as_ref().is_some_and(|head| head.starts_with(PAGED_HEAD_START))
+        {
+            let key = utf8_percent_encode(key.as_str(), ENCODED);
+            // Writing to a `Vec` cannot fail.
+            let _ = write!(out, ",\"elements_url\":\"{ELEMENTS}?key={key}\"");
+        }
     }
     out.extend_from_slice(b",\"version\":");
     write_number(out, header.version);

@@ -35,6 +35,9 @@ pub(crate) struct Entry {
     /// The media type that the value was stored with, if any.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
+    /// The URL of a large collection's elements. If it is present, `value` is only a placeholder.
+    #[schema(required = false, nullable = false)]
+    elements_url: Option<String>,
 }
 
 /// An entry whose value may be omitted. The value is omitted with `keys_only`, with
@@ -60,6 +63,9 @@ pub(crate) struct ListedEntry {
     /// The media type that the value was stored with, if any.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
+    /// The URL of a large collection's elements. If it is present, `value` is only a placeholder.
+    #[schema(required = false, nullable = false)]
+    elements_url: Option<String>,
 }
 
 /// The encoding of a binary value.
@@ -194,6 +200,9 @@ pub(crate) struct Change {
     encoding: Option<Encoding>,
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
+    /// The URL of a large collection's elements. If it is present, `value` is only a placeholder.
+    #[schema(required = false, nullable = false)]
+    elements_url: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]

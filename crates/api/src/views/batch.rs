@@ -80,6 +80,7 @@ pub(crate) async fn batch(
         api.session.limits().value_bytes_max,
     )?;
     let is_undo = parts.headers.get("kv-undo").is_some_and(|value| value == "true");
+    api.set_body_key(batch.items().first().map(|item| &item.key));
     check_entry_count(batch.items().len() + names.len() + usize::from(is_undo))?;
     let bytes = batch.weight() + names.iter().map(|name| name.name().len()).sum::<usize>();
     let reservation = received.into_batch_reservation(batch.items().len(), bytes).await?;

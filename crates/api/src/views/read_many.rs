@@ -56,6 +56,7 @@ pub(crate) async fn read_many(
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let keys = parse_keys(&received.bytes)?;
     drop(received);
+    api.set_body_key(keys.first());
     let ReadManyResult { entries, applied, reservation } =
         api.session.read_many(&keys, consistency).await?;
     let expires = entries.iter().flatten().any(|entry| entry.header.expires_at.is_some());

@@ -48,6 +48,7 @@ pub(crate) async fn restore(
     conditions::reject_on_batch(&parts.headers)?;
     let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
     let (batch, names) = parse_restore(&received.bytes, attachment)?;
+    api.set_body_key(batch.items().first().map(|item| &item.key));
     check_entry_count(batch.items().len() + names.len())?;
     let bytes = batch.weight() + names.iter().map(|name| name.name().len()).sum::<usize>();
     let _reservation = received.into_batch_reservation(batch.items().len(), bytes).await?;

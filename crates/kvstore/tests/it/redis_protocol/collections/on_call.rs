@@ -137,7 +137,9 @@ fn consumer_groups_are_measured(nodes: &[&ServerProcess]) {
     succeed(&mut wire, &add("stream", "g:capped", 0..300));
     for group in ["a", "b"] {
         succeed(&mut wire, &format!("XGROUP CREATE g:capped {group} 0"));
-        succeed(&mut wire, &format!("XREADGROUP GROUP {group} worker STREAMS g:capped >"));
+        // The server may deliver a backlog in pieces.
+        let read = format!("XREADGROUP GROUP {group} worker STREAMS g:capped >");
+        eventually("all entries are pending", || succeed(&mut wire, &read).contains(&element(299)));
     }
     for (command, pending, bytes) in [
         ("XTRIM g:capped MAXLEN 1", json!(600), 30_000..40_000),
@@ -213,6 +215,15 @@ fn slow_log_is_bounded_and_covers_both_protocols_without_values() {
         cli(&server, line, 0);
         assert_eq!(newest(), json!(["http", operation, key]));
     }
+    for (path, body, operation, key) in [
+        ("kv/batch/", r#"{"items":[{"key":"b","value":"secret"}]}"#, "batch", "b"),
+        ("read/", r#"{"keys":["r","b"]}"#, "read_many", "r"),
+    ] {
+        http(&server, "POST", path, body);
+        // A usage scan is not logged.
+        cli(&server, "usage", 0);
+        assert_eq!(newest(), json!(["http", operation, key]));
+    }
     http(&server, "POST", "redis/pipeline/", r#"[["SELECT",1],["INCR","n"],["SELECT",3]]"#);
     assert_eq!(newest(), json!(["http", "incr", "db1:n"]));
     let mut wire = RespClient::connect(&server);
@@ -270,4 +281,41 @@ fn token_sees_only_its_own_usage_and_needs_admin_for_the_rest() {
     assert!(log.contains("token=app") && !log.contains(token) && !log.contains(ROOT), "{log}");
     assert_eq!(root.query("CLIENT KILL USER app"), ":1");
     assert_eq!(app.read_to_end(), "");
+}
+
+#[test]
+fn large_hashes_are_measured_without_json_escapes() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    for (key, value) in [
+        ("binary", Vec::from_iter(0..=u8::MAX).repeat(2)),
+        ("control", vec![1; 512]),
+        ("quotes", vec![b'"'; 512]),
+        ("text", vec![b'a'; 512]),
+    ] {
+        let names = Vec::from_iter((100..400).map(|number| number.to_string()));
+        let mut command = vec![b"HSET".as_slice(), key.as_bytes()];
+        command.extend(names.iter().flat_map(|name| [name.as_bytes(), &value]));
+        wire.call(&command);
+        let measured = fields(&server, &format!("usage -p {key}"), "/bytes");
+        assert_eq!(measured, json!([key.len() + names.len() * (3 + value.len())]), "{key}");
+    }
+}
+
+#[test]
+fn placeholder_of_a_large_collection_links_to_its_elements() {
+    let (server, _dir) = start(&flags("200")[LISTEN.len()..]);
+    let mut wire = RespClient::connect(&server);
+    create_all(&mut wire, "a&/../");
+    for kind in ["list", "set", "zset", "stream"] {
+        let key = format!("a%26%2F..%2F{kind}");
+        let url = format!("/kv-store/v1/elements/?key={key}");
+        for read in [format!("{key}/"), format!("?key={key}"), format!("?prefix={key}")] {
+            let entry = server.http_get(&format!("/kv-store/v1/kv/{read}"));
+            assert!(entry.contains(&format!(r#""elements_url":"{url}""#)), "{entry}");
+        }
+        assert!(server.http_get(&url).contains(&element(0)));
+    }
+    succeed(&mut wire, r#"RPUSH b:short 1; SET b:text {"tree":1}"#);
+    assert!(!server.http_get("/kv-store/v1/kv/?prefix=b:").contains("elements_url"));
 }
