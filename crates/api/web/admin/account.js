@@ -12,7 +12,7 @@ export const Grants = ({ grants }) => html`<ul class="grants">${grants.map(({ ri
   ${rights.join(", ")} <span class="quiet">on</span> ${prefixes.length ? prefixes.map((prefix) => html`<code>${visible(prefix)}</code> `) : "all keys"}
 </li>`)}</ul>`;
 
-const nameOf = ({ name }) => (name === "-" ? "Server token" : name);
+const nameOf = ({ name }) => (name === "-" ? "Root token" : name);
 
 const Rights = ({ access, close }) => html`<form method="dialog" id="rights" onSubmit=${() => close(null)}>
   <h2 id="dialog-title">${nameOf(access)}</h2>

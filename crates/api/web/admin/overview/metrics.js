@@ -24,10 +24,13 @@ const parse = (text) => new Map(Array.from(text.matchAll(/^(\w.*) (\S+)$/gmu), (
 
 /**
  * Estimates the 99th percentile as Prometheus does, by interpolating within a bucket. Returns null if there were no requests.
- * @param {[string, number][]} buckets
+ * The buckets are wide, so the estimate is limited to what the sum of the durations allows.
+ * @param {[string, number][]} histogram
  * @returns {number | null}
  */
-function percentile99(buckets) {
+function percentile99(histogram) {
+  const buckets = histogram.filter(([series]) => series.includes("_bucket{"));
+  const sum = histogram.filter(([series]) => /^\w+_sum\b/u.test(series)).reduce((total, [, seconds]) => total + seconds, 0);
   /** @type {Map<number, number>} */
   const counts = new Map();
   for (const [series, count] of buckets) {
@@ -36,12 +39,16 @@ function percentile99(buckets) {
   }
   const rank = 0.99 * (counts.get(Infinity) ?? 0);
   if (!rank) return null;
-  let [lower, below] = [0, 0];
-  for (const [bound, count] of [...counts].sort(([one], [other]) => one - other).slice(0, -1)) {
-    if (count >= rank) return lower + ((bound - lower) * (rank - below)) / (count - below);
-    [lower, below] = [bound, count];
-  }
-  return lower;
+  const ranges = [...counts].sort(([one], [other]) => one - other).map(([upper, count], index, sorted) => {
+    const [lower, below] = sorted[index - 1] ?? [0, 0];
+    return { lower, upper, below, count };
+  });
+  const sumOfLowerBounds = ranges.reduce((total, range) => total + range.lower * (range.count - range.below), 0);
+  const { lower, upper, below, count } = ranges[ranges.findIndex((range) => range.count >= rank)];
+  if (upper === Infinity) return lower;
+  const interpolated = ((upper - lower) * (rank - below)) / (count - below);
+  const atOrAboveRank = count - Math.ceil(rank) + 1;
+  return lower + Math.min(interpolated, Math.max(0, sum - sumOfLowerBounds) / atOrAboveRank);
 }
 
 /**
@@ -54,7 +61,7 @@ function measure(before, after, seconds) {
   const hasDecreased = [...before].some(([series, value]) => series.startsWith("kvstore_requests_total{") && (after.get(series) ?? 0) < value);
   if (hasDecreased || before.get("process_start_time_seconds") !== after.get("process_start_time_seconds")) return { isOtherProcess: true };
   /** @type {(name: string) => [string, number][]} */
-  const increases = (name) => [...after].filter(([series]) => series.startsWith(`kvstore_${name}{`) && !MONITORING.test(series))
+  const increases = (name) => [...after].filter(([series]) => series.startsWith(`kvstore_${name}`) && !MONITORING.test(series))
     .map(([series, value]) => [series, value - (before.get(series) ?? 0)]);
   const rate = (/** @type {[string, number][]} */ all) => all.reduce((sum, [, count]) => sum + count, 0) / seconds;
   const commands = increases("redis_commands_total");
@@ -62,8 +69,8 @@ function measure(before, after, seconds) {
   return {
     http: rate(increases("requests_total")),
     redis: rate(commands),
-    httpLatency: percentile99(increases("request_duration_seconds_bucket").filter(([series]) => !WAITING.test(series))),
-    redisLatency: percentile99(increases("redis_run_duration_seconds_bucket")),
+    httpLatency: percentile99(increases("request_duration_seconds").filter(([series]) => !WAITING.test(series))),
+    redisLatency: percentile99(increases("redis_run_duration_seconds")),
     rejected: rate(rejections),
     redisErrors: rate(commands.filter(([series]) => series.includes('result="error"'))),
     reasons: rejections.map(([series]) => /reason="(\w+)"/u.exec(series)?.[1] ?? series),

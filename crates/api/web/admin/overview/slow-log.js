@@ -1,6 +1,7 @@
 // @ts-check
 // Shows the slow log of the node that serves the page.
 
+import { access } from "../access.js";
 import * as api from "../api.js";
 import { html } from "../preact.js";
 import { exact, shortAgo, visible } from "../words.js";
@@ -25,7 +26,7 @@ const cells = ({ time, duration_micros: micros, protocol, operation, commands, k
     ${commands > 1 && html`<span class="quiet"> and ${commands - 1} more</span>`}`,
   key && html`<code>${visible(key)}</code>`,
   (name || client) && html`${name && html`<bdi>${visible(name)}</bdi> `}<span class="quiet">${client}</span>`,
-  token !== "-" && token,
+  token === "-" ? access.value?.token_required && "Root token" : token,
 ];
 
 /** @returns {unknown} */

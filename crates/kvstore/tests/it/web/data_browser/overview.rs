@@ -75,20 +75,25 @@ fn page_shows_space_growth_and_slow_clients_with_markup_as_text() {
     );
 
     // Fixed samples check the arithmetic. Watchers must not affect the latency, and a restart must
-    // not appear as a negative rate.
+    // not appear as a negative rate. If ten requests of over 1 s total 11 s, none took over 2 s.
     let points = browser.run(
         r#"return import('../assets/admin/overview/metrics.js').then(({ record }) => {
-          const text = (count) => [
+          const text = ([count, sum]) => [
             `kvstore_requests_total{operation="batch",status="200"} ${count}`,
             `kvstore_refusals_total{reason="disk_full"} ${count / 10}`,
+            `kvstore_request_duration_seconds_sum{operation="batch"} ${sum}`,
             ...[['batch', 1, 0], ['batch', 101, count], ['batch', '+Inf', count], ['changes', '+Inf', count]]
               .map(([name, le, value]) => `kvstore_request_duration_seconds_bucket{operation="${name}",le="${le}"} ${value}`),
           ].join('\n');
-          const { points } = [100, 200, 0].reduce((history, count, at) => record(history, text(count), 2 * at), undefined);
+          const { points } = [[100, 5000], [200, 10000], [0, 0], [10, 11]]
+            .reduce((history, totals, at) => record(history, text(totals), 2 * at), undefined);
           return points.slice(1).map((point) => [point.http, point.httpLatency, point.rejected, point.reasons]);
         })"#,
     );
-    assert_eq!(points, json!([[50, 100, 5, ["disk_full"]], [null, null, null, null]]));
+    assert_eq!(
+        points,
+        json!([[50, 100, 5, ["disk_full"]], [null, null, null, null], [5, 2, 0.5, ["disk_full"]]])
+    );
     assert_no_errors_or_external_requests(&browser, &server, "");
     drop((browser, wire));
     server.stop();
