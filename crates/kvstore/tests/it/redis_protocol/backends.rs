@@ -1,8 +1,6 @@
 //! Tests the Redis protocol on every node of a cluster and on PostgreSQL.
 
 use std::{
-    collections::BTreeSet,
-    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::atomic::{AtomicBool, Ordering},
     thread,
 };
@@ -58,41 +56,14 @@ fn nodes_share_keys(servers: &[ServerProcess]) {
     }
 }
 
-/// The reason codes of the rejections that a stalled node causes. A change of the Raft term reveals
-/// an election, but only these rejections reveal a stall that does not lead to one.
-const STALL_REASONS: [&str; 5] =
-    ["no_leader", "no_majority", "leader_unreachable", "node_behind", "write_stalled"];
-
-fn shows_disruption(metric: &str) -> bool {
-    metric.starts_with("kvstore_cluster_term ")
-        || (metric.starts_with("kvstore_refusals_total{")
-            && STALL_REASONS.iter().any(|reason| metric.contains(*reason)))
-}
-
-/// Runs `scenario`, and retries it if it fails while a leader election takes place or a node is
-/// stalled. A busy machine can cause both, and commands are then rejected or have an unknown
-/// outcome.
-pub(super) fn retry_on_election<T>(servers: &[ServerProcess], scenario: impl Fn() -> T) {
-    let disruptions = || -> Vec<BTreeSet<String>> {
-        let select = |metrics: String| -> BTreeSet<String> {
-            metrics.lines().filter(|line| shows_disruption(line)).map(str::to_owned).collect()
-        };
-        servers.iter().map(|server| select(server.http_get("/metrics"))).collect()
-    };
-    for attempt in 1.. {
-        for server in servers {
-            eventually("the node accepts writes", || {
-                RespClient::connect(server)
-                    .try_query("SET ready 1 PX 100001; RPUSH list 1; FLUSHALL; GET ready")
-                    .is_ok_and(|replies| replies == "+OK; :1; +OK; nil")
-            });
-        }
-        let before = disruptions();
-        match catch_unwind(AssertUnwindSafe(&scenario)) {
-            Ok(_) => return,
-            Err(failure) if attempt == 5 || disruptions() == before => resume_unwind(failure),
-            Err(_) => {}
-        }
+/// Waits until every node accepts writes, and deletes all keys.
+pub(super) fn reset_cluster(servers: &[ServerProcess]) {
+    for server in servers {
+        eventually("the node accepts writes", || {
+            RespClient::connect(server)
+                .try_query("SET ready 1 PX 100001; RPUSH list 1; FLUSHALL; GET ready")
+                .is_ok_and(|replies| replies == "+OK; :1; +OK; nil")
+        });
     }
 }
 
@@ -185,18 +156,24 @@ fn messages_reach_all_nodes(servers: &[ServerProcess], counted: usize) {
 }
 
 #[test]
-fn every_cluster_node_serves_commands_and_reports_leader_loss() {
+fn every_cluster_node_serves_commands() {
+    let nodes = ClusterLayout::new(3);
+    let servers = nodes.start_stable(&LISTEN);
+    reset_cluster(&servers);
+    nodes_share_keys(&servers);
+    messages_reach_all_nodes(&servers, 3);
+    for (server, seed) in servers.iter().zip(10..) {
+        reset_cluster(&servers);
+        compare(port(server), "2", CommandMix::Everything, seed, 500);
+    }
+}
+
+#[test]
+fn every_cluster_node_needs_a_quorum_for_writes() {
     let nodes = ClusterLayout::new(3);
     let mut servers: Vec<ServerProcess> =
         (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
-    retry_on_election(&servers, || nodes_share_keys(&servers));
-    retry_on_election(&servers, || messages_reach_all_nodes(&servers, 3));
-    for (server, seed) in servers.iter().zip(10..) {
-        retry_on_election(&servers, || {
-            compare(port(server), "2", CommandMix::Everything, seed, 500)
-        });
-    }
-
+    reset_cluster(&servers);
     servers.truncate(1);
     let mut wire = RespClient::connect(servers.first().expect("one"));
     // A node without a quorum keeps only the connections in this mode.
@@ -212,10 +189,10 @@ fn every_cluster_node_serves_commands_and_reports_leader_loss() {
 #[test]
 fn cluster_pipelines_and_read_only_transactions_survive_contention() {
     let nodes = ClusterLayout::new(3);
-    let servers: Vec<ServerProcess> =
-        (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
-    retry_on_election(&servers, || pipelined_commands_do_not_conflict(&servers));
-    retry_on_election(&servers, || read_only_transactions_see_one_snapshot(&servers));
+    let servers = nodes.start_stable(&LISTEN);
+    reset_cluster(&servers);
+    pipelined_commands_do_not_conflict(&servers);
+    read_only_transactions_see_one_snapshot(&servers);
 }
 
 pub(super) fn serve_postgres(url: &str) -> ServerProcess {

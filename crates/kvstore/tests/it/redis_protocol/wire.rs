@@ -206,12 +206,8 @@ impl RespClient {
         Ok(replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
     }
 
-    /// Runs a script that should finish in time. If it times out on a loaded machine, it has been
-    /// rolled back and is retried.
     pub(super) fn eval(&mut self, script: &str) -> String {
-        let mut replies =
-            (0..10).map(|_| self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string());
-        replies.find(|reply| reply != TIMEOUT_ERROR).expect("the script should finish in time")
+        self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string()
     }
 }
 

@@ -57,6 +57,14 @@ impl ClusterLayout {
         ServerProcess::start_command(command)
     }
 
+    /// Starts three nodes for a test without failovers. With the default election timeout, a busy
+    /// machine that pauses the leader for a second would cause an election.
+    pub(crate) fn start_stable(&self, arguments: &[&str]) -> [ServerProcess; 3] {
+        let all = [0, 1, 2];
+        let arguments = [arguments, &["--election-timeout-ms", "10000"]].concat();
+        all.map(|node| self.start_with(node, &all, &arguments))
+    }
+
     /// Returns the `kvstore serve` command for a node. `all` contains the indexes of the nodes that
     /// its `REPLICA_NODES` lists.
     pub(crate) fn command(&self, node: usize, all: &[usize]) -> Command {

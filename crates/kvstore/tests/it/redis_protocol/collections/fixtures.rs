@@ -10,9 +10,7 @@ use std::{
 };
 
 use crate::{
-    redis_protocol::wire::{
-        LISTEN, RespClient, SMALL_PAGES, TIMEOUT_ERROR, WireReply, encode, split_command,
-    },
+    redis_protocol::wire::{LISTEN, RespClient, SMALL_PAGES, WireReply, encode, split_command},
     support::{
         backend::TestDatabase,
         running::{ServerProcess, eventually},
@@ -102,14 +100,6 @@ pub(super) fn assert_all_intact(wire: &mut RespClient, prefix: &str) {
     for kind in KINDS {
         assert_intact(wire, kind, &format!("{prefix}{kind}"), PAGED_LENGTH);
     }
-}
-
-/// Sends an idempotent command, and repeats it if it fails because the machine is slow.
-pub(super) fn query_patiently(wire: &mut RespClient, command: &str) -> String {
-    let mut replies = (0..10).map(|_| wire.query(command));
-    replies
-        .find(|reply| !reply.contains(TIMEOUT_ERROR) && !reply.contains("-TRYAGAIN"))
-        .expect("the command should finish in time")
 }
 
 /// Returns the elements of an array reply.

@@ -1,8 +1,7 @@
 //! Tests commands on collections that reach the limits of values, replies and transactions.
 
 use super::fixtures::{
-    PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element, query_patiently,
-    succeed,
+    PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element, succeed,
 };
 use crate::{
     redis_protocol::wire::{
@@ -14,7 +13,7 @@ use crate::{
 fn fill(wire: &mut RespClient, kind: &str, length: usize) {
     for start in (0..length).step_by(2_000) {
         let commands = add(kind, kind, start..length.min(start + 2_000));
-        assert!(!query_patiently(wire, &commands).contains("-ERR"));
+        succeed(wire, &commands);
     }
 }
 
@@ -85,11 +84,10 @@ fn commands_take_ten_thousand_pairs_and_return_a_million_ids() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
     for kind in ["zset", "hash"] {
-        assert_eq!(query_patiently(&mut wire, &add(kind, kind, 0..10_000)), ":10000");
+        assert_eq!(wire.query(&add(kind, kind, 0..10_000)), ":10000");
     }
     succeed(&mut wire, &format!("RPUSH ids{}", format!(" {:036}", 1).repeat(10_000)));
-    let replies =
-        query_patiently(&mut wire, &format!("MULTI; {}EXEC", "LRANGE ids 0 -1; ".repeat(100)));
+    let replies = wire.query(&format!("MULTI; {}EXEC", "LRANGE ids 0 -1; ".repeat(100)));
     assert_eq!(replies.matches('1').count(), 1_000_000);
 }
 
@@ -99,7 +97,7 @@ fn popped_members_do_not_keep_their_pages_in_memory() {
     let mut wire = RespClient::connect(&server);
     fill(&mut wire, "set", 60_000);
     let before = server.peak_memory_kib();
-    assert_eq!(query_patiently(&mut wire, "SPOP set 40000").matches("element").count(), 40_000);
+    assert_eq!(wire.query("SPOP set 40000").matches("element").count(), 40_000);
     let growth = server.peak_memory_kib().saturating_sub(before);
     assert!(growth < 64 << 10, "{growth} KiB");
 }
@@ -146,18 +144,6 @@ fn script_drains_fifty_thousand_jobs() {
     assert_eq!((&*reply, &*wire.query("DBSIZE")), expected);
 }
 
-/// Repeats a command while it is rolled back because the machine is slow.
-fn call_patiently(wire: &mut RespClient, command: &[&[u8]]) -> WireReply {
-    let was_too_slow = |reply: &WireReply| match reply {
-        WireReply::Line('-', text) => {
-            text.starts_with("TRYAGAIN") || TIMEOUT_ERROR.strip_prefix('-') == Some(text.as_str())
-        }
-        _ => false,
-    };
-    let mut replies = (0..10).map(|_| wire.call(command));
-    replies.find(|reply| !was_too_slow(reply)).expect("the command should finish in time")
-}
-
 #[test]
 fn member_of_16_mib_is_stored_and_a_larger_one_is_rejected() {
     let (server, _dir) = start(&["--memory-mb", "2048"]);
@@ -170,20 +156,19 @@ fn member_of_16_mib_is_stored_and_a_larger_one_is_rejected() {
     ] {
         succeed(&mut wire, &add(kind, kind, 0..3));
         let words: Vec<_> = write.split(' ').map(str::as_bytes).collect();
-        let mut add_member = |member: &[u8]| {
-            call_patiently(&mut wire, &[&words[..], &[member]].concat()).to_string()
-        };
+        let mut add_member =
+            |member: &[u8]| wire.call(&[&words[..], &[member]].concat()).to_string();
         assert_starts_with(&add_member(&too_large), "-ERR ");
         assert_starts_with(&add_member(&member), ":");
         let read_words: Vec<_> = read.split(' ').map(str::as_bytes).collect();
-        let last = match call_patiently(&mut wire, &read_words) {
+        let last = match wire.call(&read_words) {
             WireReply::List(_, mut members) => members.pop().expect("a member"),
             reply => reply,
         };
         assert!(last == WireReply::Bulk(member.clone()), "{read} returned another member");
     }
-    assert_eq!(call_patiently(&mut wire, &[b"ZREM", b"zset", &member]).to_string(), ":1");
-    assert_eq!(call_patiently(&mut wire, &[b"SREM", b"set", &member]).to_string(), ":1");
+    assert_eq!(wire.call(&[b"ZREM", b"zset", &member]).to_string(), ":1");
+    assert_eq!(wire.call(&[b"SREM", b"set", &member]).to_string(), ":1");
     for kind in ["list", "zset", "set"] {
         assert_intact(&mut wire, kind, kind, 3);
     }

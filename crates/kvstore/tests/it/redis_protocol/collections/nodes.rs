@@ -8,7 +8,7 @@ use super::fixtures::{
 };
 use crate::{
     redis_protocol::{
-        backends::retry_on_election,
+        backends::reset_cluster,
         differential::compare,
         generator::CommandMix,
         wire::{RespClient, WireReply, assert_starts_with, port, split_command},
@@ -24,13 +24,13 @@ use crate::{
 /// scenario's argument.
 pub(crate) fn on_a_cluster(scenarios: &[fn(&[&ServerProcess])]) {
     let layout = ClusterLayout::new(3);
-    let servers = [0, 1, 2].map(|node| layout.start_with(node, &[0, 1, 2], &flags("200")));
+    let servers = layout.start_stable(&flags("200"));
     for scenario in scenarios {
-        retry_on_election(&servers, || {
-            let mut nodes = servers.each_ref();
-            nodes.sort_by_cached_key(|node| metric(node, "kvstore_cluster_is_leader") == 0);
-            scenario(&nodes);
-        });
+        reset_cluster(&servers);
+        eventually("a node reports that it leads", || servers.iter().any(ServerProcess::is_leader));
+        let mut nodes = servers.each_ref();
+        nodes.sort_by_cached_key(|node| metric(node, "kvstore_cluster_is_leader") == 0);
+        scenario(&nodes);
     }
 }
 
