@@ -9,6 +9,7 @@ mod error;
 mod exit;
 mod limits;
 mod memory_limit;
+mod processor;
 mod reference;
 mod resources;
 mod serve;

@@ -6,7 +6,10 @@ use std::net::Ipv4Addr;
 use kvstore_types::limits::{CONNECTIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
 
 use super::{ServerSettings, StorageBackend, archive::aws_variable_warnings, listen::RedisListen};
-use crate::memory_limit::{MemoryLimit, recommended_budget_max};
+use crate::{
+    memory_limit::{MemoryLimit, recommended_budget_max},
+    processor,
+};
 
 impl ServerSettings {
     /// Returns one message for each doubtful setting. The messages contain no secrets.
@@ -25,6 +28,9 @@ impl ServerSettings {
             );
         }
         warnings.extend(self.unreachable_limit_warnings());
+        if matches!(self.storage, StorageBackend::Embedded) {
+            warnings.extend(processor::checksum_warning().map(str::to_owned));
+        }
         warnings
     }
 
