@@ -14,6 +14,7 @@ mod log_filter;
 mod nodes;
 mod origin;
 mod paths;
+mod stray_text;
 mod tls;
 mod token;
 mod unexpanded;
@@ -28,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     archive::aws_settings,
-    args::SettingsArgs,
+    args::{LocalServer, SettingsArgs},
     environment::{
         find_unknown_variables, https_proxy, journal_stream, notify_socket,
         without_ignored_variable,

@@ -2,6 +2,7 @@
 //! added to client errors.
 
 use std::{
+    fs::File,
     future::Future,
     io::{self, Write},
     path::{Path, PathBuf},
@@ -18,7 +19,8 @@ use kvstore_types::{IdempotencyKey, Key, limits};
 use crate::{
     error::RequestError,
     exit::Exit,
-    settings::{self, SettingsArgs},
+    serve::tls::certificate_file,
+    settings::{self, LocalServer, SettingsArgs},
 };
 
 /// Options that select the server and authenticate with it.
@@ -26,9 +28,9 @@ use crate::{
 pub(crate) struct ServerArgs {
     /// URL of the server
     ///
-    /// If `KVSTORE_LISTEN`, `KVSTORE_PORT`, `KVSTORE_TLS_CERT` or `KVSTORE_CONFIG` is set, the
-    /// default is the URL of the server that they configure. For `https://` URLs, the command
-    /// honors `HTTPS_PROXY` and `NO_PROXY`.
+    /// If `KVSTORE_LISTEN`, `KVSTORE_PORT`, `KVSTORE_TLS_CERT`, `KVSTORE_TOKEN_FILE` or
+    /// `KVSTORE_CONFIG` is set, the default is the URL of the server that they configure. For
+    /// `https://` URLs, the command honors `HTTPS_PROXY` and `NO_PROXY`.
     #[arg(
         long,
         env = "KVSTORE_URL",
@@ -39,6 +41,9 @@ pub(crate) struct ServerArgs {
     url: String,
 
     /// Bearer token to authenticate with
+    ///
+    /// For the server that the environment configures, the default is the root token from
+    /// `KVSTORE_TOKEN_FILE` or `KVSTORE_CONFIG`. That token is never sent to another URL.
     #[arg(
         long,
         env = "KVSTORE_TOKEN",
@@ -78,19 +83,52 @@ pub(crate) struct ServerArgs {
 impl ServerArgs {
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         self.check_shell_syntax()?;
+        let local = self.local_server().map(|server| &server.settings);
+        let local_tls = local.filter(|settings| settings.scheme() == "https");
+        // The server's files may be readable only by the server's user.
+        let is_readable = |path: &PathBuf| path.is_file() && File::open(path).is_ok();
         let options = ClientOptions {
-            token: self.token.clone().filter(|token| !token.is_empty()),
+            token: self
+                .token
+                .clone()
+                .or_else(|| self.local_token())
+                .filter(|token| !token.is_empty()),
             timeout: self.timeout(),
-            ca_file: self.ca_file.clone(),
+            ca_file: self
+                .ca_file
+                .clone()
+                .or_else(|| local_tls?.ca_file.clone().filter(is_readable)),
             // Trust the local server's exact certificate, because the certificate may not list the
             // IP address that is used to reach it.
-            certificate: SettingsArgs::server_in_environment()
-                .filter(|server| server.url == self.url)
-                .and_then(|server| server.certificate.clone()),
+            certificate: local_tls.and_then(|settings| {
+                certificate_file(settings)
+                    .filter(|path| !settings.tls_self_signed || is_readable(path))
+            }),
             proxy: settings::https_proxy().map(|(url, except)| HttpsProxy::new(&url, &except)),
         };
         let retries = self.retries.map_or(Retries::UntilTimeout, Retries::AtMost);
         Ok(Client::with_options(&self.url, &options).map_err(explain)?.with_retries(retries))
+    }
+
+    /// Returns the server that the environment configures, if `--url` refers to it.
+    fn local_server(&self) -> Option<&'static LocalServer> {
+        SettingsArgs::server_in_environment()
+            .filter(|server| server.url == self.url.trim_end_matches('/'))
+    }
+
+    /// An unreadable token file only causes a warning, because some requests need no token.
+    fn local_token(&self) -> Option<String> {
+        let local = &self.local_server()?.settings;
+        let Some(path) = &local.token_file else { return local.token.clone() };
+        // Reading a pipe would block, or consume the command's input.
+        if path.exists() && !path.is_file() {
+            return None;
+        }
+        let token = settings::read_token(path).inspect_err(|error| {
+            // Ignore a write error, because there is nowhere to report it.
+            let _ = writeln!(io::stderr(), "warning: {error:#}; continuing without a token");
+        });
+        token.ok()
     }
 
     /// Reports unexpanded shell syntax in the URL or the token, and invisible characters in the
@@ -117,8 +155,7 @@ impl ServerArgs {
     /// Returns a TLS client for the local server that accepts any certificate and sends no token.
     /// Returns `None` unless `--url` refers to the server configured in the environment.
     pub(crate) fn unverified_local_client(&self) -> Option<Client> {
-        let local_server =
-            SettingsArgs::server_in_environment().filter(|server| server.url == self.url)?;
+        let local_server = self.local_server()?;
         Client::unverified(&local_server.url.replacen("http://", "https://", 1), self.timeout())
             .ok()
     }

@@ -132,21 +132,16 @@ pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
 /// or intended for other programs. If the environment configures a server, `--url` defaults to that
 /// server.
 pub(crate) fn command() -> Command {
+    adapt_to_environment(Cli::command())
+}
+
+fn adapt_to_environment(command: Command) -> Command {
     let local_url = SettingsArgs::server_in_environment().map(|server| server.url.as_str());
-    let adapt = |subcommand: Command| {
-        subcommand.mut_args(|argument| match local_url {
-            Some(url) if argument.get_id() == "url" => {
-                settings::without_ignored_variable(argument).default_value(url)
-            }
-            _ => settings::without_ignored_variable(argument),
-        })
-    };
-    Cli::command().mut_subcommands(|subcommand| {
-        if subcommand.get_name() == "archive" {
-            subcommand.mut_subcommands(adapt)
-        } else {
-            adapt(subcommand)
+    command.mut_subcommands(adapt_to_environment).mut_args(|argument| match local_url {
+        Some(url) if argument.get_id() == "url" => {
+            settings::without_ignored_variable(argument).default_value(url)
         }
+        _ => settings::without_ignored_variable(argument),
     })
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn membership(
         secret,
         secondary_secret,
         bootstrap_blocker,
-        listener_problem: certificate.map(ServerTls::expiry_check),
+        listener_problem: certificate.map(ServerTls::health_check),
         connect,
     }))
 }

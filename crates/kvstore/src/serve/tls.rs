@@ -1,6 +1,7 @@
 //! Loads the server's TLS certificate, reloads it when its files change, and warns before it
 //! expires.
 
+mod chain;
 mod identity;
 mod self_signed;
 
@@ -15,9 +16,10 @@ use std::{
 use anyhow::{Context, anyhow};
 use kvstore_api::TlsConfig;
 use kvstore_cluster::ListenerProblem;
+use kvstore_storage::job_health;
 use tokio::{
     task::JoinSet,
-    time::{Instant, interval},
+    time::{Instant, MissedTickBehavior, interval},
 };
 
 pub(crate) use self::identity::{CertificateValidity, TlsIdentity};
@@ -27,8 +29,8 @@ use crate::{serve::reload::ReloadWatcher, settings::ServerSettings};
 /// The subdirectory of the data directory that contains the self-signed certificate.
 const TLS_DIR: &str = "tls";
 const DAY: Duration = Duration::from_secs(86_400);
-/// How often the certificate's expiry is checked.
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// How often the certificate's validity is checked, and a rejected renewal is tried again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The server's active certificate. Dropping this value stops watching the certificate files.
 pub(crate) struct ServerTls {
@@ -44,7 +46,7 @@ impl ServerTls {
     /// Returns an error that names the invalid file and the reason.
     pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<Self>> {
         let Some((certificate, key)) = settings.certificate() else { return Ok(None) };
-        Self::start(certificate, key, false).map(Some)
+        Self::start(certificate, key, settings.ca_file.as_deref(), false).map(Some)
     }
 
     /// Loads or generates the self-signed certificate, if `--tls-self-signed` is set. The data
@@ -68,14 +70,20 @@ impl ServerTls {
         if files.is_new {
             tracing::info!(certificate = %files.certificate.display(), "generated a self-signed certificate");
         }
-        Self::start(&files.certificate, &files.key, true).map(Some)
+        Self::start(&files.certificate, &files.key, None, true).map(Some)
     }
 
-    fn start(certificate: &Path, key: &Path, is_self_signed: bool) -> anyhow::Result<Self> {
-        let reloads = ReloadWatcher::new(vec![certificate.to_owned(), key.to_owned()])
-            .context("failed to register signal handlers")?;
+    fn start(
+        certificate: &Path,
+        key: &Path,
+        ca_file: Option<&Path>,
+        is_self_signed: bool,
+    ) -> anyhow::Result<Self> {
+        let files = [certificate, key].into_iter().chain(ca_file).map(Path::to_owned);
+        let reloads =
+            ReloadWatcher::new(files.collect()).context("failed to register signal handlers")?;
         let identity =
-            Arc::new(TlsIdentity::read(certificate, key).map_err(|error| anyhow!(error))?);
+            Arc::new(TlsIdentity::read(certificate, key, ca_file).map_err(|error| anyhow!(error))?);
         let mut upkeep = JoinSet::new();
         upkeep.spawn(watch_certificate(Arc::clone(&identity), reloads, renewal(is_self_signed)));
         Ok(Self { identity, is_self_signed, _upkeep: upkeep })
@@ -87,16 +95,11 @@ impl ServerTls {
         Arc::new(move || identity.config())
     }
 
-    /// Returns a health check that reports a problem once the certificate has expired.
-    pub(crate) fn expiry_check(&self) -> ListenerProblem {
+    /// Returns a health check that reports a problem while clients reject the certificate.
+    pub(crate) fn health_check(&self) -> ListenerProblem {
         let identity = Arc::clone(&self.identity);
-        let problem = format!(
-            "its TLS certificate has expired, so clients reject it; {}",
-            renewal(self.is_self_signed)
-        );
-        Arc::new(move || {
-            matches!(identity.remaining(), CertificateValidity::Expired).then(|| problem.clone())
-        })
+        let renewal = renewal(self.is_self_signed);
+        Arc::new(move || check_usable(&identity, renewal).err())
     }
 
     /// Returns the certificate file that clients must trust explicitly, if the certificate is
@@ -110,7 +113,7 @@ impl ServerTls {
 pub(crate) fn certificate_file(settings: &ServerSettings) -> Option<PathBuf> {
     let self_signed =
         settings.tls_self_signed.then(|| settings.data_dir.join(TLS_DIR).join(CERTIFICATE));
-    settings.certificate().map(|(certificate, _)| certificate.to_owned()).or(self_signed)
+    settings.tls_cert.clone().or(self_signed)
 }
 
 /// Returns the names that a self-signed certificate must cover. The host name is not required,
@@ -144,24 +147,37 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
     metrics::describe_gauge!(
         "kvstore_tls_certificate_expiry_timestamp_seconds",
         metrics::Unit::Seconds,
-        "Unix time at which the server certificate expires. Requires TLS."
+        "Unix time at which the server certificate, or a certificate that it depends on, expires. \
+         Requires TLS."
     );
     let expiry_gauge = metrics::gauge!("kvstore_tls_certificate_expiry_timestamp_seconds");
-    let mut ticks = interval(EXPIRY_CHECK_INTERVAL);
+    let mut ticks = interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned: Option<Instant> = None;
+    let mut last_reload = Ok(());
     loop {
+        let is_requested = tokio::select! {
+            _ = ticks.tick() => false,
+            () = reloads.next() => true,
+        };
+        // Try a rejected certificate again, because it may have become valid.
+        let is_reload = is_requested || (last_reload.is_err() && identity.has_regular_files());
+        if is_reload {
+            last_reload = identity.reload();
+        }
         expiry_gauge.set(identity.not_after() as f64);
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = reloads.next() => {
-                match identity.reload() {
-                    Ok(()) => tracing::info!("reloaded the TLS certificate, which new connections \
-                        will use"),
-                    Err(reason) => tracing::error!(reason, "rejected the new TLS certificate; \
-                        continuing to use the previous one"),
-                }
+        job_health::record_without_retry("reload the TLS certificate", &last_reload);
+        job_health::record_without_retry("serve TLS", &check_usable(&identity, renewal));
+        match &last_reload {
+            Ok(()) if is_reload => {
+                tracing::info!("reloaded the TLS certificate, which new connections will use");
                 warned = None;
             }
+            Err(reason) if is_requested => tracing::error!(
+                reason,
+                "rejected the new TLS certificate; continuing to use the previous one"
+            ),
+            _ => {}
         }
         if warned.is_none_or(|at| at.elapsed() >= DAY) && warn_about_expiry(&identity, renewal) {
             warned = Some(Instant::now());
@@ -169,7 +185,12 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
     }
 }
 
-/// Logs a warning if the certificate has expired or expires soon. Returns whether it logged one.
+fn check_usable(identity: &TlsIdentity, renewal: &str) -> Result<(), String> {
+    let CertificateValidity::Unusable { reason } = identity.remaining() else { return Ok(()) };
+    Err(format!("its TLS certificate {reason}, so clients reject it; {renewal}"))
+}
+
+/// Logs a warning if the certificate is unusable or expires soon. Returns whether it logged one.
 fn warn_about_expiry(identity: &TlsIdentity, renewal: &str) -> bool {
     let certificate = identity.file().display();
     match identity.remaining() {
@@ -177,8 +198,8 @@ fn warn_about_expiry(identity: &TlsIdentity, renewal: &str) -> bool {
         CertificateValidity::ExpiringSoon { days } => {
             tracing::warn!(%certificate, days, "the TLS certificate expires soon; {renewal}")
         }
-        CertificateValidity::Expired => {
-            tracing::warn!(%certificate, "the TLS certificate has expired, so clients reject it; \
+        CertificateValidity::Unusable { reason } => {
+            tracing::warn!(%certificate, "the TLS certificate {reason}, so clients reject it; \
                 {renewal}")
         }
     }

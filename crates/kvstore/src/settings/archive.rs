@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use kvstore_objects::{ArchiveLocation, AwsSettings};
-use kvstore_text::ShellSyntax;
 use kvstore_types::limits::ARCHIVE_EVERY_SECONDS_DEFAULT;
 
-use super::{ServerSettings, StorageBackend, unexpanded::literal_value_warning};
+use super::{ServerSettings, StorageBackend, unexpanded::value_warning};
 
 impl ServerSettings {
     /// Returns the archive location, if one is configured.
@@ -76,7 +75,7 @@ pub(crate) fn aws_settings() -> AwsSettings {
 pub(super) fn aws_variable_warnings() -> Vec<String> {
     let warnings = std::env::vars_os().filter_map(|(name, value)| {
         let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
-        Some(literal_value_warning(name, ShellSyntax::find(value.to_str()?)?))
+        value_warning(name, value.to_str()?)
     });
     warnings.collect()
 }

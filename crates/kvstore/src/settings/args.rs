@@ -1,12 +1,7 @@
 //! Records which settings came from flags and environment variables, and merges them with the
 //! settings file and the defaults.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    path::{Path, PathBuf},
-    sync::LazyLock,
-};
+use std::{collections::HashMap, fmt, path::Path, sync::LazyLock};
 
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
@@ -24,11 +19,20 @@ use super::{
 };
 use crate::{memory_limit, serve::banner::local_client_address};
 
+/// The variables that show that the environment configures a server, and their settings.
+const SERVER_VARIABLES: [(&str, &str); 5] = [
+    ("KVSTORE_LISTEN", "listen"),
+    ("KVSTORE_PORT", "port"),
+    ("KVSTORE_TLS_CERT", "tls_cert"),
+    ("KVSTORE_TOKEN_FILE", "token_file"),
+    ("KVSTORE_CONFIG", "config"),
+];
+
 /// The server that is configured in the environment in which a command runs.
 pub(crate) struct LocalServer {
     pub(crate) url: String,
-    /// The server's certificate file, if it has one.
-    pub(crate) certificate: Option<PathBuf>,
+    /// The server's settings, which have not been validated.
+    pub(crate) settings: ServerSettings,
 }
 
 /// The arguments of a subcommand that accepts the server settings.
@@ -47,12 +51,18 @@ impl SettingsArgs {
             let is_empty = self.source(name).is_none() && is_set_to_empty(variable);
             ensure!(!is_empty, "{variable} is set but empty; set it to a value, or unset it");
         }
-        let mut settings = self.merged(with_path_expansion)?;
+        let mut settings = self
+            .merged(with_path_expansion)
+            .map_err(|error| self.parsed.explain_stray_text(error))?;
+        Self::validate(&mut settings).map_err(|error| settings.explain_stray_text(error))?;
+        Ok(settings)
+    }
+
+    fn validate(settings: &mut ServerSettings) -> anyhow::Result<()> {
         settings.check_shell_syntax()?;
         settings.log = log_filter::parse(&settings.log)?;
         settings.read_token_file()?;
-        settings.check()?;
-        Ok(settings)
+        settings.check()
     }
 
     fn merged(&self, expand_paths: fn(Command) -> Command) -> anyhow::Result<ServerSettings> {
@@ -85,10 +95,7 @@ impl SettingsArgs {
     }
 
     fn read_environment() -> Option<LocalServer> {
-        if ["KVSTORE_LISTEN", "KVSTORE_PORT", "KVSTORE_TLS_CERT", "KVSTORE_CONFIG"]
-            .iter()
-            .all(|name| std::env::var_os(name).is_none())
-        {
+        if SERVER_VARIABLES.iter().all(|(variable, _)| std::env::var_os(variable).is_none()) {
             return None;
         }
         let command =
@@ -96,15 +103,14 @@ impl SettingsArgs {
                 .mut_args(without_ignored_variable);
         let args =
             Self::from_arg_matches(&command.try_get_matches_from(["settings"]).ok()?).ok()?;
-        let is_given =
-            ["listen", "port", "tls_cert", "config"].iter().any(|name| args.source(name).is_some());
+        let is_given = SERVER_VARIABLES.iter().any(|(_, name)| args.source(name).is_some());
         let settings = args
             .merged(with_lenient_path_expansion)
             .ok()
             .filter(|settings| is_given && settings.listen.port() != 0)?;
         Some(LocalServer {
             url: format!("{}://{}", settings.scheme(), local_client_address(settings.listen)),
-            certificate: settings.tls_cert,
+            settings,
         })
     }
 

@@ -161,7 +161,7 @@ pub(crate) struct ServerSettings {
     /// The file contains the server certificate followed by any intermediate certificates. The
     /// server reloads it when it changes.
     #[arg(long, env = "KVSTORE_TLS_CERT", value_name = "FILE", help_heading = TLS)]
-    pub(super) tls_cert: Option<PathBuf>,
+    pub(crate) tls_cert: Option<PathBuf>,
 
     /// PEM file with the private key for `--tls-cert`
     ///
@@ -179,8 +179,10 @@ pub(crate) struct ServerSettings {
 
     /// PEM file with the certificates to trust when connecting to other nodes [default: the
     /// system's CA certificates]
+    ///
+    /// The server also verifies its own certificate against this file.
     #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE", help_heading = TLS)]
-    pub(super) ca_file: Option<PathBuf>,
+    pub(crate) ca_file: Option<PathBuf>,
 
     /// Addresses of all cluster nodes, including this one
     ///

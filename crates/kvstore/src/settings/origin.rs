@@ -6,7 +6,9 @@ use std::{fmt, path::PathBuf};
 use clap::{Args, Command, parser::ValueSource};
 use serde_json::Value;
 
-use super::{ServerSettings, SettingsArgs, file, paths::with_path_expansion};
+use super::{
+    ServerSettings, SettingsArgs, file, paths::with_path_expansion, stray_text::first_setting,
+};
 
 /// The placeholder that is shown instead of a secret.
 const HIDDEN: &str = "(hidden)";
@@ -92,6 +94,9 @@ pub(crate) fn explain(
                 _ if argument.is_hide_env_values_set() => value.map(|_| HIDDEN.to_owned()),
                 _ => value,
             };
+            let value = value.map(|text| {
+                first_setting(&text).map(|first| format!("{first} {HIDDEN}")).unwrap_or(text)
+            });
             EffectiveSetting { name: name.to_owned(), value, origin }
         });
     Ok(explained.collect())

@@ -3,12 +3,21 @@
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use kvstore_text::ShellSyntax;
+use kvstore_text::{ShellSyntax, StrayText};
 
 use super::ServerSettings;
 
 /// Checks that a token is not empty and contains only visible ASCII characters.
 fn check(token: &str) -> anyhow::Result<()> {
+    let is_fenced = token.starts_with("```") && token.contains('\n');
+    let offset = if is_fenced {
+        Some(0)
+    } else {
+        token.find(|character: char| !character.is_ascii() && character != '\u{feff}')
+    };
+    if let Some(stray) = offset.and_then(|offset| StrayText::at("", token.get(offset..)?)) {
+        bail!("the token (KVSTORE_TOKEN) contains {stray}; remove it");
+    }
     if let Some(character) = invisible_character(token) {
         bail!("the token (KVSTORE_TOKEN) contains {character}; remove it");
     }

@@ -1,13 +1,27 @@
 //! Reports shell syntax in settings after they have been parsed. A value is rejected only if it can
 //! never be valid. Secrets and names may contain any character, so they only cause a warning.
 
-use std::path::Path;
+use std::{fmt::Display, path::Path};
 
-use anyhow::bail;
-use clap::error::{ContextKind, ContextValue};
+use anyhow::{anyhow, bail};
+use clap::{
+    Args, Command,
+    error::{ContextKind, ContextValue},
+};
 use kvstore_text::ShellSyntax;
+use serde_json::Value;
 
-use super::ServerSettings;
+use super::{
+    ServerSettings,
+    stray_text::{SettingMistake, first_setting},
+};
+
+/// The value of a setting that is text or a list of texts.
+struct SettingText {
+    name: String,
+    text: String,
+    is_secret: bool,
+}
 
 /// Adds a tip to a usage error if shell syntax may have made the value invalid, as in `--port
 /// '$PORT'`.
@@ -15,12 +29,24 @@ pub(crate) fn with_shell_syntax_tip(mut error: clap::Error) -> clap::Error {
     if let Some(tip) = shell_syntax_tip(&error) {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
+    if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
+        && let Some((first, stray)) = first_setting(value).zip(SettingMistake::find(value))
+        && let Some(flag) = error.get(ContextKind::InvalidArg)
+    {
+        // Replace the error, because it would quote the other settings.
+        let SettingMistake { description, advice } = stray;
+        let message = format!("the value {first:?} for '{flag}' {description}; {advice}\n");
+        return clap::Error::raw(error.kind(), message);
+    }
     error
 }
 
 /// Describes the shell syntax in the value of a usage error, unless the error already does.
 pub(super) fn shell_syntax_tip(error: &clap::Error) -> Option<String> {
     let ContextValue::String(value) = error.get(ContextKind::InvalidValue)? else { return None };
+    if let Some(SettingMistake { description, advice }) = SettingMistake::find(value) {
+        return Some(format!("the value {description}; {advice}"));
+    }
     let syntax = ShellSyntax::find_untrimmed(value)?;
     let tip = format!("the value {syntax}; {}", syntax.advice());
     (!error.to_string().contains(syntax.advice())).then_some(tip)
@@ -29,7 +55,16 @@ pub(super) fn shell_syntax_tip(error: &clap::Error) -> Option<String> {
 /// Returns a warning if the entire secret looks like a shell expression, such as `$TOKEN`, or if it
 /// has surrounding whitespace.
 pub(crate) fn secret_warning(name: &str, secret: &str) -> Option<String> {
-    ShellSyntax::find_in_secret(secret).map(|syntax| literal_value_warning(name, syntax))
+    stray_text_warning(name, secret).or_else(|| {
+        ShellSyntax::find_in_secret(secret).map(|syntax| warning(name, syntax, syntax.advice()))
+    })
+}
+
+/// Returns a warning if any part of the value was probably not meant literally.
+pub(super) fn value_warning(name: &str, value: &str) -> Option<String> {
+    stray_text_warning(name, value).or_else(|| {
+        ShellSyntax::find_untrimmed(value).map(|syntax| warning(name, syntax, syntax.advice()))
+    })
 }
 
 impl ServerSettings {
@@ -54,42 +89,69 @@ impl ServerSettings {
         Ok(())
     }
 
+    /// Adds the probable cause to an error about these settings.
+    pub(super) fn explain_stray_text(&self, mut error: anyhow::Error) -> anyhow::Error {
+        for SettingText { name, text, .. } in self.texts() {
+            let Some(SettingMistake { description, advice }) = SettingMistake::find(&text) else {
+                continue;
+            };
+            if first_setting(&text).is_some() {
+                // Replace the error, because it may quote the other settings.
+                return anyhow!("{name} {description}; {advice}");
+            }
+            error = anyhow!("{error:#}; {name} {description}, so {advice}");
+        }
+        error
+    }
+
     pub(super) fn shell_syntax_warnings(&self) -> Vec<String> {
         let archive = self.archive_location().ok().flatten();
         let archive_dir = archive.as_ref().and_then(|location| location.directory());
-        let (hosts, origins) = (self.allowed_hosts.join(","), self.cors_origins.join(","));
-        let paths = [
-            ("data_dir", Some(&*self.data_dir)),
-            ("backup_dir", self.backup_dir.as_deref()),
-            ("archive", archive_dir),
-        ];
-        let values = [
-            ("archive", self.archive.as_deref().filter(|_| archive_dir.is_none())),
-            ("database_url", self.database_url.as_deref()),
-            ("redis_url", self.redis_url.as_deref()),
-            ("postgres_user", self.postgres_user.as_deref()),
-            ("postgres_db", self.postgres_db.as_deref()),
-            ("allowed_hosts", Some(&*hosts)),
-            ("cors_origins", Some(&*origins)),
-        ];
-        let secrets = [
-            ("token", &self.token),
-            ("postgres_password", &self.postgres_password),
-            ("cluster_secret", &self.cluster_secret),
-            ("cluster_secret_also", &self.cluster_secret_also),
-        ];
-        let paths = paths.into_iter().filter_map(|(name, path)| literal_path_warning(name, path?));
-        let values = values.into_iter().filter_map(|(name, value)| {
-            Some(literal_value_warning(name, ShellSyntax::find(value?)?))
+        let warnings =
+            self.texts().into_iter().filter_map(|SettingText { name, text, is_secret }| {
+                let directory = match &*name {
+                    "data_dir" | "backup_dir" => Some(Path::new(&text)),
+                    "archive" => archive_dir,
+                    _ => None,
+                };
+                match directory {
+                    Some(path) => stray_text_warning(&name, &text)
+                        .or_else(|| literal_path_warning(&name, path)),
+                    None if is_secret => secret_warning(&name, &text),
+                    // The list of nodes may span several lines.
+                    None if name == "replica_nodes" => value_warning(&name, text.trim()),
+                    None => value_warning(&name, &text),
+                }
+            });
+        warnings.collect()
+    }
+
+    /// Derives the list from the flags, so that a new setting is checked too.
+    fn texts(&self) -> Vec<SettingText> {
+        let values = serde_json::to_value(self).unwrap_or_default();
+        let flags = Self::augment_args(Command::new("settings"));
+        let texts = flags.get_arguments().filter_map(|flag| {
+            let name = flag.get_id().to_string();
+            let text = match values.get(&name) {
+                None if name == "config" => self.config.as_ref()?.display().to_string(),
+                Some(Value::Array(items)) => {
+                    items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
+                }
+                value => value?.as_str()?.to_owned(),
+            };
+            let is_secret = flag.is_hide_env_values_set() && !name.ends_with("_url");
+            Some(SettingText { name, text, is_secret })
         });
-        let secrets =
-            secrets.into_iter().filter_map(|(name, secret)| secret_warning(name, secret.as_ref()?));
-        paths.chain(values).chain(secrets).collect()
+        texts.collect()
     }
 }
 
-pub(super) fn literal_value_warning(name: &str, syntax: ShellSyntax) -> String {
-    format!("{name} {syntax} and is used as it is; if that is a mistake, {}", syntax.advice())
+fn stray_text_warning(name: &str, text: &str) -> Option<String> {
+    SettingMistake::find(text).map(|stray| warning(name, stray.description, stray.advice))
+}
+
+fn warning(name: &str, description: impl Display, advice: &str) -> String {
+    format!("{name} {description} and is used as it is; if that is a mistake, {advice}")
 }
 
 /// Returns a warning for a directory whose literal name contains shell syntax, such as `~`. The

@@ -120,10 +120,12 @@ async fn health(settings: &ServerSettings) -> Result<Health, ClientError> {
     let certificate = tls::certificate_file(settings);
     let options =
         ClientOptions { token: settings.token.clone(), certificate, ..ClientOptions::default() };
-    Client::with_options(
-        &format!("{}://{}", settings.scheme(), local_client_address(settings.listen)),
-        &options,
-    )?
-    .health()
-    .await
+    let url = format!("{}://{}", settings.scheme(), local_client_address(settings.listen));
+    match async { Client::with_options(&url, &options)?.health().await }.await {
+        // After a rejected renewal, the file no longer contains the certificate that is in use.
+        Err(_) if options.certificate.is_some() => {
+            Client::unverified(&url, RESPONSE_TIMEOUT)?.health().await
+        }
+        result => result,
+    }
 }

@@ -12,23 +12,33 @@ const CHECK: &str = "tls";
 pub(super) fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
     let (certificate, key) = settings.certificate()?;
     let path = certificate.display();
-    Some(match TlsIdentity::read(certificate, key).map(|identity| identity.remaining()) {
-        Err(reason) => Diagnosis::problem(
+    let identity = match TlsIdentity::read(certificate, key, settings.ca_file.as_deref()) {
+        Ok(identity) => identity,
+        Err(reason) => {
+            let advice = "specify a certificate with --tls-cert, and its key with --tls-key";
+            return Some(Diagnosis::problem(CHECK, reason, advice));
+        }
+    };
+    Some(match (identity.remaining(), identity.unknown_ca()) {
+        (CertificateValidity::Unusable { reason }, _) => Diagnosis::problem(
             CHECK,
-            reason,
-            "specify a certificate with --tls-cert, and its key with --tls-key",
-        ),
-        Ok(CertificateValidity::Expired) => Diagnosis::problem(
-            CHECK,
-            format!("the certificate {path} has expired"),
+            format!("the certificate {path} {reason}"),
             "renew the certificate",
         ),
-        Ok(CertificateValidity::ExpiringSoon { days }) => Diagnosis::warning(
+        (CertificateValidity::ExpiringSoon { days }, _) => Diagnosis::warning(
             CHECK,
             format!("the certificate {path} expires in {days} days"),
             "renew the certificate",
         ),
-        Ok(CertificateValidity::Valid { days }) => Diagnosis::ok(
+        (CertificateValidity::Valid { days }, Some(issuer)) => Diagnosis::warning(
+            CHECK,
+            format!(
+                "the certificate {path} matches its key and is valid for {days} days, but this \
+                 machine cannot verify its issuer, {issuer}"
+            ),
+            "append any intermediate certificates to the file, or name your CA with --ca-file",
+        ),
+        (CertificateValidity::Valid { days }, None) => Diagnosis::ok(
             CHECK,
             format!("the certificate {path} matches its key and is valid for {days} days"),
         ),

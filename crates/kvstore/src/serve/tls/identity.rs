@@ -16,8 +16,8 @@ use rustls::{
     },
     sign::CertifiedKey,
 };
-use x509_cert::{Certificate, der::Decode};
 
+use super::chain::{CertificateChain, ChainFault, ChainTrust};
 use crate::limits::{CERTIFICATE_WARNING_DAYS, CERTIFICATE_WARNING_LIFE_DIVISOR};
 
 /// The ALPN protocols. A client that offers only other protocols is rejected.
@@ -26,21 +26,32 @@ const DAY_SECONDS: u64 = 86_400;
 
 /// The remaining validity of a certificate, in whole days.
 pub(crate) enum CertificateValidity {
-    Valid { days: u64 },
-    ExpiringSoon { days: u64 },
-    Expired,
+    Valid {
+        days: u64,
+    },
+    ExpiringSoon {
+        days: u64,
+    },
+    /// Clients reject the certificate. `reason` completes a sentence about it.
+    Unusable {
+        reason: String,
+    },
 }
 
 /// A certificate chain and its private key.
 pub(crate) struct TlsIdentity {
     certificate: PathBuf,
     key: PathBuf,
+    ca_file: Option<PathBuf>,
     current: ArcSwap<LoadedCertificate>,
 }
 
 /// The TLS configuration and validity period from the last successful load.
 struct LoadedCertificate {
     config: Arc<ServerConfig>,
+    chain: CertificateChain,
+    /// The result of the verification at load time.
+    verdict: Result<ChainTrust, ChainFault>,
     not_before: u64,
     not_after: u64,
 }
@@ -51,20 +62,28 @@ impl TlsIdentity {
     ///
     /// # Errors
     /// Returns a message that names the invalid file and suggests a fix.
-    pub(crate) fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
-        let current = ArcSwap::from_pointee(LoadedCertificate::read(certificate, key)?);
-        Ok(Self { certificate: certificate.to_owned(), key: key.to_owned(), current })
+    pub(crate) fn read(
+        certificate: &Path,
+        key: &Path,
+        ca_file: Option<&Path>,
+    ) -> Result<Self, String> {
+        Ok(Self {
+            certificate: certificate.to_owned(),
+            key: key.to_owned(),
+            ca_file: ca_file.map(Path::to_owned),
+            current: ArcSwap::from_pointee(LoadedCertificate::read(certificate, key, ca_file)?),
+        })
     }
 
     /// Reloads the files. If they are invalid, the previous certificate remains in use.
     ///
     /// # Errors
-    /// The same as for [`TlsIdentity::read`], or if an expired certificate would replace a valid
-    /// one.
+    /// The same as for [`TlsIdentity::read`], or if clients that accept the previous certificate
+    /// would reject the new one.
     pub(crate) fn reload(&self) -> Result<(), String> {
-        let new = LoadedCertificate::read(&self.certificate, &self.key)?;
-        if new.not_after <= seconds_now() && self.not_after() > seconds_now() {
-            return Err(format!("the certificate in {} has expired", self.certificate.display()));
+        let new = LoadedCertificate::read(&self.certificate, &self.key, self.ca_file.as_deref())?;
+        if let Some(reason) = new.reason_to_keep(&self.current.load()) {
+            return Err(format!("the certificate in {} {reason}", self.certificate.display()));
         }
         self.current.store(Arc::new(new));
         Ok(())
@@ -75,17 +94,19 @@ impl TlsIdentity {
         Arc::clone(&self.current.load().config)
     }
 
-    /// Returns the certificate's expiry time as a Unix timestamp.
+    /// Returns the chain's expiry time as a Unix timestamp.
     pub(crate) fn not_after(&self) -> u64 {
         self.current.load().not_after
     }
 
     /// Returns the remaining validity, classified by whether the certificate needs to be replaced.
     pub(crate) fn remaining(&self) -> CertificateValidity {
-        let LoadedCertificate { not_before, not_after, .. } = **self.current.load();
-        let Some(left) = not_after.checked_sub(seconds_now()) else {
-            return CertificateValidity::Expired;
-        };
+        let current = self.current.load();
+        if let Err(fault) = current.verdict_now() {
+            return CertificateValidity::Unusable { reason: fault.to_string() };
+        }
+        let LoadedCertificate { not_before, not_after, .. } = **current;
+        let left = not_after.saturating_sub(seconds_now());
         let warning_period = (not_after.saturating_sub(not_before)
             / CERTIFICATE_WARNING_LIFE_DIVISOR)
             .min(CERTIFICATE_WARNING_DAYS * DAY_SECONDS);
@@ -97,6 +118,22 @@ impl TlsIdentity {
         }
     }
 
+    /// Returns the name of the issuer if the chain may be incomplete or from the wrong CA.
+    pub(crate) fn unknown_ca(&self) -> Option<String> {
+        let current = self.current.load();
+        let is_unknown = match current.verdict_now().ok()? {
+            ChainTrust::KnownCa => false,
+            ChainTrust::OwnFile => self.ca_file.is_some(),
+            ChainTrust::Unverified => true,
+        };
+        is_unknown.then(|| current.chain.required_ca())
+    }
+
+    /// Returns whether the files can be read repeatedly, which pipes cannot.
+    pub(super) fn has_regular_files(&self) -> bool {
+        self.certificate.is_file() && self.key.is_file()
+    }
+
     /// Returns the path of the certificate file.
     pub(crate) fn file(&self) -> &Path {
         &self.certificate
@@ -104,11 +141,11 @@ impl TlsIdentity {
 }
 
 impl LoadedCertificate {
-    fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
+    fn read(certificate: &Path, key: &Path, ca_file: Option<&Path>) -> Result<Self, String> {
         let chain = read_chain(certificate)?;
-        let validity =
-            chain.first().map_or(Err("the file contains no certificate".into()), validity_period);
-        let (not_before, not_after) = validity.map_err(|reason| {
+        // A single node does not need the CA file, so an unreadable one must not stop it.
+        let authorities = ca_file.and_then(|path| read_chain(path).ok()).unwrap_or_default();
+        let parsed = CertificateChain::parse(&chain, &authorities).map_err(|reason| {
             format!("the certificate in {} is invalid: {reason}", certificate.display())
         })?;
         let private_key = read_key(key)?;
@@ -156,7 +193,44 @@ impl LoadedCertificate {
         // are discarded when the certificate is reloaded.
         config.ticketer =
             Ticketer::new().map_err(|error| format!("cannot configure TLS: {error}"))?;
-        Ok(Self { config: Arc::new(config), not_before, not_after })
+        let now = seconds_now();
+        let verdict = parsed.verify(now);
+        let (not_before, not_after) = parsed.limiting_period(now);
+        Ok(Self { config: Arc::new(config), chain: parsed, verdict, not_before, not_after })
+    }
+
+    /// Verifies the chain again if the passing of time may have changed the result.
+    fn verdict_now(&self) -> Result<ChainTrust, ChainFault> {
+        let now = seconds_now();
+        match self.verdict {
+            Ok(trust) if now <= self.not_after => Ok(trust),
+            _ => self.chain.verify(now),
+        }
+    }
+
+    /// Returns why this certificate must not replace `previous`.
+    fn reason_to_keep(&self, previous: &Self) -> Option<String> {
+        let (trust, previous_trust) = match (&self.verdict, previous.verdict_now()) {
+            (Ok(trust), Ok(previous_trust)) => (*trust, previous_trust),
+            (Ok(_), Err(_)) => return None,
+            // Clients that tolerate a fault still need renewals.
+            (Err(fault), Err(previous_fault)) if *fault == previous_fault => return None,
+            (Err(fault), _) => return Some(format!("{fault}; replace the file")),
+        };
+        if trust != ChainTrust::KnownCa
+            && (previous_trust == ChainTrust::KnownCa
+                || self.chain.is_less_complete_than(&previous.chain))
+        {
+            return Some(format!(
+                "has the unknown issuer {}; append the missing intermediate certificates, or if \
+                 the CA has changed, add it to --ca-file or restart the server",
+                self.chain.required_ca()
+            ));
+        }
+        let name = self.chain.lost_name(&previous.chain)?;
+        Some(format!(
+            "is no longer valid for {name}; add that name, or restart the server if no client uses it"
+        ))
     }
 }
 
@@ -213,16 +287,4 @@ fn describe_pem_error(error: &PemError) -> String {
 /// Returns the current time as a Unix timestamp.
 pub(super) fn seconds_now() -> u64 {
     SystemClock::default().wall().whole_seconds().try_into().unwrap_or_default()
-}
-
-/// Returns the start and end of a certificate's validity period as Unix timestamps.
-fn validity_period(certificate: &CertificateDer<'static>) -> Result<(u64, u64), String> {
-    let validity = Certificate::from_der(certificate)
-        .map_err(|error| error.to_string())?
-        .tbs_certificate
-        .validity;
-    Ok((
-        validity.not_before.to_unix_duration().as_secs(),
-        validity.not_after.to_unix_duration().as_secs(),
-    ))
 }

@@ -69,7 +69,7 @@ impl SelfSigned {
 }
 
 fn is_usable(certificate: &Path, key: &Path, names: &[String]) -> bool {
-    let is_valid_long_enough = TlsIdentity::read(certificate, key).is_ok_and(|identity| {
+    let is_valid_long_enough = TlsIdentity::read(certificate, key, None).is_ok_and(|identity| {
         identity.not_after() > seconds_now() + REMAINING_VALIDITY_MIN.as_secs()
     });
     is_valid_long_enough

@@ -8,6 +8,7 @@ mod encrypted;
 mod json_output;
 mod key_commands;
 mod key_selection;
+mod local_server;
 mod patch_commands;
 mod progress_bars;
 mod retries;

@@ -1,0 +1,257 @@
+//! Verifies the server's own certificate chain as a client would.
+//!
+//! Clients may trust a private CA that the server does not know, so an unknown CA is not an error.
+//! Such a chain is verified as far as its file reaches, and compared with the chain that it replaces.
+
+use std::{iter::successors, net::IpAddr, sync::LazyLock, time::Duration};
+
+use rustls::{
+    CertificateError, Error, RootCertStore,
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::ParsedCertificate,
+};
+use x509_cert::{
+    Certificate, TbsCertificate, Version,
+    der::{Decode, oid::db::rfc5280::ID_KP_SERVER_AUTH},
+    ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName, name::GeneralName},
+};
+
+static SYSTEM_ROOTS: LazyLock<RootCertStore> =
+    LazyLock::new(|| kvstore_tls::load_system_roots().unwrap_or_else(|_| RootCertStore::empty()));
+
+/// How far a chain without faults could be verified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChainTrust {
+    /// The chain leads to a certificate in `--ca-file` or in the system's store.
+    KnownCa,
+    /// The chain leads to a certificate in its own file.
+    OwnFile,
+    /// The issuer is nowhere to be found, or it signs with an algorithm that rustls lacks.
+    Unverified,
+}
+
+/// Why clients reject a chain. The text completes a sentence about the certificate.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ChainFault {
+    #[error("has expired")]
+    Expired,
+    #[error("is not valid yet")]
+    NotValidYet,
+    #[error("depends on an intermediate or CA certificate that has expired")]
+    IssuerExpired { not_after: u64 },
+    #[error("depends on an intermediate or CA certificate that is not valid yet")]
+    IssuerNotValidYet,
+    #[error("has a signature in its chain that does not match the issuer's key")]
+    BadSignature,
+    #[error("is not for servers, because its extended key usage lacks serverAuth")]
+    NotForServers,
+    #[error("is marked as a CA certificate (CA:TRUE)")]
+    MarkedAsCa,
+    #[error("fails verification ({0})")]
+    Other(String),
+}
+
+/// The contents of a certificate file, and the CA certificates that were configured with it.
+pub(super) struct CertificateChain {
+    leaf: ChainLink,
+    others: Vec<ChainLink>,
+    authorities: Vec<ChainLink>,
+}
+
+struct ChainLink {
+    der: CertificateDer<'static>,
+    fields: TbsCertificate,
+}
+
+impl CertificateChain {
+    /// Only the first certificate must be well-formed, because clients may not need the others.
+    pub(super) fn parse(
+        chain: &[CertificateDer<'static>],
+        authorities: &[CertificateDer<'static>],
+    ) -> Result<Self, String> {
+        let (leaf, others) = chain.split_first().ok_or("the file contains no certificate")?;
+        Ok(Self {
+            leaf: ChainLink::parse(leaf)?,
+            others: others.iter().flat_map(ChainLink::parse).collect(),
+            authorities: authorities.iter().flat_map(ChainLink::parse).collect(),
+        })
+    }
+
+    /// Verifies the chain at a Unix time.
+    pub(super) fn verify(&self, time: u64) -> Result<ChainTrust, ChainFault> {
+        self.leaf.check_as_server_certificate(time)?;
+        if self.authorities.iter().any(|trusted| trusted.der == self.leaf.der) {
+            return Ok(ChainTrust::KnownCa);
+        }
+        // rustls ignores the dates of a trusted certificate, but OpenSSL does not.
+        let current = |link: &ChainLink| link.is_valid_at(time).then(|| link.der.clone());
+        let mut roots = SYSTEM_ROOTS.clone();
+        roots.add_parsable_certificates(self.authorities.iter().filter_map(current));
+        if self.verify_against(&roots, time).is_ok() {
+            return Ok(ChainTrust::KnownCa);
+        }
+        // Clients trust a self-signed certificate directly, even if it is marked as a CA.
+        if self.leaf.is_self_signed() {
+            return Ok(ChainTrust::OwnFile);
+        }
+        if self.leaf.is_ca() {
+            return Err(ChainFault::MarkedAsCa);
+        }
+        let tops = self.others.iter().filter(|link| {
+            link.is_ca() && (link.is_self_signed() || !self.issuers().any(|ca| ca.issued(link)))
+        });
+        roots.add_parsable_certificates(tops.filter_map(current));
+        self.verify_against(&roots, time).map_or_else(classify, |()| Ok(ChainTrust::OwnFile))
+    }
+
+    /// Returns the validity period of the certificate whose expiry ends the chain's validity.
+    /// Certificates that clients do not need have no effect.
+    pub(super) fn limiting_period(&self, now: u64) -> (u64, u64) {
+        let own = self.leaf.period();
+        let verdict = self.verify(now);
+        let is_limiting = |end: u64| match verdict {
+            Ok(_) => end >= now && self.verify(end + 1).is_err(),
+            Err(ChainFault::IssuerExpired { not_after }) => end == not_after,
+            Err(_) => false,
+        };
+        let earlier = self.issuers().map(ChainLink::period).filter(|(_, end)| *end < own.1);
+        earlier.filter(|(_, end)| is_limiting(*end)).min_by_key(|(_, end)| *end).unwrap_or(own)
+    }
+
+    /// Returns whether this chain stops short of a CA, judging by the chain that it replaces.
+    pub(super) fn is_less_complete_than(&self, previous: &Self) -> bool {
+        let top = self.top();
+        if self.leaf.is_self_signed() {
+            return !previous.leaf.is_self_signed();
+        }
+        if top.is_self_signed() || top.fields.issuer == previous.top().fields.issuer {
+            return false;
+        }
+        let mut others = self.others.iter().chain(&previous.others);
+        let expects_intermediate = others.any(|link| !link.is_self_signed());
+        (expects_intermediate && top.der == self.leaf.der)
+            || previous.others.iter().any(|link| link.issued(top))
+    }
+
+    /// Returns a host name or address that only `previous` is valid for.
+    pub(super) fn lost_name(&self, previous: &Self) -> Option<String> {
+        let leaf = ParsedCertificate::try_from(&self.leaf.der).ok()?;
+        previous.leaf.names().into_iter().find(|name| {
+            // Only another wildcard covers an arbitrary label.
+            ServerName::try_from(name.replace('*', "any-label"))
+                .is_ok_and(|name| verify_server_name(&leaf, &name).is_err())
+        })
+    }
+
+    /// Returns the name of the CA that a client must trust.
+    pub(super) fn required_ca(&self) -> String {
+        self.top().fields.issuer.to_string()
+    }
+
+    /// Follows the issuer names through the file. The number of steps is limited, because two CAs
+    /// can sign each other.
+    fn top(&self) -> &ChainLink {
+        let path =
+            successors(Some(&self.leaf), |link| self.others.iter().find(|ca| ca.issued(link)));
+        path.take(self.others.len() + 1).last().unwrap_or(&self.leaf)
+    }
+
+    fn issuers(&self) -> impl Iterator<Item = &ChainLink> {
+        self.others.iter().chain(&self.authorities)
+    }
+
+    fn verify_against(&self, roots: &RootCertStore, time: u64) -> Result<(), Error> {
+        // Include the configured CAs, so that an expired one is reported as expired, not unknown.
+        let intermediates: Vec<_> = self.issuers().map(|link| link.der.clone()).collect();
+        verify_server_cert_signed_by_trust_anchor(
+            &ParsedCertificate::try_from(&self.leaf.der)?,
+            roots,
+            &intermediates,
+            UnixTime::since_unix_epoch(Duration::from_secs(time)),
+            kvstore_tls::provider().signature_verification_algorithms.all,
+        )
+    }
+}
+
+impl ChainLink {
+    fn parse(der: &CertificateDer<'static>) -> Result<Self, String> {
+        let certificate = Certificate::from_der(der).map_err(|error| error.to_string())?;
+        Ok(Self { der: der.clone(), fields: certificate.tbs_certificate })
+    }
+
+    /// Applies the checks that a client makes even if it trusts this very certificate.
+    fn check_as_server_certificate(&self, time: u64) -> Result<(), ChainFault> {
+        let (not_before, not_after) = self.period();
+        let usage = self.fields.get::<ExtendedKeyUsage>().ok().flatten();
+        if time > not_after {
+            Err(ChainFault::Expired)
+        } else if time < not_before {
+            Err(ChainFault::NotValidYet)
+        } else if usage.is_some_and(|(_, usage)| !usage.0.contains(&ID_KP_SERVER_AUTH)) {
+            Err(ChainFault::NotForServers)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn period(&self) -> (u64, u64) {
+        let validity = self.fields.validity;
+        let times = [validity.not_before, validity.not_after];
+        times.map(|time| time.to_unix_duration().as_secs()).into()
+    }
+
+    fn is_valid_at(&self, time: u64) -> bool {
+        let (not_before, not_after) = self.period();
+        (not_before..=not_after).contains(&time)
+    }
+
+    fn issued(&self, other: &Self) -> bool {
+        self.fields.subject == other.fields.issuer
+    }
+
+    fn is_self_signed(&self) -> bool {
+        self.issued(self)
+    }
+
+    /// A version 1 root certificate has no extension that could mark it as a CA.
+    fn is_ca(&self) -> bool {
+        let constraints = self.fields.get::<BasicConstraints>().ok().flatten();
+        constraints.map_or(self.fields.version == Version::V1, |(_, constraints)| constraints.ca)
+    }
+
+    fn names(&self) -> Vec<String> {
+        let Ok(Some((_, SubjectAltName(names)))) = self.fields.get() else { return Vec::new() };
+        let names = names.iter().filter_map(|name| match name {
+            GeneralName::DnsName(name) => Some(name.to_string()),
+            GeneralName::IpAddress(octets) => <[u8; 4]>::try_from(octets.as_bytes())
+                .map(IpAddr::from)
+                .or_else(|_| <[u8; 16]>::try_from(octets.as_bytes()).map(IpAddr::from))
+                .ok()
+                .map(|address| address.to_string()),
+            _ => None,
+        });
+        names.collect()
+    }
+}
+
+/// Separates faults of the chain from gaps in what this machine can verify.
+fn classify(error: Error) -> Result<ChainTrust, ChainFault> {
+    let Error::InvalidCertificate(error) = error else {
+        return Err(ChainFault::Other(error.to_string()));
+    };
+    match error {
+        CertificateError::UnknownIssuer
+        | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            Ok(ChainTrust::Unverified)
+        }
+        CertificateError::ExpiredContext { not_after, .. } => {
+            Err(ChainFault::IssuerExpired { not_after: not_after.as_secs() })
+        }
+        CertificateError::NotValidYetContext { .. } => Err(ChainFault::IssuerNotValidYet),
+        CertificateError::BadSignature => Err(ChainFault::BadSignature),
+        CertificateError::Other(cause) => Err(ChainFault::Other(cause.to_string())),
+        error => Err(ChainFault::Other(error.to_string())),
+    }
+}
