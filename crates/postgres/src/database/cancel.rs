@@ -32,26 +32,25 @@ pub(super) struct CancelOnDrop<'a> {
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        let (Some((token, task)), Ok(runtime)) =
-            (self.session.take(), tokio::runtime::Handle::try_current())
-        else {
-            return;
-        };
-        let target = self.target.clone();
-        runtime.spawn(async move {
-            // The client has been dropped, so the connection task exits as soon as the server
-            // responds to the pending statement. Wait for that first. If the task is still running
-            // at the deadline, the server is probably waiting for a lock, and the statement must be
-            // canceled.
-            let deadline = Instant::now() + Duration::from_millis(DATABASE_LOCK_MS_MAX);
-            while !task.is_finished() && Instant::now() < deadline {
-                tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_POLL_MS)).await;
-            }
-            if !task.is_finished() {
-                cancel_and_close(token, task, target);
-            }
-        });
+        if let Some((token, task)) = self.session.take() {
+            cancel_if_stalled(token, task, self.target.clone());
+        }
     }
+}
+
+/// Lets the statement of a dropped client finish, after which the connection's task exits. If the
+/// task outlives the lock timeout, the statement is canceled.
+pub(super) fn cancel_if_stalled(token: CancelToken, task: AbortHandle, target: ConnectTarget) {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else { return task.abort() };
+    runtime.spawn(async move {
+        let deadline = Instant::now() + Duration::from_millis(DATABASE_LOCK_MS_MAX);
+        while !task.is_finished() && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_POLL_MS)).await;
+        }
+        if !task.is_finished() {
+            cancel_and_close(token, task, target);
+        }
+    });
 }
 
 /// Cancels the connection's current statement and closes the connection.

@@ -15,7 +15,7 @@ use tokio_postgres::Error;
 
 use super::{
     availability::DatabaseAvailability,
-    cancel::cancel_and_close,
+    cancel::{cancel_and_close, cancel_if_stalled},
     capacity::{ConnectionLimiter, DatabasePermit},
     config::PostgresConfig,
     connection::{DatabaseConnection, with_response_timeout},
@@ -27,6 +27,7 @@ use super::{
     limits::{
         DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_RECHECK_MS, DATABASE_UNUSED_SECONDS_MAX,
     },
+    pooling::PoolingMode,
     time::PostgresStoreClock,
 };
 
@@ -241,11 +242,14 @@ impl Drop for PooledConnection {
         if self.is_committing {
             return connection.task.abort();
         }
-        cancel_and_close(
-            connection.client.cancel_token(),
-            connection.task,
-            self.pool.connections.manager().target.clone(),
-        );
+        let token = connection.client.cancel_token();
+        let target = self.pool.connections.manager().target.clone();
+        match connection.pooling {
+            PoolingMode::Session => cancel_and_close(token, connection.task, target),
+            // PgBouncer 1.18 to 1.20 can crash if a statement ends while it is being canceled
+            // (pgbouncer/pgbouncer#815 and #927).
+            PoolingMode::Transaction => cancel_if_stalled(token, connection.task, target),
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //!
 //! In that mode, any statement that may wait for row locks runs in a transaction that sets the
 //! timeouts (`DatabaseConnection::with_timeouts`). A plain read needs no transaction, because only
-//! a schema change can block it, and it is canceled when its caller stops waiting.
+//! a schema change can block it, and it is canceled a second after its caller stops waiting.
 //!
 //! Transaction mode costs a new plan for every statement, and one more round trip for a single
 //! write. Nodes in both modes can share a database. PgBouncer needs neither

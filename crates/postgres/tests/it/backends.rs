@@ -64,8 +64,8 @@ fn postgres_behind_a_cache_conforms() {
 
 #[test]
 fn postgres_conforms_through_pooler_that_survives_cancellations() {
-    // At the end of each case, the store cancels its running statements. PgBouncer 1.18 crashes
-    // within seconds if the canceling client disconnects first.
+    // At the end of each case, the store abandons its running statements. Canceling all of them
+    // would crash PgBouncer 1.18.
     let report = run_suite(&PostgresFixture::pooled);
     assert_eq!(
         unproven_store_clauses(&report),

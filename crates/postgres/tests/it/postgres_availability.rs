@@ -84,6 +84,32 @@ fn pooled_node_does_not_depend_on_the_search_path() {
     });
 }
 
+/// Behind a pooler, a read has no statement timeout, so only a cancellation frees its connection.
+#[test]
+fn abandoned_read_behind_a_pooler_is_canceled_if_it_stalls() {
+    run(async {
+        let database = Database::new().await;
+        let mut config = database.config();
+        config.pooling = PoolingMode::Transaction;
+        let node = database.node_with(config).await;
+        assert_eq!(value(&*node, "k").await.expect("a read"), None);
+        let blocker = session(&database.server.url(&database.name)).await;
+        blocker.batch_execute("BEGIN; LOCK TABLE kv").await.expect("a lock");
+        let blocked_reads = async |count| {
+            let sql = "SELECT count(*) FROM pg_stat_activity \
+                       WHERE datname = current_database() AND wait_event_type = 'Lock'";
+            while database.sql(sql).trim() != count {
+                kvstore_testkit::pause().await;
+            }
+        };
+        tokio::select! {
+            read = value(&*node, "k") => panic!("the read was not blocked: {read:?}"),
+            () = blocked_reads("1") => {}
+        }
+        blocked_reads("0").await;
+    });
+}
+
 /// Reading an expired key saves its expiry time, and that commit waits for the standby. If each
 /// read waited for its own commit in turn, the ten reads would exceed the deadline of the test.
 #[test]
