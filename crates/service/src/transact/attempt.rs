@@ -27,7 +27,14 @@ impl TransactionGroup {
         let Some(deadline) = deadlines.max().filter(|latest| now <= *latest) else {
             return Ok(AttemptOutcome::Overdue);
         };
+        // A database ends an idle snapshot, so a snapshot must not wait for its thread.
+        let mut thread = None;
+        if matches!(self.source, ReadSource::Snapshot) {
+            thread =
+                Some(self.service.transactions.threads.blocking.acquire(deadline.into()).await?);
+        }
         let mut view = self.read().await?;
+        let thread = thread.filter(|_| view.snapshot.is_some());
         // The batch can contain values that were read, and it outlives the view.
         let _memory = std::mem::take(&mut view.reservations);
         if view.has_paged_heads() {
@@ -43,7 +50,10 @@ impl TransactionGroup {
             // A job must not wait for a thread that only unrelated jobs need.
             Some(_) if self.kind == GroupKind::Combined => return Ok(AttemptOutcome::CannotShare),
             Some(pool) => {
-                let thread = pool.acquire(deadline.into()).await?;
+                let thread = match thread {
+                    Some(thread) => thread,
+                    None => pool.acquire(deadline.into()).await?,
+                };
                 let mut jobs = std::mem::take(&mut self.jobs);
                 view.runtime = Some(Handle::current());
                 let (changes, jobs) = thread.run(move || (run_jobs(view, &mut jobs), jobs)).await?;

@@ -17,7 +17,7 @@ use super::{
     job::{DeclaredKeys, ReadRequirement, TransactionSpec},
     manager::TransactionManager,
     next_step::{AttemptOutcome, JobMode},
-    threads::ReadPool,
+    threads::{ReadPool, ThreadPermit},
     view::{TransactionView, ViewResources},
     view_error::ViewError,
 };
@@ -88,7 +88,8 @@ impl Session<'_> {
     ) -> Result<(T, Option<Box<TransactionView>>), ServiceError> {
         if let ReadObstacle::NeedsThread(pool) = obstacle {
             let result;
-            (result, view, read) = self.read_on_thread(pool, view, read).await?;
+            (result, view, read) =
+                read_on_thread(self.read_thread(pool).await?, view, read).await?;
             if view.validate_parts().await? {
                 return Ok((result, Some(view)));
             }
@@ -195,7 +196,8 @@ impl Service {
         let mut view = Box::new(self.view(Caller::unrestricted(), 1));
         view.insert(&head.key.clone(), Some(head));
         view.allow_undeclared_reads(true);
-        let (result, mut view, _) = self.read_on_thread(ReadPool::Parts, view, read).await?;
+        let thread = self.read_thread(ReadPool::Parts).await?;
+        let (result, mut view, _) = read_on_thread(thread, view, read).await?;
         Ok(view.validate_parts().await?.then_some(result).transpose()?)
     }
 
@@ -207,16 +209,18 @@ impl Service {
         retries: u32,
         mut read: impl FnMut(&mut TransactionView) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
+        let thread = self.read_thread(ReadPool::Parts).await?;
         if let Some(view) = self.snapshot_view(&caller, &keys).await? {
-            return Ok(self.read_on_thread(ReadPool::Parts, view, read).await?.0);
+            return Ok(read_on_thread(thread, view, read).await?.0);
         }
+        drop(thread);
         let spec = TransactionSpec { retries, ..TransactionSpec::new(caller, keys) };
         let read = move |view: &mut TransactionView| Ok(read(view));
         let result = TransactionManager::new(self.clone()).run(spec, JobMode::Alone, read).await?;
         result.ok_or(RejectionReason::Contention)?
     }
 
-    /// Creates a view that reads from a snapshot, if the store provides one. It needs a thread.
+    /// Creates a view that reads from a snapshot, if the store provides one. Take a thread first.
     pub(super) async fn snapshot_view(
         &self,
         caller: &Arc<Caller>,
@@ -235,30 +239,28 @@ impl Service {
         Ok(Some(view))
     }
 
-    async fn read_on_thread<
-        T: Send + 'static,
-        F: FnMut(&mut TransactionView) -> T + Send + 'static,
-    >(
-        &self,
-        pool: ReadPool,
-        mut view: Box<TransactionView>,
-        mut read: F,
-    ) -> Result<(T, Box<TransactionView>, F), ServiceError> {
+    async fn read_thread(&self, pool: ReadPool) -> Result<ThreadPermit, ServiceError> {
         let threads = &self.transactions.threads;
         let pool = match pool {
             ReadPool::Heavy => &threads.heavy_reads,
             ReadPool::Listing => &threads.listings,
             ReadPool::Parts => &threads.part_reads,
         };
-        let thread =
-            pool.acquire(Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)).await?;
-        view.begin_read();
-        view.runtime = Some(Handle::current());
-        let (result, mut view, read) = thread.run(move || (read(&mut view), view, read)).await?;
-        view.runtime = None;
-        match view.interruption.take() {
-            Some(AttemptOutcome::Failed(error)) => Err(error),
-            _ => Ok((result, view, read)),
-        }
+        pool.acquire(Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)).await
+    }
+}
+
+async fn read_on_thread<T: Send + 'static, F: FnMut(&mut TransactionView) -> T + Send + 'static>(
+    thread: ThreadPermit,
+    mut view: Box<TransactionView>,
+    mut read: F,
+) -> Result<(T, Box<TransactionView>, F), ServiceError> {
+    view.begin_read();
+    view.runtime = Some(Handle::current());
+    let (result, mut view, read) = thread.run(move || (read(&mut view), view, read)).await?;
+    view.runtime = None;
+    match view.interruption.take() {
+        Some(AttemptOutcome::Failed(error)) => Err(error),
+        _ => Ok((result, view, read)),
     }
 }

@@ -40,7 +40,10 @@ fn overwrite(store: &Arc<dyn Store>, name: &str) {
 
 impl TransactionFixture {
     fn new() -> Self {
-        let store = kvstore_embedded::open_memory(Arc::new(SystemClock::default()), None).unwrap();
+        Self::on(kvstore_embedded::open_memory(Arc::new(SystemClock::default()), None).unwrap())
+    }
+
+    fn on(store: Arc<dyn Store>) -> Self {
         let service = Service::new(store, Budget::default(), ServiceLimits::default());
         Self { transactions: TransactionManager::new(service.clone()), service }
     }
@@ -180,4 +183,31 @@ async fn locked_key_delays_only_its_own_transactions_until_it_is_released() {
         drop(guard);
     });
     assert_eq!(length, 1);
+}
+
+#[tokio::test]
+async fn snapshot_begins_only_when_its_thread_is_free() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = kvstore_embedded::EmbeddedConfig::new(directory.path());
+    let store = kvstore_embedded::open_embedded(&config, Arc::new(SystemClock::default())).unwrap();
+    let fixture = TransactionFixture::on(store);
+    let pool = &fixture.service.transactions.threads.part_reads;
+    let mut threads = Vec::new();
+    while let Ok(thread) = pool.acquire(tokio::time::Instant::now()).await {
+        threads.push(thread);
+    }
+    let exists =
+        |view: &mut TransactionView| view.get(&key("a"), Projection::Full).unwrap().is_some();
+    let read = fixture.service.read_snapshot(
+        Arc::clone(Caller::unrestricted()),
+        vec![key("a")],
+        0,
+        exists,
+    );
+    let write = async {
+        fixture.append("a").await;
+        drop(threads);
+    };
+    let (found, ()) = tokio::join!(biased; read, write);
+    assert!(found.unwrap());
 }
