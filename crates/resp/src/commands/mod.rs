@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn every_command_is_found_by_name_and_documented() {
-        let page = include_str!("../../../../docs/guides/redis.md");
+        let page = include_str!("../../../../docs/reference/redis.md");
         let list = page.split("\n## ").find(|section| section.starts_with("Commands")).unwrap();
         for spec in SPECS {
             let name = spec.name.to_uppercase();
@@ -350,7 +350,7 @@ mod tests {
             );
             assert!(
                 list.contains(&format!("`{name}`")),
-                "docs/guides/redis.md does not list {name}"
+                "docs/reference/redis.md does not list {name}"
             );
         }
     }

@@ -1,5 +1,5 @@
 //! Generates random valid and invalid commands. It avoids only the cases in which
-//! docs/guides/redis.md says that kvstore differs from Redis: reading a hash as a string, a script
+//! docs/reference/redis.md says that kvstore differs from Redis: reading a hash as a string, a script
 //! that fails after a write, watching a missing key, increments by fractions without an exact
 //! binary representation, and a score of -0.
 //!
