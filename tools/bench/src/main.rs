@@ -1,75 +1,46 @@
-//! `kvstore-bench` compares the throughput, latency percentiles, CPU time and memory usage of
-//! kvstore, Redis, etcd and PostgreSQL on one machine.
+//! `kvstore-bench` measures every figure in `docs/benchmarks.md`, and prints Markdown.
 //!
-//! Each server runs as a separate process on loopback with a temporary data directory. The
-//! benchmark uses only kvstore's command line and network interfaces.
+//! Each file in `parts` produces one section of that page. It starts `servers` as separate processes
+//! on loopback, and sends them a `load` through their network interfaces.
 
-mod archive;
-mod baselines;
-mod cgroup;
-mod disk;
-mod figures;
-mod http;
-mod kvstore;
-mod large;
+mod bench;
+mod charts;
+mod interrupt;
 mod load;
-mod machine;
-mod progress;
+mod parts;
 mod report;
 mod rounds;
-mod settings;
-mod small;
-mod tools;
-mod usage;
-mod workload;
+mod servers;
 
-use std::{io::Write, path::PathBuf, process::ExitCode};
+use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail};
-use clap::{Parser, Subcommand};
-use tokio::signal::unix::{SignalKind, signal};
+use anyhow::{Result, ensure};
+use clap::Parser;
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::{
-    archive::RestoreSizes, large::LargeBenchCommand, report::BenchReport, settings::BenchSettings,
+    bench::{Bench, BenchSettings},
+    parts::BenchPart,
 };
 
-// Use the same allocator as the server, so that the baselines in this binary are a fair comparison.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// Benchmark kvstore against Redis, etcd and PostgreSQL on this machine
+/// Benchmark kvstore against Valkey or Redis, Kvrocks, etcd and PostgreSQL on this machine
 ///
-/// Exit codes: 0 on success, 2 if the benchmark failed, and 3 if a measurement could not run.
+/// The data is stored under $TMPDIR, which must be on a disk. A measurement that needs a missing
+/// program or permission is reported and skipped. If a part fails, the other parts still run, and
+/// the exit code is 2.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct BenchCli {
+    /// The parts to run, separated by commas
+    #[arg(long, value_name = "PARTS", value_delimiter = ',', default_value = parts::DEFAULT)]
+    only: Vec<BenchPart>,
     #[command(flatten)]
     settings: BenchSettings,
-    #[command(subcommand)]
-    command: Option<BenchSubcommand>,
-}
-
-#[derive(Debug, Subcommand)]
-enum BenchSubcommand {
-    /// Benchmark a data set larger than memory, in a cgroup with a memory limit
-    Large(LargeBenchCommand),
-    /// Measure the time to restore from an archive, and the effect of archiving on throughput
-    Archive(RestoreSizes),
-    /// Run a baseline HTTP server with a single route that returns a file
-    #[command(hide = true)]
-    BareRoute {
-        /// The loopback port to listen on
-        #[arg(long)]
-        port: u16,
-        /// The file to return
-        #[arg(long)]
-        entry: PathBuf,
-    },
 }
 
 fn main() -> ExitCode {
     match run(&BenchCli::parse()) {
-        Ok(code) => code,
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kvstore-bench: {error:#}");
             ExitCode::from(2)
@@ -77,47 +48,23 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: &BenchCli) -> Result<ExitCode> {
-    let runtime = tokio::runtime::Runtime::new().context("starting the tokio runtime")?;
-    runtime.block_on(async {
-        tokio::select! {
-            result = measure(cli) => result,
-            // Dropping the benchmark's future kills its processes and removes its directories.
-            name = interrupted() => bail!("interrupted by {}", name?),
+fn run(cli: &BenchCli) -> Result<()> {
+    interrupt::register()?;
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files)?;
+    Bench::new(&cli.settings)?.describe()?;
+    let mut failed = Vec::new();
+    for part in &cli.only {
+        report::paragraph(format!("## {part:?}"));
+        let started = std::time::Instant::now();
+        if let Err(error) = part.measure(&Bench::new(&cli.settings)?) {
+            interrupt::check()?;
+            report::paragraph(format!("**This part failed:** {error:#}"));
+            failed.push(format!("{part:?}"));
         }
-    })
-}
-
-async fn measure(cli: &BenchCli) -> Result<ExitCode> {
-    let report = match &cli.command {
-        None => small::run(&cli.settings).await?,
-        Some(BenchSubcommand::Large(large)) => large::run(&cli.settings, large).await?,
-        Some(BenchSubcommand::Archive(sizes)) => archive::run(&cli.settings, sizes).await?,
-        Some(BenchSubcommand::BareRoute { port, entry }) => {
-            baselines::bare_route::serve(*port, entry, &mut std::io::stdout()).await?;
-            return Ok(ExitCode::SUCCESS);
-        }
-    };
-    finish(&cli.settings, &report)
-}
-
-fn finish(settings: &BenchSettings, report: &BenchReport) -> Result<ExitCode> {
-    let mut out = std::io::stdout().lock();
-    report.print(&mut out)?;
-    out.flush()?;
-    if let Some(path) = &settings.json {
-        report.save(path)?;
+        eprintln!("\n{part:?} took {:.1?}.", started.elapsed());
     }
-    if let Some(path) = &settings.svg {
-        report.draw(path)?;
-    }
-    Ok(report.exit_code())
-}
-
-async fn interrupted() -> Result<&'static str> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        pressed = tokio::signal::ctrl_c() => pressed.map(|()| "SIGINT").map_err(Into::into),
-        _ = terminate.recv() => Ok("SIGTERM"),
-    }
+    ensure!(failed.is_empty(), "these parts failed: {}", failed.join(", "));
+    Ok(())
 }

@@ -1,116 +1,86 @@
-//! Runs interleaved rounds. Each round measures every server once, so that noise on the machine
-//! affects all of them equally.
+//! Runs contenders in alternating rounds, so that a drift in the machine's speed favors none.
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use crate::{
-    load::{LoadPacing, LoadSample, LoadSpec, LoadTarget, WorkloadSpec, pgbench::Pgbench},
-    progress::progress,
-    report::{BenchReport, Measurement, REQUESTS, RateUnit},
-};
+use crate::{load::LoadSample, report};
 
-/// A load generator and its target.
-pub(crate) enum LoadRunner {
-    BuiltIn(LoadTarget, WorkloadSpec),
-    Pgbench(Pgbench),
-}
+/// Measures one round of the given duration.
+pub(crate) type Contender<'a> = Box<dyn FnMut(Duration) -> Result<LoadSample> + 'a>;
 
-/// A server and the workload to run on it.
-pub(crate) struct Contender {
-    pub(crate) peer: &'static str,
-    /// The name of the workload. Contenders with the same workload name are compared.
-    pub(crate) load: String,
-    pub(crate) unit: RateUnit,
-    pub(crate) runner: LoadRunner,
-}
+/// The samples of each contender. The figures of an absent contender are NaN.
+pub(crate) struct Rounds(Vec<Vec<LoadSample>>);
 
-/// The number and duration of the rounds, and the connection counts to measure.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct RoundSchedule {
-    pub(crate) rounds: usize,
-    pub(crate) time: Duration,
-    pub(crate) connections: &'static [usize],
-}
-
-impl Contender {
-    /// Creates a contender whose rate is counted in requests.
-    pub(crate) fn new(peer: &'static str, load: &str, runner: LoadRunner) -> Self {
-        Self { peer, load: load.to_owned(), unit: REQUESTS, runner }
-    }
-}
-
-/// Creates a contender for the same workload on each of `servers`.
-pub(crate) fn contenders_for_servers(
-    load: &str,
-    plan: WorkloadSpec,
-    servers: &[(&'static str, LoadTarget)],
-) -> Vec<Contender> {
-    servers
-        .iter()
-        .map(|(peer, server)| Contender::new(peer, load, LoadRunner::BuiltIn(*server, plan)))
-        .collect()
-}
-
-impl LoadRunner {
-    /// Returns the name of the load generator.
-    pub(crate) const fn generator(&self) -> &'static str {
-        match self {
-            Self::BuiltIn(..) => "kvstore-bench",
-            Self::Pgbench(_) => "pgbench",
+impl Rounds {
+    pub(crate) fn run(mut contenders: Vec<Contender>, rounds: u8, time: Duration) -> Result<Self> {
+        for warm_up in &mut contenders {
+            warm_up(time / 2)?;
         }
-    }
-
-    async fn run(&mut self, connections: usize, time: Duration) -> Result<LoadSample> {
-        match self {
-            Self::BuiltIn(server, plan) => {
-                let load = LoadSpec {
-                    server: *server,
-                    workload: *plan,
-                    connections,
-                    pace: LoadPacing::Closed,
-                };
-                load.run_for(time).await?.sample()
+        let mut samples = vec![Vec::new(); contenders.len()];
+        let mut turns: Vec<_> = contenders.iter_mut().zip(&mut samples).collect();
+        for _ in 0..rounds {
+            for (contender, samples) in &mut turns {
+                samples.push(contender(time)?);
             }
-            Self::Pgbench(pgbench) => pgbench.run(connections, time).await,
+            turns.reverse();
         }
+        Ok(Self(samples))
+    }
+
+    pub(crate) fn median(&self, contender: usize, figure: fn(&LoadSample) -> f64) -> f64 {
+        median(self.samples(contender).map(figure).collect())
+    }
+
+    pub(crate) fn rate(&self, contender: usize) -> f64 {
+        self.median(contender, |sample| sample.rate)
+    }
+
+    /// Divides the first contender's figure by another's in each round, and returns the median.
+    pub(crate) fn ratio_of(&self, other: usize, figure: fn(&LoadSample) -> f64) -> f64 {
+        let pairs = self.samples(0).zip(self.samples(other));
+        median(pairs.map(|(ours, theirs)| figure(ours) / figure(theirs)).collect())
+    }
+
+    pub(crate) fn ratio(&self, other: usize) -> f64 {
+        self.ratio_of(other, |sample| sample.rate)
+    }
+
+    /// Prints a row with the rates of two contenders and their ratio.
+    pub(crate) fn print(&self, name: &str) {
+        report::row(name, &[self.rate(0), self.rate(1), self.ratio(1)]);
+    }
+
+    fn samples(&self, contender: usize) -> impl Iterator<Item = &LoadSample> {
+        self.0.get(contender).into_iter().flatten()
     }
 }
 
-/// Runs the contenders in interleaved rounds and adds their measurements to the report. The order
-/// is reversed in every second round.
-pub(crate) async fn run_interleaved(
-    contenders: &mut [Contender],
-    connections: usize,
-    schedule: RoundSchedule,
-    report: &mut BenchReport,
-) -> Result<()> {
-    let mut samples = vec![Vec::new(); contenders.len()];
-    for round in 0..schedule.rounds {
-        let mut order: Vec<_> = contenders.iter_mut().zip(&mut samples).collect();
-        if round % 2 == 1 {
-            order.reverse();
-        }
-        for (contender, results) in order {
-            progress!(
-                "{} on {}, {connections} connections, round {}",
-                contender.load,
-                contender.peer,
-                round + 1
-            );
-            let sample = contender.runner.run(connections, schedule.time).await;
-            results.push(sample.with_context(|| {
-                format!("{} on {} with {connections} connections", contender.load, contender.peer)
-            })?);
-        }
+pub(crate) fn geometric_mean(numbers: impl ExactSizeIterator<Item = f64>) -> f64 {
+    let count = numbers.len() as f64;
+    (numbers.map(f64::ln).sum::<f64>() / count).exp()
+}
+
+fn median(mut numbers: Vec<f64>) -> f64 {
+    numbers.sort_by(f64::total_cmp);
+    let at = |index: usize| numbers.get(index).copied().unwrap_or(f64::NAN);
+    f64::midpoint(at(numbers.len().saturating_sub(1) / 2), at(numbers.len() / 2))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ratios_pair_the_rounds_and_omit_the_warm_up() {
+        let contender = |rates: [f64; 4]| -> Contender {
+            let mut rates = rates.into_iter();
+            Box::new(move |_| LoadSample::with_rate(rates.next().unwrap()))
+        };
+        let contenders = vec![contender([99.0, 1.0, 4.0, 9.0]), contender([99.0, 2.0, 8.0, 1.0])];
+        let rounds = Rounds::run(contenders, 3, Duration::ZERO).unwrap();
+        assert_eq!([rounds.rate(0), rounds.rate(1), rounds.ratio(1)], [4.0, 2.0, 0.5]);
+        assert!(rounds.ratio(2).is_nan());
+        assert!((geometric_mean([0.5, 8.0].into_iter()) - 2.0).abs() < 1e-9);
     }
-    for (contender, results) in contenders.iter().zip(&samples) {
-        let measured =
-            Measurement::of(&contender.load, contender.peer, connections, contender.unit, results);
-        report
-            .measurements
-            .push(Measurement { generator: contender.runner.generator(), ..measured });
-    }
-    Ok(())
 }
