@@ -54,8 +54,8 @@ fn counts_are_exact_show_percentages_and_update_live(backend: Backend) {
     wait_for_row(&browser, "small/", "3,000 keys");
     // Shares are measured in bytes, so they change even if the number of keys does not.
     import_items(&server, &[json!({ "key": "small/0", "value": "x".repeat(840_000) })]);
-    wait_for_row(&browser, "small/", "KiB 80%");
-    wait_for_row(&browser, "big/", "KiB 20%");
+    wait_for_row(&browser, "small/", "80% 886 KiB");
+    wait_for_row(&browser, "big/", "20% 224 KiB");
     browser.screenshot("data-shares");
     import(&server, ["small/new".to_owned()]);
     wait_for_row(&browser, "small/", "3,001 keys");
@@ -142,7 +142,7 @@ fn phone_layout_shows_values_and_allows_selection_without_a_mouse() {
     browser.resize(390, 800);
     open(&browser, &server);
     wait_for_row(&browser, "one", "of one");
-    wait_for_row(&browser, "folder/", "1 key 19 B 51%");
+    wait_for_row(&browser, "folder/", "1 key 51% 19 B");
     let is_below =
         "const [name, value] = ['.name', '.type'].map((cell) => document.querySelector(`.key ${cell}`).getBoundingClientRect());
         return document.querySelector('.key .preview').offsetWidth > 100 && value.top >= name.bottom - 1 && value.left === name.left";
