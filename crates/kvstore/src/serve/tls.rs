@@ -29,7 +29,7 @@ use crate::{serve::reload::ReloadWatcher, settings::ServerSettings};
 /// The subdirectory of the data directory that contains the self-signed certificate.
 const TLS_DIR: &str = "tls";
 const DAY: Duration = Duration::from_secs(86_400);
-/// How often the certificate's validity is checked, and a rejected renewal is tried again.
+/// How often the certificate's validity is checked, and a rejected renewal is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The server's active certificate. Dropping this value stops watching the certificate files.

@@ -14,7 +14,7 @@ use rustls::{
 use x509_cert::{
     Certificate, TbsCertificate, Version,
     der::{Decode, oid::db::rfc5280::ID_KP_SERVER_AUTH},
-    ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName, name::GeneralName},
+    ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, SubjectAltName, name::GeneralName},
 };
 
 static SYSTEM_ROOTS: LazyLock<RootCertStore> =
@@ -27,8 +27,10 @@ pub(super) enum ChainTrust {
     KnownCa,
     /// The chain leads to a certificate in its own file.
     OwnFile,
-    /// The issuer is nowhere to be found, or it signs with an algorithm that rustls lacks.
+    /// The issuer is nowhere to be found.
     Unverified,
+    /// An issuer signs with an algorithm that rustls lacks, but that other clients may have.
+    UnknownAlgorithm,
 }
 
 /// Why clients reject a chain. The text completes a sentence about the certificate.
@@ -46,6 +48,10 @@ pub(super) enum ChainFault {
     BadSignature,
     #[error("is not for servers, because its extended key usage lacks serverAuth")]
     NotForServers,
+    #[error("is not for servers, because its key usage lacks digitalSignature")]
+    CannotSign,
+    #[error("depends on the CA certificate {0}, whose key usage lacks keyCertSign")]
+    IssuerCannotSign(String),
     #[error("is marked as a CA certificate (CA:TRUE)")]
     MarkedAsCa,
     #[error("fails verification ({0})")]
@@ -84,6 +90,7 @@ impl CertificateChain {
         if self.authorities.iter().any(|trusted| trusted.der == self.leaf.der) {
             return Ok(ChainTrust::KnownCa);
         }
+        self.check_key_usage_of_issuers()?;
         // rustls ignores the dates of a trusted certificate, but OpenSSL does not.
         let current = |link: &ChainLink| link.is_valid_at(time).then(|| link.der.clone());
         let mut roots = SYSTEM_ROOTS.clone();
@@ -149,12 +156,26 @@ impl CertificateChain {
         self.top().fields.issuer.to_string()
     }
 
+    /// rustls ignores key usage, but OpenSSL does not.
+    fn check_key_usage_of_issuers(&self) -> Result<(), ChainFault> {
+        for link in self.path().filter(|link| !link.is_self_signed()) {
+            let issuers = self.issuers().filter(|ca| ca.issued(link));
+            if issuers.map(|ca| ca.allows(KeyUsage::key_cert_sign)).max() == Some(false) {
+                return Err(ChainFault::IssuerCannotSign(link.fields.issuer.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    fn top(&self) -> &ChainLink {
+        self.path().last().unwrap_or(&self.leaf)
+    }
+
     /// Follows the issuer names through the file. The number of steps is limited, because two CAs
     /// can sign each other.
-    fn top(&self) -> &ChainLink {
-        let path =
-            successors(Some(&self.leaf), |link| self.others.iter().find(|ca| ca.issued(link)));
-        path.take(self.others.len() + 1).last().unwrap_or(&self.leaf)
+    fn path(&self) -> impl Iterator<Item = &ChainLink> {
+        successors(Some(&self.leaf), |link| self.others.iter().find(|ca| ca.issued(link)))
+            .take(self.others.len() + 1)
     }
 
     fn issuers(&self) -> impl Iterator<Item = &ChainLink> {
@@ -190,9 +211,17 @@ impl ChainLink {
             Err(ChainFault::NotValidYet)
         } else if usage.is_some_and(|(_, usage)| !usage.0.contains(&ID_KP_SERVER_AUTH)) {
             Err(ChainFault::NotForServers)
+        } else if !self
+            .allows(|key| key.digital_signature() || key.key_encipherment() || key.key_agreement())
+        {
+            Err(ChainFault::CannotSign)
         } else {
             Ok(())
         }
+    }
+
+    fn allows(&self, purpose: fn(&KeyUsage) -> bool) -> bool {
+        self.fields.get::<KeyUsage>().ok().flatten().is_none_or(|(_, usage)| purpose(&usage))
     }
 
     fn period(&self) -> (u64, u64) {
@@ -241,15 +270,18 @@ fn classify(error: Error) -> Result<ChainTrust, ChainFault> {
         return Err(ChainFault::Other(error.to_string()));
     };
     match error {
-        CertificateError::UnknownIssuer
-        | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        CertificateError::UnknownIssuer => Ok(ChainTrust::Unverified),
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            Ok(ChainTrust::Unverified)
+            Ok(ChainTrust::UnknownAlgorithm)
         }
         CertificateError::ExpiredContext { not_after, .. } => {
             Err(ChainFault::IssuerExpired { not_after: not_after.as_secs() })
         }
         CertificateError::NotValidYetContext { .. } => Err(ChainFault::IssuerNotValidYet),
+        CertificateError::Expired => Err(ChainFault::Other(
+            "a certificate in its chain expires before it becomes valid".to_owned(),
+        )),
         CertificateError::BadSignature => Err(ChainFault::BadSignature),
         CertificateError::Other(cause) => Err(ChainFault::Other(cause.to_string())),
         error => Err(ChainFault::Other(error.to_string())),

@@ -124,7 +124,7 @@ impl TlsIdentity {
         let is_unknown = match current.verdict_now().ok()? {
             ChainTrust::KnownCa => false,
             ChainTrust::OwnFile => self.ca_file.is_some(),
-            ChainTrust::Unverified => true,
+            ChainTrust::Unverified | ChainTrust::UnknownAlgorithm => true,
         };
         is_unknown.then(|| current.chain.required_ca())
     }
@@ -217,6 +217,11 @@ impl LoadedCertificate {
             (Err(fault), Err(previous_fault)) if *fault == previous_fault => return None,
             (Err(fault), _) => return Some(format!("{fault}; replace the file")),
         };
+        if trust == ChainTrust::UnknownAlgorithm && previous_trust != trust {
+            let reason = "uses a signature algorithm that some clients reject, including kvstore's; \
+                sign it with SHA-256 or SHA-384, or restart the server to use it anyway";
+            return Some(reason.to_owned());
+        }
         if trust != ChainTrust::KnownCa
             && (previous_trust == ChainTrust::KnownCa
                 || self.chain.is_less_complete_than(&previous.chain))

@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, date_time_ymd,
+    KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -22,6 +22,7 @@ const FUTURE: Adjustment = |fields| fields.not_before = date_time_ymd(3000, 1, 1
 const CA: Adjustment = |fields| fields.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
 const CLIENT: Adjustment =
     |fields| fields.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+const CRL_ONLY: Adjustment = |fields| fields.key_usages = vec![KeyUsagePurpose::CrlSign];
 
 fn issue(fields: CertificateParams, issuer: Option<&Authority>) -> Authority {
     let key = KeyPair::generate().expect("a key");
@@ -119,6 +120,8 @@ fn renewal_that_clients_would_reject_keeps_the_previous_certificate() {
         (leaf(Some(&good), VALID) + &intermediate("good", VALID).pem(), "has a signature"),
         (chain(&intermediate("host", |ca| ca.is_ca = IsCa::NoCa), VALID), "EndEntityUsedAsCa"),
         (chain(&good, CLIENT), "lacks serverAuth"),
+        (chain(&good, CRL_ONLY), "lacks digitalSignature"),
+        (chain(&intermediate("lists", CRL_ONLY), VALID), "lacks keyCertSign"),
         (chain(&good, CA), "CA:TRUE"),
         (leaf(None, VALID), "unknown issuer CN=rcgen"),
         (chain(&good, |leaf| drop(leaf.subject_alt_names.remove(0))), "valid for 127.0.0.1"),
