@@ -112,8 +112,8 @@ impl ServerArgs {
 
     /// Returns the server that the environment configures, if `--url` refers to it.
     fn local_server(&self) -> Option<&'static LocalServer> {
-        SettingsArgs::server_in_environment()
-            .filter(|server| server.url == self.url.trim_end_matches('/'))
+        let url = self.url.trim_end_matches('/').trim_end_matches("/kv-store/v1");
+        SettingsArgs::server_in_environment().filter(|server| server.url == url)
     }
 
     /// An unreadable token file only causes a warning, because some requests need no token.

@@ -16,7 +16,7 @@ use super::{
     stray_text::{SettingMistake, first_setting},
 };
 
-/// The value of a setting that is text or a list of texts.
+/// The value of a setting that is a string or a list of strings.
 struct SettingText {
     name: String,
     text: String,
@@ -115,6 +115,14 @@ impl ServerSettings {
                     _ => None,
                 };
                 match directory {
+                    Some(path) if path.to_string_lossy().contains("://") => Some(warning(
+                        &name,
+                        "is a directory name that looks like a URL",
+                        "use a local path",
+                    )),
+                    None if is_secret && text.contains('/') && Path::new(&text).is_file() => {
+                        Some(warning(&name, "is the path of a file", "use the file's contents"))
+                    }
                     Some(path) => stray_text_warning(&name, &text)
                         .or_else(|| literal_path_warning(&name, path)),
                     None if is_secret => secret_warning(&name, &text),

@@ -24,7 +24,7 @@ use rand::{Rng, SeedableRng, distr::Alphanumeric, rngs::SmallRng};
 
 /// This is prime, so its multiples visit every number below a count that it does not divide.
 const STRIDE: u64 = 2_654_435_761;
-/// Texts are random slices of this many bytes, which is far more than a compressed block holds.
+/// Values are random slices of this many bytes, which is far more than a compressed block holds.
 const TEXT_POOL_BYTES: usize = 1 << 20;
 
 static TEXT_POOL: LazyLock<Vec<u8>> = LazyLock::new(|| {

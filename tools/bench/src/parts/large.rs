@@ -19,7 +19,7 @@ use crate::{
 const STEPS: u64 = 10;
 const BATCH_ITEMS: u64 = 100;
 const VALUE_BYTES: u64 = 96;
-/// These commands run beside the load, and show what it costs other clients.
+/// These commands run during the load, and show what it costs other clients.
 const PROBES: [&str; 2] = ["GET probe:read", "SET probe:write 1"];
 const PROBE_RATE: f64 = 50.0;
 

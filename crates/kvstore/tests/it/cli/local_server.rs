@@ -33,6 +33,7 @@ fn credentials_are_found_with_the_address_and_sent_nowhere_else() {
             (&["token", "list"], 0),
             (&["backup", &address.replace(':', "-")], 0),
             (&["list", "--url", &format!("{}/", server.url)], 0),
+            (&["list", "--url", &format!("{}/kv-store/v1/", server.url)], 0),
             (&["list", "--token", "wrong"], 2),
             (&["list", "--url", &other.url], 2),
         ] {

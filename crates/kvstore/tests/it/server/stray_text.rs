@@ -57,3 +57,15 @@ fn data_directory_with_a_comment_is_reported_at_startup_and_by_doctor() {
         assert!(output.contains("data_dir contains a comment"), "{output}");
     }
 }
+
+#[test]
+fn url_as_a_directory_and_path_as_a_secret_are_reported() {
+    for (variable, value, cause) in [
+        ("KVSTORE_DATA_DIR", "s3://bucket/data", "looks like a URL"),
+        ("KVSTORE_TOKEN", "/bin/sh", "the path of a file"),
+        ("KVSTORE_CLUSTER_SECRET", "/bin/sh", "the path of a file"),
+    ] {
+        let output = config_output(variable, value);
+        assert!(output.contains(cause), "{variable}: {output}");
+    }
+}
