@@ -14,7 +14,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -152,6 +152,11 @@ test-queues: deps-system ## Run the job queue libraries and deployments that mak
 	scripts/install-deps.sh queues
 	scripts/install-packages.sh queues
 	$(RUN_TESTS) --test-threads 2
+
+test-generators: deps-system ## Generate C# and Java clients from the simplified OpenAPI document, and run them
+	scripts/install-deps.sh generators
+	scripts/install-packages.sh generators
+	$(RUN_TESTS) --test-threads 1
 
 test-redis: deps-test ## Compare 500,000 random commands with the redis-server on the PATH, and run the other long Redis tests
 	$(RUN_TESTS) --test-threads 2

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Installs what building, testing and measuring need from Debian's archive, and only what is missing.
-# Usage: scripts/install-deps.sh [build|package|test|lint|system|queues|spreadsheet]
+# Usage: scripts/install-deps.sh [build|package|test|lint|system|queues|generators|spreadsheet]
 #   build   compilers and libclang: enough for `make run`
 #   package the same, and what makes a Debian package
 #   test    the build packages and the servers that `make test` starts
 #   lint    the build packages and the programs that `make lint` needs
 #   system  all of these, and what the other tests and the benchmarks use
 #   queues  Laravel's queue and Symfony Messenger, for `make test-queues`
+#   generators  a JDK and the libraries of the generated clients, for `make test-generators`
 #   spreadsheet  LibreOffice, for `make test-spreadsheet`
 set -euo pipefail
 
@@ -31,6 +32,10 @@ fi
 
 if [ "$what" = queues ]; then
     packages=(php-illuminate-queue php-illuminate-events php-symfony-redis-messenger)
+fi
+if [ "$what" = generators ]; then
+    packages=(default-jdk-headless libgoogle-gson-java libokhttp-java libokio-java libjsr305-java
+        libgeronimo-annotation-1.3-spec-java)
 fi
 if [ "$what" = spreadsheet ]; then
     packages=(libreoffice-calc-nogui)

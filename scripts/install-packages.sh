@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Installs the PyPI, npm and conda-forge packages of the tests into target/packages, so that no test
 # downloads anything. A set of packages is installed again only if its versions change.
-# Usage: scripts/install-packages.sh [lint|system|queues]
+# Usage: scripts/install-packages.sh [lint|system|queues|generators]
 #   lint    the linters and type checkers for `make lint`, and cargo-deny
 #   system  the packages for `make test-system`, the tortures and the benchmarks
 #   queues  the additional libraries for `make test-queues`, and Traefik, which needs micromamba
+#   generators  the client generators for `make test-generators`, and .NET, which needs micromamba
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
@@ -113,8 +114,14 @@ case ${1:-system} in
         once queues-python-streams from_pypi "$tests/job_queues/requirements/streams.txt" --no-deps
         once queues-traefik from_conda_forge "$tests/job_queues/requirements/traefik-conda.txt"
         ;;
+    generators)
+        tools=$root/examples/generated-clients/simplified/tools
+        once dotnet from_conda_forge "$tools/conda.txt"
+        once nswag from_npm "$tools/package-lock.json"
+        once openapi-generator from_pypi "$tools/requirements.txt" --no-deps
+        ;;
     *)
-        echo "usage: $0 [lint|system|queues]" >&2
+        echo "usage: $0 [lint|system|queues|generators]" >&2
         exit 2
         ;;
 esac

@@ -63,6 +63,13 @@ document = json.load(open(sys.argv[1]))
 document["paths"] = {path: item for path, item in document["paths"].items() if not path.startswith("/kv-store/v1/cluster/")}
 json.dump(document, open(sys.argv[1], "w"))' "$work/schema.json"
 
+# A PUT accepts a null TTL. The document omits that, because generated types would change.
+"$venv/bin/python" -c 'import json, sys
+document = json.load(open(sys.argv[1]))
+fields = document["components"]["schemas"]["PutBody"]["properties"]
+fields["ttl"] = {"oneOf": [fields["ttl"], {"type": "null"}]}
+json.dump(document, open(sys.argv[1], "w"))' "$work/schema.json"
+
 status=0
 scripts=$PWD/scripts
 schemathesis=$(realpath "$venv")/bin/schemathesis

@@ -138,7 +138,9 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
         String::new,
         &mut errors,
     );
-    let expiry = metadata.expiry_for_put(input.ttl, String::new, &mut errors);
+    // Some generated clients send null for a TTL that is not set.
+    let ttl = input.ttl.filter(|ttl| !matches!(ttl, TtlInput::Never));
+    let expiry = metadata.expiry_for_put(ttl, String::new, &mut errors);
     match value {
         Some(value) if errors.count() == 0 => Ok(ParsedPutBody { value, expiry }),
         _ => Err(ApiProblem::with_errors(ProblemKind::BadBody, errors)),
@@ -148,13 +150,16 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
 /// Returns whether `body` is a valid `{"value": ...}` wrapper. The caller uses this to reject JSON
 /// that was sent with the form media type by mistake.
 ///
-/// Returns `false` if the JSON also has a key or metadata, because clients may rely on such a body
-/// being stored as a raw value.
+/// Returns `false` if the JSON also has a key, metadata or a null TTL, because clients may rely on
+/// such a body being stored as a raw value.
 pub(crate) fn is_put_body(body: &[u8], key: &Key) -> bool {
     let mut errors = ValidationErrors::default();
     let known = ["value", "encoding", "content_type", "ttl"];
     parse_put(body, key).is_ok()
-        && json::text(body).is_ok_and(|text| json::fields(text, "", &known, &mut errors).is_some())
+        && json::text(body)
+            .ok()
+            .and_then(|text| json::fields(text, "", &known, &mut errors))
+            .is_some_and(|[.., ttl]| ttl.is_none_or(|raw| raw.get() != "null"))
         && errors.count() == 0
 }
 

@@ -1,5 +1,7 @@
 //! `GET /kv-store/schema/` serves the OpenAPI document as JSON or YAML.
 
+mod simplified;
+
 use std::{sync::LazyLock, thread};
 
 use axum_core::extract::Request;
@@ -17,12 +19,11 @@ use crate::{
 /// The document that `make reference` generates from the handlers.
 const JSON: &[u8] = include_bytes!("../../openapi.json");
 
-/// The document as YAML. It is converted on a temporary thread, so that the stack and heap memory
-/// used for the conversion are released when the thread exits.
-static YAML: LazyLock<String> = LazyLock::new(|| {
-    let converter = thread::Builder::new().name("document".to_owned()).spawn(|| json_to_yaml(JSON));
-    converter.ok().and_then(|thread| thread.join().ok()?).unwrap_or_default()
-});
+static YAML: LazyLock<String> = LazyLock::new(|| convert(|| json_to_yaml(JSON)));
+static SIMPLIFIED_JSON: LazyLock<Vec<u8>> =
+    LazyLock::new(|| convert(|| simplified::simplify(JSON)));
+static SIMPLIFIED_YAML: LazyLock<String> =
+    LazyLock::new(|| convert(|| json_to_yaml(&SIMPLIFIED_JSON)));
 
 /// Converts JSON to YAML. It parses into a YAML value because that type keeps the order of keys,
 /// whereas `serde_json::Value` sorts them.
@@ -32,6 +33,9 @@ pub(crate) fn json_to_yaml(json: &[u8]) -> Option<String> {
 }
 
 /// Get the OpenAPI document
+///
+/// To generate a C# or Java client, add `?simplified=true` to the URL. The simplified document
+/// describes the same operations without unions, which those generators handle badly.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/schema/",
@@ -52,19 +56,30 @@ pub(crate) async fn schema(
     _: &RequestContext<'_>,
     request: Request,
 ) -> Result<Response, ApiProblem> {
-    let query = Query::parse(request.uri().query(), &[])?;
+    // Declaring this parameter in the document would change the signatures of generated clients.
+    let query = Query::parse(request.uri().query(), &["simplified"])?;
+    let is_simplified = query.flag("simplified")?;
     let yaml =
         ["application/yaml", "application/x-yaml", "text/yaml", "application/vnd.oai.openapi"]
             .into_iter()
             .filter_map(|name| name.split_once('/'))
             .any(|(kind, subtype)| accept::prefers(request.headers(), kind, subtype));
     let mut response = if yaml && !query.requests_json {
-        headers::uncacheable(StatusCode::OK, "application/yaml", YAML.as_bytes())
+        let body = if is_simplified { SIMPLIFIED_YAML.as_bytes() } else { YAML.as_bytes() };
+        headers::uncacheable(StatusCode::OK, "application/yaml", body)
     } else {
-        headers::uncacheable(StatusCode::OK, "application/json", JSON)
+        let body = if is_simplified { SIMPLIFIED_JSON.as_slice() } else { JSON };
+        headers::uncacheable(StatusCode::OK, "application/json", body)
     };
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("Accept"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     Ok(response)
+}
+
+/// Runs a conversion on a temporary thread, so that the stack and heap memory that it uses are
+/// released when the thread exits.
+fn convert<T: Default + Send + 'static>(conversion: fn() -> Option<T>) -> T {
+    let converter = thread::Builder::new().name("document".to_owned()).spawn(conversion);
+    converter.ok().and_then(|thread| thread.join().ok()?).unwrap_or_default()
 }

@@ -87,7 +87,6 @@ async fn invalid_json_is_rejected_with_line_and_column() {
         ("{\"value\": \"x\", \"ttl\": 315360001}", "bad-body"),
         ("{\"value\": \"x\", \"ttl\": \"5\"}", "bad-body"),
         ("{\"value\": \"x\", \"ttl\": 1e2}", "bad-body"),
-        ("{\"value\": \"x\", \"ttl\": null}", "bad-body"),
         ("{\"value\": \"x\", \"encoding\": \"hex\"}", "bad-body"),
         ("{\"value\": \"x\", \"encoding\": null}", "bad-body"),
         ("{\"value\": \"*\", \"encoding\": \"base64\"}", "bad-body"),

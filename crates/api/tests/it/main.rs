@@ -21,6 +21,7 @@ mod elements;
 mod failures;
 mod fast_path;
 mod folders;
+mod generated_clients;
 mod grants;
 mod hardening;
 mod json_values;

@@ -71,7 +71,7 @@ pub(crate) struct PutBody {
     #[schema(example = "image/png", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
     /// The TTL in seconds, or `keep` to retain the current expiry. Without `ttl` or `expires_at`,
-    /// the entry does not expire.
+    /// the entry does not expire. Null is the same as omitting the field.
     #[schema(required = false, nullable = false)]
     ttl: Option<TtlOrKeep>,
     /// Accepted so that you can send back an entry that you have read. It must equal the key in the
