@@ -1,13 +1,16 @@
-//! Reads multiple keys from one consistent snapshot.
+//! Reads multiple keys, either from one consistent snapshot or independently.
 
-use kvstore_storage::{Reservation, ReservedRead, StoreError};
+use futures_util::future::join_all;
+use kvstore_storage::{EngineError, Reservation, ReservedRead, ResponseReservation, StoreError};
 use kvstore_types::{
     Consistency, Entry, Key, Projection, Revision,
     limits::{PAGE_BYTES_MAX, READ_KEYS_MAX},
 };
 
 use crate::{
-    Permission, ServiceError, Session, collections::is_hash_head, limits::DOCUMENT_ATTEMPTS_MAX,
+    Permission, ServiceError, Session,
+    collections::is_hash_head,
+    limits::{DOCUMENT_ATTEMPTS_MAX, INDEPENDENT_READS_MAX},
 };
 
 /// The result of reading multiple keys.
@@ -32,10 +35,7 @@ impl Session<'_> {
         keys: &[Key],
         consistency: Consistency,
     ) -> Result<ReadManyResult, ServiceError> {
-        if keys.len() > READ_KEYS_MAX {
-            return Err(ServiceError::TooManyKeys { keys: keys.len() });
-        }
-        keys.iter().try_for_each(|key| self.caller.check_key(Permission::Read, key))?;
+        self.check_read_keys(keys)?;
         let applied = self.stale_read_revision(consistency);
         let mut attempts_left = DOCUMENT_ATTEMPTS_MAX;
         'attempt: loop {
@@ -65,5 +65,47 @@ impl Session<'_> {
             }
             return Ok(ReadManyResult { entries, applied, reservation });
         }
+    }
+
+    /// Reads each key like [`Self::read_value`], so the reads use the same caches and do not wait
+    /// for range scans. The entries can come from different states of the store.
+    ///
+    /// # Errors
+    /// Fails like [`Self::read_many`].
+    pub async fn read_independently(
+        &self,
+        keys: &[Key],
+        mut consistency: Consistency,
+    ) -> Result<ReadManyResult, ServiceError> {
+        self.check_read_keys(keys)?;
+        let applied = self.stale_read_revision(consistency);
+        let mut memory = ResponseReservation::new(self.budget());
+        let mut entries = Vec::with_capacity(keys.len());
+        for keys in keys.chunks(INDEPENDENT_READS_MAX) {
+            let reads = keys.iter().map(|key| self.read_value(key, Projection::Full, consistency));
+            // Wait for all reads even after an error. An abandoned read would still hold its memory
+            // when the client repeats the reads singly.
+            for read in join_all(reads).await {
+                let entry = read?.entry;
+                if let Some(Entry { key, value: Some(value), .. }) = &entry {
+                    let reserved = memory.reserve(key, value.len() as u64);
+                    reserved.map_err(|error| StoreError::from(EngineError::from(error)))?;
+                }
+                entries.push(entry);
+            }
+            // After one read barrier, a cluster node's own data is recent enough.
+            if self.store.capabilities().store_wide_order {
+                consistency = Consistency::Stale;
+            }
+        }
+        let ReservedRead { value: entries, reservation } = memory.attach(entries);
+        Ok(ReadManyResult { entries, applied, reservation })
+    }
+
+    fn check_read_keys(&self, keys: &[Key]) -> Result<(), ServiceError> {
+        if keys.len() > READ_KEYS_MAX {
+            return Err(ServiceError::TooManyKeys { keys: keys.len() });
+        }
+        keys.iter().try_for_each(|key| self.caller.check_key(Permission::Read, key))
     }
 }

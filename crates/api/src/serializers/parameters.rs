@@ -90,11 +90,15 @@ pub(crate) struct PutParameters {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct ConsistencyOption {
+pub(crate) struct ReadManyOptions {
     /// Use `stale` to let this node serve the read from its local data, which may not include the
     /// latest writes.
     #[param(inline, required = false, nullable = false)]
     consistency: Option<Consistency>,
+    /// Use `false` to read each key as a GET would. Such reads use the Redis cache of PostgreSQL
+    /// nodes and do not wait for range reads, but they can see only part of a concurrent batch.
+    #[param(required = false, nullable = false, default = true)]
+    snapshot: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]

@@ -1,4 +1,4 @@
-//! `POST /read/` reads multiple keys from one consistent snapshot.
+//! `POST /read/` reads multiple keys, by default from one consistent snapshot.
 
 use axum_core::extract::Request;
 use http::StatusCode;
@@ -25,13 +25,13 @@ use crate::{
 
 /// Read multiple keys
 ///
-/// Reads all keys from one consistent snapshot. The response contains an entry or null for each
-/// key, in request order.
+/// Reads all keys from one consistent snapshot, unless `snapshot` is false. The response contains
+/// an entry or null for each key, in request order.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/read/",
     tag = "values",
-    params(parameters::ConsistencyOption),
+    params(parameters::ReadManyOptions),
     request_body(content = schemas::ReadBody, description = "Up to 1,000 keys", examples(
         ("keys" = (summary = "Two keys", value = json!({ "keys": ["user:1", "user:2"] }))),
     )),
@@ -49,16 +49,20 @@ pub(crate) async fn read_many(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     let (parts, body) = request.into_parts();
-    let query = Query::parse(parts.uri.query(), &["consistency"])?;
+    let query = Query::parse(parts.uri.query(), &["consistency", "snapshot"])?;
     let consistency = consistency(&query)?;
+    let needs_snapshot = query.get("snapshot").is_none() || query.flag("snapshot")?;
     expect_json(&parts.headers)?;
     let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let keys = parse_keys(&received.bytes)?;
     drop(received);
     api.set_body_key(keys.first());
-    let ReadManyResult { entries, applied, reservation } =
-        api.session.read_many(&keys, consistency).await?;
+    let ReadManyResult { entries, applied, reservation } = if needs_snapshot {
+        api.session.read_many(&keys, consistency).await?
+    } else {
+        api.session.read_independently(&keys, consistency).await?
+    };
     let expires = entries.iter().flatten().any(|entry| entry.header.expires_at.is_some());
     let elements = entries
         .into_iter()

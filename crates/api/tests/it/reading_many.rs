@@ -58,3 +58,21 @@ async fn invalid_multi_key_reads_are_rejected() {
         .problem(415, "unsupported-media-type");
     server.post_json("/kv-store/v1/read/?limit=1", "{}").await.problem(400, "bad-query");
 }
+
+#[tokio::test]
+async fn read_without_a_snapshot_has_the_same_results_and_limits() {
+    let server = ApiTestServer::start().await;
+    for number in 0..5 {
+        server.put(&format!("/kv-store/v1/kv/{number}/"), &"v".repeat(number * 5_000)).await;
+    }
+    let mixed = |count| (0..count).map(|at: usize| (at % 7).to_string()).collect::<Vec<_>>();
+    let large = vec!["4".to_owned(); 1_000];
+    for (keys, status) in [(mixed(0), 200), (mixed(100), 200), (mixed(1_001), 400), (large, 413)] {
+        let body = json!({ "keys": keys }).to_string();
+        let with = server.post_json(&format!("{READ}?snapshot=true"), &body).await;
+        let without = server.post_json(&format!("{READ}?snapshot=false"), &body).await;
+        assert_eq!((with.status, without.status), (status, status));
+        assert_eq!(with.json()["results"], without.json()["results"]);
+    }
+    server.post_json(&format!("{READ}?snapshot=no"), "{}").await.problem(400, "bad-query");
+}

@@ -44,6 +44,14 @@ fn two_servers_share_a_cache_and_survive_its_outage() {
         assert_eq!(expect_exit(&other.client(&["get", "k"], b""), 0), "first");
         metric(&other, "kvstore_cache_hits_total") > 0.0
     });
+    eventually("reads without a snapshot are served from the cache", || {
+        let mut curl = std::process::Command::new("curl");
+        curl.args(["-sSf", "--json", r#"{"keys": ["k", "k"]}"#]);
+        curl.arg(format!("{}/kv-store/v1/read/?snapshot=false", other.url));
+        let before = metric(&other, "kvstore_cache_hits_total");
+        assert_eq!(expect_exit(&run(curl, b""), 0).matches("first").count(), 2);
+        metric(&other, "kvstore_cache_hits_total") >= before + 2.0
+    });
     redis.kill().expect("Redis is killed");
     for round in 0..5 {
         let value = format!("round {round}");
