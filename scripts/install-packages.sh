@@ -59,7 +59,7 @@ from_conda_forge() {
 python_client() {
     from_pypi "$1"
     # The client's tests write no bytecode, so compile the modules that they import.
-    bin/python -c 'import fastapi, httpx, pandas'
+    bin/python -c 'import aiohttp, fastapi, httpx, pandas, urllib3'
 }
 
 generators() { PATH=/usr/bin:$PATH "$root/examples/generated-clients/install.sh" .; }

@@ -46,36 +46,38 @@ class Access:
 
 
 def create_token(options: Options, name: str, first: Grant, grants: Iterable[Grant], ttl: Duration | None, rate: int | None) -> Flow[Token]:
-    wires = [{"rights": _list(grant.rights), "prefixes": _list(grant.prefixes)} for grant in (first, *grants)]
+    wires = [{"rights": _list(grant.rights), "prefixes": _list(grant.prefixes)} for grant in (first, *(grants or ()))]
     if len(wires) > 1 and not any(wires[0].values()):
         del wires[0]
     body = {"name": name, **(wires[0] if len(wires) == 1 else {"grants": wires}), **given(ttl=wire_ttl(ttl), requests_per_second=rate)}
-    return _token((yield from send(options, json_request("POST", "tokens/", body, is_unsafe=True))))
+    return _token((yield from send(options, json_request("POST", "tokens/", body, idempotency="ignored", expects="token"))))
 
 
 def tokens(options: Options) -> Flow[list[Token]]:
-    answer = yield from send(options, Request("GET", "tokens/", is_write=False))
+    answer = yield from send(options, Request("GET", "tokens/", is_write=False, expects="tokens"))
     return [_token(wire) for wire in answer["tokens"]]
 
 
 def revoke_token(options: Options, name: str) -> Flow[bool]:
     if not re.fullmatch(r"[A-Za-z0-9_-]+", name):
         raise ValueError(f"{name!r} is not a valid token name")
-    return (yield from send(options, Request("DELETE", f"tokens/{name}/", absent="token-not-found"))) is not None
+    return (yield from send(options, Request("DELETE", f"tokens/{name}/", absent="token-not-found", idempotency="ignored"))) is not None
 
 
 def own_rights(options: Options) -> Flow[Access]:
-    wire = yield from send(options, Request("GET", "access/", is_write=False))
+    wire = yield from send(options, Request("GET", "access/", is_write=False, expects="token_required"))
     return Access(token_required=wire["token_required"], **_rights(wire))
 
 
 def link(options: Options, base: str, path: str, query: Mapping[str, Any], ttl: Duration | None, filename: str | None) -> Flow[str]:
     body = given(path=BASE + target_of(path, query), ttl=wire_ttl(ttl), filename=filename)
-    answer = yield from send(options, json_request("POST", "links/", body, is_write=False))
+    answer = yield from send(options, json_request("POST", "links/", body, is_write=False, expects="url"))
     return base + str(answer["url"])
 
 
-def _list(names: Iterable[str]) -> list[str]:
+def _list(names: Iterable[str] | None) -> list[str]:
+    if names is None:
+        return []
     # A str is an iterable of its letters, and each would be a prefix.
     return [names] if isinstance(names, str) else list(names)
 

@@ -4,26 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import builtins
-import ssl
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from typing import Any, Callable, overload
-
-import httpx
 
 from . import access, calls
 from .access import Access, Grant, Token
 from .base_client import BaseClient
-from .exchange import Answer, Flow, Request, T
+from .exchange import Answer, Flow, T
 from .helper_keys import cache_lease_key
 from .jobs import AsyncQueue
 from .lease import AsyncLease
+from .lease_calls import DEFAULT_TTL, Held, entry_or_lease
 from .limiter import AsyncLimiter
+from .transports import Attempt, NoResponse
 from .values import NO_DEFAULT, Duration, Entries, Entry, Page, Plain, Value, wire_condition, wire_ttl
 from .watch import AsyncWatch, Feed, LiveList
 
 
 class AsyncKvStore(BaseClient):
     """An asyncio client that can be shared by tasks and event loops, forked and pickled. `async with` closes its connections."""
+
+    _is_async = True
 
     @overload
     async def get(self, key: str) -> Entry[Any] | None: ...
@@ -33,7 +34,10 @@ class AsyncKvStore(BaseClient):
 
     async def get(self, key: str, default: object = NO_DEFAULT) -> Any:
         """Returns the entry, or None. With a `default`, it returns the value instead of the entry, or the default if the key is missing."""
-        return await self._run(calls.get_or_default(self._options, key, default))
+        if not self._combines_gets:
+            return calls.or_default(await self._run(calls.get(self._options, key)), default)
+        pool = await self._connections.async_pool()
+        return calls.or_default(await pool.gets.get(self._run, self._options, key), default)
 
     async def exists(self, key: str) -> bool:
         """Returns whether the key exists, without transferring its value."""
@@ -130,7 +134,7 @@ class AsyncKvStore(BaseClient):
         return await self._run(calls.count(self._options, {"prefix": prefix, "contains": contains, "start": start, "end": end}))
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys with a prefix, 10,000 at a time. Returns the number deleted, which may be too low after a retry."""
+        """Deletes all keys with a prefix, 10,000 at a time. Returns their number. It is not retried if its outcome is unknown."""
         return await self._run(calls.delete_prefix(self._options, prefix))
 
     async def redis(self, command: Iterable[str | float]) -> Any:
@@ -171,13 +175,14 @@ class AsyncKvStore(BaseClient):
 
         A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict.
         """
-        entry = await self.get(key)
-        if entry is None:
-            async with self.lease(cache_lease_key(key), wait=wait):
-                entry = await self.get(key)
-                if entry is None:
-                    return await self._run(calls.fill_cache(self._options, key, await compute(), ttl))
-        return entry.value
+        if entry := await self.get(key):
+            return entry.value
+        found = await self._run(entry_or_lease(self._options, key, wait))
+        if not isinstance(found, Held):
+            return found.value
+        async with AsyncLease(self._run, self._options, cache_lease_key(key), DEFAULT_TTL, 0, "held", found):
+            entry = await self.get(key)
+            return entry.value if entry else await self._run(calls.fill_cache(self._options, key, await compute(), ttl))
 
     def queue(self, name: str, *, attempts: int = 5, backoff: Duration = 1, lease_ttl: Duration = 30, prefix: str = "queue:") -> AsyncQueue:
         """Returns a job queue. The retry delay starts at `backoff` and doubles. If a worker dies, its job is retried after `lease_ttl`."""
@@ -231,7 +236,7 @@ class AsyncKvStore(BaseClient):
 
     async def close(self) -> None:
         """Closes the connections of this event loop. They also close when `asyncio.run` returns."""
-        await (await self._connections.async_pool()).aclose()
+        await (await self._connections.async_pool()).close()
 
     async def __aenter__(self) -> AsyncKvStore:
         return self
@@ -246,20 +251,14 @@ class AsyncKvStore(BaseClient):
                 step = flow.send(answer)
             except StopIteration as end:
                 return end.value  # type: ignore[no-any-return]
-            if isinstance(step, Request):
+            if isinstance(step, Attempt):
                 answer = await self._exchange(step)
             else:
                 await asyncio.sleep(step)
 
-    async def _exchange(self, request: Request) -> Answer:
+    async def _exchange(self, attempt: Attempt) -> Answer:
         pool = await self._connections.async_pool()
         try:
-            return await pool.request(
-                request.method, self._url_of(request), headers=request.headers, content=request.body, timeout=request.timeout
-            )
-        except httpx.RequestError as error:
+            return await pool.send(attempt)
+        except NoResponse as error:
             return error
-        except ssl.SSLError as error:
-            # Some versions of httpcore let these through.
-            kind = httpx.ConnectError if isinstance(error, ssl.SSLCertVerificationError) else httpx.ReadError
-            return kind(str(error), request=httpx.Request(request.method, self._url_of(request)))

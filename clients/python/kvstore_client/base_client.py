@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import copy
-import math
 import os
 from dataclasses import replace
-from typing import TypeVar
+from typing import ClassVar, TypeVar
 
-from .connections import Connections, Verify
-from .exchange import BASE, Options, Request, base_of, target_of
-from .values import Duration, seconds_of
+from .calls import given
+from .connections import Connections
+from .exchange import Options, Server, base_of
+from .routes import Verify, async_transport_for, transport_for
+from .values import Duration, duration_of
 
 Client = TypeVar("Client", bound="BaseClient")
 DEFAULT_URL = "http://127.0.0.1:8000"
 
 
 class BaseClient:
+    _is_async: ClassVar[bool] = False
+
     def __init__(
         self,
         url: str = DEFAULT_URL,
@@ -26,13 +29,20 @@ class BaseClient:
         retries: int | None = None,
         verify: Verify = True,
         as_bytes: bool = False,
+        combine_gets: bool | None = None,
     ) -> None:
         """Transient errors are retried until `timeout`, at most `retries` times. `verify` can name a PEM file of CA certificates.
 
-        With `as_bytes`, every value that is not a JSON document is returned as bytes.
+        With `as_bytes`, every value that is not a JSON document is returned as bytes. The asyncio client sends concurrent gets in one
+        request unless `combine_gets` is false.
         """
-        self._options = Options(seconds_of(timeout), math.inf if retries is None else retries, as_bytes)
-        self._connections = Connections(base_of(url), token, verify)
+        base = base_of(DEFAULT_URL if url is None else url)
+        self._options = Options(Server(base))
+        self._combines_gets = self._is_async
+        self._set_options(timeout, retries, as_bytes, combine_gets)
+        self._connections = Connections(base, token, True if verify is None else verify)
+        # Import the HTTP library now, so that this does not use up the first call's timeout.
+        (async_transport_for if self._is_async else transport_for)(self._connections.route)
 
     @classmethod
     def from_env(
@@ -43,6 +53,7 @@ class BaseClient:
         retries: int | None = None,
         verify: Verify | None = None,
         as_bytes: bool = False,
+        combine_gets: bool | None = None,
     ) -> Client:
         """Creates a client from KVSTORE_URL, KVSTORE_TOKEN, KVSTORE_RETRIES and KVSTORE_CA_FILE.
 
@@ -59,24 +70,33 @@ class BaseClient:
                 raise ValueError(f"KVSTORE_RETRIES must be a non-negative integer; got {count!r}")
             retries = int(count)
         ca_file = os.environ.get("KVSTORE_CA_FILE") if verify is None else None
+        # The constructor of a subclass may not accept this option.
+        more = {} if combine_gets is None else {"combine_gets": combine_gets}
         try:
             trusted = (ca_file or True) if verify is None else verify
-            return cls(url, token=token, timeout=timeout, retries=retries, verify=trusted, as_bytes=as_bytes)
+            return cls(url, token=token, timeout=timeout, retries=retries, verify=trusted, as_bytes=as_bytes, **more)
         except ValueError as error:
             if ca_file and isinstance(error.__cause__, OSError):
                 raise ValueError(f"KVSTORE_CA_FILE: {ca_file!r} is not a PEM file of certificates: {error.__cause__}") from None
             raise
 
-    def with_options(self: Client, *, timeout: Duration | None = None, retries: int | None = None, as_bytes: bool | None = None) -> Client:
+    def with_options(
+        self: Client,
+        *,
+        timeout: Duration | None = None,
+        retries: int | None = None,
+        as_bytes: bool | None = None,
+        combine_gets: bool | None = None,
+    ) -> Client:
         """Returns a client that shares this client's connections but has different options."""
         other = copy.copy(self)
-        if timeout is not None:
-            other._options = replace(other._options, timeout=seconds_of(timeout))
-        if retries is not None:
-            other._options = replace(other._options, retries=retries)
-        if as_bytes is not None:
-            other._options = replace(other._options, as_bytes=as_bytes)
+        other._set_options(timeout, retries, as_bytes, combine_gets)
         return other
 
-    def _url_of(self, request: Request) -> str:
-        return self._connections.base + BASE + target_of(request.path, request.query)
+    def _set_options(self, timeout: Duration | None, retries: int | None, as_bytes: bool | None, combine_gets: bool | None) -> None:
+        if combine_gets and not self._is_async:
+            raise ValueError("combine_gets needs an AsyncKvStore; use get_many to read several keys in one request")
+        if combine_gets is not None:
+            self._combines_gets = combine_gets
+        timeout = duration_of("timeout", timeout, self._options.timeout)
+        self._options = replace(self._options, **given(timeout=timeout, retries=retries, as_bytes=as_bytes))

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import json
-import random
 import re
-import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from datetime import datetime
 from typing import Any, Union
 from urllib.parse import quote
 
 from .errors import ConditionFailed, KvError
-from .exchange import Flow, Options, Request, json_request, send
+from .exchange import Flow, Options, Request, check_header, json_request, send
 from .json_forms import pairs_of, to_json
 from .values import (
     BYTES,
@@ -29,7 +25,6 @@ from .values import (
     check_whole,
     entry_of,
     name_of,
-    wire_condition,
     wire_item,
     wire_ttl,
 )
@@ -39,19 +34,22 @@ COUNT_KEYS_MAX = 10_000
 READ_KEYS_MAX = 1000
 BATCH_ITEMS_MAX = 1000
 BATCH_CHARS_MAX = 1 << 20
+REWRITTEN_SEGMENTS = frozenset(("", ".", ".."))
 ABSENT = "key-not-found"
-LEASE_PAUSE_MAX = 1.0
 
 Condition = Mapping[str, Union[int, str]]
 
 
+def read(options: Options, key: str) -> Flow[Any]:
+    """Returns an entry in the wire format, or None."""
+    return send(options, Request("GET", path_of(key), absent=ABSENT, is_write=False))
+
+
 def get(options: Options, key: str) -> Flow[Entry[Any] | None]:
-    wire = yield from send(options, Request("GET", path_of(key), absent=ABSENT, is_write=False))
-    return _entry_at(options, key, wire)
+    return entry_at(options, key, (yield from read(options, key)))
 
 
-def get_or_default(options: Options, key: str, default: Any) -> Flow[Any]:
-    entry = yield from get(options, key)
+def or_default(entry: Entry[Any] | None, default: Any) -> Any:
     if default is NO_DEFAULT:
         return entry
     return default if entry is None else entry.value
@@ -64,29 +62,33 @@ def exists(options: Options, key: str) -> Flow[bool]:
 
 
 def get_many(options: Options, keys: Iterable[str]) -> Flow[Entries]:
+    if isinstance(keys, str):
+        raise TypeError(f"keys must be a list, such as [{keys!r}]")
     keys = list(keys)
     for key in keys:
         check_whole(key)
-    answer = yield from send(options, json_request("POST", "read/", {"keys": keys}, is_write=False))
+    answer = yield from send(options, json_request("POST", "read/", {"keys": keys}, is_write=False, expects="results"))
     return [wire and entry_of(wire, options.as_bytes) for wire in answer["results"]]
 
 
 def put(
     options: Options, key: str, value: Value, ttl: Duration | str | None, content_type: str | None, condition: Condition
 ) -> Flow[Entry[Any]]:
+    if isinstance(value, BYTES):
+        value = bytes(value)
+    wire = yield from _write(options, key, put_request(key, value, ttl, content_type, condition))
+    _check_response_key(key, wire)
+    return entry_of({**wire, "value": value, "encoding": None}, as_bytes=False)
+
+
+def put_request(key: str, value: Value, ttl: Duration | str | None, content_type: str | None, condition: Condition) -> Request:
     # The value is here already.
     headers = {"Prefer": "return=minimal", **_headers(condition)}
     if isinstance(value, BYTES):
-        value = bytes(value)
         headers["Content-Type"] = content_type or "application/octet-stream"
-        request = Request("PUT", path_of(key), {"raw": "true", "ttl": wire_ttl(ttl)}, headers, value)
-    else:
-        body = {"value": value, "content_type": content_type, "ttl": wire_ttl(ttl)}
-        request = json_request("PUT", path_of(key), _given(body, "value"), headers=headers)
-    wire = yield from _write(options, key, request)
-    entry = _entry_at(options, key, wire)
-    assert entry is not None, "a put leaves an entry"
-    return replace(entry, value=value)
+        check_header("content type", headers["Content-Type"])
+        return Request("PUT", path_of(key), {"raw": "true", "ttl": wire_ttl(ttl)}, headers, bytes(value))
+    return json_request("PUT", path_of(key), {"value": value, **given(content_type=content_type, ttl=wire_ttl(ttl))}, headers=headers)
 
 
 def fill_cache(options: Options, key: str, value: Value, ttl: Duration | None) -> Flow[Value]:
@@ -103,6 +105,7 @@ def fill_cache(options: Options, key: str, value: Value, ttl: Duration | None) -
 
 
 def put_many(options: Options, values: Any, prefix: str, ttl: Duration | None) -> Flow[int]:
+    prefix = "" if prefix is None else prefix
     # All are serialized first, so that a bad value stops the call before any is stored.
     items = [to_json(wire_item({"key": prefix + name_of(name), "value": value, **given(ttl=ttl)})) for name, value in pairs_of(values)]
     headers = {"Content-Type": "application/json", "Prefer": "return=minimal"}
@@ -113,7 +116,7 @@ def put_many(options: Options, values: Any, prefix: str, ttl: Duration | None) -
             end += 1
         body = '{"items":[' + ",".join(items[start:end]) + "]}"
         try:
-            yield from send(options, Request("POST", "kv/batch/", headers=headers, body=body.encode()))
+            yield from send(options, Request("POST", "kv/batch/", headers=headers, body=body.encode(), expects="count"))
         except KvError as error:
             error.stored = start
             raise
@@ -128,12 +131,12 @@ def increment(options: Options, key: str, by: int, ttl: Duration | None, initial
 
 
 def count(options: Options, query: Mapping[str, Any]) -> Flow[int]:
-    return _total(options, Request("GET", "kv/", {**query, "count_only": True, "limit": COUNT_KEYS_MAX}, is_write=False), "count")
+    return _total(options, Request("GET", "kv/", {**query, "count_only": True, "limit": COUNT_KEYS_MAX}, is_write=False, expects="count"))
 
 
 def delete_prefix(options: Options, prefix: str) -> Flow[int]:
     check_key(prefix, "prefix")
-    return _total(options, Request("DELETE", "kv/", {"prefix": prefix}, takes_idempotency_key=False), "deleted")
+    return _total(options, Request("DELETE", "kv/", {"prefix": prefix}, idempotency="refused", expects="deleted"))
 
 
 def redis(options: Options, command: Iterable[str | float]) -> Flow[Any]:
@@ -142,7 +145,7 @@ def redis(options: Options, command: Iterable[str | float]) -> Flow[Any]:
     arguments = list(command)
     for argument in arguments:
         check_whole(argument)
-    response = yield from send(options, json_request("POST", "redis/", arguments, takes_idempotency_key=False, is_unsafe=True))
+    response = yield from send(options, json_request("POST", "redis/", arguments, idempotency="refused", expects="result"))
     return response["result"]
 
 
@@ -156,8 +159,13 @@ def patch(options: Options, key: str, body: Mapping[str, Any], condition: Condit
     wire = yield from _write(options, key, request)
     if wire is not None and "value" not in wire:
         # The answer to a repeat has no value, unless it counts.
-        return (yield from _present(options, key, _entry_at(options, key, wire)))
-    return _entry_at(options, key, wire)
+        try:
+            return (yield from _present(options, key, entry_at(options, key, wire)))
+        except KvError as error:
+            # The write was applied, so the caller must not conclude that it is safe to repeat.
+            error.outcome = "unknown"
+            raise
+    return entry_at(options, key, wire)
 
 
 def batch(options: Options, items: Iterable[Mapping[str, Any]]) -> Flow[Entries]:
@@ -167,7 +175,7 @@ def batch(options: Options, items: Iterable[Mapping[str, Any]]) -> Flow[Entries]
     except ConditionFailed as error:
         place = re.match(r"/items/(\d+)", error.errors[0]["pointer"]) if error.errors else None
         if place is not None:
-            yield from _explain(options, error, wires[int(place[1])]["key"])
+            yield from explain(options, error, wires[int(place[1])]["key"])
         raise
     # The response to a retry omits merged values, so read them. The batch is already applied, so a failed read must not fail the call.
     omitted = [wire["key"] for item, wire in zip(wires, answers) if "merge" in item and "value" not in wire]
@@ -190,7 +198,7 @@ class Pages:
 
     def next(self) -> Flow[list[Entry[Any]]]:
         query = {**self._query, "limit": int(min(self._left, PAGE_ENTRIES_MAX))}
-        page = yield from send(self._options, Request("GET", "kv/", query, is_write=False))
+        page = yield from send(self._options, Request("GET", "kv/", query, is_write=False, expects="results"))
         # A page may be empty though others follow.
         self._query["cursor"] = page.get("next_cursor")
         self._left -= len(page["results"])
@@ -210,6 +218,7 @@ class Pages:
 
 
 def page(options: Options, query: Mapping[str, Any], limit: int, cursor: str | None) -> Flow[Page[Any]]:
+    limit = 100 if limit is None else limit
     check_count("limit", limit)
     # A web form sends an empty cursor for the first page.
     pages = Pages(options, {**query, "cursor": cursor or None}, limit)
@@ -217,45 +226,10 @@ def page(options: Options, query: Mapping[str, Any], limit: int, cursor: str | N
     return Page(entries, pages.cursor)
 
 
-@dataclass(frozen=True)
-class Held:
-    """An acquired lease. Renewals are conditional on `revision`, and the lease is exclusive until the time `until`."""
-
-    revision: int
-    until: float
-    created_at: datetime
-
-
-def acquire(options: Options, key: str, value: Value, ttl: int, wait: float) -> Flow[Held]:
-    end = time.monotonic() + wait
-    while True:
-        sent = time.monotonic()
-        held = None
-        try:
-            entry = yield from put(options, key, value, ttl, None, wire_condition(None, True, False))
-            held = Held(entry.revision, sent + ttl, entry.created_at)
-            # After an outage the answer may be that of a lease which has ended since.
-            return held if time.monotonic() - sent <= ttl / 3 else (yield from renew(options, key, ttl, held))
-        except ConditionFailed:
-            left = max(end - time.monotonic(), 0)
-            if left == 0 and held is None:
-                raise
-            yield min(random.uniform(0, LEASE_PAUSE_MAX), left)
-
-
-def renew(options: Options, key: str, ttl: int, held: Held) -> Flow[Held]:
-    """Renews the lease, or raises an error if it is lost."""
-    # The server counts from when the request arrives, so the lease is given up before another can have it.
-    sent = time.monotonic()
-    entry = yield from patch(options, key, {"ttl": ttl}, wire_condition(held.revision, False, False))
-    assert entry is not None, "a condition that holds is about an entry"
-    return Held(entry.revision, sent + ttl, held.created_at)
-
-
 def path_of(key: str) -> str:
     """Returns the URL path of a key. If a proxy might normalize that path, the key is sent in the query instead."""
     check_key(key)
-    if any(part in ("", ".", "..") for part in key.split("/")):
+    if not REWRITTEN_SEGMENTS.isdisjoint(key.split("/")):
         return f"kv/?key={quote(key, safe='')}"
     return f"kv/{quote(key)}/"
 
@@ -265,46 +239,54 @@ def given(**members: Any) -> dict[str, Any]:
     return {name: value for name, value in members.items() if value is not None}
 
 
-def _given(members: Mapping[str, Any], always: str) -> dict[str, Any]:
-    return {name: value for name, value in members.items() if value is not None or name == always}
-
-
 def _headers(condition: Condition) -> dict[str, str]:
     names = {"if_match": "If-Match", "if_none_match": "If-None-Match"}
+    for value in condition.values():
+        check_header("revision", str(value))
     return {names[name]: str(value) for name, value in condition.items()}
 
 
-def _total(options: Options, request: Request, member: str) -> Flow[int]:
-    """Sums a response field over all pages of a range."""
+def _total(options: Options, request: Request) -> Flow[int]:
+    """Sums the expected field over all pages of a range."""
     total = 0
     while True:
-        page = yield from send(options, request)
-        total += int(page[member])
+        try:
+            page = yield from send(options, request)
+        except KvError as error:
+            if request.is_write and total:
+                error.outcome = "unknown"
+            raise
+        total += int(page[request.expects])
         if not page["has_more"]:
             return total
-        request = replace(request, query={**request.query, "cursor": page["next_cursor"]})
+        request = request._replace(query={**request.query, "cursor": page["next_cursor"]})
 
 
 def _write(options: Options, key: str, request: Request) -> Flow[Any]:
     try:
         answer = yield from send(options, request)
     except ConditionFailed as error:
-        yield from _explain(options, error, key)
+        yield from explain(options, error, key)
         raise
     return answer
 
 
-def _entry_at(options: Options, key: str, wire: Any) -> Entry[Any] | None:
+def entry_at(options: Options, key: str, wire: Any) -> Entry[Any] | None:
     """Parses an entry and checks that it has the expected key."""
     if wire is None:
         return None
-    name = wire.get("key") if isinstance(wire, dict) else None
-    if name != key:
-        raise KvError(f"the response for {key!r} contains the key {name!r}; check whether a proxy rewrites paths", code="bad-answer")
+    _check_response_key(key, wire)
     return entry_of(wire, options.as_bytes)
 
 
-def _explain(options: Options, error: ConditionFailed, key: str) -> Flow[None]:
+def _check_response_key(key: str, wire: Any) -> None:
+    name = wire.get("key") if isinstance(wire, dict) else None
+    if name != key:
+        raise KvError(f"the response for {key!r} contains the key {name!r}; check whether a proxy rewrites paths", code="bad-answer")
+
+
+def explain(options: Options, error: ConditionFailed, key: str) -> Flow[None]:
+    """Adds the current entry to a failed condition."""
     error.key = key
     error.entry = yield from _present(options, key, None)
 

@@ -7,16 +7,16 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Callable, overload
 
-import httpx
-
 from . import access, calls
 from .access import Access, Grant, Token
 from .base_client import BaseClient
-from .exchange import Answer, Flow, Request, T
+from .exchange import Answer, Flow, T
 from .helper_keys import cache_lease_key
 from .jobs import Queue
-from .lease import Lease
+from .lease import Lease, record_delete
+from .lease_calls import DEFAULT_TTL, Held, entry_or_lease
 from .limiter import Limiter
+from .transports import Attempt, NoResponse
 from .values import NO_DEFAULT, Duration, Entries, Entry, Page, Plain, Value, wire_condition, wire_ttl
 from .watch import Feed, LiveList, Watch
 
@@ -32,7 +32,7 @@ class KvStore(BaseClient):
 
     def get(self, key: str, default: object = NO_DEFAULT) -> Any:
         """Returns the entry, or None. With a `default`, it returns the value instead of the entry, or the default if the key is missing."""
-        return self._run(calls.get_or_default(self._options, key, default))
+        return calls.or_default(self._run(calls.get(self._options, key)), default)
 
     def exists(self, key: str) -> bool:
         """Returns whether the key exists, without transferring its value."""
@@ -66,7 +66,10 @@ class KvStore(BaseClient):
 
     def delete(self, key: str, *, if_revision: int | None = None) -> bool:
         """Deletes a key and returns whether it existed."""
-        return self._run(calls.delete(self._options, key, wire_condition(if_revision, False, False)))
+        existed = self._run(calls.delete(self._options, key, wire_condition(if_revision, False, False)))
+        if existed:
+            record_delete(self._options, key)
+        return existed
 
     def increment(self, key: str, by: int = 1, *, ttl: Duration | None = None, initial_ttl: Duration | None = None) -> Entry[Any]:
         """Adds to an integer and returns the entry. A missing key starts at 0, and `initial_ttl` applies only if this call creates the key."""
@@ -126,7 +129,7 @@ class KvStore(BaseClient):
         return self._run(calls.count(self._options, {"prefix": prefix, "contains": contains, "start": start, "end": end}))
 
     def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys with a prefix, 10,000 at a time. Returns the number deleted, which may be too low after a retry."""
+        """Deletes all keys with a prefix, 10,000 at a time. Returns their number. It is not retried if its outcome is unknown."""
         return self._run(calls.delete_prefix(self._options, prefix))
 
     def redis(self, command: Iterable[str | float]) -> Any:
@@ -165,13 +168,14 @@ class KvStore(BaseClient):
 
         A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict.
         """
-        entry = self.get(key)
-        if entry is None:
-            with self.lease(cache_lease_key(key), wait=wait):
-                entry = self.get(key)
-                if entry is None:
-                    return self._run(calls.fill_cache(self._options, key, compute(), ttl))
-        return entry.value
+        if entry := self.get(key):
+            return entry.value
+        found = self._run(entry_or_lease(self._options, key, wait))
+        if not isinstance(found, Held):
+            return found.value
+        with Lease(self._run, self._options, cache_lease_key(key), DEFAULT_TTL, 0, "held", found):
+            entry = self.get(key)
+            return entry.value if entry else self._run(calls.fill_cache(self._options, key, compute(), ttl))
 
     def queue(self, name: str, *, attempts: int = 5, backoff: Duration = 1, lease_ttl: Duration = 30, prefix: str = "queue:") -> Queue:
         """Returns a job queue. The retry delay starts at `backoff` and doubles. If a worker dies, its job is retried after `lease_ttl`."""
@@ -240,16 +244,14 @@ class KvStore(BaseClient):
                 step = flow.send(answer)
             except StopIteration as end:
                 return end.value  # type: ignore[no-any-return]
-            if isinstance(step, Request):
+            if isinstance(step, Attempt):
                 answer = self._exchange(step)
             else:
                 time.sleep(step)
 
-    def _exchange(self, request: Request) -> Answer:
+    def _exchange(self, attempt: Attempt) -> Answer:
         pool = self._connections.pool()
         try:
-            return pool.request(
-                request.method, self._url_of(request), headers=request.headers, content=request.body, timeout=request.timeout
-            )
-        except httpx.RequestError as error:
+            return pool.send(attempt)
+        except NoResponse as error:
             return error

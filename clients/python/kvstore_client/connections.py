@@ -1,4 +1,4 @@
-"""Connection pools, with their proxy and CA certificates.
+"""Connection pools.
 
 Each process and event loop has its own pool, because two processes that shared a socket would read each other's responses.
 """
@@ -6,20 +6,20 @@ Each process and event loop has its own pool, because two processes that shared 
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import os
 import ssl
 import sys
-from collections.abc import AsyncGenerator
-from typing import Any, ClassVar, Union
-from urllib.parse import urlsplit
-from urllib.request import getproxies
-from weakref import WeakKeyDictionary
+import threading
+import weakref
+from collections.abc import AsyncGenerator, Awaitable
+from contextlib import closing
+from typing import Any, ClassVar
 
-import httpx
-
-#: True for the usual authorities, a PEM file or a folder of others, a context, or False for no check.
-Verify = Union[bool, str, "os.PathLike[str]", ssl.SSLContext]
+from .combined_gets import CombinedGets
+from .exchange import BASE, check_header
+from .routes import Verify, async_transport_for, context_for, proxy_for, transport_for
+from .slots import AsyncSlots, Slots
+from .transports import AsyncTransport, Attempt, Response, Route, Transport
 
 
 class Connections:
@@ -29,37 +29,102 @@ class Connections:
         self.base = base
         self._token = token
         self._verify = os.path.abspath(verify) if isinstance(verify, (str, os.PathLike)) else verify
-        self._proxy = proxy_for(base)
-        self._context = _context(self._verify, base)
+        headers = {"Accept": "application/json", "User-Agent": "kvstore-client"}
+        if token:
+            # One that was read from a file ends with a line break.
+            headers["Authorization"] = f"Bearer {token.strip()}"
+        self.route = Route(base + BASE, headers, context_for(self._verify, base), proxy_for(base))
         # By process id, since not every fork runs Python's hooks. A child leaves its parent's entries alone, locks and sockets included.
-        self._pools: dict[int, httpx.Client] = {}
+        self._pools: dict[int, Pool] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
         if isinstance(self._verify, ssl.SSLContext):
             raise TypeError("an SSLContext can't be pickled; set verify= to the path of a PEM file")
         return Connections, (self.base, self._token, self._verify)
 
-    def pool(self) -> httpx.Client:
+    def pool(self) -> Pool:
         """Returns the pool of this process."""
         process = os.getpid()
-        if process not in self._pools:
-            transport = httpx.HTTPTransport(**self._route())
-            self._pools.setdefault(process, httpx.Client(headers=self._headers(), transport=transport))
-        return self._pools[process]
+        return self._pools.get(process) or self._pools.setdefault(process, Pool(self.route))
 
-    async def async_pool(self) -> httpx.AsyncClient:
+    def async_pool(self) -> Awaitable[AsyncPool]:
         """Returns the pool of this process and the running event loop."""
-        pools = await _LoopPools.running()
-        if self not in pools:
-            pools[self] = httpx.AsyncClient(headers=self._headers(), transport=httpx.AsyncHTTPTransport(**self._route()))
-        return pools[self]
+        return _LoopPools.pool_of(self)
 
-    def _route(self) -> dict[str, Any]:
-        return {"verify": self._context, "proxy": self._proxy and httpx.Proxy(self._proxy)}
 
-    def _headers(self) -> dict[str, str]:
-        # One that was read from a file ends with a line break.
-        return {"Authorization": f"Bearer {self._token.strip()}"} if self._token else {}
+class Pool:
+    """The connections of one client and process. They open again if the client is used after `close`."""
+
+    def __init__(self, route: Route) -> None:
+        self._route = route
+        self._slots = Slots()
+        self._lock = threading.RLock()
+        self._transport: Transport | None = None
+
+    def send(self, attempt: Attempt) -> Response:
+        if attempt.needs_new_connection:
+            with closing(self._open()) as transport:
+                return transport.send(attempt)
+        if attempt.bypasses_pool:
+            return self._shared().send(attempt)
+        attempt = self._slots.acquire(attempt)
+        try:
+            return self._shared().send(attempt)
+        finally:
+            self._slots.release()
+
+    def close(self) -> None:
+        with self._lock:
+            transport, self._transport = self._transport, None
+        if transport:
+            transport.close()
+
+    def _shared(self) -> Transport:
+        with self._lock:
+            self._transport = self._transport or self._open()
+            return self._transport
+
+    def _open(self) -> Transport:
+        check_header("token", self._route.headers.get("Authorization", ""))
+        return transport_for(self._route)(self._route)
+
+
+class AsyncPool:
+    """The connections of one client and event loop. They open again if the client is used after `close`."""
+
+    def __init__(self, route: Route) -> None:
+        self.gets = CombinedGets()
+        self._route = route
+        self._slots = AsyncSlots()
+        self._transport: AsyncTransport | None = None
+
+    async def send(self, attempt: Attempt) -> Response:
+        if attempt.needs_new_connection:
+            transport = self._open()
+            try:
+                return await transport.send(attempt)
+            finally:
+                await transport.close()
+        if attempt.bypasses_pool:
+            return await self._shared().send(attempt)
+        attempt = await self._slots.acquire(attempt)
+        try:
+            return await self._shared().send(attempt)
+        finally:
+            self._slots.release()
+
+    async def close(self) -> None:
+        if self._transport:
+            await self._transport.close()
+
+    def _shared(self) -> AsyncTransport:
+        if self._transport is None or self._transport.is_closed:
+            self._transport = self._open()
+        return self._transport
+
+    def _open(self) -> AsyncTransport:
+        check_header("token", self._route.headers.get("Authorization", ""))
+        return async_transport_for(self._route)(self._route)
 
 
 class _LoopPools:
@@ -68,7 +133,10 @@ class _LoopPools:
     _all: ClassVar[dict[tuple[int, asyncio.AbstractEventLoop], _LoopPools]] = {}
 
     def __init__(self) -> None:
-        self._pools: WeakKeyDictionary[Connections, httpx.AsyncClient] = WeakKeyDictionary()
+        self._pools: dict[weakref.ref[Connections], AsyncPool] = {}
+        # The clients that were garbage collected. A finalizer cannot await, so the next new client closes their pools.
+        self._collected: list[weakref.ref[Connections]] = []
+        self._loop = asyncio.get_running_loop()
         self._closer = self._close_at_shutdown()
         # Without the loop's finalizer, which would hand a task to a loop that never runs again, and warn of it.
         hooks = sys.get_asyncgen_hooks()
@@ -77,7 +145,7 @@ class _LoopPools:
         sys.set_asyncgen_hooks(*hooks)
 
     @classmethod
-    async def running(cls) -> WeakKeyDictionary[Connections, httpx.AsyncClient]:
+    async def pool_of(cls, client: Connections) -> AsyncPool:
         process = os.getpid()
         owner = process, asyncio.get_running_loop()
         if owner not in cls._all:
@@ -86,7 +154,21 @@ class _LoopPools:
                     cls._all.pop(other, None)
             cls._all[owner] = cls()
             await cls._all[owner]._start
-        return cls._all[owner]._pools
+        pools = cls._all[owner]
+        return pools._pools.get(weakref.ref(client)) or await pools._add(client)
+
+    async def _add(self, client: Connections) -> AsyncPool:
+        pool = self._pools[weakref.ref(client, self._forget)] = AsyncPool(client.route)
+        while self._collected:
+            if unused := self._pools.pop(self._collected.pop(), None):
+                await unused.close()
+        return pool
+
+    def _forget(self, client: weakref.ref[Connections]) -> None:
+        if self._loop.is_closed():
+            self._pools.pop(client, None)
+        else:
+            self._collected.append(client)
 
     async def _close_at_shutdown(self) -> AsyncGenerator[None, None]:
         process = os.getpid()
@@ -94,45 +176,4 @@ class _LoopPools:
             yield
         finally:
             while self._pools and os.getpid() == process:
-                await self._pools.popitem()[1].aclose()
-
-
-def proxy_for(base: str) -> str | None:
-    """Returns the environment's proxy for this server. httpx would set up every proxy, and could fail on an unused one."""
-    url = urlsplit(base)
-    host = url.hostname or ""
-    if _is_loopback(host):
-        return None
-    proxies = getproxies()
-    for entry in proxies.get("no", "").lower().split(","):
-        name = entry.strip().split("://")[-1].lstrip("*.")
-        if entry.strip() == "*" or (name and any(f".{own}".endswith(f".{name}") for own in (host, url.netloc.lower()))):
-            return None
-    proxy = proxies.get(url.scheme) or proxies.get("all")
-    if not proxy:
-        return None
-    # GNOME writes socks:// for SOCKS 5.
-    return proxy.replace("socks://", "socks5://", 1) if "://" in proxy else f"http://{proxy}"
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return f".{host.rstrip('.')}".endswith(".localhost")
-    address = getattr(address, "ipv4_mapped", None) or address
-    return address.is_loopback or address.is_unspecified
-
-
-def _context(verify: bool | str | ssl.SSLContext, base: str) -> ssl.SSLContext:
-    if isinstance(verify, ssl.SSLContext):
-        return verify
-    if not base.startswith("https:"):
-        # It is never used, and loading authorities takes longer than many requests.
-        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if isinstance(verify, bool):
-        return httpx.create_ssl_context(verify=verify)
-    try:
-        return ssl.create_default_context(capath=verify) if os.path.isdir(verify) else ssl.create_default_context(cafile=verify)
-    except OSError as error:
-        raise ValueError(f"verify={verify!r} is not a PEM file of certificates: {error}") from error
+                await self._pools.popitem()[1].close()

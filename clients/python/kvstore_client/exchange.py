@@ -5,20 +5,21 @@ A flow is a generator that yields requests and delays, and receives responses. I
 
 from __future__ import annotations
 
+import json
 import math
+import os
 import random
 import re
 import time
-import uuid
 from collections.abc import Generator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from email.utils import mktime_tz, parsedate_tz
-from typing import Any, Callable, TypeVar, Union
-
-import httpx
+from typing import Any, Callable, Literal, NamedTuple, TypeVar, Union
+from urllib.parse import urlencode
 
 from .errors import ConditionFailed, KvError
 from .json_forms import to_json
+from .transports import Attempt, NoResponse, Response
 from .values import check_whole
 
 T = TypeVar("T")
@@ -30,37 +31,54 @@ FIRST_PAUSE = 0.1
 PAUSE_MAX = 3.0
 #: Longer times overflow the system's timers.
 SECONDS_MAX = 2_000_000
+#: An urgent request divides its time among this many attempts, unless they would be too short to cross a slow network.
+URGENT_ATTEMPTS = 3
+URGENT_ATTEMPT_SECONDS_MIN = 0.5
+
+
+@dataclass
+class Server:
+    """What a client has learned about its server."""
+
+    base: str
+    #: Once kvstore has responded, another program's error page means an outage instead of a wrong URL.
+    is_reached: bool = False
+    #: The time on the monotonic clock before which gets are not combined.
+    combines_after: float = -math.inf
 
 
 @dataclass(frozen=True)
 class Options:
     """Call options. `timeout` is in seconds, and `retries` limits the retries after transient errors other than status 429."""
 
+    server: Server
     timeout: float = 30
     retries: float = math.inf
     #: Whether every value that is not a JSON document is returned as bytes.
     as_bytes: bool = False
+    #: Whether a lease depends on the call. Neither a busy pool nor one dead connection may then use up its time.
+    is_urgent: bool = False
 
 
-@dataclass(frozen=True)
-class Request:
+class Request(NamedTuple):
     method: str
     path: str
-    query: Mapping[str, Any] = field(default_factory=dict)
-    headers: Mapping[str, str] = field(default_factory=dict)
+    query: Mapping[str, Any] = {}
+    headers: Mapping[str, str] = {}
     body: bytes | None = None
     #: The code of the problem for which the answer is None.
     absent: str | None = None
     is_write: bool = True
-    takes_idempotency_key: bool = True
-    #: A retry would not get the first answer, so there is none after an unknown outcome.
-    is_unsafe: bool = False
-    timeout: float = 0
+    #: What the route does with an idempotency key. Unless it is honored, a write is not retried after an unknown outcome.
+    idempotency: Literal["honored", "ignored", "refused"] = "honored"
+    is_long_poll: bool = False
+    #: A field that tells the server's response, or its first item, from a proxy's own JSON.
+    expects: str = "key"
 
 
-Answer = Union[httpx.Response, httpx.RequestError]
-#: Requests and pauses in seconds go out; answers come in.
-Flow = Generator[Union[Request, float], Any, T]
+Answer = Union[Response, NoResponse]
+#: Attempts and pauses in seconds go out; answers come in.
+Flow = Generator[Union[Attempt, float], Any, T]
 #: Runs a flow, and gives its result or an awaitable of it.
 Run = Callable[[Flow[Any]], Any]
 
@@ -72,40 +90,50 @@ def json_request(method: str, path: str, body: Mapping[str, Any] | list[Any], **
 
 def send(options: Options, request: Request) -> Flow[Any]:
     """Returns the response, or None for an allowed 404. Retries reuse the idempotency key, so a write is applied only once."""
-    key = {"Idempotency-Key": uuid.uuid4().hex} if request.is_write and request.takes_idempotency_key else {}
+    target = target_of(request.path, request.query)
+    url = options.server.base + BASE + target
+    headers = request.headers
+    if request.is_write and request.idempotency != "refused":
+        headers = {"Idempotency-Key": os.urandom(16).hex(), **headers}
     end = time.monotonic() + options.timeout
+    share = max(options.timeout / URGENT_ATTEMPTS, URGENT_ATTEMPT_SECONDS_MIN) if options.is_urgent else math.inf
+    bypasses_pool = options.is_urgent or request.is_long_poll
     is_unknown = False
     attempt = failures = 0
     while True:
-        limit = min(max(end - time.monotonic(), 0.001), SECONDS_MAX)
-        headers = {"Accept": "application/json", **key, **request.headers}
-        answer: Answer = yield Request(**{**vars(request), "headers": headers, "timeout": limit})
-        read = _unanswered(answer) if isinstance(answer, httpx.RequestError) else _read(answer, request.absent)
+        limit = min(max(end - time.monotonic(), 0.001), share, SECONDS_MAX)
+        # If one connection has died silently, the idle ones probably have too.
+        needs_new_connection = options.is_urgent and attempt > 0
+        answer: Answer = yield Attempt(request.method, target, headers, request.body, limit, bypasses_pool, needs_new_connection)
+        read = _unanswered(url, answer) if isinstance(answer, NoResponse) else _read(url, answer, request, options.server)
         if not isinstance(read, KvError):
             return read
         # That the last attempt was not applied says nothing of an earlier one.
         is_unknown = is_unknown or read.outcome == "unknown"
         read.outcome = ("unknown" if is_unknown else "not_applied") if request.is_write else None
-        pause = backoff(attempt, read)
+        pause = backoff(attempt, read, min(share / URGENT_ATTEMPTS, PAUSE_MAX))
         failures += read.status != 429
         is_over = not options.retries or failures > options.retries or time.monotonic() + pause >= end
-        if is_over or not read.is_retryable or (is_unknown and request.is_unsafe):
+        if is_over or not read.is_retryable or (is_unknown and request.idempotency != "honored"):
             raise read
         attempt += 1
         yield pause
 
 
-def backoff(attempt: int, error: KvError | None = None) -> float:
+def backoff(attempt: int, error: KvError | None = None, longest: float = PAUSE_MAX) -> float:
     """Returns the delay after a failed attempt, numbered from 0. It is added to `Retry-After` to spread out the clients' retries."""
     asked = min(error.retry_after, SECONDS_MAX) if error else 0
-    return asked + min(FIRST_PAUSE * 2.0 ** min(attempt, 10), PAUSE_MAX) * random.uniform(0.5, 1)
+    return asked + min(FIRST_PAUSE * 2.0 ** min(attempt, 10), longest) * random.uniform(0.5, 1)
 
 
 def target_of(path: str, query: Mapping[str, Any]) -> str:
     """Returns a path with its query, omitting parameters that are None or False."""
+    if not query:
+        return path
     for value in query.values():
         check_whole(value)
-    text = str(httpx.QueryParams({name: value for name, value in query.items() if value is not None and value is not False}))
+    present = {name: "true" if value is True else value for name, value in query.items() if value is not None and value is not False}
+    text = urlencode(present, doseq=True)
     return path + (("&" if "?" in path else "?") + text if text else "")
 
 
@@ -116,54 +144,63 @@ def base_of(url: str) -> str:
     return re.sub(r"/kv-store/v1$", "", url.rstrip("/"))
 
 
-def _unanswered(error: httpx.RequestError) -> KvError:
-    is_late = isinstance(error, httpx.TimeoutException)
-    is_untrusted = isinstance(error, httpx.ConnectError) and _is_untrusted(error)
-    is_malformed = isinstance(error, httpx.LocalProtocolError)
-    # Without a connection nothing was sent.
-    was_sent = not is_malformed and not isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError))
-    reason = "the request timed out" if is_late else str(error) or type(error).__name__
+def check_header(what: str, value: str) -> None:
+    """Refuses a header before an HTTP library does, whose message would reveal a token."""
+    if re.search(r"[^\t -~]", value):
+        raise KvError(f"the {what} contains a character that is not allowed in an HTTP header", code="unreachable", outcome="not_applied")
+
+
+def _unanswered(url: str, error: NoResponse) -> KvError:
+    is_untrusted = _is_untrusted(error)
+    reason = str(error)
+    if error.is_timeout:
+        reason = "the request timed out" if error.was_sent else f"the request timed out before it was sent ({error})"
     advice = "; check the URL, and specify a private CA certificate with verify=" if is_untrusted else ""
     failed = KvError(
-        f"no response from {error.request.url}: {reason}{advice}",
-        code="timeout" if is_late else "unreachable",
-        outcome="unknown" if was_sent else "not_applied",
-        is_retryable=not (is_untrusted or is_malformed),
+        f"no response from {url}: {reason}{advice}",
+        code="timeout" if error.is_timeout else "unreachable",
+        outcome="unknown" if error.was_sent else "not_applied",
+        is_retryable=not is_untrusted,
     )
-    failed.__cause__ = error
+    failed.__cause__ = error.__cause__
     return failed
 
 
-def _is_untrusted(error: BaseException) -> bool:
+def _is_untrusted(error: NoResponse) -> bool:
     """Returns whether a TLS failure is permanent, because the certificate is untrusted or the server speaks plain HTTP."""
-    return re.search("CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE", str(error)) is not None
+    return not error.was_sent and re.search("CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE", str(error)) is not None
 
 
-def _read(answer: httpx.Response, absent: str | None) -> Any:
-    if answer.status_code == 204:
-        return {}
+def _read(url: str, answer: Response, request: Request, server: Server) -> Any:
     try:
-        said = answer.json()
+        said = {} if answer.status == 204 else json.loads(answer.body.decode())
     except ValueError:
         said = None
-    if answer.is_success and said is not None:
+    first = said[0] if isinstance(said, list) and said else said
+    is_deleted = answer.status == 204 and request.method == "DELETE"
+    if is_deleted or (200 <= answer.status < 300 and isinstance(first, dict) and request.expects in first):
+        server.is_reached = True
         return said
-    error = _refused(answer, said if isinstance(said, dict) else {})
-    return None if error.code == absent else error
+    error = _refused(url, answer, said if isinstance(said, dict) else {}, server)
+    return None if error.code == request.absent else error
 
 
-def _refused(answer: httpx.Response, said: dict[str, Any]) -> KvError:
-    status = answer.status_code
+def _refused(url: str, answer: Response, said: dict[str, Any], server: Server) -> KvError:
+    status = answer.status
     kind = str(said.get("type", ""))
     is_problem = kind.startswith(PROBLEM)
-    foreign = f"{answer.request.url} returned HTTP {status}, but not a kvstore response; check the URL"
+    server.is_reached |= is_problem
+    is_refusal = 300 <= status < 500
+    is_outage = server.is_reached and not is_problem and (not is_refusal or status in (404, 408))
+    advice = "a proxy may be unable to reach the server" if is_outage else "check the URL"
+    foreign = f"{url} returned HTTP {status}, but not a kvstore response; {advice}"
     error = ConditionFailed if is_problem and status == 412 else KvError
     return error(
         str(said.get("detail")) if is_problem else foreign,
         code=kind[len(PROBLEM) :] if is_problem else "bad-answer",
         status=status,
-        outcome=said.get("outcome") or ("unknown" if status >= 500 or answer.is_success else "not_applied"),
-        is_retryable=status in RETRYABLE,
+        outcome="not_applied" if said.get("outcome") == "not_applied" or (is_refusal and not is_outage) else "unknown",
+        is_retryable=is_outage or status in RETRYABLE,
         retry_after=_retry_after(answer.headers),
         errors=said.get("errors") if is_problem else None,
         reason=said.get("reason"),
@@ -171,7 +208,7 @@ def _refused(answer: httpx.Response, said: dict[str, Any]) -> KvError:
     )
 
 
-def _retry_after(headers: httpx.Headers) -> float:
+def _retry_after(headers: Mapping[str, str]) -> float:
     """Returns `Retry-After` in seconds. A date is compared with the server's clock."""
     text = headers.get("Retry-After", "0")
     try:

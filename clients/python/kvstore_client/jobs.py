@@ -12,7 +12,7 @@ import secrets
 import threading
 from collections.abc import Awaitable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta, timezone
 from typing import Any, Callable
 
@@ -21,7 +21,8 @@ from .errors import ConditionFailed, KvError, LeaseLost
 from .exchange import Flow, Options, Run, backoff
 from .helper_keys import fit_key
 from .lease import AsyncLease, Lease
-from .values import Duration, Entry, Value, check_count, namespace, seconds_of, wire_ttl
+from .lease_calls import DEFAULT_TTL
+from .values import Duration, Entry, Value, check_count, duration_of, namespace, wire_ttl
 
 FIRST_SCAN_KEYS = 32
 #: An idle worker's backoff ends at this step, below a second.
@@ -49,18 +50,18 @@ class _Queue:
     def __init__(self, run: Run, options: Options, name: str, prefix: str, attempts: int, backoff: Duration, lease_ttl: Duration) -> None:
         self._run = run
         self._options = options
-        self._prefix = fit_key(namespace(prefix, name), JOB_SUFFIX_CHARS) + ":"
-        self._attempts = attempts
-        self._first_delay = seconds_of(backoff)
-        self._lease_ttl: int = wire_ttl(lease_ttl)
-        check_count("attempts", attempts)
+        self._prefix = fit_key(namespace(prefix, "queue:", name), JOB_SUFFIX_CHARS) + ":"
+        self._attempts = 5 if attempts is None else attempts
+        self._first_delay = duration_of("backoff", backoff, 1)
+        self._lease_ttl: int = wire_ttl(duration_of("lease_ttl", lease_ttl, DEFAULT_TTL))
+        check_count("attempts", self._attempts)
         check_count("lease_ttl", self._lease_ttl)
-        self._patient = Options(timeout=self._lease_ttl, retries=math.inf)
+        self._patient = replace(options, timeout=self._lease_ttl, retries=math.inf, is_urgent=True)
 
     def item(self, task: Value, *, delay: Duration = 0) -> dict[str, Any]:
         """Returns a batch item that adds a job atomically with other writes."""
         job = f"{next(_added) % 2**32:08x}{secrets.token_hex(12)}"
-        return {"key": self._due_key(job, seconds_of(delay)), "value": {"task": task, "attempts": 0}}
+        return {"key": self._due_key(job, duration_of("delay", delay, 0)), "value": {"task": task, "attempts": 0}}
 
     def _add(self, task: Value, delay: Duration) -> Flow[str]:
         item = self.item(task, delay=delay)

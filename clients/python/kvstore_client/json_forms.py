@@ -17,7 +17,7 @@ from uuid import UUID
 def to_json(document: Any) -> str:
     """Serializes a value as JSON, or raises TypeError or ValueError. A lone surrogate becomes U+FFFD."""
     try:
-        text = json.dumps(document, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_form)
+        text = _ENCODER.encode(document)
     except ValueError as error:
         if "Out of range float" not in str(error):
             raise
@@ -70,6 +70,9 @@ def _form(value: Any) -> Any:
     if _is(value, "numpy", "generic") and value.dtype.kind in "biuf":
         return float(value) if value.dtype.kind == "f" else value.item()
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable; convert it with str(), float() or list()")
+
+
+_ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_form)
 
 
 def _cell(cell: Any) -> Any:

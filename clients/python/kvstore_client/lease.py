@@ -8,12 +8,14 @@ import os
 import threading
 import time
 from contextlib import suppress
+from dataclasses import replace
 from types import TracebackType
 
-from . import calls
-from .errors import KvError, LeaseLost
+from . import calls, lease_calls
+from .errors import ConditionFailed, KvError, LeaseLost
 from .exchange import Flow, Options, Run
-from .values import Duration, Value, seconds_of, wire_condition, wire_ttl
+from .lease_calls import DEFAULT_TTL, Held
+from .values import Duration, Value, duration_of, wire_ttl
 
 
 class _Lease:
@@ -21,18 +23,23 @@ class _Lease:
 
     token: int
 
-    def __init__(self, run: Run, options: Options, key: str, ttl: Duration, wait: Duration, value: Value) -> None:
+    def __init__(
+        self, run: Run, options: Options, key: str, ttl: Duration, wait: Duration, value: Value, acquired: Held | None = None
+    ) -> None:
         self.key = key
         self._run = run
         self._options = options
-        self._ttl: int = wire_ttl(ttl)
-        self._acquire = calls.acquire(options, key, value, self._ttl, seconds_of(wait))
-        self._held: calls.Held
-        self._cause: KvError | None = None
+        self._ttl: int = wire_ttl(duration_of("ttl", ttl, DEFAULT_TTL))
+        self._wait = duration_of("wait", wait, 0)
+        self._value = value
+        self._acquired = acquired
+        self._held: Held
+        self._cause: Exception | None = None
 
-    def _begin(self, held: calls.Held) -> None:
-        self._held = held
-        self.token = held.revision
+    def _acquire(self) -> Flow[None]:
+        self._held = self._acquired or (yield from lease_calls.acquire(self._options, self.key, self._value, self._ttl, self._wait))
+        self.token = self._held.revision
+        self._cause = None
         self._process = os.getpid()
 
     def _is_inherited(self) -> bool:
@@ -42,11 +49,22 @@ class _Lease:
     def _until_renewal(self) -> float:
         return max(self._held.until - self._ttl * 2 / 3 - time.monotonic(), 0)
 
-    def _renew(self) -> Flow[calls.Held]:
-        return calls.renew(Options(self._held.until - time.monotonic(), math.inf), self.key, self._ttl, self._held)
+    def _is_overdue(self) -> bool:
+        return time.monotonic() >= self._held.until
 
-    def _release(self) -> Flow[bool]:
-        return calls.delete(self._options, self.key, wire_condition(self._held.revision, False, False))
+    def _renew(self) -> Flow[Held]:
+        options = replace(self._options, timeout=self._held.until - time.monotonic(), retries=math.inf)
+        return lease_calls.renew(options, self.key, self._ttl, self._held)
+
+    def _release(self) -> Flow[None]:
+        """Deletes the key, which proves that the lease was held throughout. If that fails, the key expires."""
+        was_overdue = self._is_overdue()
+        try:
+            yield from lease_calls.release(self._options, self.key, self._held)
+        except KvError as error:
+            # A lease that expires while its release is delayed has still covered the block.
+            if was_overdue or (isinstance(error, ConditionFailed) and not self._is_overdue()):
+                self._cause = error
 
     def _lost(self) -> LeaseLost:
         return LeaseLost(f"the lease {self.key!r} was lost: {self._cause}")
@@ -56,7 +74,10 @@ class Lease(_Lease):
     """A synchronous lease. Call `check()` periodically in a long block. Leaving the block also checks the lease."""
 
     def __enter__(self) -> Lease:
-        self._begin(self._run(self._acquire))
+        self._run(self._acquire())
+        self._is_given_up = False
+        self._open_blocks = _this_thread.leases
+        self._open_blocks.add(self)
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._keep, name=f"lease {self.key}", daemon=True)
         self._thread.start()
@@ -66,12 +87,12 @@ class Lease(_Lease):
         if self._is_inherited():
             return
         self._ended.set()
+        self._open_blocks.discard(self)
         self._thread.join()
-        self.check()
-        try:
+        if self._cause is None and not (self._is_given_up and self._is_free()):
             self._run(self._release())
-        except KvError:
-            pass  # It ends by itself.
+        if self._cause is not None:
+            raise self._lost() from self._cause
 
     def check(self) -> None:
         """Raises `LeaseLost` if the lease was lost."""
@@ -79,23 +100,46 @@ class Lease(_Lease):
             entry = self._run(calls.get(self._options, self.key))
             if entry is None or entry.created_at != self._held.created_at:
                 raise LeaseLost(f"the lease {self.key!r} was lost, or released by process {self._process}")
+        elif self._cause is None and not self._ended.is_set() and self._is_overdue():
+            # After the process was paused, the block may run before the renewing thread does.
+            self._cause = TimeoutError("it was not renewed in time")
         if self._cause is not None:
             raise self._lost() from self._cause
+
+    def _is_free(self) -> bool:
+        with suppress(KvError):
+            return not self._is_overdue() and self._run(calls.get(self._options, self.key)) is None
+        return False
 
     def _keep(self) -> None:
         while not self._ended.wait(self._until_renewal()):
             try:
                 self._held = self._run(self._renew())
-            except KvError as error:
+            except Exception as error:
                 self._cause = error
                 return
+
+
+class _ThreadLeases(threading.local):
+    def __init__(self) -> None:
+        self.leases: set[Lease] = set()
+
+
+_this_thread = _ThreadLeases()
+
+
+def record_delete(options: Options, key: str) -> None:
+    """Notes that a block has deleted its own lease through the same client, so the missing key is no loss when the block ends."""
+    for lease in tuple(_this_thread.leases):
+        if lease.key == key and lease._options.server is options.server:
+            lease._is_given_up = True
 
 
 class AsyncLease(_Lease):
     """An asyncio lease. If it is lost, the block is canceled and `LeaseLost` is raised."""
 
     async def __aenter__(self) -> AsyncLease:
-        self._begin(await self._run(self._acquire))
+        await self._run(self._acquire())
         self._ended = asyncio.Event()
         block = asyncio.current_task()
         assert block is not None, "a coroutine runs in a task"
@@ -113,10 +157,10 @@ class AsyncLease(_Lease):
                 return
             raise self._lost() from self._cause
         await self._keeper
-        try:
+        if self._cause is None:
             await self._run(self._release())
-        except KvError:
-            pass  # It ends by itself.
+        if self._cause is not None and kind is not asyncio.CancelledError:
+            raise self._lost() from self._cause
 
     async def _keep(self) -> None:
         while True:
@@ -126,7 +170,7 @@ class AsyncLease(_Lease):
                 return
             try:
                 self._held = await self._run(self._renew())
-            except KvError as error:
+            except Exception as error:
                 self._cause = error
                 if not self._ended.is_set():
                     self._block.cancel()

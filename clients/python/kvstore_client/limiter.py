@@ -39,7 +39,7 @@ class _Limiter:
         check_count("window, in milliseconds,", window_ms)
         self._run = run
         self._options = options
-        self._prefix = namespace(prefix, name)
+        self._prefix = namespace(prefix, "limit:", name)
         self._limit = limit
         self._slice_ms = math.ceil(window_ms / SLICES)
 

@@ -24,6 +24,9 @@ Plain = TypeVar("Plain", bound=Union[str, float, list[Any], dict[str, Any], None
 #: Marks a call of `get` without a default, because None is a valid default.
 NO_DEFAULT: Any = ...
 JSON = "application/json"
+CONDITIONS = ("if_revision", "if_absent", "if_present")
+#: `if_match` is not listed, because a write must not lose its condition if a revision is missing.
+OPTIONAL_FIELDS = ("value", "delete", "check", "increment", "merge", "ttl", "initial_ttl", "content_type", "encoding", "if_none_match")
 
 
 @dataclass(frozen=True)
@@ -104,6 +107,14 @@ def seconds_of(duration: Duration) -> float:
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 
+def duration_of(name: str, duration: Duration | None, default: float) -> float:
+    """Returns an optional duration in seconds."""
+    seconds = default if duration is None else seconds_of(duration)
+    if isinstance(seconds, str) or math.isnan(seconds):
+        raise ValueError(f"{name} must be a number of seconds or a timedelta; got {duration!r}")
+    return seconds
+
+
 def wire_ttl(ttl: Any) -> Any:
     """Rounds a TTL up to whole seconds. None, "keep" and invalid values are passed on unchanged."""
     seconds = seconds_of(ttl)
@@ -136,12 +147,12 @@ def name_of(name: Any) -> str:
     return text
 
 
-def namespace(prefix: str, name: str) -> str:
+def namespace(prefix: str | None, default: str, name: str) -> str:
     """The prefix of the keys of a queue or a limiter, without the final colon."""
     check_key(name, "name")
     if ":" in name:
         raise ValueError(f"a name must not contain a colon; got {name!r}")
-    return f"{prefix}{name}"
+    return f"{default if prefix is None else prefix}{name}"
 
 
 def wire_value(value: Value) -> dict[str, Any]:
@@ -154,7 +165,7 @@ def wire_condition(if_revision: int | None, if_absent: bool, if_present: bool) -
     condition: dict[str, int | str] = {}
     if if_revision is not None:
         condition["if_match"] = if_revision
-    if if_present:
+    elif if_present:
         condition["if_match"] = "*"
     if if_absent:
         condition["if_none_match"] = "*"
@@ -163,7 +174,15 @@ def wire_condition(if_revision: int | None, if_absent: bool, if_present: bool) -
 
 def wire_item(item: Mapping[str, Any]) -> dict[str, Any]:
     """Converts a batch item to the wire format. The server rejects unknown fields."""
-    wire = {name: value for name, value in item.items() if name not in ("if_revision", "if_absent", "if_present")}
+    is_patch = item.get("merge") is not None or item.get("increment") is not None
+    is_put = not (is_patch or item.get("delete") or item.get("check"))
+    # None is a value in a put, and clears the expiry in a patch. In any other optional field, it means that the field is absent.
+    nullable = "value" if is_put else "ttl" if is_patch else None
+    wire = {
+        name: value
+        for name, value in item.items()
+        if name not in CONDITIONS and (value is not None or name == nullable or name not in OPTIONAL_FIELDS)
+    }
     check_whole(wire.get("key"))
     wire.update({name: wire_ttl(wire[name]) for name in ("ttl", "initial_ttl") if name in wire})
     if "value" in wire:
@@ -171,7 +190,10 @@ def wire_item(item: Mapping[str, Any]) -> dict[str, Any]:
     if "if_revision" in item and not isinstance(item["if_revision"], int):
         raise TypeError(f"if_revision must be the revision of an entry; got {item['if_revision']!r}")
     condition = wire_condition(item.get("if_revision"), item.get("if_absent", False), item.get("if_present", False))
-    return {**wire, **condition}
+    for name, value in condition.items():
+        if wire.setdefault(name, value) != value:
+            raise TypeError(f"{name} conflicts with another condition of the item; set only one")
+    return wire
 
 
 def time_of(text: str) -> datetime:

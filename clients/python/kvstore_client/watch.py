@@ -49,7 +49,14 @@ class Feed:
         while True:
             # After an error the answer comes at once, and shows that the server is back.
             wait = WAIT if self._is_reached and not attempt else 0
-            request = Request("GET", "changes/", {**self._query, "wait": wait, "cursor": self.cursor}, is_write=False)
+            request = Request(
+                "GET",
+                "changes/",
+                {**self._query, "wait": wait, "cursor": self.cursor},
+                is_write=False,
+                is_long_poll=True,
+                expects="changes",
+            )
             sent = time.monotonic()
             try:
                 page = yield from send(self._options, request)

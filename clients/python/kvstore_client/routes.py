@@ -1,0 +1,85 @@
+"""Chooses the proxy, the CA certificates and the HTTP library for a server.
+
+Each library is imported only if it is needed, because an import takes as long as hundreds of requests.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import ssl
+from typing import Callable, Union
+from urllib.parse import urlsplit
+from urllib.request import getproxies
+
+from .transports import AsyncTransport, Route, Transport
+
+#: True for the usual authorities, a PEM file or a folder of others, a context, or False for no check.
+Verify = Union[bool, str, "os.PathLike[str]", ssl.SSLContext]
+
+
+def transport_for(route: Route) -> Callable[[Route], Transport]:
+    from .transports.on_urllib3 import Urllib3Transport, supports
+
+    if supports(route) and not _needs_httpx(route):
+        return Urllib3Transport
+    from .transports.on_httpx import HttpxTransport
+
+    return HttpxTransport
+
+
+def async_transport_for(route: Route) -> Callable[[Route], AsyncTransport]:
+    if _needs_httpx(route):
+        from .transports.on_httpx import AsyncHttpxTransport
+
+        return AsyncHttpxTransport
+    from .transports.on_aiohttp import AiohttpTransport
+
+    return AiohttpTransport
+
+
+def _needs_httpx(route: Route) -> bool:
+    return route.proxy is not None and not route.proxy.startswith("http://")
+
+
+def proxy_for(base: str) -> str | None:
+    """Returns the environment's proxy for this server."""
+    url = urlsplit(base)
+    host = url.hostname or ""
+    if _is_loopback(host):
+        return None
+    proxies = getproxies()
+    for entry in proxies.get("no", "").lower().split(","):
+        name = entry.strip().split("://")[-1].lstrip("*.")
+        if entry.strip() == "*" or (name and any(f".{own}".endswith(f".{name}") for own in (host, url.netloc.lower()))):
+            return None
+    proxy = proxies.get(url.scheme) or proxies.get("all")
+    if not proxy:
+        return None
+    # GNOME writes socks:// for SOCKS 5.
+    return proxy.replace("socks://", "socks5://", 1) if "://" in proxy else f"http://{proxy}"
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return f".{host.rstrip('.')}".endswith(".localhost")
+    address = getattr(address, "ipv4_mapped", None) or address
+    return address.is_loopback or address.is_unspecified
+
+
+def context_for(verify: bool | str | ssl.SSLContext, base: str) -> ssl.SSLContext:
+    if isinstance(verify, ssl.SSLContext):
+        return verify
+    if not base.startswith("https:"):
+        # It is never used, and loading authorities takes longer than many requests.
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if isinstance(verify, bool):
+        import httpx
+
+        return httpx.create_ssl_context(verify=verify)
+    try:
+        return ssl.create_default_context(capath=verify) if os.path.isdir(verify) else ssl.create_default_context(cafile=verify)
+    except OSError as error:
+        raise ValueError(f"verify={verify!r} is not a PEM file of certificates: {error}") from error
