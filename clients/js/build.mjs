@@ -7,6 +7,9 @@ import { copyFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "no
 
 const IMPORT = /^import (\{[\w, ]+\}) from "(.+)";\n/gm;
 const DECLARATION = /^(export )?((?:async function|function|class|const|let) (\w+))/gm;
+/** Only comments that fill their lines are removed, which needs no parser. */
+const COMMENT = /^ *(\/\/.*|\/\*\*([^*]|\*(?!\/))*\*\/)\n/gm;
+const INDENTATION = /^ +/gm;
 const at = (path) => new URL(path, import.meta.url);
 
 /** The text of a module after that of the modules it imports, each once, and the names that it exports. */
@@ -17,7 +20,8 @@ function join(path, joined = new Set(), declared = new Set()) {
   const own = readFileSync(at(path), "utf8")
     .replaceAll("\r\n", "\n")
     .replace(IMPORT, (_, members, from) => {
-      if (!from.startsWith("./")) return `const ${members} = require("${from}");\n`;
+      // The entry points must share their classes, so the default one is never copied into another.
+      if (!from.startsWith("./") || from === "./kvstore.js") return `const ${members.replaceAll(" as ", ": ")} = require("${from}");\n`;
       if (!joined.has(from)) imported += `${join(from, joined, declared).text}\n`;
       return "";
     })
@@ -30,15 +34,17 @@ function join(path, joined = new Set(), declared = new Set()) {
     });
   const unknown = /^(import|export)\b.*/m.exec(own);
   if (unknown) throw new Error(`${path}: this form is not known: ${unknown[0]}`);
-  return { text: imported + own, exports: `{ ${names.join(", ")} }` };
+  // A directive counts only at the start of a file.
+  const directive = /^"use client";\n/.exec(own)?.[0] ?? "";
+  return { text: directive + imported + own.slice(directive.length), exports: `{ ${names.join(", ")} }` };
 }
 
 rmSync(at("dist"), { recursive: true, force: true });
 mkdirSync(at("dist/cjs"), { recursive: true });
 writeFileSync(at("dist/cjs/package.json"), '{ "type": "commonjs" }\n');
-for (const name of ["kvstore", "react"]) {
+for (const name of ["kvstore", "node", "react"]) {
   const { text, exports } = join(`./${name}.js`);
-  if (name === "kvstore") writeFileSync(at("dist/kvstore.js"), `${text}\nexport ${exports};\n`);
+  if (name === "kvstore") writeFileSync(at("dist/kvstore.js"), `${text.replace(COMMENT, "").replace(INDENTATION, "")}\nexport ${exports};\n`);
   writeFileSync(at(`dist/cjs/${name}.js`), `"use strict";\n${text}\nmodule.exports = ${exports};\n`);
   copyFileSync(at(`${name}.d.ts`), at(`dist/cjs/${name}.d.ts`));
 }

@@ -170,7 +170,7 @@ export interface Queue<T = any> {
   /** Returns the number of jobs that are waiting, delayed or running. Failed jobs do not count. */
   length(options?: CallOptions): Promise<number>;
   /** The jobs that have used up their attempts. They stay until they are deleted. */
-  failed(): AsyncGenerator<Entry<{ task: T; attempts: number; error: string }>, void>;
+  failed(options?: CallOptions): AsyncGenerator<Entry<{ task: T; attempts: number; error: string }>, void>;
 }
 
 export interface Hit {
@@ -216,6 +216,8 @@ export interface StoreOptions extends Omit<CallOptions, "signal"> {
   fetch?: (url: string, init: any) => Promise<any>;
   /** Return every value that is not a JSON document as bytes, even if it is valid text. */
   asBytes?: boolean;
+  /** Sends concurrent gets in one request. By default, only `@kvstore/client/node` does so. */
+  combineGets?: boolean;
 }
 
 export class KvStore {
@@ -258,7 +260,7 @@ export class KvStore {
   page<T = any>(options?: PageOptions): Promise<Page<T>>;
   /** The number of keys in a range. */
   count(options?: RangeOptions): Promise<number>;
-  /** Deletes all keys with a prefix, 10,000 at a time. Returns the number deleted, which may be too low after a retry. */
+  /** Deletes all keys with a prefix, 10,000 at a time. Returns their number. It is not retried if its outcome is unknown. */
   deletePrefix(prefix: string, options?: CallOptions): Promise<number>;
   /** Runs a Redis command and returns its reply. It is not retried if its outcome is unknown. */
   redis<T = any>(command: readonly (string | number)[], options?: CallOptions): Promise<T>;

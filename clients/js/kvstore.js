@@ -1,12 +1,13 @@
 /** The JavaScript client of kvstore, for browsers and Node.js 18 and later. README.md lists its calls. */
 
+import { CombinedGets } from "./combined-gets.js";
 import { ConditionFailed, KvError, LeaseLost } from "./errors.js";
 import { cached, lease } from "./lease.js";
 import { Limiter } from "./limiter.js";
-import { CALL, callOptions, check, checkCount, checkKey, checkRevision, checkWhole } from "./options.js";
+import { CALL, NO_READ, callOptions, check, checkCount, checkKey, checkRevision, checkWhole } from "./options.js";
 import { Queue } from "./queue.js";
 import { BASE, Transport, baseOf, withQuery } from "./transport.js";
-import { Entry, bytesOf, entryOf, toJson, wireCondition, wireItem, wireTtl, wireValue } from "./values.js";
+import { Entry, bytesOf, entryOf, optionalTtl, toJson, wireCondition, wireItem, wireTtl, wireValue } from "./values.js";
 import { live, watch } from "./watch.js";
 
 export { ConditionFailed, Entry, KvError, LeaseLost };
@@ -18,20 +19,30 @@ const BATCH_ITEMS_MAX = 1000;
 const BATCH_CHARS_MAX = 1 << 20;
 const RANGE = ["prefix", "contains", "start", "end"];
 const LIST = [...RANGE, "reverse", "keysOnly", "limit", ...CALL];
-const STORE = ["token", "timeoutMs", "retries", "fetch", "asBytes"];
+const STORE = ["token", "timeoutMs", "retries", "fetch", "asBytes", "combineGets"];
 const absent = "key-not-found";
 const CONDITION = ["ifRevision", "ifAbsent", "ifPresent"];
+/** `node.js` replaces these defaults through a static property. Next.js ties each `fetch` to one page, so its gets must stay separate. */
+const RUNTIME = Symbol.for("kvstore.runtime");
+const FETCH_RUNTIME = { defer: (send) => Promise.resolve().then(send), combineGets: false };
 
 export class KvStore {
   #transport;
+  #gets;
 
-  constructor(url = "http://127.0.0.1:8000", options = {}) {
-    check(options, STORE);
-    this.#transport = new Transport(url, options);
+  constructor(url, options = {}) {
+    options = check(options, STORE);
+    const { connect, defer, combineGets } = new.target[RUNTIME] ?? FETCH_RUNTIME;
+    this.#transport = new Transport(url ?? "http://127.0.0.1:8000", options, connect);
+    if (options.combineGets ?? combineGets) {
+      const readMany = (keys, call) =>
+        this.#transport.send("POST", "read/?snapshot=false", { body: JSON.stringify({ keys }), isWrite: false, expects: "results" }, call);
+      this.#gets = new CombinedGets({ readOne: (key, call) => this.#read(key, call), readMany, defer });
+    }
   }
 
   static fromEnv(options = {}) {
-    check(options, STORE);
+    options = check(options, STORE);
     const env = globalThis.process?.env;
     if (!env) throw new TypeError("this runtime has no process.env; use new KvStore(url, { token }) instead");
     if (options.retries === undefined && /\D/.test(env.KVSTORE_RETRIES ?? "")) {
@@ -41,50 +52,58 @@ export class KvStore {
     return new this(env.KVSTORE_URL ? baseOf(env.KVSTORE_URL, "KVSTORE_URL: ") : undefined, { ...options, token, retries });
   }
 
-  async get(key, options = {}) {
-    check(options, ["default", ...CALL]);
-    const entry = entryAt(key, await this.#transport.send("GET", pathOf(key), { absent }, options), this.#transport.asBytes);
+  async get(key, options) {
+    options = options === undefined ? {} : check(options, ["default", ...CALL]);
+    checkKey(key);
+    const { signal, timeoutMs = this.#transport.timeoutMs, retries = this.#transport.retries } = options;
+    const wire = await (this.#gets ? this.#gets.get(key, signal, timeoutMs, retries) : this.#read(key, options));
+    const entry = entryAt(key, wire, this.#transport.asBytes);
     if (!("default" in options)) return entry;
     return entry ? entry.value : options.default;
   }
 
   async exists(key, options = {}) {
-    check(options, CALL);
+    options = check(options, CALL);
     checkKey(key);
     // Counting a range of one key does not transfer the value.
     return (await this.count({ ...options, start: key, end: key })) > 0;
   }
 
   async getMany(keys, options = {}) {
-    check(options, CALL);
-    keys = Array.from(keys);
+    options = check(options, CALL);
+    keys = listOf("keys", keys);
     keys.forEach(checkWhole);
     const body = toJson({ keys });
-    const { results } = await this.#transport.send("POST", "read/", { body, isWrite: false }, options);
+    const { results } = await this.#transport.send("POST", "read/", { body, isWrite: false, expects: "results" }, options);
     return this.#entriesOf(results);
   }
 
   async put(key, value, options = {}) {
-    check(options, ["ttl", "contentType", ...CONDITION, ...CALL]);
+    options = check(options, ["ttl", "contentType", ...CONDITION, ...CALL]);
     let { contentType } = options;
-    const ttl = wireTtl(options.ttl);
+    const ttl = optionalTtl(options.ttl);
     if (value instanceof Blob) {
       contentType ??= value.type || undefined;
       value = await value.arrayBuffer();
     }
     value = bytesOf(value) ?? value;
+    // The value is here already.
+    const headers = { Prefer: "return=minimal" };
+    // Bytes are copied, because the caller may reuse its buffer while the request waits or is retried.
     const request =
       value instanceof Uint8Array
-        ? { query: { raw: true, ttl }, body: value, type: contentType ?? "application/octet-stream" }
-        : { body: toJson({ ...wireValue(value), content_type: contentType, ttl }) };
-    // The value is here already.
-    const answer = await this.#write("PUT", key, { ...request, headers: { Prefer: "return=minimal" } }, options);
+        ? { headers, query: { raw: true, ttl }, body: value.slice(), type: contentType ?? "application/octet-stream" }
+        : { headers, body: toJson({ value: wireValue(value).value, content_type: contentType, ttl }) };
+    const answer = await this.#write("PUT", key, request, options);
     return Object.assign(entryAt(key, answer), { value });
   }
 
   async putMany(pairs, options = {}) {
-    check(options, ["prefix", "ttl", ...CALL]);
+    options = check(options, ["prefix", "ttl", ...CALL]);
     const { prefix = "", ttl } = options;
+    if (typeof pairs !== "object" || pairs instanceof Promise || pairs[Symbol.asyncIterator]) {
+      throw new TypeError("putMany takes an object, a Map or a synchronous iterable of pairs");
+    }
     // All are serialized first, so that a bad value stops the call before any is stored.
     const items = Array.from(new Map(pairs[Symbol.iterator] ? pairs : Object.entries(pairs)), ([name, value]) => {
       checkKey(Number.isInteger(name) ? `${name}` : name);
@@ -93,7 +112,7 @@ export class KvStore {
     for (let from = 0, to = 0; from < items.length; from = to) {
       let chars = items[to++].length;
       while (to < items.length && to - from < BATCH_ITEMS_MAX && (chars += items[to].length) <= BATCH_CHARS_MAX) to++;
-      const request = { body: `{"items":[${items.slice(from, to)}]}`, headers: { Prefer: "return=minimal" } };
+      const request = { body: `{"items":[${items.slice(from, to)}]}`, headers: { Prefer: "return=minimal" }, expects: "count" };
       await this.#transport.send("POST", "kv/batch/", request, options).catch((error) => {
         throw error instanceof KvError ? Object.assign(error, { stored: from }) : error;
       });
@@ -102,28 +121,29 @@ export class KvStore {
   }
 
   async delete(key, options = {}) {
-    check(options, [...CONDITION, ...CALL]);
+    options = check(options, [...CONDITION, ...CALL]);
     return (await this.#write("DELETE", key, { absent }, options)) !== null;
   }
 
   async increment(key, by = 1, options = {}) {
-    check(options, ["ttl", "initialTtl", ...CONDITION, ...CALL]);
+    options = check(options, ["ttl", "initialTtl", ...CONDITION, ...CALL]);
     return this.#patch(key, { increment: by, ttl: wireTtl(options.ttl), initial_ttl: wireTtl(options.initialTtl) }, options);
   }
 
   async merge(key, members, options = {}) {
-    check(options, ["ttl", ...CONDITION, ...CALL]);
+    options = check(options, ["ttl", ...CONDITION, ...CALL]);
+    if (members === undefined) throw new TypeError("merge takes a key and an object; got undefined");
     return this.#patch(key, { merge: members, ttl: wireTtl(options.ttl) }, options);
   }
 
   async touch(key, ttl, options = {}) {
-    check(options, [...CONDITION, ...CALL]);
+    options = check(options, [...CONDITION, ...CALL]);
     return this.#patch(key, { ttl: wireTtl(ttl) }, options);
   }
 
   async batch(items, options = {}) {
-    check(options, CALL);
-    const list = Array.from(items);
+    options = check(options, CALL);
+    const list = listOf("items", items);
     for (const item of list) {
       checkWhole(item.key);
       checkRevision(item);
@@ -143,12 +163,12 @@ export class KvStore {
   }
 
   async *list(options = {}) {
-    check(options, LIST);
+    options = check(options, LIST);
     for await (const { entries } of this.#pages(options)) yield* entries;
   }
 
   async page(options = {}) {
-    check(options, ["cursor", ...LIST]);
+    options = check(options, ["cursor", ...LIST]);
     const { limit = 100 } = options;
     checkCount("limit", limit);
     const pages = [];
@@ -157,45 +177,45 @@ export class KvStore {
   }
 
   async count(options = {}) {
-    check(options, [...RANGE, ...CALL]);
+    options = check(options, [...RANGE, ...CALL]);
     const { prefix, contains, start, end } = options;
     return this.#total("GET", "count", { prefix, contains, start, end, count_only: true, limit: COUNT_KEYS_MAX }, options);
   }
 
   async deletePrefix(prefix, options = {}) {
-    check(options, CALL);
+    options = check(options, CALL);
     checkKey(prefix, "prefix");
     return this.#total("DELETE", "deleted", { prefix }, options);
   }
 
   async redis(command, options = {}) {
-    check(options, CALL);
+    options = check(options, CALL);
     if (!Array.isArray(command)) throw new TypeError('a command must be an array, such as ["GET", "a"]');
     command.forEach(checkWhole);
-    const request = { body: toJson(command), headers: { "Idempotency-Key": undefined }, isUnsafe: true };
+    const request = { body: toJson(command), idempotency: "refused", expects: "result" };
     return (await this.#transport.send("POST", "redis/", request, options)).result;
   }
 
   watch(options = {}) {
-    check(options, ["prefix", "cursor", "initial", "keysOnly", ...CALL]);
+    options = check(options, ["prefix", "cursor", "initial", "keysOnly", ...CALL]);
     return watch(this.#transport, options);
   }
 
   live(prefix, show, options = {}) {
-    check(options, ["keysOnly", "onError"]);
+    options = check(options, ["keysOnly", "onError"]);
     if (typeof prefix !== "string" || typeof show !== "function") throw new TypeError("live takes a prefix and a function");
     checkWhole(prefix);
     return live(this.#transport, prefix, show, options);
   }
 
   async lease(key, options, work) {
-    check(options, ["ttl", "waitMs", "value", "signal"]);
+    options = check(options, ["ttl", "waitMs", "value", "signal"]);
     if (typeof work !== "function") throw new TypeError("lease takes a key, options and a function");
     return lease(this, key, options, work);
   }
 
   async cached(key, options, compute) {
-    check(options, ["ttl", "waitMs", "signal"]);
+    options = check(options, ["ttl", "waitMs", "signal"]);
     if (typeof compute !== "function") throw new TypeError("cached takes a key, options and a function");
     return cached(this, key, options, compute, this.#transport.asBytes);
   }
@@ -209,42 +229,47 @@ export class KvStore {
   }
 
   async link(key, options = {}) {
-    check(options, ["ttl", "filename", ...CALL]);
+    options = check(options, ["ttl", "filename", ...CALL]);
     return this.#sign(withQuery(pathOf(key), { raw: true }), options);
   }
 
   async changesLink(options = {}) {
-    check(options, ["prefix", "cursor", "initial", "keysOnly", "ttl", ...CALL]);
+    options = check(options, ["prefix", "cursor", "initial", "keysOnly", "ttl", ...CALL]);
     const { prefix, cursor, initial, keysOnly } = options;
     return this.#sign(withQuery("changes/", { prefix, cursor: cursor || undefined, initial, keys_only: keysOnly }), options);
   }
 
   async createToken(name, options = {}) {
-    check(options, ["rights", "prefixes", "grants", "ttl", "requestsPerSecond", ...CALL]);
+    options = check(options, ["rights", "prefixes", "grants", "ttl", "requestsPerSecond", ...CALL]);
     const { rights, prefixes, grants, ttl, requestsPerSecond } = options;
-    const body = toJson({ name, rights, prefixes, grants, ttl: wireTtl(ttl), requests_per_second: requestsPerSecond });
-    return recordOf(await this.#transport.send("POST", "tokens/", { body, isUnsafe: true }, options));
+    const body = toJson({ name, rights, prefixes, grants, ttl: optionalTtl(ttl), requests_per_second: requestsPerSecond });
+    return recordOf(await this.#transport.send("POST", "tokens/", { body, idempotency: "ignored", expects: "token" }, options));
   }
 
   async tokens(options = {}) {
-    check(options, CALL);
-    return (await this.#transport.send("GET", "tokens/", {}, options)).tokens.map(recordOf);
+    options = check(options, CALL);
+    return (await this.#transport.send("GET", "tokens/", { expects: "tokens" }, options)).tokens.map(recordOf);
   }
 
   async revokeToken(name, options = {}) {
-    check(options, CALL);
+    options = check(options, CALL);
     if (typeof name !== "string" || !/^[\w-]+$/.test(name)) throw new TypeError(`${JSON.stringify(name)} is not a valid token name`);
-    return (await this.#transport.send("DELETE", `tokens/${name}/`, { absent: "token-not-found" }, options)) !== null;
+    return (await this.#transport.send("DELETE", `tokens/${name}/`, { absent: "token-not-found", idempotency: "ignored" }, options)) !== null;
   }
 
   async access(options = {}) {
-    check(options, CALL);
-    return recordOf(await this.#transport.send("GET", "access/", {}, options));
+    options = check(options, CALL);
+    return recordOf(await this.#transport.send("GET", "access/", { expects: "token_required" }, options));
+  }
+
+  /** @type {(key: string, options: object) => Promise<unknown>} */
+  #read(key, options) {
+    return this.#transport.send("GET", pathOf(key), { absent }, options);
   }
 
   async #sign(path, options) {
-    const body = toJson({ path: BASE + path, ttl: wireTtl(options.ttl), filename: options.filename });
-    return this.#transport.base + (await this.#transport.send("POST", "links/", { body, isWrite: false }, options)).url;
+    const body = toJson({ path: BASE + path, ttl: optionalTtl(options.ttl), filename: options.filename });
+    return this.#transport.base + (await this.#transport.send("POST", "links/", { body, isWrite: false, expects: "url" }, options)).url;
   }
 
   async *#pages(options) {
@@ -253,7 +278,7 @@ export class KvStore {
     const query = { prefix, contains, start, end, reverse, keys_only: keysOnly, cursor: cursor || undefined };
     for (let left = limit; left > 0;) {
       query.limit = Math.min(left, PAGE_ENTRIES_MAX);
-      const page = await this.#transport.send("GET", "kv/", { query }, options);
+      const page = await this.#transport.send("GET", "kv/", { query, expects: "results" }, options);
       yield { entries: this.#entriesOf(page.results), nextCursor: page.next_cursor ?? null };
       // A page may be empty though others follow.
       if (!page.has_more) return;
@@ -268,8 +293,11 @@ export class KvStore {
 
   /** The sum of a member over all pages of a range. Ranges take no idempotency key. */
   async #total(method, member, query, options) {
+    const request = { query, expects: member, idempotency: method === "GET" ? undefined : "refused" };
     for (let total = 0; ;) {
-      const page = await this.#transport.send(method, "kv/", { query, headers: { "Idempotency-Key": undefined } }, options);
+      const page = await this.#transport.send(method, "kv/", request, options).catch((error) => {
+        throw request.idempotency && total ? afterWrite(error) : error;
+      });
       total += page[member];
       if (!page.has_more) return total;
       query.cursor = page.next_cursor;
@@ -281,13 +309,14 @@ export class KvStore {
     // The answer to a repeat has no value, unless it counts.
     const isWhole = !answer || "value" in answer;
     const entry = entryAt(key, answer, this.#transport.asBytes);
-    return isWhole ? entry : this.#present(key, options, entry);
+    if (isWhole || options[NO_READ]) return entry;
+    return this.#present(key, options, entry).catch((error) => Promise.reject(afterWrite(error)));
   }
 
   /** What is there now, or `otherwise` where the token may write and not read. */
   async #present(key, options, otherwise) {
     try {
-      return await this.get(key, callOptions(options));
+      return entryAt(key, await this.#read(key, options), this.#transport.asBytes);
     } catch (error) {
       if (error.status === 403) return otherwise;
       throw error;
@@ -297,11 +326,13 @@ export class KvStore {
   async #write(method, key, request, options) {
     const path = pathOf(key);
     const { if_match, if_none_match } = wireCondition(options);
-    const headers = { ...request.headers, "If-Match": if_match, "If-None-Match": if_none_match };
+    const headers = (request.headers ??= {});
+    if (if_match !== undefined) headers["If-Match"] = if_match;
+    if (if_none_match) headers["If-None-Match"] = if_none_match;
     return this.#conditional(
       () => key,
       options,
-      () => this.#transport.send(method, path, { ...request, headers }, options),
+      () => this.#transport.send(method, path, request, options),
     );
   }
 
@@ -312,11 +343,20 @@ export class KvStore {
     } catch (error) {
       if (error instanceof ConditionFailed) {
         error.key = keyOf(error);
-        error.entry = await this.#present(error.key, options);
+        if (!options[NO_READ]) error.entry = await this.#present(error.key, options);
       }
       throw error;
     }
   }
+}
+
+/**
+ * `Array.from` alone would turn a string into its letters, and a promise or a single item into an empty list.
+ * @type {(name: string, list: any) => any[]}
+ */
+function listOf(name, list) {
+  if (typeof list === "string" || !(list?.[Symbol.iterator] || list?.length >= 0)) throw new TypeError(`${name} must be an array or another iterable`);
+  return Array.from(list);
 }
 
 /** A token or a caller's rights, with names in camel case and times as dates. */
@@ -324,6 +364,12 @@ function recordOf(wire) {
   const camel = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
   return Object.fromEntries(Object.entries(wire).map(([name, value]) => [camel(name), name.endsWith("_at") ? new Date(value) : value]));
 }
+
+/**
+ * Marks an error that followed an applied write, so that the caller does not conclude that the call is safe to repeat.
+ * @type {(error: unknown) => unknown}
+ */
+const afterWrite = (error) => (error instanceof KvError ? Object.assign(error, { outcome: "unknown" }) : error);
 
 /** An entry that must be about this key. */
 function entryAt(key, answer, asBytes) {

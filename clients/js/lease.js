@@ -3,28 +3,27 @@
 import { sleep } from "./backoff.js";
 import { ConditionFailed, LeaseLost } from "./errors.js";
 import { fitKey } from "./helper-keys.js";
+import { NO_READ, URGENT } from "./options.js";
 import { valueAsRead, wireTtl } from "./values.js";
 
 const POLL_MS_MAX = 1000;
 const LEASE_SUFFIX = ":lease";
+const DEFAULT_TTL = 30;
+/** After a retry, a write would otherwise return the current entry, which may belong to the next holder. */
+const AS_HOLDER = { [URGENT]: true, [NO_READ]: true };
 
-export async function lease(kv, key, { ttl = 30, waitMs = 0, value = "held", signal }, work) {
-  ttl = wireTtl(ttl);
-  const held = await acquire(kv, key, { value, ttl, waitMs, signal });
-  const token = held.revision;
-  const lost = new AbortController();
-  const ended = new AbortController();
-  const renewing = renew(kv, key, ttl, held, ended.signal).catch((cause) => {
-    lost.abort(new LeaseLost(`the lease ${JSON.stringify(key)} was lost: ${cause.message}`, { cause }));
-  });
-  try {
-    return await work({ key, token, signal: lost.signal });
-  } finally {
-    ended.abort();
-    await renewing;
-    lost.signal.throwIfAborted();
-    // Where it can't be given back, it ends by itself.
-    await kv.delete(key, { ifRevision: held.revision }).catch(() => {});
+/**
+ * @typedef {import("./kvstore.js").KvStore} KvStore
+ * @typedef {{ revision: number, until: number }} Held
+ */
+
+export async function lease(kv, key, { ttl, waitMs = 0, value = "held", signal }, work) {
+  ttl = wireTtl(ttl ?? DEFAULT_TTL);
+  if (ttl === "keep") throw new TypeError("the ttl of a lease must be a number of seconds");
+  const end = performance.now() + waitMs;
+  for (;;) {
+    const held = await acquireOrPause(kv, key, { value, ttl, end, signal });
+    if (held) return hold(kv, key, ttl, held, work);
   }
 }
 
@@ -32,27 +31,63 @@ export async function lease(kv, key, { ttl = 30, waitMs = 0, value = "held", sig
 export async function cached(kv, key, { ttl, waitMs = 60_000, signal }, compute, asBytes) {
   const get = () => kv.get(key, { signal });
   const fill = async () => (await get()) ?? { value: valueAsRead(await kv.put(key, await compute(), { ttl, signal }), asBytes) };
-  return ((await get()) ?? (await lease(kv, fitKey(key, LEASE_SUFFIX.length) + LEASE_SUFFIX, { waitMs, signal }, fill))).value;
-}
-
-async function acquire(kv, key, { value, ttl, waitMs, signal }) {
   const end = performance.now() + waitMs;
   for (;;) {
-    let sent = performance.now();
-    let revision;
-    try {
-      ({ revision } = await kv.put(key, value, { ttl, ifAbsent: true, signal }));
-      // After an outage the answer may be that of a lease which has ended since.
-      if (performance.now() - sent > (ttl * 1000) / 3) {
-        sent = performance.now();
-        ({ revision } = await kv.touch(key, ttl, { ifRevision: revision, signal }));
-      }
-      return { revision, until: sent + ttl * 1000 };
-    } catch (error) {
-      const left = end - performance.now();
-      if (!(error instanceof ConditionFailed) || (left <= 0 && !revision)) throw error;
-      await sleep(Math.min(POLL_MS_MAX * Math.random(), left), signal);
+    const entry = await get();
+    if (entry) return entry.value;
+    const leaseKey = fitKey(key, LEASE_SUFFIX.length) + LEASE_SUFFIX;
+    const held = await acquireOrPause(kv, leaseKey, { value: "held", ttl: DEFAULT_TTL, end, signal });
+    if (held) return (await hold(kv, leaseKey, DEFAULT_TTL, held, fill)).value;
+  }
+}
+
+/** @type {(kv: KvStore, key: string, options: { value: unknown, ttl: number, end: number, signal?: AbortSignal }) => Promise<Held | undefined>} */
+async function acquireOrPause(kv, key, { value, ttl, end, signal }) {
+  let sent = performance.now();
+  const isLast = sent >= end;
+  let revision;
+  try {
+    ({ revision } = await kv.put(key, value, { ttl, ifAbsent: true, signal, [NO_READ]: !isLast }));
+    // After an outage the answer may be that of a lease which has ended since.
+    if (performance.now() - sent > (ttl * 1000) / 3) {
+      sent = performance.now();
+      ({ revision } = await kv.touch(key, ttl, { ifRevision: revision, signal, ...AS_HOLDER }));
     }
+    return { revision, until: sent + ttl * 1000 };
+  } catch (error) {
+    if (!(error instanceof ConditionFailed) || (isLast && !revision)) throw error;
+    await sleep(Math.min(POLL_MS_MAX * Math.random(), end - performance.now()), signal);
+  }
+}
+
+/** @type {<T>(kv: KvStore, key: string, ttl: number, held: Held, work: (lease: import("./kvstore.js").Lease) => T) => Promise<T>} */
+async function hold(kv, key, ttl, held, work) {
+  const lost = new AbortController();
+  const ended = new AbortController();
+  const lose = (cause) => lost.abort(new LeaseLost(`the lease ${JSON.stringify(key)} was lost: ${cause.message}`, { cause }));
+  const renewing = renew(kv, key, ttl, held, ended.signal).catch(lose);
+  try {
+    return await work({ key, token: held.revision, signal: lost.signal });
+  } finally {
+    ended.abort();
+    await renewing;
+    if (!lost.signal.aborted) await release(kv, key, held).catch(lose);
+    lost.signal.throwIfAborted();
+  }
+}
+
+/**
+ * Deletes the key, which proves that the lease was held throughout. If that fails, the key expires.
+ * @type {(kv: KvStore, key: string, held: Held) => Promise<void>}
+ */
+async function release(kv, key, held) {
+  const isOverdue = () => performance.now() >= held.until;
+  const wasOverdue = isOverdue();
+  try {
+    await kv.delete(key, { ifRevision: held.revision, ...AS_HOLDER });
+  } catch (error) {
+    // A lease that expires while its release is delayed has still covered the work.
+    if (wasOverdue || (error instanceof ConditionFailed && !isOverdue())) throw error;
   }
 }
 
@@ -63,7 +98,7 @@ async function renew(kv, key, ttl, held, ended) {
     if (ended.aborted) return;
     // The server counts from when the request arrives, so the lease is given up before another can have it.
     const sent = performance.now();
-    const { revision } = await kv.touch(key, ttl, { ifRevision: held.revision, timeoutMs: held.until - sent, retries: Infinity });
+    const { revision } = await kv.touch(key, ttl, { ifRevision: held.revision, timeoutMs: held.until - sent, retries: Infinity, ...AS_HOLDER });
     Object.assign(held, { revision, until: sent + ttl * 1000 });
   }
 }

@@ -12,7 +12,7 @@ export class Limiter {
   #windowMs;
 
   constructor(kv, name, options) {
-    check(options, ["limit", "windowMs", "prefix"]);
+    options = check(options, ["limit", "windowMs", "prefix"]);
     const { limit, windowMs, prefix = "limit:" } = options;
     checkCount("limit", limit);
     checkCount("windowMs", windowMs);
@@ -20,7 +20,7 @@ export class Limiter {
   }
 
   async hit(id, options = {}) {
-    check(options, CALL);
+    options = check(options, CALL);
     checkKey(Number.isInteger(id) ? `${id}` : id, "visitor's id");
     const sliceMs = Math.ceil(this.#windowMs / SLICES);
     const now = () => Math.floor(Date.now() / sliceMs);

@@ -3,7 +3,7 @@
 import { backoffMs, sleep } from "./backoff.js";
 import { ConditionFailed } from "./errors.js";
 import { fitKey } from "./helper-keys.js";
-import { CALL, callOptions, check, checkCount, namespace } from "./options.js";
+import { CALL, URGENT, callOptions, check, checkCount, namespace } from "./options.js";
 import { randomId } from "./transport.js";
 import { wireTtl, wireValue } from "./values.js";
 
@@ -23,7 +23,7 @@ export class Queue {
   #options;
 
   constructor(kv, name, options) {
-    check(options, ["prefix", "attempts", "backoffMs", "leaseTtl"]);
+    options = check(options, ["prefix", "attempts", "backoffMs", "leaseTtl"]);
     const { prefix = "queue:", attempts = 5, backoffMs = 1000, leaseTtl: seconds = 30 } = options;
     const leaseTtl = wireTtl(seconds);
     checkCount("attempts", attempts);
@@ -34,7 +34,7 @@ export class Queue {
   }
 
   item(task, options = {}) {
-    check(options, ["delayMs"]);
+    options = check(options, ["delayMs"]);
     // Refuses undefined, which JSON would leave out.
     wireValue(task);
     const id = (added++ % 2 ** 32).toString(16).padStart(8, "0") + randomId().slice(8);
@@ -42,23 +42,23 @@ export class Queue {
   }
 
   async add(task, options = {}) {
-    check(options, ["delayMs", ...CALL]);
+    options = check(options, ["delayMs", ...CALL]);
     const { key, value } = this.item(task, { delayMs: options.delayMs });
     await this.#kv.put(key, value, callOptions(options));
     return idOf(key);
   }
 
   async length(options = {}) {
-    check(options, CALL);
+    options = check(options, CALL);
     return this.#kv.count({ ...options, prefix: `${this.#prefix}due:` });
   }
 
-  failed() {
-    return this.#kv.list({ prefix: `${this.#prefix}failed:` });
+  failed(options = {}) {
+    return this.#kv.list({ ...check(options, CALL), prefix: `${this.#prefix}failed:` });
   }
 
   async work(handle, options = {}) {
-    check(options, ["signal", "untilEmpty", "onError"]);
+    options = check(options, ["signal", "untilEmpty", "onError"]);
     if (typeof handle !== "function") throw new TypeError("work takes a function");
     const { signal, untilEmpty, onError = (error, job) => console.error(`${this.#prefix}${job?.id ?? ""}`, error) } = options;
     for (let idle = 0; !signal?.aborted; idle++) {
@@ -108,7 +108,7 @@ export class Queue {
 
   async #run(key, handle, signal, onError) {
     const { attempts, backoffMs: firstDelayMs, leaseTtl } = this.#options;
-    const patient = { timeoutMs: leaseTtl * 1000, retries: Infinity };
+    const patient = { timeoutMs: leaseTtl * 1000, retries: Infinity, [URGENT]: true };
     // The new version counts this attempt, also if the process dies.
     const entry = await this.#kv.touch(key, null, patient);
     if (!entry) return;

@@ -3,9 +3,12 @@
 
 import { useEffect, useState } from "react";
 
+import { check } from "./options.js";
+
 const LOADING = { entries: [], isLoading: true };
 
-export function useLive(kv, prefix, { keysOnly } = {}) {
+export function useLive(kv, prefix, options = {}) {
+  const { keysOnly } = check(options, ["keysOnly"]);
   const subscribe = (set) => {
     let entries = LOADING.entries;
     const onError = (error) => set({ entries, isLoading: false, error });
@@ -14,7 +17,8 @@ export function useLive(kv, prefix, { keysOnly } = {}) {
   return useSubscription(subscribe, [kv, prefix, keysOnly]) ?? LOADING;
 }
 
-export function useLink(kv, key, { ttl, filename } = {}) {
+export function useLink(kv, key, options = {}) {
+  const { ttl, filename } = check(options, ["ttl", "filename"]);
   const subscribe = (set) => {
     const stop = new AbortController();
     const { signal } = stop;

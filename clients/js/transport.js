@@ -1,7 +1,10 @@
 /** Requests to one server: their URLs, time limits and repeats, and what their answers mean. It knows no operation. */
 
-import { backoffMs, deadline, sleep } from "./backoff.js";
+import { onAbort } from "./abort.js";
+import { backoffMs, sleep, startTimer } from "./backoff.js";
 import { ConditionFailed, KvError } from "./errors.js";
+import { URGENT } from "./options.js";
+import { REQUESTS_MAX, Slots } from "./slots.js";
 
 export const BASE = "/kv-store/v1/";
 const PROBLEM = "urn:kvstore:problem:";
@@ -11,14 +14,23 @@ const RETRYABLE = [429, 502, 503, 504];
 const UNSENT = /ECONNREFUSED|ConnectionRefused|ENOTFOUND|EAI_|CONNECT_TIMEOUT/;
 const UNTRUSTED = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE|WRONG_VERSION_NUMBER|PACKET_LENGTH/;
 const LOOPBACK = /^https?:\/\/(([^/]+\.)?localhost|127(\.\d+){3}|0\.0\.0\.0|\[::1\])[:/]/;
+/** An urgent request divides its time among this many attempts, unless they would be too short to cross a slow network. */
+const URGENT_ATTEMPTS = 3;
+const URGENT_ATTEMPT_MS_MIN = 500;
 
 export class Transport {
   #url;
   #base;
+  #connect;
+  #start;
+  #slots = new Slots();
+  /** Once kvstore has responded, another program's error page means an outage instead of a wrong URL. */
+  #isReached = false;
 
-  constructor(url, { token, timeoutMs = 30_000, retries = Infinity, fetch, asBytes }) {
+  constructor(url, { token, timeoutMs = 30_000, retries = Infinity, fetch, asBytes }, connect) {
     Object.assign(this, { token, timeoutMs, retries, fetch, asBytes });
     this.#url = url;
+    this.#connect = fetch ? undefined : connect;
     // A relative URL waits for the first call: a page's modules may be run on a server first.
     if (!/^[./]/.test(url) || globalThis.location) this.#base = baseOf(url);
   }
@@ -29,45 +41,103 @@ export class Transport {
 
   /**
    * The answer to a request, or null where the problem is its `absent`. Transient errors are retried until the time is up; a write has
-   * an idempotency key, so that a retry gets the first answer. One that `isUnsafe` is retried only where it was not applied.
+   * an idempotency key, so that a retry gets the first answer. If the route's `idempotency` is "ignored" or "refused", the write is retried
+   * only if it was not applied.
    */
-  async send(method, path, request, { signal, timeoutMs = this.timeoutMs, retries = this.retries } = {}) {
+  async send(method, path, request, { signal, timeoutMs = this.timeoutMs, retries = this.retries, [URGENT]: isUrgent } = {}) {
     const url = this.base + BASE + withQuery(path, request.query);
     const isWrite = request.isWrite ?? method !== "GET";
-    const init = { method, headers: this.#headers(request, isWrite), body: request.body, redirect: "manual", ...serverInit(url) };
-    // Throws for a bad token or media type, which fetch would report like a lost connection.
-    new Headers(init.headers);
+    const init = { method, headers: this.#headers(request, isWrite), body: request.body };
     const end = performance.now() + timeoutMs;
-    const limit = deadline(signal, timeoutMs);
+    const shareMs = isUrgent ? Math.max(timeoutMs / URGENT_ATTEMPTS, URGENT_ATTEMPT_MS_MIN) : Infinity;
+    const bypassesPool = isUrgent || request.isLongPoll;
     let isUnknown = false;
-    try {
-      for (let attempt = 0, failures = 0; ; attempt++) {
-        const { answer, error } = await exchange(this.fetch ?? fetch, url, { ...init, signal: limit.signal }, request.absent);
-        if (!error) return answer;
-        signal?.throwIfAborted();
-        // That the last attempt was not applied says nothing of an earlier one.
-        isUnknown ||= error.outcome === "unknown";
-        error.outcome = isWrite ? (isUnknown ? "unknown" : "not_applied") : undefined;
-        const pause = backoffMs(attempt, error);
-        if (error.status !== 429) failures++;
-        const isOver = !retries || failures > retries || performance.now() + pause >= end;
-        if (isOver || !error.isRetryable || (isUnknown && request.isUnsafe)) throw error;
-        await sleep(pause, signal);
-      }
-    } finally {
-      limit.clear();
+    for (let attempt = 0, failures = 0; ; attempt++) {
+      signal?.throwIfAborted();
+      // If one connection has died silently, the idle ones probably have too.
+      const limits = { signal, ms: Math.min(end - performance.now(), shareMs), bypassesPool, needsNewConnection: isUrgent && attempt > 0 };
+      const { response, failure } = await this.#attempt(url, init, limits);
+      const { answer, error } = failure ? { error: failure } : this.#read(url, method, response, request.expects);
+      if (!error) return answer;
+      if (error.code === request.absent) return null;
+      signal?.throwIfAborted();
+      // That the last attempt was not applied says nothing of an earlier one.
+      isUnknown ||= error.outcome === "unknown";
+      error.outcome = isWrite ? (isUnknown ? "unknown" : "not_applied") : undefined;
+      const pause = backoffMs(attempt, error, shareMs / URGENT_ATTEMPTS);
+      if (error.status !== 429) failures++;
+      const isOver = !retries || failures > retries || performance.now() + pause >= end;
+      if (isOver || !error.isRetryable || (isUnknown && request.idempotency)) throw error;
+      await sleep(pause, signal);
     }
   }
 
-  #headers({ headers, body, type = "application/json" }, isWrite) {
-    return defined({
-      Accept: "application/json",
-      "Content-Type": body === undefined ? undefined : type,
-      Authorization: this.token && `Bearer ${this.token}`,
-      "Idempotency-Key": isWrite ? randomId() : undefined,
-      ...headers,
-    });
+  /**
+   * Waits for a slot, and sends the request once.
+   * @param {string} url
+   * @param {import("./node-http.js").Init} init
+   * @param {{ signal?: AbortSignal, ms: number, bypassesPool?: boolean, needsNewConnection?: boolean }} limits
+   * @returns {Promise<{ response?: import("./node-http.js").Received, failure?: KvError }>}
+   */
+  async #attempt(url, init, { signal, ms, bypassesPool, needsNewConnection }) {
+    this.#start ??= this.#connect?.(this.base, LOOPBACK.test(url)) ?? ((url, init) => startFetch(this.fetch ?? fetch, url, init));
+    let started;
+    let isLate = false;
+    const stop = () => {
+      isLate = true;
+      if (started) started.cancel();
+      else if (turn) this.#slots.release(turn);
+    };
+    const unlisten = onAbort(signal, stop);
+    const timer = startTimer(ms, stop);
+    const turn = bypassesPool ? undefined : this.#slots.acquire(performance.now() + ms);
+    try {
+      if (turn?.ready) {
+        await turn.ready;
+        if (isLate || performance.now() >= turn.end) return { failure: unsent(url) };
+      }
+      started = this.#start(url, init, needsNewConnection);
+      return { response: await started.response };
+    } catch (cause) {
+      // By such an error Next.js learns that a page is dynamic.
+      if (cause?.digest) throw cause;
+      return { failure: unanswered(url, cause, isLate) };
+    } finally {
+      clearTimeout(timer);
+      unlisten?.();
+      if (turn) this.#slots.release(turn);
+    }
   }
+
+  /**
+   * `expects` is a field that tells the server's response, or its first item, from a proxy's own JSON.
+   * @type {(url: string, method: string, response: import("./node-http.js").Received, expects?: string) => { answer?: unknown, error?: KvError }}
+   */
+  #read(url, method, response, expects = "key") {
+    const said = response.status === 204 ? {} : parsed(response.text);
+    const isExpected = response.status === 204 ? method === "DELETE" : expects in Object(said?.[0] ?? said);
+    const error = isSuccess(response.status) && isExpected ? undefined : refused(url, response, said, this.#isReached);
+    this.#isReached ||= error?.code !== "bad-answer";
+    return { answer: said, error };
+  }
+
+  #headers({ headers, body, type, idempotency }, isWrite) {
+    const all = { Accept: "application/json", ...headers };
+    if (body !== undefined) all["Content-Type"] = type === undefined ? "application/json" : headerOf("content type", type);
+    if (this.token) all.Authorization = `Bearer ${headerOf("token", this.token)}`;
+    if (isWrite && idempotency !== "refused") all["Idempotency-Key"] = randomId();
+    return all;
+  }
+}
+
+/**
+ * Throws for a bad token or media type, which fetch would report like a lost connection.
+ * @type {(what: string, value: unknown) => string}
+ */
+function headerOf(what, value) {
+  const text = String(value).trim();
+  if (/[^\t -~\x80-\xff]/.test(text)) throw new TypeError(`the ${what} contains a character that is not allowed in an HTTP header`);
+  return text;
 }
 
 let directAgent;
@@ -83,27 +153,28 @@ function serverInit(url) {
   return init;
 }
 
-/** One attempt: `{ answer }` or `{ error }`. */
-async function exchange(fetch, url, init, absent) {
-  let response, text;
-  try {
-    response = await fetch(url, init);
-    text = await response.text();
-  } catch (cause) {
-    // By such an error Next.js learns that a page is dynamic.
-    if (cause?.digest) throw cause;
-    return { error: unanswered(url, cause, init.signal.aborted) };
-  }
-  if (response.status === 204) return { answer: {} };
-  const said = parsed(text);
-  if (response.ok && said) return { answer: said };
-  const error = refused(url, response, said);
-  return error.code === absent ? { answer: null } : { error };
+/** @type {(fetch: Function, url: string, init: object) => ReturnType<import("./node-http.js").Start>} */
+function startFetch(fetch, url, init) {
+  const controller = new AbortController();
+  const receive = async () => {
+    const response = await fetch(url, { ...init, redirect: "manual", ...serverInit(url), signal: controller.signal });
+    return { status: response.status ?? (response.ok ? 200 : 0), headers: response.headers, text: await response.text() };
+  };
+  return { response: receive(), cancel: () => controller.abort() };
+}
+
+/** @type {(status: number) => boolean} */
+const isSuccess = (status) => status >= 200 && status < 300;
+
+/** @type {(url: string) => KvError} */
+function unsent(url) {
+  const reason = `the request timed out before it was sent (all ${REQUESTS_MAX} connections of this client were busy)`;
+  return new KvError(`no response from ${url}: ${reason}`, { code: "timeout", outcome: "not_applied", isRetryable: true });
 }
 
 function unanswered(url, cause, isLate) {
   const system = cause?.cause ?? cause ?? {};
-  const isUntrusted = UNTRUSTED.test(system.code);
+  const isUntrusted = UNTRUSTED.test(system.code) || (system.code === "EPROTO" && /wrong version number|packet length/.test(system.message));
   const reason = isLate ? "the request timed out" : system.message || system.code;
   const advice = isUntrusted ? "; check the URL, and specify a private CA certificate in NODE_EXTRA_CA_CERTS" : "";
   const outcome = isUntrusted || UNSENT.test(system.code) || system.syscall === "connect" ? "not_applied" : "unknown";
@@ -111,15 +182,18 @@ function unanswered(url, cause, isLate) {
   return new KvError(`no response from ${url}: ${reason}${advice}`, members);
 }
 
-function refused(url, response, said) {
+function refused(url, response, said, isReached) {
   const { status } = response;
   const isProblem = typeof said?.type === "string" && said.type.startsWith(PROBLEM);
+  const isRefusal = status < 500 && !isSuccess(status);
+  const isOutage = isReached && !isProblem && (!isRefusal || status === 404 || status === 408);
+  const advice = isOutage ? "a proxy may be unable to reach the server" : "check the URL";
   const members = {
     status,
     code: isProblem ? said.type.slice(PROBLEM.length) : "bad-answer",
-    detail: isProblem ? said.detail : `${url} returned HTTP ${status || "redirect"}, but not a kvstore response; check the URL`,
-    outcome: said?.outcome ?? (status >= 500 || response.ok ? "unknown" : "not_applied"),
-    isRetryable: RETRYABLE.includes(status),
+    detail: isProblem ? said.detail : `${url} returned HTTP ${status || "redirect"}, but not a kvstore response; ${advice}`,
+    outcome: said?.outcome === "not_applied" || (isRefusal && !isOutage) ? "not_applied" : "unknown",
+    isRetryable: isOutage || RETRYABLE.includes(status),
     retryAfter: retryAfter(response.headers),
     reason: said?.reason,
     errors: isProblem ? said.errors : undefined,
@@ -156,14 +230,15 @@ export function baseOf(text, source = "") {
   } catch {
     url = {};
   }
-  if (!/^https?:$/.test(url.protocol) || url.username || url.search || url.hash) {
+  if (!/^https?:$/.test(url.protocol) || url.username || url.password || url.search || url.hash) {
     throw new TypeError(`${source}${JSON.stringify(text)} is not a valid server URL; use the format http://host:port`);
   }
   return url.href.replace(/\/+$/, "").replace(/\/kv-store\/v1$/, "");
 }
 
 export function withQuery(path, query) {
-  const text = new URLSearchParams(defined(query ?? {})).toString();
+  if (!query) return path;
+  const text = new URLSearchParams(defined(query)).toString();
   return path + (text && (path.includes("?") ? "&" : "?") + text);
 }
 
@@ -171,6 +246,7 @@ const defined = (members) => Object.fromEntries(Object.entries(members).filter((
 
 /** `crypto.randomUUID` is missing on pages without TLS, and `crypto` in Node.js 18. */
 export function randomId() {
+  if (globalThis.crypto?.randomUUID) return globalThis.crypto.randomUUID().replace(/-/g, "");
   const bytes = new Uint8Array(16).map(() => Math.random() * 256);
   globalThis.crypto?.getRandomValues(bytes);
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");

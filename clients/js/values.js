@@ -1,6 +1,8 @@
 /** Entries, values and conditions, between their forms in JavaScript and on the wire. */
 
 const JSON_TYPE = "application/json";
+const OPTIONAL_FIELDS = ["delete", "check", "increment", "merge", "initial_ttl", "content_type", "encoding", "if_none_match"];
+const CALL_ARGUMENTS_MAX = 8192;
 
 /** A key with its value, revision and times. */
 export class Entry {
@@ -12,7 +14,7 @@ export class Entry {
     this.version = wire.version;
     this.revision = wire.revision;
     this.createdAt = new Date(wire.created_at);
-    this.updatedAt = new Date(wire.updated_at);
+    this.updatedAt = new Date(wire.updated_at === wire.created_at ? this.createdAt : wire.updated_at);
     if (wire.expires_at) this.expiresAt = new Date(wire.expires_at);
   }
 
@@ -54,6 +56,12 @@ export function wireTtl(ttl) {
   return typeof ttl === "number" ? Math.ceil(ttl) : ttl;
 }
 
+/**
+ * Converts the TTL of an operation in which null has no meaning of its own.
+ * @type {(ttl: unknown) => unknown}
+ */
+export const optionalTtl = (ttl) => wireTtl(ttl ?? undefined);
+
 /** The bytes of a value that is made of bytes; undefined for any other. */
 export function bytesOf(value) {
   if (value instanceof ArrayBuffer) return new Uint8Array(value);
@@ -91,22 +99,43 @@ export function wireValue(value) {
 }
 
 /** An item of a batch as it travels. The server refuses members that it does not know. */
-export function wireItem({ value, contentType, ttl, initialTtl, ifRevision, ifAbsent, ifPresent, ...item }) {
-  const isPut = !["delete", "check", "increment", "merge"].some((verb) => verb in item);
-  const condition = wireCondition({ ifRevision, ifAbsent, ifPresent });
-  return { ...item, ...(isPut && wireValue(value)), content_type: contentType, ttl: wireTtl(ttl), initial_ttl: wireTtl(initialTtl), ...condition };
+export function wireItem({ value, contentType, ttl, initialTtl, ifRevision, ifAbsent, ifPresent, ...fields }) {
+  if ("if_match" in fields && fields.if_match == null) throw new TypeError(`if_match must be a revision or an ETag; got ${fields.if_match}`);
+  const isPatch = fields.increment != null || fields.merge != null;
+  const isPut = !(isPatch || fields.delete || fields.check);
+  // Null is a value in a put, and clears the expiry in a patch. In any other optional field, it means that the field is absent.
+  const wire = {
+    ...((isPut || value != null) && wireValue(value)),
+    content_type: contentType ?? undefined,
+    ttl: isPatch ? wireTtl(ttl) : optionalTtl(ttl),
+    initial_ttl: optionalTtl(initialTtl),
+    ...wireCondition({ ifRevision, ifAbsent, ifPresent }),
+  };
+  for (const [name, given] of Object.entries(fields)) {
+    if (given == null && OPTIONAL_FIELDS.includes(name)) continue;
+    const field = name === "initial_ttl" ? wireTtl(given) : given;
+    if (wire[name] !== undefined && wire[name] !== field) throw new TypeError(`${name} conflicts with another field of the item; set only one`);
+    wire[name] = field;
+  }
+  return wire;
 }
 
 export function wireCondition({ ifRevision, ifAbsent, ifPresent }) {
-  return { if_match: ifPresent ? "*" : ifRevision, if_none_match: ifAbsent ? "*" : undefined };
+  return { if_match: ifRevision ?? (ifPresent ? "*" : undefined), if_none_match: ifAbsent ? "*" : undefined };
 }
 
 function toBase64(bytes) {
+  if (globalThis.Buffer) return globalThis.Buffer.from(bytes).toString("base64");
   let text = "";
-  for (const byte of bytes) text += String.fromCharCode(byte);
+  for (let at = 0; at < bytes.length; at += CALL_ARGUMENTS_MAX) text += String.fromCharCode.apply(null, bytes.subarray(at, at + CALL_ARGUMENTS_MAX));
   return btoa(text);
 }
 
 function fromBase64(text) {
-  return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+  // The result is a copy, because a small Buffer shares its memory with unrelated data.
+  if (globalThis.Buffer) return new Uint8Array(globalThis.Buffer.from(text, "base64"));
+  const binary = atob(text);
+  const bytes = new Uint8Array(binary.length);
+  for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);
+  return bytes;
 }

@@ -40,9 +40,10 @@ class Feed {
       // After an error the answer comes at once, and shows that the server is back.
       const wait = this.#isReached && !attempt ? Math.min(WAIT_SECONDS, Math.ceil(timeoutMs / 2000)) : 0;
       const query = { prefix, initial, keys_only: keysOnly, wait, cursor: this.cursor };
+      const request = { query, isLongPoll: true, expects: "changes" };
       const sent = performance.now();
       try {
-        const page = await this.transport.send("GET", "changes/", { query }, { signal, timeoutMs, retries });
+        const page = await this.transport.send("GET", "changes/", request, { signal, timeoutMs, retries });
         this.#isReached = true;
         // A server that is stopping, or a cache, holds no request.
         const isHasty = wait && !page.changes.length && page.next_cursor === this.cursor && performance.now() - sent < 500;

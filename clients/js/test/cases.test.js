@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, before, describe, test } from "node:test";
 
-import * as client from "../kvstore.js";
+import * as standard from "../kvstore.js";
+import * as node from "../node.js";
 import { Server } from "./servers.js";
 
 const cases = JSON.parse(readFileSync(new URL("../../cases.json", import.meta.url)));
@@ -48,7 +49,10 @@ async function run({ call, args = [], options = {} }, results) {
   return entries;
 }
 
-describe("the shared cases", () => {
+describe("the shared cases over fetch", () => runCases(standard));
+describe("the shared cases over node:http", () => runCases(node));
+
+function runCases(client) {
   before(async () => {
     server = await Server.start();
     kv = new client.KvStore(server.url);
@@ -76,4 +80,4 @@ describe("the shared cases", () => {
       }
     });
   }
-});
+}

@@ -1,6 +1,7 @@
 /** What TypeScript has to take, and to refuse. It is checked as an ES module, and again as CommonJS; it is not run. */
 
 import { ConditionFailed, KvStore } from "@kvstore/client";
+import { KvStore as NodeStore } from "@kvstore/client/node";
 import { useLive } from "@kvstore/client/react";
 
 export async function use(kv = new KvStore("/", { fetch })) {
@@ -23,3 +24,5 @@ export async function use(kv = new KvStore("/", { fetch })) {
   const titles: string[] = useLive<{ title: string }>(kv, "todo/").entries.map(({ value }) => value.title);
   return [picture, count, titles, (await kv.limiter("login", { limit: 1, windowMs: 1 }).hit(1)).allowed, ConditionFailed];
 }
+
+export const fromNode = () => use(NodeStore.fromEnv({ combineGets: false }));

@@ -63,15 +63,15 @@ fn packages_are_complete_small_and_work_outside_the_repository() {
     // Also load the `dist` files by path. Jest, and Node.js before version 20.19, resolve `require`
     // to `dist/cjs`.
     let usage_script = r#"count='new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN }).increment("k")'
-        for name in @kvstore/client ./node_modules/@kvstore/client/dist/kvstore.js; do
+        for name in @kvstore/client{,/node} ./node_modules/@kvstore/client/dist/kvstore.js; do
             node --input-type=module -e "import { KvStore } from '$name'; await $count"
         done
-        for name in @kvstore/client ./node_modules/@kvstore/client/dist/cjs/kvstore.js; do
+        for name in @kvstore/client{,/node} ./node_modules/@kvstore/client/dist/cjs/{kvstore,node}.js; do
             node -e "const { KvStore } = require('$name'); $count"
         done
         PYTHONPATH=python "$PYTHON" -c 'from os import environ as e; from kvstore_client import KvStore
 print(KvStore(e["KVSTORE_URL"], token=e["KVSTORE_TOKEN"]).get("k").value)'"#;
-    assert_eq!(run_script(usage_script), "4\n");
+    assert_eq!(run_script(usage_script), "7\n");
     let bytes: usize = run_script("gzip -n <node_modules/@kvstore/client/dist/kvstore.js | wc -c")
         .trim()
         .parse()
@@ -92,7 +92,8 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
         r#"exec >&2
         tsc --noEmit --strict --module node16 --target es2022 --typeRoots none types.mts types.cts
         node --no-experimental-require-module -e 'require("@kvstore/client").KvStore.name, require("@kvstore/client/react").useLive.name'
-        node --test --test-name-pattern 'through a proxy' client/test/outages.test.js"#,
+        node --no-experimental-require-module -e 'assert.equal(require("@kvstore/client").KvError, require("@kvstore/client/node").KvError)'
+        node --test --test-name-pattern 'through a proxy' client/test/{node,outages}.test.js"#,
     );
 
     run_script(

@@ -1,0 +1,2 @@
+/** The entry point for Node.js has the same API as the default one. */
+export * from "./kvstore.js";
