@@ -32,6 +32,8 @@ pub struct Client {
     /// Whether the server has ever responded. If it has, a refused connection indicates an outage
     /// instead of a wrong address.
     pub(crate) has_responded: Arc<AtomicBool>,
+    /// Whether a response has come from kvstore itself, which shows that the URL is correct.
+    pub(crate) is_url_confirmed: Arc<AtomicBool>,
 }
 
 /// Connection options for a [`Client`].
@@ -168,6 +170,7 @@ impl Client {
             proxy: proxy_address,
             retries: Retries::default(),
             has_responded: Arc::default(),
+            is_url_confirmed: Arc::default(),
         })
     }
 

@@ -40,7 +40,8 @@ pub enum ClientError {
         /// The problem and how to fix it.
         reason: String,
     },
-    /// The request was sent, but the connection was lost or the response timed out.
+    /// The request was sent, but the connection was lost or the response timed out. A proxy may also
+    /// have responded in place of a server that was reachable earlier.
     #[error("no response was received from {url}: {reason}")]
     Interrupted {
         /// The server's URL.

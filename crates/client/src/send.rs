@@ -46,6 +46,7 @@ impl AcceptedStatus {
     }
 }
 
+const PROBLEM_PREFIX: &str = "urn:kvstore:problem:";
 /// The problem `type` for a missing key.
 const KEY_NOT_FOUND: &str = "urn:kvstore:problem:key-not-found";
 
@@ -104,11 +105,12 @@ impl Client {
             let Some(pause) =
                 attempts.next_delay(&error, self.has_responded.load(Ordering::Relaxed))
             else {
-                // A retryable or TLS error only shows that the last attempt was not applied. If an
-                // earlier attempt may have been applied, return the error of that attempt, so that
-                // the outcome is reported as unknown.
-                let is_inconclusive =
-                    error.is_retryable() || matches!(error, ClientError::Untrusted { .. });
+                // These errors only show that the last attempt was not applied, because they occur
+                // before the idempotency key is looked up. If an earlier attempt may have been
+                // applied, return its error, so that the outcome is reported as unknown.
+                let is_inconclusive = error.is_retryable()
+                    || matches!(error, ClientError::Untrusted { .. })
+                    || matches!(error.status(), Some(401 | 403 | 408 | 500..));
                 return Err(unknown_outcome_error
                     .filter(|_| is_inconclusive && error.outcome() == WriteOutcome::NotApplied)
                     .unwrap_or(error));
@@ -147,7 +149,22 @@ impl Client {
             }
             body.extend_from_slice(&chunk);
         }
-        Ok(BufferedResponse { status, headers, body: body.freeze() })
+        self.check_sender(BufferedResponse { status, headers, body: body.freeze() })
+    }
+
+    /// Once kvstore has responded, a proxy's error page means an outage instead of a wrong URL, so
+    /// it counts as a lost connection. The statuses 502 to 504 are retried in any case.
+    fn check_sender(&self, response: BufferedResponse) -> Result<BufferedResponse, ClientError> {
+        let status = response.status;
+        if response.is_from_kvstore() {
+            self.is_url_confirmed.store(true, Ordering::Relaxed);
+        } else if matches!(status, 200..300 | 404 | 408 | 500 | 501 | 505..)
+            && self.is_url_confirmed.load(Ordering::Relaxed)
+        {
+            let reason = format!("a proxy in front of the server responded with HTTP {status}");
+            return Err(ClientError::Interrupted { url: self.url().to_owned(), reason });
+        }
+        Ok(response)
     }
 
     pub(crate) fn transport_error(&self, error: &reqwest::Error) -> ClientError {
@@ -184,6 +201,15 @@ impl Client {
 }
 
 impl BufferedResponse {
+    fn is_from_kvstore(&self) -> bool {
+        if (200..300).contains(&self.status) {
+            // The only HTML that the API returns is a stored value.
+            !self.has_media_type("text/html") || self.headers.contains_key("kv-key")
+        } else {
+            self.problem().is_some_and(|problem| problem.kind.starts_with(PROBLEM_PREFIX))
+        }
+    }
+
     fn check_status(self, accepted: AcceptedStatus) -> Result<Self, ClientError> {
         let status = self.status;
         if (200..300).contains(&status) {

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvstore_client::{Backoff, Client, ClientError, PutOptions, Retries};
-use kvstore_types::Key;
+use kvstore_client::{Backoff, Client, ClientError, PutOptions, Retries, WriteOutcome};
+use kvstore_types::{IdempotencyKey, Key};
 
 use crate::scripted::{ScriptStep, problem, response, serve};
 
@@ -97,6 +97,17 @@ async fn retry_after_is_honored_unless_it_exceeds_the_timeout() {
         .expect_err("a one-hour Retry-After exceeds the timeout");
     assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
     assert_eq!(error.retry_after(), Some(Duration::from_secs(3_600)));
+}
+
+#[tokio::test]
+async fn outcome_stays_unknown_if_the_retry_is_refused_early() {
+    let idempotency = Some(IdempotencyKey::new("once").expect("a key"));
+    let options = PutOptions { idempotency, ..PutOptions::default() };
+    for status in [401, 403, 408, 507] {
+        let (url, _served) = serve(vec![ScriptStep::Close, problem(status, NOT_APPLIED)]).await;
+        let result = client(&url, Retries::UntilTimeout).put(&key(), Bytes::new(), &options).await;
+        assert_eq!(result.expect_err("a refusal").outcome(), WriteOutcome::Unknown, "{status}");
+    }
 }
 
 #[test]
