@@ -45,8 +45,9 @@ pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
 /// Such a group is small enough to run on an async worker if its values are small.
 pub(crate) const COMBINED_STEPS_MAX: usize = 128;
 /// The maximum number of concurrent reads for a request without a snapshot. With this limit, the
-/// 100 connections of one client cannot fill a store's read queue.
-pub(crate) const INDEPENDENT_READS_MAX: usize = 32;
+/// 100 connections of one client cannot fill a store's read queue, and `join_all` does not
+/// allocate for each read.
+pub(crate) const INDEPENDENT_READS_MAX: usize = 30;
 /// The maximum number of concurrent reads for a group of transactions.
 pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 /// The number of threads for transactions that may block. Listings and heavy writes (see

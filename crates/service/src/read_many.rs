@@ -82,11 +82,17 @@ impl Session<'_> {
         let mut memory = ResponseReservation::new(self.budget());
         let mut entries = Vec::with_capacity(keys.len());
         for keys in keys.chunks(INDEPENDENT_READS_MAX) {
-            let reads = keys.iter().map(|key| self.read_value(key, Projection::Full, consistency));
+            let reads =
+                keys.iter().map(|key| self.store.start_read(key, Projection::Full, consistency));
             // Wait for all reads even after an error. An abandoned read would still hold its memory
             // when the client repeats the reads singly.
             for read in join_all(reads).await {
-                let entry = read?.entry;
+                let entry = match read? {
+                    Some(head) if is_hash_head(&head) => {
+                        Box::pin(self.document_of(head, Projection::Full, consistency)).await?
+                    }
+                    entry => entry,
+                };
                 if let Some(Entry { key, value: Some(value), .. }) = &entry {
                     let reserved = memory.reserve(key, value.len() as u64);
                     reserved.map_err(|error| StoreError::from(EngineError::from(error)))?;
