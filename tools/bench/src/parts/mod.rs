@@ -2,6 +2,7 @@
 
 mod archive;
 mod capped;
+mod clients;
 mod cluster;
 mod collections;
 mod commands;
@@ -18,7 +19,8 @@ use clap::ValueEnum;
 use crate::bench::Bench;
 
 /// The parts that need no large data set.
-pub(crate) const DEFAULT: &str = "traffic,commands,http,latency,cluster,postgres,feed,queues";
+pub(crate) const DEFAULT: &str =
+    "traffic,commands,http,clients,latency,cluster,postgres,feed,queues";
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum BenchPart {
@@ -28,6 +30,8 @@ pub(crate) enum BenchPart {
     Commands,
     /// The throughput of the REST API
     Http,
+    /// The Python and JavaScript clients, compared with HTTP libraries and Redis clients
+    Clients,
     /// Latency at fixed rates, memory use and restarts
     Latency,
     /// Three nodes, compared with etcd
@@ -54,6 +58,7 @@ impl BenchPart {
             Self::Traffic => traffic::measure(bench),
             Self::Commands => commands::measure(bench),
             Self::Http => http::throughput(bench),
+            Self::Clients => clients::measure(bench),
             Self::Latency => http::latency(bench),
             Self::Cluster => cluster::measure(bench),
             Self::Postgres => postgres::measure(bench),
