@@ -221,7 +221,7 @@ fn entry_to_json(entry: &Entry) -> Value {
     })
 }
 
-async fn call(
+pub(super) async fn call(
     client: &Client,
     step: &Value,
     revisions: &Map<String, Value>,
@@ -280,6 +280,7 @@ async fn call(
             });
             client.batch(&items.collect::<Result<Vec<_>, ClientError>>()?, None).await?.count.into()
         }
+        "deletePrefix" => client.prefix(text(argument)).delete_next().await?.into(),
         "list" => list(client, options).await?,
         other => panic!("unknown call {other:?}"),
     })

@@ -3,4 +3,5 @@
 mod generated;
 pub(crate) mod libraries;
 mod packages;
+mod rules;
 mod rust_api;

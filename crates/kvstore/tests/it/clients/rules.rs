@@ -1,0 +1,94 @@
+//! Runs the rules in `clients/tests` on every client, behind a proxy that injects faults.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::TcpListener,
+    process::Command,
+};
+
+use kvstore_client::{Client, WriteOutcome};
+use serde_json::{Map, Value, json};
+use tempfile::TempDir;
+
+use super::libraries::{call, client_path, python_environment};
+use crate::support::running::{BINARY, ServerProcess, expect_exit, run};
+
+const TOKEN: &str = "a-token-of-20-letters";
+
+/// Runs test classes of `test_rules.py` against a new server.
+fn check_rules(classes: &[&str], driver_port: Option<u16>) {
+    let dir = TempDir::new().expect("a directory");
+    let token = [("KVSTORE_TOKEN", TOKEN)];
+    let server = ServerProcess::start_with(&dir.path().join("data"), &[], &token);
+    let mut command = Command::new(python_environment().join("bin/python"));
+    command.args(["-m", "unittest"]).args(classes.iter().map(|name| format!("test_rules.{name}")));
+    command.current_dir(client_path("tests")).env("PYTHONDONTWRITEBYTECODE", "1");
+    command.envs(token).env("KVSTORE", BINARY).env("KVSTORE_TEST_URL", &server.url);
+    command.envs(driver_port.map(|port| ("KVSTORE_TEST_DRIVER_PORT", port.to_string())));
+    expect_exit(&run(command, b""), 0);
+    server.stop();
+}
+
+#[test]
+fn blocking_python_client_keeps_the_rules() {
+    check_rules(&["Threads"], None);
+}
+
+#[test]
+fn asyncio_client_keeps_the_rules() {
+    check_rules(&["Asyncio"], None);
+}
+
+#[test]
+fn fetch_client_keeps_the_rules() {
+    check_rules(&["Fetch"], None);
+}
+
+#[test]
+fn node_client_keeps_the_rules() {
+    check_rules(&["Node"], None);
+}
+
+#[test]
+fn bursts_succeed_beside_many_watches() {
+    for class in ["ThreadsBurst", "AsyncioBurst", "FetchBurst", "NodeBurst"] {
+        check_rules(&[class], None);
+    }
+}
+
+#[test]
+fn combined_gets_are_independent() {
+    check_rules(&["AsyncioGets", "FetchGets", "NodeGets"], None);
+}
+
+#[test]
+fn rust_client_and_command_line_keep_the_rules() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("an address").port();
+    std::thread::spawn(move || drive_rust_client(&listener));
+    check_rules(&["Rust", "CommandLine"], Some(port));
+}
+
+/// Speaks the protocol of `drivers.py`, with a new client for each connection.
+fn drive_rust_client(listener: &TcpListener) {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    for stream in listener.incoming().map_while(Result::ok) {
+        let mut client = None;
+        for line in BufReader::new(&stream).lines().map_while(Result::ok) {
+            let [step]: [Value; 1] = serde_json::from_str(&line).expect("one call");
+            let url = step.pointer("/client/url").and_then(Value::as_str).expect("a URL");
+            let client =
+                client.get_or_insert_with(|| Client::new(url, Some(TOKEN)).expect("a client"));
+            let reply = match runtime.block_on(call(client, &step, &Map::new())) {
+                Ok(result) => json!({ "id": step.get("id"), "result": result }),
+                Err(error) => {
+                    let is_unknown = error.outcome() == WriteOutcome::Unknown;
+                    let outcome = if is_unknown { "unknown" } else { "not_applied" };
+                    let error = json!({ "outcome": outcome, "message": error.to_string() });
+                    json!({ "id": step.get("id"), "error": error })
+                }
+            };
+            (&stream).write_all(format!("{reply}\n").as_bytes()).expect("the reply is sent");
+        }
+    }
+}
