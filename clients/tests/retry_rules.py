@@ -79,6 +79,9 @@ class Outages:
         )
         await self.fails(step("deletePrefix", "r/"), outcome="unknown")
 
+    def polling_feeds(self):
+        return {"initial" in seen.target for seen in self.proxy.seen if "cursor" in seen.target}
+
     async def test_watches_outlive_an_outage(self):
         self.options = {"retries": 0}
         for fault in RULES["faults"]:
@@ -87,9 +90,7 @@ class Outages:
                 watch, live = self.start(
                     step("watch", "r/last", prefix="r/"), step("live", "r/last")
                 )
-                await self.until(
-                    lambda: sum("cursor" in seen.target for seen in self.proxy.seen) >= 2
-                )
+                await self.until(lambda: len(self.polling_feeds()) == 2)
                 self.proxy.after = lambda seen, fault=fault: fault
                 await self.direct("PUT", "kv/r/first/", {"value": 1})
                 await self.until(
