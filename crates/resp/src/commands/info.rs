@@ -65,8 +65,8 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let node = context.node;
     let uptime = node.started_at.elapsed().as_secs();
     let server = format!(
-        "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\n\
-         run_id:{}\nuptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
+        "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\nos:Linux\narch_bits:{}\n\
+         process_id:{}\ntcp_port:{}\nrun_id:{}\nuptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
         env!("CARGO_PKG_VERSION"),
         usize::BITS,
         std::process::id(),

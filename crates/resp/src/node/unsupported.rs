@@ -40,10 +40,11 @@ impl UnsupportedCommands {
         let Some(event) = event.filter(|event| event.len() <= COMMAND_NAME_BYTES_MAX) else {
             return;
         };
-        let is_sent =
-            ["set", "del", "expired"].iter().any(|sent| glob::matches(event, sent.as_bytes()));
+        // Nothing is ever evicted, so a subscriber to `evicted` misses nothing.
+        let complete_events = ["set", "del", "expired", "evicted"];
+        let is_complete = complete_events.iter().any(|name| glob::matches(event, name.as_bytes()));
         let event = String::from_utf8_lossy(event);
-        if !is_sent && self.is_first(&format!("event {event}")) {
+        if !is_complete && self.is_first(&format!("event {event}")) {
             tracing::warn!(
                 event = &*event,
                 "a client subscribed to a keyspace event that is never sent; the only events are \

@@ -49,7 +49,8 @@ fn ordinary_use_causes_no_warning() {
     let (server, _dir) = start(&[]);
     RespClient::connect(&server).query(&format!(
         "CLIENT MAINT_NOTIFICATIONS ON; ROLE; SET {} 1; GET db1:k; SET db16:k 1; SELECT 2; \
-         SET db1:k 1; PSUBSCRIBE __keyevent@*:expired; PSUBSCRIBE __keyevent@0__:*",
+         SET db1:k 1; PSUBSCRIBE __keyevent@*:expired; PSUBSCRIBE __keyevent@0__:*; \
+         SUBSCRIBE __keyevent@1__:evicted",
         "k".repeat(300)
     ));
     let log = server.stop();
