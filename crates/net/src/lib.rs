@@ -17,7 +17,9 @@ mod tls;
 pub use closer::{CloseReason, ConnectionCloser};
 pub use connection_limit::{ConnectionLimit, ConnectionPermit, ConnectionState};
 pub use guarded_socket::{BUFFER_BYTES_MAX, GuardedIo, SendTimeouts};
-pub use listener::{AllowedRequests, ListenerOptions, ListenerProtocol, listen};
+pub use listener::{
+    AllowedRequests, ListenerOptions, ListenerProtocol, OpenConnections, accept, listen,
+};
 pub use request_tracker::RequestTracker;
 pub use stream::ClientStream;
 pub use tls::{ListenerTls, TlsConfig};

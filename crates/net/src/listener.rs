@@ -86,6 +86,17 @@ pub async fn listen<P: ListenerProtocol>(
     options: ListenerOptions,
     shutdown: CancellationToken,
 ) -> usize {
+    accept(listener, protocol, options, shutdown).await.drain().await
+}
+
+/// Accepts and serves connections until `stop` is canceled. It then closes the listener, and
+/// returns the connections that are still being served.
+pub async fn accept<P: ListenerProtocol>(
+    listener: TcpListener,
+    protocol: P,
+    options: ListenerOptions,
+    stop: CancellationToken,
+) -> OpenConnections<P> {
     let shared = Arc::new(ListenerState {
         protocol,
         tls: options.tls,
@@ -98,7 +109,7 @@ pub async fn listen<P: ListenerProtocol>(
     loop {
         let accepted = tokio::select! {
             biased;
-            () = shutdown.cancelled() => break,
+            () = stop.cancelled() => break,
             _ = sweeps.tick() => {
                 slots.sweep();
                 continue;
@@ -138,13 +149,29 @@ pub async fn listen<P: ListenerProtocol>(
     }
     drop(listener);
     tracker.close();
-    shared.protocol.stop_waiting();
-    shared.closer.drain.trigger();
-    if tokio::time::timeout(options.drain, tracker.wait()).await.is_err() {
-        shared.closer.abort.trigger();
-        tracker.wait().await;
+    OpenConnections { shared, tracker, drain: options.drain }
+}
+
+/// The connections of a listener that has been closed.
+pub struct OpenConnections<P> {
+    shared: Arc<ListenerState<P>>,
+    tracker: TaskTracker,
+    drain: Duration,
+}
+
+impl<P: ListenerProtocol> OpenConnections<P> {
+    /// Drains the connections within the configured time limit. Returns the number of connections
+    /// that were closed forcibly.
+    pub async fn drain(self) -> usize {
+        let Self { shared, tracker, drain } = self;
+        shared.protocol.stop_waiting();
+        shared.closer.drain.trigger();
+        if tokio::time::timeout(drain, tracker.wait()).await.is_err() {
+            shared.closer.abort.trigger();
+            tracker.wait().await;
+        }
+        shared.closer.aborted_count()
     }
-    shared.closer.aborted_count()
 }
 
 fn is_per_connection_error(error: &io::Error) -> bool {

@@ -195,8 +195,11 @@ pub(crate) const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) const OUTAGE_CHECKS_MIN: u32 = 4;
 /// The time that a new connection to such a node has for sending `READONLY`.
 pub(crate) const OUTAGE_CONNECTION_TIME: Duration = Duration::from_secs(1);
-/// How long a stopping node waits for more of a pipeline before it closes the connection.
-pub(crate) const LAST_REPLY_DELAY: Duration = Duration::from_millis(100);
+/// A client that is silent for this long has finished its pipeline.
+pub(crate) const PIPELINE_PAUSE: Duration = Duration::from_millis(100);
+/// How long a node that releases its clients waits for the end of a pipeline. A connection that
+/// many threads share may never be silent.
+pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node confirms its subscriber counts to the other nodes.
 pub(crate) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(400);
 /// The subscribers of a node that has been silent for this long are no longer counted.

@@ -1,7 +1,7 @@
 //! The Redis side of a node. The Redis port and the HTTP API share it, so they see the same
 //! scripts, cursors and subscribers.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use kvstore_service::Service;
 use tokio_util::sync::CancellationToken;
@@ -35,11 +35,8 @@ impl RespServer {
         tokio::spawn(Arc::clone(&self.node).run_cluster_tasks(shutdown));
     }
 
-    /// Ends blocking commands, closes each connection with its next reply, and completes when none
-    /// is left. Call this before a shutdown, once new connections go to other nodes.
-    pub async fn release_clients(&self) {
-        self.node.is_stopping.store(true, Ordering::Relaxed);
-        self.node.wake_clients();
+    /// Completes when no client is connected.
+    pub async fn clients_gone(&self) {
         while !self.node.clients.lock().is_empty() {
             tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
         }

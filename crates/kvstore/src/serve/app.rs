@@ -203,7 +203,9 @@ async fn serve_store(
         tokio::spawn(service.clone().run_scheduled_backups(schedule, clock, background.clone()))
     });
     let (stop, drain) = (CancellationToken::new(), serve_options.drain);
-    let serving_redis = redis_listener::serve(redis_listener, redis.clone(), &serve_options, &stop);
+    let release_redis = stop.child_token();
+    let serving_redis =
+        redis_listener::serve(redis_listener, redis.clone(), &serve_options, &release_redis, &stop);
     drop(service);
     let mut serving = Box::pin(async {
         let redis = redis;
@@ -211,7 +213,7 @@ async fn serve_store(
             (served, redis_aborted) = async { tokio::join!(kvstore_api::serve(listener, app.clone(), serve_options, stop.clone()), serving_redis) } => {
                 served.map(|aborted| aborted + redis_aborted)
             }
-            never = stop_after_signal(shutdown, &app, &redis, &*store, drain, &stop) => match never {},
+            never = stop_after_signal(shutdown, &app, &redis, &*store, drain, &release_redis, &stop) => match never {},
         }
     });
     tokio::select! {
@@ -285,6 +287,7 @@ async fn stop_after_signal(
     redis: &RespServer,
     store: &dyn Store,
     drain: Duration,
+    release_redis: &CancellationToken,
     stop: &CancellationToken,
 ) -> Infallible {
     shutdown.cancelled().await;
@@ -299,8 +302,9 @@ async fn stop_after_signal(
              time to remove this node"
         );
         tokio::time::sleep(grace_period).await;
+        release_redis.cancel();
         // Idle connections are closed by the drain.
-        let _ = tokio::time::timeout(drain / 10, redis.release_clients()).await;
+        let _ = tokio::time::timeout(drain / 10, redis.clients_gone()).await;
     }
     stop.cancel();
     std::future::pending().await

@@ -25,12 +25,13 @@ pub(crate) fn server(
     RespServer::new(service.clone(), settings, address.map_or(0, |address| address.port()))
 }
 
-/// Serves the listener, if there is one, until `stop` is canceled. Returns the number of
-/// connections that were closed forcibly.
+/// Serves the listener, if there is one, until `release` is canceled, and its connections until
+/// `stop` is canceled. Returns the number of connections that were closed forcibly.
 pub(crate) fn serve(
     listener: Option<TcpListener>,
     server: RespServer,
     http: &ServeOptions,
+    release: &CancellationToken,
     stop: &CancellationToken,
 ) -> impl Future<Output = usize> + use<> {
     let tls = http
@@ -39,6 +40,7 @@ pub(crate) fn serve(
         .map(|config| ListenerTls { config, handshake_timeout: http.header_timeout });
     let options = ListenerOptions { connections: http.connections.clone(), drain: http.drain, tls };
     server.spawn_cluster_tasks(stop.clone());
-    let serving = listener.map(|listener| server.listen(listener, options, stop.clone()));
+    let serving =
+        listener.map(|listener| server.listen(listener, options, release.clone(), stop.clone()));
     async move { if let Some(serving) = serving { serving.await } else { 0 } }
 }

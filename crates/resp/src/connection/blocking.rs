@@ -122,6 +122,10 @@ impl RespConnection<'_> {
                 WaitEnd::TimedOut | WaitEnd::Stopping if let Some(error) = failure => {
                     break Err(self.close_or_reply(error)?);
                 }
+                // A command without a timeout never times out, so its client cannot handle null.
+                WaitEnd::Stopping if deadline.is_none() => {
+                    break Err(self.close_or_reply(RejectionReason::ShuttingDown.into())?);
+                }
                 WaitEnd::Released => {
                     let error = failure.unwrap_or_else(|| RejectionReason::NoLeader.into());
                     break Err(self.close_or_reply(error)?);
@@ -133,6 +137,10 @@ impl RespConnection<'_> {
                     break Ok(CommandResults::one(Ok(Reply::NullArray)));
                 }
                 WaitEnd::Unblocked => break Err(UNBLOCKED),
+                // A node that is cut off stops trusting its tokens.
+                WaitEnd::Revoked if node.service.is_out_of_service() => {
+                    break Err(self.close_or_reply(RejectionReason::TokensUnreadable.into())?);
+                }
                 WaitEnd::Revoked => {
                     self.is_closing = true;
                     break Err(ServiceError::TokenRevoked.into());
@@ -141,7 +149,8 @@ impl RespConnection<'_> {
         };
         drop(queued);
         self.client.activity.set_blocked(false);
-        self.may_have_written |= result.is_ok();
+        self.pipeline.has_new_writes |=
+            call.spec.writes() && result.as_ref().is_ok_and(|results| !is_empty(results));
         let CommandResults { mut results, meter: _meter } =
             result.unwrap_or_else(|error| CommandResults::one(Err(error)));
         self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
@@ -149,8 +158,13 @@ impl RespConnection<'_> {
 
     /// Closes the connection by failing, because workers reconnect after a close but exit on an
     /// error. Returns the error instead if the client could resend an earlier write of its pipeline.
-    fn close_or_reply(&self, error: CommandError) -> io::Result<CommandError> {
-        if self.may_have_written { Ok(error) } else { Err(error.into_disconnect()) }
+    fn close_or_reply(&mut self, error: CommandError) -> io::Result<CommandError> {
+        // One turn is enough, because workers often block directly after a pipeline of writes.
+        if self.closes_or_withholds(1) {
+            return Err(error.into_disconnect());
+        }
+        self.pipeline.has_new_writes |= error.is_outcome_unknown();
+        Ok(error)
     }
 
     /// Makes one attempt. The command counts toward the rate limit only once, the first time that
@@ -268,7 +282,6 @@ impl RespConnection<'_> {
             biased;
             error = self.socket.disconnected() => return Err(error),
             () = revocation.cancelled() => WaitEnd::Revoked,
-            () = self.node.service.stopping().cancelled() => WaitEnd::Stopping,
             end = released => end,
             end = unblocked => end,
             () = timeout => WaitEnd::TimedOut,

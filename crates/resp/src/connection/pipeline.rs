@@ -3,7 +3,7 @@
 
 use std::{io, sync::Arc, time::Instant};
 
-use kvstore_service::{Caller, Reservation, Session};
+use kvstore_service::{Caller, RejectionReason, Reservation, Session};
 use smallvec::SmallVec;
 
 use crate::{
@@ -75,7 +75,7 @@ impl RespConnection<'_> {
             let stream = &self.socket.stream;
             let CommandResults { results, meter: _meter } =
                 executor.next(&|| stream.is_closed_by_peer()).await.unwrap_or_default();
-            self.may_have_written |= executor.may_have_written;
+            self.pipeline.has_new_writes |= executor.may_have_written;
             if !Arc::ptr_eq(&self.client, &executor.client) {
                 self.client = Arc::clone(&executor.client);
                 self.register();
@@ -114,9 +114,12 @@ impl RespConnection<'_> {
         requests: &[RespRequest<'_>],
     ) -> io::Result<CommandGroup> {
         let (node, only_first) = (self.node, std::slice::from_ref(first));
-        let mut group = self.next_group(requests, usize::MAX);
+        let is_rejected = self.rejects_commands();
+        let mut group =
+            self.next_group(if is_rejected { only_first } else { requests }, usize::MAX);
         let error = loop {
             let error = match self.authorize(first, group.len) {
+                _ if is_rejected => RejectionReason::NodeBehind.into(),
                 Ok(caller)
                     if self.queue.is_none()
                         && let Some(call) = BlockingCall::parse(first) =>
@@ -191,7 +194,7 @@ impl RespConnection<'_> {
             && !self.node.monitors.is_active()
             && let Some(result) = self.put_all(session, requests).await
         {
-            self.may_have_written |= may_be_applied(&result);
+            self.pipeline.has_new_writes |= may_be_applied(&result);
             let _paused = session.pause();
             for request in requests {
                 self.send_result(request, result.clone()).await?;

@@ -12,10 +12,10 @@ use std::{
     time::Instant,
 };
 
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::{BoxFuture, Either, FutureExt as _};
 use kvstore_net::{
     AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit,
-    ListenerOptions, ListenerProtocol, RequestTracker, listen,
+    ListenerOptions, ListenerProtocol, RequestTracker, accept,
 };
 use kvstore_service::{CallerCache, RejectionReason};
 use smallvec::SmallVec;
@@ -25,13 +25,14 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     commands::COMMAND_TABLE,
     connection::{
+        pipeline_tracker::PipelineTracker,
         socket::RespSocket,
-        state::{RespConnection, RespRequest},
+        state::{Release, RespConnection, RespRequest},
     },
     error::CommandError,
     limits::{
         ANONYMOUS_ARGUMENTS_MAX, ANONYMOUS_COMMAND_BYTES_MAX, ARGUMENTS_MAX, COMMAND_TIMEOUT,
-        ITERATION_BYTES_MAX, ITERATION_COMMANDS_MAX,
+        ITERATION_BYTES_MAX, ITERATION_COMMANDS_MAX, PIPELINE_PAUSE,
     },
     node::client::ClientSettings,
     protocol::parse::{CommandLimits, ProtocolError, RespParser},
@@ -39,16 +40,36 @@ use crate::{
 };
 
 impl RespServer {
-    /// Serves connections until `shutdown` is canceled, and then drains them within the configured
-    /// time limit. Returns the number of connections that were closed forcibly.
+    /// Serves connections until `release` is canceled. The server then closes the listener, ends
+    /// blocking commands, and closes each connection with its next reply. Once `drain` is canceled
+    /// too, it closes the remaining connections within the configured time limit. Returns the number
+    /// of connections that were closed forcibly.
     // The future is boxed, because an `async fn` would be compiled again by each crate that awaits it.
     pub fn listen(
         self,
         listener: TcpListener,
         options: ListenerOptions,
-        shutdown: CancellationToken,
+        release: CancellationToken,
+        drain: CancellationToken,
     ) -> BoxFuture<'static, usize> {
-        Box::pin(listen(listener, self, options, shutdown))
+        Box::pin(async move {
+            let node = Arc::clone(&self.node);
+            // The listener closes first, because a client that could reconnect would take that for
+            // the end of the restart.
+            let connections = accept(listener, self, options, release).await;
+            node.is_stopping.store(true, Ordering::Relaxed);
+            let wake_clients = async {
+                loop {
+                    node.wake_clients();
+                    tokio::time::sleep(PIPELINE_PAUSE).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                never = wake_clients => never,
+                aborted = drain.cancelled().then(|()| connections.drain()) => aborted,
+            }
+        })
     }
 
     fn connection(
@@ -69,7 +90,8 @@ impl RespServer {
             monitor: None,
             incomplete_since: None,
             is_closing: false,
-            may_have_written: false,
+            pipeline: PipelineTracker::default(),
+            release: Release::default(),
         });
         connection.register();
         connection
@@ -147,7 +169,7 @@ impl RespConnection<'_> {
             let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
             self.client.activity.set_task(task);
             let mut parser = RespParser::default();
-            while !self.is_closing && !closer.is_draining() {
+            while !self.is_closing && !self.must_close(closer) {
                 if self.socket.input.is_empty()
                     && self.subscriptions.is_none()
                     && self.monitor.is_none()
@@ -174,27 +196,10 @@ impl RespConnection<'_> {
                     }
                     result => result?,
                 };
-                self.may_have_written &= !self.socket.input.is_empty();
                 self.incomplete_since = (!made_progress && !self.socket.input.is_empty())
                     .then(|| self.incomplete_since.unwrap_or_else(Instant::now));
             }
             Box::pin(self.socket.finish()).await
-        }
-    }
-
-    fn poll_receive(
-        &mut self,
-        cx: &mut std::task::Context<'_>,
-        closer: &ConnectionCloser,
-    ) -> Poll<io::Result<()>> {
-        self.socket.send_backlog(cx)?;
-        if closer.is_draining() {
-            Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
-        } else if self.node.outage.releases(&self.client) {
-            self.is_closing = true;
-            Poll::Ready(Ok(()))
-        } else {
-            self.socket.poll_receive(cx)
         }
     }
 
@@ -262,6 +267,9 @@ impl RespConnection<'_> {
             let bytes = ANONYMOUS_COMMAND_BYTES_MAX;
             (CommandLimits { arguments, bytes }, 1)
         };
+        if !self.socket.input.is_empty() {
+            self.pipeline.receive(self.release.since.is_none());
+        }
         let estimate = (self.socket.input.len() / 32).min(commands_max) + 1;
         let mut argument_ranges = SmallVec::with_capacity(estimate * 3);
         let mut ends = SmallVec::<[_; 4]>::with_capacity(estimate);
@@ -298,6 +306,9 @@ impl RespConnection<'_> {
             let table_index = table_index.unwrap_or(COMMAND_TABLE.specs.len());
             requests.push(RespRequest { spec, table_index, bytes: &bytes, argument_ranges });
         }
+        if parsed > 0 {
+            self.pipeline.start(requests.len() == 1 && self.socket.input.is_empty());
+        }
         self.execute_pipeline(&requests).await?;
         let has_unsubscribed =
             self.subscriptions.is_some() && Box::pin(self.pass_open_barriers()).await?;
@@ -321,14 +332,29 @@ impl RespConnection<'_> {
             Some(_) => self.is_closing = true,
             None => {}
         }
-        if node.is_stopping.load(Ordering::Relaxed) && !self.socket.output.is_empty() {
-            Box::pin(self.close_with_last_reply()).await;
-        }
         // The input buffer can be reused only if nothing refers to it.
         drop(requests);
         drop(bytes);
-        self.socket.end_iteration().await?;
+        self.end_iteration(parsed > 0).await?;
         Ok(parsed > 0)
+    }
+
+    /// Sends the remaining replies, and notes whether the client was waiting for them.
+    async fn end_iteration(&mut self, has_run_commands: bool) -> io::Result<()> {
+        if self.may_be_last_reply() {
+            Box::pin(self.close_with_last_reply()).await;
+        } else if has_run_commands
+            && self.pipeline.may_have_written()
+            && self.socket.input.is_empty()
+        {
+            // An error can be ignored here, because it recurs at the next read.
+            let _ = poll_fn(|cx| Poll::Ready(self.socket.poll_receive(cx))).await;
+        }
+        self.socket.end_iteration().await?;
+        if has_run_commands {
+            self.pipeline.finish(!self.socket.input.is_empty());
+        }
+        Ok(())
     }
 
     /// Sends the reply for an error that makes the remaining input unusable, discards that input

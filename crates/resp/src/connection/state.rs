@@ -11,10 +11,9 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_service::{Caller, CallerCache, Reservation};
-use kvstore_types::Consistency;
 
 use crate::{
-    connection::{barriers::Barriers, socket::RespSocket},
+    connection::{barriers::Barriers, pipeline_tracker::PipelineTracker, socket::RespSocket},
     error::{CommandError, display_bytes},
     execution::operation::KeyRevisions,
     handler::{
@@ -179,6 +178,18 @@ pub(crate) struct Subscriptions {
     pub(crate) barriers: Barriers,
 }
 
+/// The progress of closing a connection because its node is stopping or cannot serve.
+#[derive(Default)]
+pub(crate) struct Release {
+    /// When the connection learned that it must close.
+    pub(crate) since: Option<Instant>,
+    /// Whether all further commands are rejected. This outlasts the outage, because the commands
+    /// after a rejected `MULTI` would otherwise run outside their transaction.
+    pub(crate) is_rejecting: bool,
+    /// Whether the buffered error is replaced by a close, unless more of a pipeline arrives.
+    pub(crate) withholds_error: bool,
+}
+
 pub(crate) struct RespConnection<'a> {
     pub(crate) node: &'a Arc<RespNode>,
     pub(crate) socket: RespSocket,
@@ -193,8 +204,8 @@ pub(crate) struct RespConnection<'a> {
     pub(crate) incomplete_since: Option<Instant>,
     /// Whether the connection closes once its replies are sent.
     pub(crate) is_closing: bool,
-    /// Whether a command of the current pipeline may have been applied.
-    pub(crate) may_have_written: bool,
+    pub(crate) pipeline: PipelineTracker,
+    pub(crate) release: Release,
 }
 
 impl RespConnection<'_> {
@@ -265,18 +276,6 @@ impl RespConnection<'_> {
             return Ok(self.socket.buffer(reply, self.client.version));
         }
         Ok(None)
-    }
-
-    /// Returns whether a node that cannot serve closes the connection instead of sending `error`.
-    ///
-    /// Workers exit on such an error, but reconnect after a close. Libraries then resend the whole
-    /// pipeline, so none of its commands may have been applied.
-    #[cold]
-    fn closes_instead_of(&self, error: &CommandError) -> bool {
-        error.may_succeed_elsewhere()
-            && !self.may_have_written
-            && self.client.consistency != Consistency::Stale
-            && self.node.service.is_out_of_service()
     }
 
     /// Returns a reply that can be sent now, or queues it if it must wait for earlier messages.

@@ -75,6 +75,13 @@ fn redis_address(harness: &FaultHarness, node: usize) -> String {
     format!("127.0.0.1:{}", port(harness.server(node)))
 }
 
+/// Returns the number of a node's Redis connections, without the one that asks.
+fn client_count(harness: &FaultHarness, node: usize) -> usize {
+    let info = harness.redis(node).query("INFO clients");
+    let count = info.lines().find_map(|line| line.strip_prefix("connected_clients:"));
+    count.and_then(|count| count.parse::<usize>().ok()).expect("a count") - 1
+}
+
 fn make_leader(harness: &FaultHarness, node: usize) {
     wait_until_healthy(harness.server(node));
     harness.run_until_success(node, &["cluster", "lead", &harness.url(node)]);
@@ -215,13 +222,7 @@ fn run_clients_behind_haproxy(faults: &[&str], leader: usize) {
         let mut programs =
             Programs::start(&front, &["python failover.py redis-py", "node failover.mjs ioredis"]);
         programs.wait_for_progress(&CLIENTS);
-        let has_clients = |harness: &FaultHarness, node, count: usize| {
-            harness
-                .redis(node)
-                .query("INFO clients")
-                .contains(&format!("connected_clients:{}\r", count + 1))
-        };
-        eventually("the clients use the first node", || has_clients(&harness, 0, 2));
+        eventually("the clients use the first node", || client_count(&harness, 0) == 2);
         match *fault {
             "killed" => harness.kill(0),
             "stopped" => harness.stop(0),
@@ -230,8 +231,7 @@ fn run_clients_behind_haproxy(faults: &[&str], leader: usize) {
             _ => harness.run_until_success(1, &["cluster", "remove", &harness.url(0)]),
         }
         eventually("the clients have moved", || {
-            (0..=2)
-                .any(|count| has_clients(&harness, 1, count) && has_clients(&harness, 2, 2 - count))
+            client_count(&harness, 1) + client_count(&harness, 2) == 2
         });
         programs.wait_for_progress(&CLIENTS);
         for client in CLIENTS {
@@ -252,5 +252,49 @@ fn clients_behind_haproxy_leave_a_frozen_or_removed_node() {
 fn clients_behind_haproxy_survive_every_loss_of_their_node() {
     for leader in [0, 1] {
         run_clients_behind_haproxy(&["killed", "stopped", "frozen", "cut off", "removed"], leader);
+    }
+}
+
+/// redis-py resends a whole pipeline if its connection closes.
+#[test]
+fn redis_py_doubles_no_push_of_a_pipeline_when_its_follower_fails() {
+    for fault in ["stalled", "cut off", "stopped"] {
+        let mut harness = FaultHarness::with_redis();
+        make_leader(&harness, 1);
+        let (_haproxy, _, front) = start_haproxy(&harness);
+        let mut programs = Programs::start(&front, &["python pipelines.py"; 3]);
+        eventually("the clients use the first node", || client_count(&harness, 0) == 3);
+        programs.wait_for_progress(&["pipelines"]);
+        match fault {
+            "stalled" => harness.stall_syncs(0),
+            "cut off" => harness.isolate(0),
+            _ => harness.stop(0),
+        }
+        eventually("the clients have moved", || {
+            client_count(&harness, 1) + client_count(&harness, 2) == 3
+        });
+        programs.wait_for_progress(&["pipelines"]);
+        let acknowledged: u64 = programs.numbers("pipelines").iter().sum();
+        let errors = programs.numbers("errors").len();
+        drop(programs);
+
+        let mut leader = harness.redis(1);
+        let (mut pushes, mut distinct) = (0, BTreeSet::new());
+        for start in (0..).step_by(2_000) {
+            let page = leader.query(&format!("LRANGE pushed {} {}", -start - 2_000, -start - 1));
+            let names = Vec::from_iter(page.split('#').skip(1).step_by(2).map(str::to_owned));
+            pushes += names.len();
+            if names.is_empty() {
+                break;
+            }
+            distinct.extend(names);
+        }
+        let doubled = pushes - distinct.len();
+        println!(
+            "{fault}: {acknowledged} acknowledged, {doubled} doubled, {errors} pipelines failed"
+        );
+        assert!(distinct.len() as u64 >= acknowledged, "{fault}: pushes were lost");
+        assert_eq!(doubled, 0, "{fault}");
+        assert!(fault != "stopped" || errors == 0, "a planned stop failed {errors} pipelines");
     }
 }

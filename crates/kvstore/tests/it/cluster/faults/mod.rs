@@ -12,4 +12,5 @@ mod harness;
 mod members;
 mod one_redis;
 mod outages;
+mod releases;
 mod timing;

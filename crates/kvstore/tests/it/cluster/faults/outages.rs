@@ -166,7 +166,7 @@ fn stopping_node_behind_a_load_balancer_closes_connections_together_with_a_reply
     let [mut blocked, mut worker, mut watching] = [(); 3].map(|()| RespClient::connect(&server));
     assert_starts_with(&server.http_get("/readyz"), "HTTP/1.1 200");
     server.signal(rustix::process::Signal::TERM);
-    assert_eq!(blocked.query("INCR n; BRPOP jobs 0"), ":1; nil");
+    assert_eq!(blocked.query("INCR n; BRPOP jobs 900"), ":1; nil");
     assert_closed(blocked);
 
     assert_eq!(watching.query("WATCH k"), "+OK");

@@ -168,13 +168,14 @@ fn disconnect_is_noticed_behind_pipelined_commands() {
 }
 
 #[test]
-fn shutdown_sends_blocked_clients_their_timeout_reply() {
+fn shutdown_sends_a_timeout_reply_only_to_commands_with_a_timeout() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
-    let waiters = ["BLPOP q 0", "XREAD BLOCK 0 STREAMS t $"]
-        .map(|command| new_waiter(&server, &mut wire, command));
+    let waiters =
+        ["BLPOP q 0", "XREAD BLOCK 0 STREAMS t $", "BLPOP q 900", "XREAD BLOCK 900000 STREAMS t $"]
+            .map(|command| new_waiter(&server, &mut wire, command));
     server.stop();
-    assert_eq!(waiters.map(RespClient::read_to_end), ["*-1\r\n"; 2]);
+    assert_eq!(waiters.map(RespClient::read_to_end), ["", "", "*-1\r\n", "*-1\r\n"]);
 }
 
 #[test]
