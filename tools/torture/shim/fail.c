@@ -2,7 +2,9 @@
  * `raft/<number>.log`) fail.
  * The file's first word says which calls fail (`write`, `torn`: a write that stores half of its data first, or `sync`), and its
  * second word how (EIO or ENOSPC). With the word `stall` syncs wait until the file is gone, and with `slow` each waits for the
- * milliseconds that follow; both succeed.
+ * milliseconds that follow; both succeed. With `unreadable OFFSET`, reads that include this byte fail with EIO, as on a bad sector.
+ * With `cramped`, only large writes are torn, with ENOSPC, as on a nearly full file system that cannot reserve space.
+ * If the text ends with `@SUFFIX`, the fault affects the files whose paths end with SUFFIX instead of the log. `@` alone means all files.
  * Where TORTURE_SOURCE names a loopback address, the server's connections come from it, so that a proxy can tell the nodes apart.
  * If the file named by TORTURE_CLOCK exists, the number of seconds in it is added to the system time that this process sees. */
 #define _GNU_SOURCE
@@ -21,29 +23,39 @@
 
 enum call { WRITE, SYNC };
 
+enum { TRIGGER_BYTES_MAX = 64, CRAMPED_BYTES = 1 << 19 };
+
 /* A stall ends after this many looks at the file, also if nobody removes it: two minutes. */
 enum { STALL_LOOKS_MAX = 12000, STALL_LOOK_US = 10000 };
 
-static int is_log(int fd) {
+static int has_path(int fd, const char *part, const char *suffix) {
     char link[64], path[4096];
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    ssize_t n = readlink(link, path, sizeof path - 1);
-    if (n <= 4) return 0;
+    ssize_t n = readlink(link, path, sizeof path - 1), length = (ssize_t)strlen(suffix);
+    if (n <= length) return 0;
     path[n] = 0;
-    return strcmp(path + n - 4, ".log") == 0 && (strstr(path, "/wal/") != 0 || strstr(path, "/raft/") != 0);
+    return strcmp(path + n - length, suffix) == 0 && strstr(path, part) != 0;
 }
 
-/* The error that this call must fail with, or 0. `torn` is set if half of the data goes first. */
-static int failure(enum call call, int fd, int *torn) {
+/* Copies the trigger file into `text`, and returns whether its fault affects this file. */
+static int is_affected(int fd, char text[static TRIGGER_BYTES_MAX]) {
     const char *trigger = getenv("TORTURE_TRIGGER");
-    char text[32];
-    if (!trigger || access(trigger, F_OK) != 0 || !is_log(fd)) return 0;
+    if (!trigger || access(trigger, F_OK) != 0) return 0;
     int file = (int)syscall(SYS_openat, AT_FDCWD, trigger, O_RDONLY | O_CLOEXEC, 0);
     if (file < 0) return 0;
-    ssize_t n = syscall(SYS_read, file, text, sizeof text - 1);
+    ssize_t n = syscall(SYS_read, file, text, TRIGGER_BYTES_MAX - 1);
     syscall(SYS_close, file);
     if (n <= 0) return 0;
     text[n] = 0;
+    const char *suffix = strchr(text, '@');
+    return suffix ? has_path(fd, "/", suffix + 1) : has_path(fd, "/wal/", ".log") || has_path(fd, "/raft/", ".log");
+}
+
+/* The error that this call must fail with, or 0. `torn` is set if half of the data goes first. */
+static int failure(enum call call, int fd, size_t size, int *torn) {
+    const char *trigger = getenv("TORTURE_TRIGGER");
+    char text[TRIGGER_BYTES_MAX];
+    if (!is_affected(fd, text) || strncmp(text, "unreadable", 10) == 0) return 0;
     if (strncmp(text, "stall", 5) == 0) {
         for (int look = 0; call == SYNC && look < STALL_LOOKS_MAX && access(trigger, F_OK) == 0; look++) usleep(STALL_LOOK_US);
         return 0;
@@ -52,6 +64,10 @@ static int failure(enum call call, int fd, int *torn) {
         if (call == SYNC) usleep(1000 * atoi(text + 4));
         return 0;
     }
+    if (strncmp(text, "cramped", 7) == 0) {
+        *torn = 1;
+        return call == WRITE && size > CRAMPED_BYTES ? ENOSPC : 0;
+    }
     *torn = strncmp(text, "torn", 4) == 0;
     int sync = strncmp(text, "sync", 4) == 0;
     if (sync != (call == SYNC)) return 0;
@@ -59,7 +75,7 @@ static int failure(enum call call, int fd, int *torn) {
 }
 
 ssize_t write(int fd, const void *data, size_t size) {
-    int torn = 0, error = failure(WRITE, fd, &torn);
+    int torn = 0, error = failure(WRITE, fd, size, &torn);
     if (!error) return syscall(SYS_write, fd, data, size);
     if (torn) syscall(SYS_write, fd, data, size / 2);
     errno = error;
@@ -67,7 +83,7 @@ ssize_t write(int fd, const void *data, size_t size) {
 }
 
 ssize_t pwrite64(int fd, const void *data, size_t size, off64_t offset) {
-    int torn = 0, error = failure(WRITE, fd, &torn);
+    int torn = 0, error = failure(WRITE, fd, size, &torn);
     if (!error) return syscall(SYS_pwrite64, fd, data, size, offset);
     if (torn) syscall(SYS_pwrite64, fd, data, size / 2, offset);
     errno = error;
@@ -77,21 +93,38 @@ ssize_t pwrite64(int fd, const void *data, size_t size, off64_t offset) {
 ssize_t pwrite(int fd, const void *data, size_t size, off_t offset) { return pwrite64(fd, data, size, offset); }
 
 ssize_t writev(int fd, const struct iovec *parts, int count) {
-    int torn = 0, error = failure(WRITE, fd, &torn);
+    int torn = 0, error = failure(WRITE, fd, 0, &torn);
     if (!error) return syscall(SYS_writev, fd, parts, count);
     errno = error;
     return -1;
 }
 
+int ftruncate64(int fd, off64_t length) {
+    int torn = 0, error = failure(WRITE, fd, 0, &torn);
+    if (!error) return (int)syscall(SYS_ftruncate, fd, length);
+    errno = error;
+    return -1;
+}
+
+ssize_t pread64(int fd, void *data, size_t size, off64_t offset) {
+    char text[TRIGGER_BYTES_MAX];
+    off64_t bad = is_affected(fd, text) && strncmp(text, "unreadable", 10) == 0 ? atol(text + 10) : -1;
+    if (bad < offset || (size_t)(bad - offset) >= size) return syscall(SYS_pread64, fd, data, size, offset);
+    errno = EIO;
+    return -1;
+}
+
+ssize_t pread(int fd, void *data, size_t size, off_t offset) { return pread64(fd, data, size, offset); }
+
 int fdatasync(int fd) {
-    int torn = 0, error = failure(SYNC, fd, &torn);
+    int torn = 0, error = failure(SYNC, fd, 0, &torn);
     if (!error) return (int)syscall(SYS_fdatasync, fd);
     errno = error;
     return -1;
 }
 
 int fsync(int fd) {
-    int torn = 0, error = failure(SYNC, fd, &torn);
+    int torn = 0, error = failure(SYNC, fd, 0, &torn);
     if (!error) return (int)syscall(SYS_fsync, fd);
     errno = error;
     return -1;
