@@ -33,8 +33,8 @@ pub enum MetadataError {
     /// The version or revision is out of range.
     #[error("version and revision must be integers from 1 to {}", RESTORED_NUMBER_MAX)]
     Number,
-    /// A timestamp is not after the Unix epoch, or the update time precedes the creation time.
-    #[error("created_at is later than updated_at, or a time is before 1970")]
+    /// A timestamp is not after the Unix epoch.
+    #[error("created_at and updated_at must be later than 1970-01-01")]
     Times,
     /// The entry expires at or before its last write.
     #[error("expires_at is not later than updated_at")]
@@ -55,7 +55,8 @@ impl RestoreItem {
         if !numbers.contains(&header.version) || !numbers.contains(&header.revision.0) {
             return Err(MetadataError::Number);
         }
-        if header.created_at <= Timestamp::ZERO || header.updated_at < header.created_at {
+        // `created_at` can be later than `updated_at`, because a store clock can move back.
+        if header.created_at.min(header.updated_at) <= Timestamp::ZERO {
             return Err(MetadataError::Times);
         }
         if header.expires_at.is_some_and(|at| at <= header.updated_at) {
@@ -324,11 +325,12 @@ mod tests {
         let with = |header: Header| RestoreItem::new(good.key.clone(), header, good.value.clone());
         let header = good.header;
         assert!(with(Header { expires_at: Some(Timestamp::from_micros(3)), ..header }).is_ok());
+        assert!(with(Header { created_at: Timestamp::from_micros(3), ..header }).is_ok());
         for invalid in [
             Header { version: 0, ..header },
             Header { revision: Revision(0), ..header },
             Header { revision: Revision(RESTORED_NUMBER_MAX + 1), ..header },
-            Header { created_at: Timestamp::from_micros(3), ..header },
+            Header { updated_at: Timestamp::ZERO, ..header },
             Header { created_at: Timestamp::ZERO, ..header },
             Header { expires_at: Some(header.updated_at), ..header },
         ] {

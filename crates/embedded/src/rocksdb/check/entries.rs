@@ -35,9 +35,10 @@ impl IntegrityCheck<'_> {
         if header.version == 0 {
             self.finding(ENTRIES, Some(key), "it has version 0; versions begin at 1");
         }
-        let in_order =
-            header.created_at <= header.updated_at && header.updated_at <= self.limit.stamp;
-        if !in_order || header.expires_at.is_some_and(|at| at <= header.updated_at) {
+        // `created_at` can be later than `updated_at`, because the store clock can move back.
+        if header.updated_at > self.limit.stamp
+            || header.expires_at.is_some_and(|at| at <= header.updated_at)
+        {
             let (created, updated, last) = (
                 header.created_at.as_micros(),
                 header.updated_at.as_micros(),
