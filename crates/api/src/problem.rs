@@ -316,10 +316,13 @@ impl From<ServiceError> for ApiProblem {
         match error {
             ServiceError::ValueTooLarge { item, .. } => {
                 kvstore_service::log_setting_once("--max-value-bytes", &error);
-                invalid_value(ProblemKind::TooLarge, item, &error)
+                invalid_field(ProblemKind::TooLarge, item, "value", &error)
             }
             ServiceError::InvalidCollection { item, .. } => {
-                invalid_value(ProblemKind::BadBody, item, &error)
+                invalid_field(ProblemKind::BadBody, item, "value", &error)
+            }
+            ServiceError::ExpiryPassed { item, .. } => {
+                invalid_field(ProblemKind::BadBody, item, "expires_at", &error)
             }
             ServiceError::TooManyKeys { .. } => Self::new(ProblemKind::BadBody, error.to_string()),
             ServiceError::IdempotencyMismatch => Self::new(
@@ -375,10 +378,16 @@ impl From<RedisFailure> for ApiProblem {
     }
 }
 
-/// Returns the problem for an invalid value. `item` is the index of the batch item that contains
-/// the value, or `None` for a put.
-fn invalid_value(kind: ProblemKind, item: Option<usize>, error: &ServiceError) -> ApiProblem {
-    let pointer = item.map_or_else(|| "/value".to_owned(), |index| format!("/items/{index}/value"));
+/// Returns the problem for an invalid field. `item` is the index of the batch item that contains
+/// the field, or `None` for a put.
+fn invalid_field(
+    kind: ProblemKind,
+    item: Option<usize>,
+    field: &str,
+    error: &ServiceError,
+) -> ApiProblem {
+    let pointer =
+        item.map_or_else(|| format!("/{field}"), |index| format!("/items/{index}/{field}"));
     let mut errors = ValidationErrors::default();
     errors.push(pointer, error.to_string());
     ApiProblem::with_errors(kind, errors)

@@ -100,9 +100,11 @@ impl Session<'_> {
             Mutation::Patch(patch) if patch.edit.increment().is_some() => {
                 self.caller.check_key(Permission::Read, &item.key)
             }
-            Mutation::Put { value, .. } | Mutation::Update { value } => {
-                self.check_value(value, Some(index))
+            Mutation::Put { value, ttl } => {
+                self.check_value(value, Some(index))?;
+                self.check_ttl(*ttl, Some(index))
             }
+            Mutation::Update { value } => self.check_value(value, Some(index)),
             _ => Ok(()),
         }
     }

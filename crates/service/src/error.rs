@@ -22,6 +22,16 @@ pub enum ServiceError {
         /// The value's index, if it is part of a batch.
         item: Option<usize>,
     },
+    /// An absolute expiry time has passed only because the store clock is ahead.
+    #[error(
+        "the expiry time has already passed on the store clock, which is {ahead_seconds} seconds \
+         ahead of the system clock; use a relative TTL until the clocks agree"
+    )]
+    ExpiryPassed {
+        ahead_seconds: i64,
+        /// The value's index, if it is part of a batch.
+        item: Option<usize>,
+    },
     /// A read requests too many keys.
     #[error(
         "the request contains {keys} keys; the limit is {}",

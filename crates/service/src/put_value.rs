@@ -46,6 +46,9 @@ impl Session<'_> {
         self.caller.check_key(Permission::Write, &put.key)?;
         self.check_channel(&put.key)?;
         self.check_value(&put.value, None)?;
+        if let Expiry::Set(ttl) = put.expiry {
+            self.check_ttl(ttl, None)?;
+        }
         let mutation = Mutation::put(put.value.clone(), put.expiry);
         let item = Item { key: put.key.clone(), mutation, condition: put.condition };
         let batch = Arc::new(WriteBatch::one(item, put.idempotency_key));

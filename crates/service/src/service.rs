@@ -8,11 +8,11 @@ use std::{
 
 use kvstore_storage::{
     ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, SpaceClass,
-    Store, StoreError, SystemClock, WriteGate as _,
+    Store, StoreError, SystemClock, WriteGate as _, limits::CLOCK_TOLERANCE_MICROS,
 };
 use kvstore_types::{
     CollectionKind, Consistency, FailedCondition, FailedPatch, Key, Outcome, Projection, Revision,
-    Timestamp, Value, WriteBatch, limits,
+    Timestamp, Ttl, Value, WriteBatch, limits,
 };
 
 use tokio::sync::{Semaphore, watch};
@@ -175,6 +175,24 @@ impl Service {
     #[must_use]
     pub fn store_clock(&self) -> Timestamp {
         self.store.time().unwrap_or_else(|| self.now())
+    }
+
+    /// Checks that a write would not vanish at once, although its client expects it to stay.
+    ///
+    /// # Errors
+    /// Fails if the TTL is a deadline that has passed on the store clock but not on the system clock.
+    pub fn check_ttl(&self, ttl: Option<Ttl>, item: Option<usize>) -> Result<(), ServiceError> {
+        let Some(deadline) = ttl.and_then(Ttl::deadline) else { return Ok(()) };
+        let (system_time, store_time) = (self.now(), self.store_clock());
+        let ahead_micros = store_time.as_micros().saturating_sub(system_time.as_micros());
+        if ahead_micros > CLOCK_TOLERANCE_MICROS && system_time < deadline && deadline <= store_time
+        {
+            return Err(ServiceError::ExpiryPassed {
+                ahead_seconds: ahead_micros / 1_000_000,
+                item,
+            });
+        }
+        Ok(())
     }
 
     /// Returns the revision up to which this node has applied all changes.

@@ -30,8 +30,9 @@ pub(super) const PXAT: TimeUnit = TimeUnit { millis: 1, is_absolute: true };
 pub(super) struct Expiration {
     /// Milliseconds since the Unix epoch.
     at_ms: i64,
+    is_absolute: bool,
     /// `None` if the time is not in the future.
-    pub(super) ttl: Option<Ttl>,
+    ttl: Option<Ttl>,
 }
 
 impl Expiration {
@@ -45,7 +46,7 @@ impl Expiration {
         let duration = Ttl::from_millis(at_ms.abs_diff(now_ms)).ok().filter(|_| !unit.is_absolute);
         let ttl = duration
             .unwrap_or_else(|| Ttl::until(Timestamp::from_micros(at_ms.saturating_mul(1_000))));
-        Ok(Self { at_ms, ttl: (at_ms > now_ms).then_some(ttl) })
+        Ok(Self { at_ms, is_absolute: unit.is_absolute, ttl: (at_ms > now_ms).then_some(ttl) })
     }
 
     /// Parses a time argument of `SET` or `GETEX`, which must be positive.
@@ -61,14 +62,24 @@ impl Expiration {
         }
     }
 
+    /// Returns the TTL, or `None` if the time has passed and the key must be deleted.
+    pub(super) fn ttl(self, context: &CommandContext<'_>) -> Result<Option<Ttl>, CommandError> {
+        if self.ttl.is_none() && self.is_absolute {
+            let deadline = Ttl::until(Timestamp::from_micros(self.at_ms.saturating_mul(1_000)));
+            let checked = context.node.service.check_ttl(Some(deadline), None);
+            checked.map_err(|error| format!("ERR {error}"))?;
+        }
+        Ok(self.ttl)
+    }
+
     /// Sets the key's expiration, or deletes the key if the time has passed.
     pub(super) fn apply(
         self,
         context: &mut CommandContext<'_>,
         key: &Key,
     ) -> Result<(), CommandError> {
-        match self.ttl {
-            Some(_) => Ok(context.view.set_ttl(key, self.ttl)?),
+        match self.ttl(context)? {
+            ttl @ Some(_) => Ok(context.view.set_ttl(key, ttl)?),
             None => Ok(context.view.delete(key)?),
         }
     }

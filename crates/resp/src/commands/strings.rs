@@ -157,7 +157,7 @@ fn store(
         return Ok(previous.unwrap_or(Reply::Null));
     }
     let ttl = match expiration {
-        Some(expiration) => expiration.ttl,
+        Some(expiration) => expiration.ttl(context)?,
         None if options.expiry == ExpiryOption::Keep => {
             context.view.ttl_before_write(&key)?.flatten()
         }

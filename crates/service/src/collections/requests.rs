@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_storage::{ForwardTopic, ForwardedRequest, RejectionReason};
-use kvstore_types::{CollectionKind, Consistency, ForwardId, Key, Projection, Receipt};
+use kvstore_types::{CollectionKind, Consistency, Expiry, ForwardId, Key, Projection, Receipt};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -71,6 +71,9 @@ impl Session<'_> {
         let key = append.key.clone();
         self.caller.check_key(Permission::Write, &key)?;
         self.caller.check_key(Permission::Read, &key)?;
+        if let Expiry::Set(ttl) = append.expiry {
+            self.check_ttl(ttl, None)?;
+        }
         let variant = if self.caller.may_use_reserve(key.as_str()) {
             AppendWithReserve
         } else if append.groups.is_empty() {
