@@ -1,12 +1,13 @@
 //! Starts the servers that tests need. PostgreSQL, PgBouncer, Redis, nginx and Prometheus come from
 //! Debian packages, and each runs in a temporary directory on free loopback ports. The S3 server is
 //! moto, which comes from PyPI. The crate also provides a TCP proxy that injects network faults,
-//! and runs `kvstore serve` processes that tests can measure and kill.
+//! runs `kvstore serve` processes that tests can measure and kill, and audits their stores.
 //!
 //! A server stops when the value that started it is dropped. The Debian servers also stop if the
 //! test process is killed. No process or directory is left behind, except for a PostgreSQL cluster
 //! template in the user's cache directory. The crate uses kvstore only through its command line.
 
+mod audit;
 mod cache;
 mod certificates;
 mod launch;
@@ -24,6 +25,7 @@ mod supervisor;
 mod usage;
 mod wait;
 
+pub use audit::{ImportOutcome, audit_store};
 pub use certificates::{ServerCertificate, TestCa};
 pub use launch::{LaunchConfig, start_server};
 pub use nginx::Nginx;

@@ -45,7 +45,8 @@ pub(crate) async fn run(
     let mut test = FullCacheTest { rounds, noise: vec![0; VALUE_BYTES.end], ..Default::default() };
     random::rng().fill_bytes(&mut test.noise);
     let mut url = String::new();
-    for mut launch in LaunchConfig::cluster(&setup.binary, &setup.scratch, &name, nodes)? {
+    let mut launches = LaunchConfig::cluster(&setup.binary, &setup.scratch, &name, nodes)?;
+    for launch in &mut launches {
         let disk = match LoopDisk::mounted(
             &setup.scratch,
             &format!("{name}-{}", test.disks.len()),
@@ -62,7 +63,7 @@ pub(crate) async fn run(
         ]);
         test.disks.push(disk);
         test.addresses.push(address);
-        test.servers.push(ServerUnderTest::start(&launch).await?);
+        test.servers.push(ServerUnderTest::start(launch).await?);
         url = launch.url();
     }
     let result = test.run(&Client::new(&url, Some(ROOT_TOKEN))?).await;
@@ -70,7 +71,8 @@ pub(crate) async fn run(
         server.kill().await?;
     }
     Ok(result
-        .map_or_else(|error| TestReport::Failed(vec![format!("{error:#}")]), TestReport::Passed))
+        .map_or_else(|error| TestReport::Failed(vec![format!("{error:#}")]), TestReport::Passed)
+        .audited(&launches))
 }
 
 #[derive(Default)]

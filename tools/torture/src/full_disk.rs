@@ -81,7 +81,7 @@ pub(crate) async fn run(setup: &TortureSetup) -> anyhow::Result<TestReport> {
          single-key store",
         test.stored
     );
-    Ok(TestReport::new(test.violations, summary))
+    Ok(TestReport::new(test.violations, summary).audited(&[test.launch]))
 }
 
 struct FullDiskTest {

@@ -75,7 +75,12 @@ pub(crate) async fn run(
         test.rounds.summary(),
         test.history_stats.summary()
     );
-    Ok(TestReport::new(test.rounds.violations, summary))
+    let mut node = setup.launch("audited")?;
+    node.environment.extend([
+        ("KVSTORE_STORAGE", "postgres".into()),
+        ("KVSTORE_DATABASE_URL", test.deployment.database_url().into()),
+    ]);
+    Ok(TestReport::new(test.rounds.violations, summary).audited(&[node]))
 }
 
 struct FailoverTest {
@@ -168,6 +173,10 @@ impl PatroniDeployment {
                     .with_retries(Retries::KeyedWrites))
             })
             .collect()
+    }
+
+    fn database_url(&self) -> String {
+        format!("postgres://postgres:example-superuser@127.0.0.1:{}/kvstore", self.port + 32)
     }
 
     /// Runs the script and returns its output.

@@ -20,6 +20,9 @@ const FAULTS: [&str; 5] = ["write EIO", "write ENOSPC", "torn EIO", "sync EIO", 
 /// The server's exit code for `Exit::StoreFailed`.
 const STORE_FAILED: i32 = 5;
 
+/// The name of the store that receives every fault under load.
+const LOAD_STORE: &str = "load";
+
 const LOAD_DURATION: Duration = Duration::from_millis(300);
 
 /// How soon the server must exit after its log fails.
@@ -46,7 +49,8 @@ pub(crate) async fn run(setup: &TortureSetup) -> anyhow::Result<TestReport> {
         FAULTS.join(", "),
         rounds.summary()
     );
-    Ok(TestReport::new(rounds.violations, summary))
+    let (launch, _) = shim.launch(setup, LOAD_STORE)?;
+    Ok(TestReport::new(rounds.violations, summary).audited(&[launch]))
 }
 
 /// Injects the fault into a single write, whose outcome must be reported as unknown.
@@ -91,7 +95,7 @@ async fn under_load(
     round: u32,
     rounds: &mut RoundRunner,
 ) -> anyhow::Result<()> {
-    let (launch, trigger) = shim.launch(setup, "load")?;
+    let (launch, trigger) = shim.launch(setup, LOAD_STORE)?;
     let mut server = ServerUnderTest::start(&launch).await?;
     rounds.watch(&server.client).await?;
     let load = rounds.start_load(std::slice::from_ref(&server.client));

@@ -51,5 +51,5 @@ pub(crate) async fn run(setup: &TortureSetup, cycles: u32) -> anyhow::Result<Tes
     }
     let summary =
         format!("{cycles} cycles, slowest restart {slowest_restart:.2?}; {}", rounds.summary());
-    Ok(TestReport::new(rounds.violations, summary))
+    Ok(TestReport::new(rounds.violations, summary).audited(&[launch]))
 }

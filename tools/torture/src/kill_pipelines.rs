@@ -77,7 +77,8 @@ pub(crate) async fn run(setup: &TortureSetup, cycles: u32) -> anyhow::Result<Tes
         }
     }
     server.stop().await?;
-    Ok(TestReport::new(violations, format!("{cycles} cycles, {steps} pipelines acknowledged")))
+    let summary = format!("{cycles} cycles, {steps} pipelines acknowledged");
+    Ok(TestReport::new(violations, summary).audited(&[launch]))
 }
 
 fn keys(cycle: u32, client: usize) -> [String; 5] {

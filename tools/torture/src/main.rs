@@ -13,10 +13,13 @@
 //! change feed test is an exception, because it connects directly to the database to delay and
 //! count commits.
 //!
+//! Each test ends with an `audit` of its store by kvstore's own checks.
+//!
 //! All processes, mounts and files are removed at the end, except that logs and data are kept if a
 //! test fails.
 
 mod archive;
+mod audit;
 mod cli;
 mod cluster;
 mod command;

@@ -55,7 +55,8 @@ pub(crate) async fn run(setup: &TortureSetup, cuts: u32) -> anyhow::Result<TestR
             break;
         }
     }
-    disk.unmount()?;
     let summary = format!("{cuts} power cuts; {}", rounds.summary());
-    Ok(TestReport::new(rounds.violations, summary))
+    let report = TestReport::new(rounds.violations, summary).audited(&[launch]);
+    disk.unmount()?;
+    Ok(report)
 }

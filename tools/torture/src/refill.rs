@@ -51,7 +51,7 @@ pub(crate) async fn run(setup: &TortureSetup, rounds: u32) -> anyhow::Result<Tes
         test.written >> 20,
         rounds / 2
     );
-    Ok(TestReport::new(violation.into_iter().collect(), summary))
+    Ok(TestReport::new(violation.into_iter().collect(), summary).audited(&[launch]))
 }
 
 enum Expected {
@@ -87,6 +87,10 @@ impl RefillTest {
                 .await
                 .with_context(|| format!("the space deleted in round {round} did not return"))??;
             self.verify(&server.client).await.with_context(|| format!("after round {round}"))?;
+        }
+        // The audit that follows exports and imports every value twice, which is slow.
+        for _ in 0..3 {
+            self.delete_half(&server.client).await?;
         }
         server.kill().await
     }

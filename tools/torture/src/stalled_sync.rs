@@ -82,7 +82,7 @@ pub(crate) async fn run(setup: &TortureSetup, stall: Duration) -> anyhow::Result
          slowest in {:.2?}; a write succeeded {recovery_time:.2?} after the stall",
         probes.count, probes.slowest
     );
-    Ok(TestReport::new(violations, summary))
+    Ok(TestReport::new(violations, summary).audited(&[launch]))
 }
 
 /// The results of the probes sent during the stall.

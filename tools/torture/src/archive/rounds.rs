@@ -194,7 +194,7 @@ impl ArchiveRounds {
         for _ in self.restores.time_restores..restore_count {
             self.restores.compare_random(&self.journal, &self.restorable).await?;
         }
-        Ok(())
+        crate::audit::audit(std::slice::from_ref(&self.launch))
     }
 
     pub(super) fn summary(&self) -> String {

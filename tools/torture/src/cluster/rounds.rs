@@ -132,10 +132,16 @@ impl ClusterRun {
                  {DURING_FAULTS_MIN} are required"
             ));
         }
+        let mut launches =
+            Vec::from_iter(self.deployment.members().map(|node| node.launch.clone()));
+        if let Some(versions) = &self.versions {
+            launches.iter_mut().for_each(|launch| launch.binary.clone_from(&versions.current));
+        }
         TestReport::new(
             self.rounds.violations.clone(),
             format!("{count} rounds in {} s; {}", started_at.elapsed().as_secs(), self.summary()),
         )
+        .audited(&launches)
     }
 
     async fn round(&mut self, round: u32, steps: &[FaultStep]) -> anyhow::Result<()> {

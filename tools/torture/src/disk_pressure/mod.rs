@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use self::plan::{DiskPressurePlan, ServerExit};
 use self::stats::DiskPressureStats;
+use crate::audit::audit;
 use crate::filler::DiskFiller;
 use crate::histories::random_duration;
 use crate::journal::{JournalOperation, ObservedOutcome, discard_acks_after};
@@ -79,7 +80,8 @@ pub(crate) async fn run(setup: &TortureSetup, rounds: u32) -> anyhow::Result<Tes
                 "full disk under load: violations in round {round}; the next round uses a new \
                  store"
             ));
-        } else if (round + 1) % ROUNDS_PER_STORE == 0 {
+        } else if (round + 1) % ROUNDS_PER_STORE == 0 || round + 1 == rounds {
+            audit(&[store.launch]).with_context(|| format!("the audit after round {round}"))?;
             store.disk.remove()?;
             print_line(&format!("full disk under load: {} of {rounds} rounds", round + 1));
         } else {

@@ -77,7 +77,7 @@ pub(crate) async fn run(setup: &TortureSetup, histories: u32) -> anyhow::Result<
          detected its split brain",
         stats.summary()
     );
-    Ok(TestReport::new(violations, summary))
+    Ok(TestReport::new(violations, summary).audited(&[launch]))
 }
 
 /// Returns a plan with unique keys that no other history uses, even in another run.

@@ -59,7 +59,7 @@ pub(crate) async fn run(
     }
     Ok(TestReport::Passed(format!(
         "{operations} operations through {rounds} crashes and full disks, {rejected} writes rejected"
-    )))
+    )).audited(&[launch]))
 }
 
 async fn run_until_killed(

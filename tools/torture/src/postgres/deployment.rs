@@ -8,6 +8,7 @@ use kvstore_testkit::{
 };
 use tokio::task::block_in_place;
 
+use crate::audit::audit;
 use crate::server::{NodeClients, ServerUnderTest};
 use crate::setup::TortureSetup;
 
@@ -150,7 +151,7 @@ impl PostgresDeployment {
         self.nodes.get_mut(index).context("no such node")
     }
 
-    /// Stops the nodes gracefully (SIGTERM).
+    /// Stops the nodes gracefully (SIGTERM), and audits the store.
     pub(crate) async fn stop(mut self, violations: &mut Vec<String>) -> anyhow::Result<()> {
         for node in &mut self.nodes {
             let status = node.server.take().context("the node is not running")?.stop().await?;
@@ -158,6 +159,10 @@ impl PostgresDeployment {
                 violations.push(format!("a node exited with {status} after SIGTERM"));
             }
         }
+        let launches = Vec::from_iter(self.nodes.iter().map(|node| node.launch.clone()));
+        violations.extend(
+            audit(&launches).err().map(|error| format!("the final audit failed: {error:#}")),
+        );
         Ok(())
     }
 }

@@ -143,13 +143,13 @@ impl QueueDeployment {
         Ok(())
     }
 
-    /// Sends SIGTERM to each node and checks that it exits cleanly.
+    /// Sends SIGTERM to each node and checks that it exits cleanly. Then audits the store.
     pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
         for server in self.nodes.iter_mut().filter_map(|node| node.server.take()) {
             let status = server.stop().await?;
             anyhow::ensure!(status.success(), "a node exited with {status} after SIGTERM");
         }
-        Ok(())
+        crate::audit::audit(&Vec::from_iter(self.launches().cloned()))
     }
 
     /// Kills nodes simultaneously. It is an error if one of them has already exited.

@@ -1,4 +1,5 @@
-//! Restores the archive after the run, and compares the result with every node.
+//! Restores the archive after the run, and compares the result with every node. Then audits the
+//! nodes.
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
@@ -42,6 +43,8 @@ pub(super) async fn compare(
     crate::command::run(restore).await?;
     let restored = export(&SoakNode::start(launch, &deployment.ca).await?).await?;
     print_line(&format!("checked: {} exported lines of the restored archive", restored.len()));
+
+    crate::audit::audit(&Vec::from_iter(deployment.nodes.iter().map(|node| node.launch.clone())))?;
 
     // Entries have continued to expire between the exports.
     let now = Timestamp::now();

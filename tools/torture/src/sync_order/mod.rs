@@ -65,7 +65,7 @@ pub(crate) async fn run(setup: &TortureSetup) -> anyhow::Result<TestReport> {
          was rejected",
         analysis.covered, analysis.syncs
     );
-    Ok(TestReport::new(violations, summary))
+    Ok(TestReport::new(violations, summary).audited(&[launch]))
 }
 
 /// Builds the strace command line. `-s` prevents truncated strings, because the check searches for

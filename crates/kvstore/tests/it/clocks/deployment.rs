@@ -3,7 +3,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
-use kvstore_testkit::{PostgresOptions, PostgresServer};
+use kvstore_testkit::{ImportOutcome, PostgresOptions, PostgresServer, audit_store};
 
 use crate::{
     archive::ArchiveFixture,
@@ -131,6 +131,24 @@ impl ShiftedDeployment {
             reply.is_some()
         });
         reply.expect("a reply")
+    }
+
+    /// Audits the store of the stopped deployment.
+    pub(super) fn audit(&self) -> ImportOutcome {
+        let launches = self.nodes.iter().map(|node| {
+            let mut launch = self.layout.node(*node).clone();
+            match &self.postgres {
+                Some(postgres) => launch.environment.extend([
+                    ("KVSTORE_STORAGE", "postgres".into()),
+                    ("KVSTORE_DATABASE_URL", postgres.url("postgres").into()),
+                ]),
+                None => {
+                    launch.environment.extend([("KVSTORE_ARCHIVE", self.archive.location().into())])
+                }
+            }
+            launch
+        });
+        audit_store(&Vec::from_iter(launches)).expect("the audit passes")
     }
 
     pub(super) fn doctor(&self) -> String {

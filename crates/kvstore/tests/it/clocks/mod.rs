@@ -6,6 +6,7 @@ mod deployment;
 use std::{path::Path, thread};
 
 use jiff::Timestamp;
+use kvstore_testkit::ImportOutcome;
 
 use self::{
     Phase::{BeforeFirstStart, Running, Stopped},
@@ -15,8 +16,11 @@ use self::{
     },
 };
 use crate::{
-    redis_protocol::{RespClient, wire::LISTEN},
-    support::running::{ServerProcess, eventually, text},
+    redis_protocol::{
+        RespClient,
+        wire::{LISTEN, assert_starts_with},
+    },
+    support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 const AHEAD: i64 = 7_200;
@@ -88,6 +92,8 @@ impl ClockCase {
             let (is_exact, stderr) = restore(&deployment, mistake_after);
             assert!(is_exact || after != 0 && is_flagged(&stderr), "{stderr}");
         }
+        let import = if after > 0 { ImportOutcome::RefusedAsFuture } else { ImportOutcome::Stored };
+        assert_eq!(deployment.audit(), import);
     }
 
     /// Waits until the store clock has the expected error, and checks the TTLs and the reports.
@@ -106,6 +112,9 @@ impl ClockCase {
         let differs = store_error != system_error || self.kind == Postgres && system_error != 0;
         let status = if differs { "degraded" } else { "healthy" };
         eventually(status, || deployment.server().health("/status") == status);
+        if differs && store_error > 0 {
+            check_expiry_is_refused(deployment);
+        }
         if differs {
             assert!(
                 deployment.server().health("/storage/problem").to_string().contains("store clock")
@@ -117,6 +126,30 @@ impl ClockCase {
             );
         }
     }
+}
+
+/// A time that is in the future, but not on the store clock, must not delete the key silently.
+fn check_expiry_is_refused(deployment: &ShiftedDeployment) {
+    let soon = Timestamp::now() + jiff::SignedDuration::from_mins(30);
+    let (seconds, millis) = (soon.as_second(), soon.as_millisecond());
+    deployment.query("SET kept old");
+    let mut wire = RespClient::connect(deployment.server());
+    for command in [
+        format!("SET kept new EXAT {seconds}"),
+        format!("SET kept new PXAT {millis}"),
+        format!("GETEX kept EXAT {seconds}"),
+        format!("EXPIREAT kept {seconds}"),
+        format!("PEXPIREAT kept {millis}"),
+    ] {
+        assert_starts_with(
+            &wire.query(&command),
+            "-ERR the expiry time has already passed on the store clock",
+        );
+    }
+    let line = format!(r#"{{"key":"kept","value":"new","expires_at":"{soon}"}}"#);
+    let output = deployment.server().client(&["import", "-"], line.as_bytes());
+    assert!(text(&output.stderr).contains("store clock"), "{output:?}");
+    assert_eq!(wire.query("GET kept; EXPIREAT kept 1; EXISTS kept"), "old; :1; :0");
 }
 
 fn change_clock(deployment: &mut ShiftedDeployment, phase: Phase, error: i64) {
@@ -163,6 +196,7 @@ fn restore(deployment: &ShiftedDeployment, at: Timestamp) -> (bool, String) {
     let (archive, at) = (&deployment.archive, at.to_string());
     let output = archive.restore(&at, &["--at", &at]);
     let is_exact = output.status.success() && {
+        expect_exit(&run(kvstore(&["check", &archive.path(&at)]), b""), 0);
         let server = ServerProcess::start(Path::new(&archive.path(&at)), &LISTEN);
         RespClient::connect(&server).query("GET order") == "paid"
     };

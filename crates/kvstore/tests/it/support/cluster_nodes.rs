@@ -24,7 +24,7 @@ impl ClusterLayout {
         Self { dir, nodes }
     }
 
-    fn node(&self, node: usize) -> &LaunchConfig {
+    pub(crate) fn node(&self, node: usize) -> &LaunchConfig {
         self.nodes.get(node).expect("a valid node index")
     }
 
