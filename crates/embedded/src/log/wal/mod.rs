@@ -261,9 +261,11 @@ impl WriteAheadLog {
         self.allocate(SMALL_RECORD_BYTES).is_ok()
     }
 
-    /// Erases the header of a partially written record, so that recovery does not find it.
-    fn erase_partial_record(&self) -> io::Result<()> {
-        self.current.file.write_all_at(&[0; HEADER_BYTES], self.offset)?;
+    /// Removes a partially written record. Later records may not overwrite all of it, and recovery
+    /// would take the remainder for corruption.
+    fn erase_partial_record(&mut self) -> io::Result<()> {
+        self.current.file.set_len(self.offset)?;
+        self.current.zeros_until = self.offset;
         self.current.file.sync_data()
     }
 
