@@ -36,7 +36,8 @@ pub(crate) struct ElementsOptions {
     /// A small set is returned whole.
     #[param(minimum = 1, default = 100, required = false, nullable = false)]
     limit: Option<usize>,
-    /// The `next_cursor` from the previous page.
+    /// The `next_cursor` from the previous page, or `@N` to skip the first N elements. After `@N`, a
+    /// change of any collection can make the pages skip or repeat elements.
     #[param(required = false, nullable = false)]
     cursor: Option<String>,
     /// Set to true to start from the last element, such as the highest score or the newest stream

@@ -181,7 +181,15 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
                         ControlFlow::Continue(())
                     })
                 },
-            )?;
+            );
+            let stop = match stop {
+                // The scan looks at one more record than it returns. If that record is corrupt, only
+                // the next page fails, so that every intact record can be listed.
+                Err(EngineError::Corrupt(_)) if page.entries.len() >= limit => {
+                    Some(ScanStop::PageFull)
+                }
+                stop => stop?,
+            };
             match stop {
                 Some(ScanStop::CacheLimit) if mode == ReadMode::MemoryOnly => {
                     return Err(EngineError::WouldBlock);

@@ -6,7 +6,9 @@ use std::{
     path::PathBuf,
 };
 
+use anyhow::ensure;
 use clap::{Args, ValueEnum};
+use kvstore_client::ClientError;
 use kvstore_transfer::{ExportFormat, ExportOutput, PassOutcome};
 use kvstore_types::Key;
 
@@ -23,10 +25,11 @@ use crate::{
 
 /// Export entries as NDJSON, CSV or Redis commands
 ///
-/// Each NDJSON line has a `key` and a `value`, plus `"encoding": "base64"` for binary values and
-/// `expires_at` for entries that expire. The export reads the keys in pages. Each page is
-/// consistent, but the export as a whole is not a snapshot. It includes every key that exists for
-/// the whole duration of the export.
+/// Each NDJSON line has a `key` and a `value`, plus `expires_at` for entries that expire. A binary
+/// value has `"encoding": "base64"`. So does a JSON document with a line break, even just a final
+/// one, unless you pass `--compact`. The export reads the keys in pages. Each page is consistent, but
+/// the export as a whole is not a snapshot. It includes every key that exists for the whole duration
+/// of the export.
 ///
 /// Lists, sets, sorted sets and streams that have grown past 128 elements or 4 KiB are exported
 /// last, as lines with an `append` field. CSV cannot hold these large collections, so a CSV export
@@ -87,6 +90,13 @@ pub(super) struct ExportCommand {
     /// Include versions, revisions and timestamps for `import --with-metadata`
     #[arg(long, conflicts_with = "format")]
     with_metadata: bool,
+
+    /// Continue past corrupt or unreadable data
+    ///
+    /// The export lists each key, range of keys or part of a collection that it skips on stderr. If
+    /// it has skipped anything, it keeps the output but exits with code 2.
+    #[arg(long)]
+    skip_unreadable: bool,
 
     /// Resume an interrupted export to the same file
     ///
@@ -165,6 +175,7 @@ impl ExportCommand {
             bom: self.bom,
             compact: self.compact,
             with_metadata: self.with_metadata,
+            skip_unreadable: self.skip_unreadable,
             resume: self.resume,
             force: self.force,
             dry_run: self.dry_run,
@@ -179,11 +190,24 @@ impl ExportCommand {
         export: &kvstore_transfer::ExportOptions,
     ) -> anyhow::Result<Exit> {
         let suspend_and_describe = || exported.suspend();
+        let status = result
+            .as_ref()
+            .err()
+            .and_then(|error| error.downcast_ref())
+            .and_then(ClientError::status);
+        let advice = if status == Some(500) {
+            ". To save all readable data, add --skip-unreadable"
+        } else {
+            ""
+        };
         let end = result.map_err(explain_transfer).map_err(|error| {
             if is_closed_pipe(&error) {
                 error
             } else {
-                RequestError::with_message(&error, format!("{error:#}; {}", suspend_and_describe()))
+                RequestError::with_message(
+                    &error,
+                    format!("{error:#}; {}{advice}", suspend_and_describe()),
+                )
             }
         })?;
         if end == PassOutcome::Interrupted {
@@ -193,6 +217,11 @@ impl ExportCommand {
         exported.publish()?;
         let done = if self.dry_run { "would be exported" } else { "exported" };
         self.print_summary(export, &format!("{} {done}", output::entries(exported.entries())))?;
+        ensure!(
+            !exported.has_skipped(),
+            "the export is incomplete because it skipped unreadable data; recover that data from a \
+             backup"
+        );
         Ok(Exit::Ok)
     }
 

@@ -173,6 +173,8 @@ impl From<AppendElements> for AppendStep {
 /// the count to identify the tree, because another tree has other sort keys for the same members.
 /// Nodes of earlier versions accept such a cursor, and their own cursors have a count of 1.
 ///
+/// The cursor `@N` starts at position N, and continues by position.
+///
 /// With `reverse`, positions count from the end, and cursors start with `r`.
 pub(super) fn read_page(
     view: &mut TransactionView,
@@ -189,6 +191,8 @@ pub(super) fn read_page(
     if let Some(cursor) = cursor.and_then(GroupCursor::parse) {
         return read_groups(view, key, cursor, limit);
     }
+    let position = cursor.and_then(|cursor| cursor.strip_prefix('@')?.parse::<u64>().ok());
+    let cursor = cursor.filter(|_| position.is_none());
     let Some((sort_key, skipped)) = cursor.map_or(Some((0, 0)), parse) else {
         return Ok(ElementsOutcome::BadCursor);
     };
@@ -215,7 +219,7 @@ pub(super) fn read_page(
             .map(|rank| if reverse { length.saturating_sub(rank) } else { rank })
     };
     let start = match kind {
-        _ if is_whole || cursor.is_none() => 0,
+        _ if is_whole || cursor.is_none() => position.unwrap_or(0).min(length),
         CollectionKind::List => skipped.min(length),
         _ => (position_of(view, sort_key, false)?.saturating_add(skipped))
             .min(position_of(view, sort_key, true)?),
@@ -236,6 +240,7 @@ pub(super) fn read_page(
     })?;
     let next = match kind {
         _ if end >= length => None,
+        _ if position.is_some() => Some(end),
         CollectionKind::List => Some(end),
         _ if has_counters && tree.is_some() => tree,
         _ => Some(end.saturating_sub(position_of(view, last_key, false)?)),
@@ -249,7 +254,10 @@ pub(super) fn read_page(
         last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
         json: json.into(),
         large_element,
-        next: next.map(|skipped| format!("{direction}{last_key:x}-{skipped:x}")),
+        next: next.map(|skipped| match position {
+            Some(_) => format!("@{skipped}"),
+            None => format!("{direction}{last_key:x}-{skipped:x}"),
+        }),
     }))
 }
 

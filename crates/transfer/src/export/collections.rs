@@ -17,6 +17,7 @@ use serde_json::value::RawValue;
 
 use super::{
     line::{INVALID_ENTRY, write_compact},
+    salvage::{Salvage, is_unreadable},
     sink::{CollectionLines, ExportEntryFormat, UnresumableError},
 };
 use crate::{
@@ -40,6 +41,9 @@ pub(super) struct CollectionReader<'a> {
     has_lines: bool,
     /// The attempt in progress, if it has read its first page.
     attempt: Option<ReadAttempt>,
+    salvage: Option<&'a Salvage>,
+    /// The number of elements that the current attempt has read or skipped.
+    position: u64,
 }
 
 #[derive(serde::Deserialize)]
@@ -61,6 +65,7 @@ impl<'a> CollectionReader<'a> {
         outage: &'a OutageTracker,
         key: Key,
         format: Arc<ExportEntryFormat>,
+        salvage: Option<&'a Salvage>,
     ) -> Self {
         Self {
             client,
@@ -71,6 +76,8 @@ impl<'a> CollectionReader<'a> {
             failed_attempts: 0,
             has_lines: false,
             attempt: None,
+            salvage,
+            position: 0,
         }
     }
 
@@ -78,14 +85,25 @@ impl<'a> CollectionReader<'a> {
     pub(super) async fn next(&mut self) -> anyhow::Result<CollectionLines> {
         loop {
             let lines = match self.attempt.take() {
-                Some(attempt) => self.later_page(attempt).await?,
-                None => self.first_page().await?,
+                Some(attempt) => self.later_page(attempt).await,
+                None => self.first_page().await,
+            };
+            let lines = match (lines, self.salvage) {
+                (Err(error), Some(salvage)) if error.downcast_ref().is_some_and(is_unreadable) => {
+                    let (key, read) = (&self.key, self.position);
+                    salvage.report(&format!(
+                        "the rest of the collection {key:?} after {read} elements"
+                    ));
+                    return Ok(CollectionLines { lines: Vec::new(), end: Some(self.has_lines) });
+                }
+                (lines, _) => lines?,
             };
             if let Some(lines) = lines {
                 self.has_lines = true;
                 return Ok(lines);
             }
             self.failed_attempts += 1;
+            self.position = 0;
             let mut lines = Vec::new();
             if std::mem::take(&mut self.has_lines) {
                 serde_json::to_writer(
@@ -146,10 +164,14 @@ impl<'a> CollectionReader<'a> {
     }
 
     async fn read_page(
-        &self,
+        &mut self,
         cursor: Option<&str>,
     ) -> Result<Option<ElementsResponse>, ClientError> {
-        self.outage.retry(|| self.client.read_elements(&self.key, cursor, ELEMENTS_MAX)).await
+        let (client, key) = (self.client, &self.key);
+        match self.salvage {
+            Some(salvage) => salvage.elements(key, cursor, &mut self.position).await,
+            None => self.outage.retry(|| client.read_elements(key, cursor, ELEMENTS_MAX)).await,
+        }
     }
 
     /// Returns the line for a key whose collection has been replaced by an ordinary value. Returns
@@ -187,6 +209,7 @@ impl<'a> CollectionReader<'a> {
         mut replace: bool,
     ) -> anyhow::Result<CollectionLines> {
         let (mut lines, mut rest) = (Vec::new(), page.elements.as_slice());
+        self.position += page.elements.len() as u64;
         let is_last_page = page.next_cursor.is_none() || !page.groups.is_empty();
         loop {
             let (elements, after) = rest.split_at(elements_in_next_line(rest));

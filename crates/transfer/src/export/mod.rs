@@ -17,6 +17,7 @@ mod line;
 mod paging;
 mod partial_file;
 mod redis_commands;
+mod salvage;
 mod sink;
 mod state;
 
@@ -41,6 +42,7 @@ use self::{
     deferred_keys::DeferredKeys,
     paging::PageFetcher,
     partial_file::{PartialFile, StartMode},
+    salvage::Salvage,
     sink::{ExportEntryFormat, ExportSink, ExportTarget, UnresumableError},
     state::{ExportCheckpoint, ExportPlan},
 };
@@ -70,6 +72,8 @@ pub struct ExportOptions {
     pub compact: bool,
     /// Includes versions, revisions and timestamps.
     pub with_metadata: bool,
+    /// Leaves out the data that the server cannot read, and reports it.
+    pub skip_unreadable: bool,
     /// Continues an interrupted export to the same file.
     pub resume: bool,
     /// Replaces an existing file.
@@ -136,6 +140,17 @@ impl ExportOptions {
         };
         let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let partial_file = partial_file.map(Arc::new);
+        let salvage = self.skip_unreadable.then(|| {
+            let messages = progress.message_sink();
+            let has_collections = self.format != ExportFormat::Csv;
+            Salvage::new(
+                client.clone(),
+                outage.clone(),
+                messages,
+                Arc::clone(&checkpoint),
+                has_collections,
+            )
+        });
         let mut fetcher = PageFetcher::new(
             client,
             query,
@@ -145,6 +160,7 @@ impl ExportOptions {
             Arc::clone(&checkpoint),
             partial_file.clone(),
         );
+        fetcher.salvage = salvage;
         let deferred_keys =
             DeferredKeys::new(partial_file.as_deref().map(PartialFile::deferred_keys_path));
         let result = self.write(&mut fetcher, target, checkpoint, deferred_keys).await;
@@ -182,6 +198,9 @@ impl ExportOptions {
         // collection, do not list the range again, because it may contain new keys.
         if !has_collections {
             (sink, end) = fetcher.for_each_page(sink, ExportSink::write).await?;
+        }
+        for key in fetcher.salvage.iter().flat_map(Salvage::take_damaged_hashes) {
+            sink.defer_again(&key)?;
         }
         if end == PassOutcome::Complete {
             (sink, end) = fetcher.write_collections(sink).await?;
@@ -323,6 +342,11 @@ impl ExportOutput {
     /// Returns the number of entries written.
     pub const fn entries(&self) -> u64 {
         self.checkpoint.entries
+    }
+
+    /// Returns whether unreadable data has been left out.
+    pub const fn has_skipped(&self) -> bool {
+        self.checkpoint.has_skipped
     }
 
     /// Gives the partial file its final name.

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    collections::CollectionReader, partial_file::PartialFile, sink::ExportSink,
+    collections::CollectionReader, partial_file::PartialFile, salvage::Salvage, sink::ExportSink,
     state::ExportCheckpoint,
 };
 use crate::{
@@ -40,6 +40,8 @@ pub(super) struct PageFetcher<'a> {
     outage: OutageTracker,
     tracker: ProgressTracker,
     signals: Option<Box<dyn StopSignals>>,
+    /// Set if unreadable data is skipped.
+    pub(super) salvage: Option<Salvage>,
 }
 
 /// The outcome of one pass over the range.
@@ -75,6 +77,7 @@ impl<'a> PageFetcher<'a> {
                 ticks: tokio::time::interval(PROGRESS_INTERVAL),
             },
             signals: None,
+            salvage: None,
         }
     }
 
@@ -98,8 +101,15 @@ impl<'a> PageFetcher<'a> {
         let signals = Self::signals(&mut self.signals, self.frontend)?;
         let mut writing = spawn_blocking(move || Ok(sink));
         let mut limit = FIRST_PAGE_ENTRIES;
+        let mut position = self.query.clone();
         loop {
-            let page = self.tracker.run(signals, next_page(&mut pages, &self.outage)).await;
+            let page = async {
+                match &self.salvage {
+                    Some(salvage) => Ok(salvage.next_page(&mut position, limit).await?),
+                    None => next_page(&mut pages, &self.outage).await,
+                }
+            };
+            let page = self.tracker.run(signals, page).await;
             let sink: S = writing.await.context(WRITER_FAILED)??;
             let page = match page? {
                 Some(Some(page)) => page,
@@ -130,8 +140,13 @@ impl<'a> PageFetcher<'a> {
                     names.join(", ")
                 );
             }
-            let mut reader =
-                CollectionReader::new(&self.client, &self.outage, key.clone(), sink.format());
+            let mut reader = CollectionReader::new(
+                &self.client,
+                &self.outage,
+                key.clone(),
+                sink.format(),
+                self.salvage.as_ref(),
+            );
             let mut is_complete = false;
             while !is_complete {
                 let Some(lines) = self.tracker.run(signals, reader.next()).await? else {

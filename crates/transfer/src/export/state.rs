@@ -59,6 +59,9 @@ pub(super) struct ExportCheckpoint {
     /// The offset of the first deferred key whose collection has not been written.
     #[serde(default)]
     pub(super) deferred_next: u64,
+    /// Whether unreadable data has been left out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_skipped: bool,
 }
 
 impl ExportCheckpoint {
