@@ -42,8 +42,8 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
             StoreState::Corrupt,
             format!(
                 "{} is corrupt or unreadable, so the store is read-only. Intact data can still be \
-                 read. Check the disk, and then restore a backup. A restart may allow writes until \
-                 then",
+                 read. Check the disk, save that data with `kvstore export --skip-unreadable`, and \
+                 then restore a backup. A restart may allow writes until then",
                 engine.corruption().unwrap_or_default()
             ),
         ),

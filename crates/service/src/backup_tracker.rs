@@ -74,8 +74,8 @@ impl BackupTracker {
 
     pub(crate) fn damage(&self) -> Option<String> {
         self.lock().as_ref()?.has_found_damage.then(|| {
-            "a scheduled backup found corrupt data in the store, so the earlier backups are kept. \
-             Check the disk, and see the log for details"
+            "a scheduled backup found corrupt data in the store, so the earlier backups are kept, \
+             but backups no longer cover new writes. Check the disk, and see the log for details"
                 .to_owned()
         })
     }

@@ -59,7 +59,8 @@ enum ScheduledBackupError {
     ChecksumMismatch(String),
     #[error(
         "the backup was removed because the store's own data is corrupt: {0}. Check the data disk \
-         for errors (dmesg), and restore an earlier backup"
+         for errors (dmesg). Save the newer writes with `kvstore export --skip-unreadable` before \
+         you restore an earlier backup"
     )]
     StoreCorrupt(String),
     #[error("the backup was interrupted")]

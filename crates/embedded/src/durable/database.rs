@@ -246,7 +246,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// # Errors
     /// Fails if the storage engine cannot recover without being reopened.
     pub(crate) fn record_write_error(&self, error: &EngineError) -> Result<(), EngineError> {
-        let EngineError::NoSpace(reason) = error else { return Ok(()) };
+        let reason = match error {
+            EngineError::NoSpace(reason) => reason,
+            EngineError::Write(_) => return Err(error.clone()),
+            _ => return Ok(()),
+        };
         self.full_disk.record_failure(reason);
         if self.is_stuck() {
             return Err(EngineError::Write(format!(

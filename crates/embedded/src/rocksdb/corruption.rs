@@ -1,22 +1,13 @@
 //! Tracks failures of RocksDB's background work. After a flush or compaction has failed, RocksDB
-//! rejects all writes but still serves reads.
+//! rejects all writes but still serves reads. Only a failed read makes the store corrupt, because
+//! the log still has the data of a failed write.
 
 use std::{fmt::Display, sync::OnceLock};
 
 use kvstore_storage::EngineError;
 use rocksdb::Error;
 
-use super::errors::disk_full_reason;
-
-/// Operating system errors, other than a full disk, that are transient and do not indicate
-/// corruption.
-const TRANSIENT_ERRORS: [&str; 5] = [
-    "Too many open files",
-    "Cannot allocate memory",
-    "Read-only file system",
-    "File too large",
-    "Permission denied",
-];
+use super::errors::{is_corruption, transient_reason};
 
 /// Records the first corruption that is found. The store is read-only from then on.
 #[derive(Default)]
@@ -44,13 +35,14 @@ impl CorruptionState {
     /// Converts the error from a write that RocksDB rejected.
     pub(crate) fn write_error(&self, error: &Error) -> EngineError {
         let text = error.to_string();
-        if let Some(reason) = disk_full_reason(&text)
-            .or_else(|| TRANSIENT_ERRORS.into_iter().find(|reason| text.contains(reason)))
-        {
-            return EngineError::NoSpace(reason.to_owned());
+        if is_corruption(error) {
+            self.record(error);
+            return EngineError::Corrupt(text);
         }
-        self.record(error);
-        EngineError::Corrupt(text)
+        match transient_reason(&text) {
+            Some(reason) => EngineError::NoSpace(reason.to_owned()),
+            None => EngineError::Write(text),
+        }
     }
 }
 

@@ -63,7 +63,7 @@ impl KnownDamage {
         if let Some(file) = data_file_in_error(error.as_ref()).filter(|file| file.ends_with(".sst"))
         {
             if self.tables.lock().insert(file.to_owned()) {
-                tracing::error!(%error, "found a corrupt data file; restore a backup");
+                tracing::error!(%error, "found a corrupt data file; see `kvstore health`");
                 self.save_tables();
             }
         } else if let Some(stored_key) = value_key {
@@ -86,14 +86,15 @@ impl KnownDamage {
     pub(super) fn description(&self) -> Option<String> {
         if let Some(file) = self.tables.lock().first() {
             return Some(format!(
-                "the file {file} is corrupt, so some keys cannot be read, and the store will grow \
-                 and slow down. Check the disk, and restore a backup"
+                "the file {file} is corrupt, so some keys cannot be read, backups no longer cover \
+                 new writes, and deletes free no space. Check the disk, save the readable data with \
+                 `kvstore export --skip-unreadable`, and then restore a backup"
             ));
         }
         (!self.values.lock().is_empty()).then(|| {
-            "a large value is corrupt, so the space of other large values is not fully reclaimed. \
-             Check the disk, search the log for \"found a corrupt value\", and delete or overwrite \
-             each key that it names"
+            "a large value is corrupt, so backups no longer cover new writes, and the space of other \
+             large values is not fully reclaimed. Check the disk, search the log for \"found a \
+             corrupt value\", and delete or overwrite each key that it names"
                 .to_owned()
         })
     }

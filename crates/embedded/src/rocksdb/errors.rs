@@ -1,11 +1,21 @@
-//! Converts RocksDB errors into the store's error types. `corruption.rs` handles failures of
-//! background work.
-//!
-//! An error counts as corruption if invalid data was read, or if a file listed in RocksDB's
-//! manifest is missing.
+//! Classifies RocksDB's errors, and converts them into the store's error types. `corruption.rs`
+//! handles failures of background work.
 
 use kvstore_storage::{EngineError, OpenError};
 use rocksdb::{Error, ErrorKind};
+
+/// The errors with which a disk or a file system reports a bad sector or a wrong checksum.
+const MEDIA_ERRORS: [&str; 3] = ["Input/output error", "Bad message", "Structure needs cleaning"];
+
+/// Operating system errors, other than a full disk, that are transient and do not indicate
+/// corruption.
+const TRANSIENT_ERRORS: [&str; 5] = [
+    "Too many open files",
+    "Cannot allocate memory",
+    "Read-only file system",
+    "File too large",
+    "Permission denied",
+];
 
 pub(crate) fn open_error(error: Error) -> OpenError {
     match error.kind() {
@@ -15,8 +25,20 @@ pub(crate) fn open_error(error: Error) -> OpenError {
     }
 }
 
+/// Returns whether stored data is invalid, unreadable or missing. No other code decides this.
 pub(crate) fn is_corruption(error: &Error) -> bool {
-    error.kind() == ErrorKind::Corruption || error.as_ref().contains("No such file or directory")
+    let text = error.as_ref();
+    let is_unreadable = ["While pread", "While reading"].iter().any(|call| text.contains(call))
+        && MEDIA_ERRORS.iter().any(|cause| text.contains(cause));
+    error.kind() == ErrorKind::Corruption
+        || is_unreadable
+        || text.contains("No such file or directory")
+}
+
+/// Returns the operating system's message if a write may succeed once its cause is gone.
+pub(crate) fn transient_reason(error: &str) -> Option<&'static str> {
+    disk_full_reason(error)
+        .or_else(|| TRANSIENT_ERRORS.into_iter().find(|reason| error.contains(reason)))
 }
 
 /// Returns the operating system's message if `error` was caused by a full disk.

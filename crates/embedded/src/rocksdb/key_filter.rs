@@ -86,10 +86,10 @@ impl KeyFilter {
     }
 
     /// Builds a new filter if that is worth a scan.
-    pub(super) fn refresh(&self, db: &DB, stop: &StopSignal) {
+    pub(super) fn refresh(&self, db: &DB, stop: &StopSignal) -> Result<(), rocksdb::Error> {
         let misses = self.misses.load(Ordering::Relaxed);
         if misses < KEY_FILTER_MISSES_MIN {
-            return;
+            return Ok(());
         }
         let table_bytes = property(db, ENTRIES, "rocksdb.live-sst-files-size");
         let keys = property(db, ENTRIES, "rocksdb.estimate-num-keys");
@@ -99,23 +99,18 @@ impl KeyFilter {
             && misses >= table_bytes / SCANNED_BYTES_PER_LOOKUP
             && wanted.improves_on(current)
         {
-            self.rebuild(db, wanted.bytes, stop);
+            self.rebuild(db, wanted.bytes, stop)?;
         }
+        Ok(())
     }
 
-    fn rebuild(&self, db: &DB, bytes: u64, stop: &StopSignal) {
+    fn rebuild(&self, db: &DB, bytes: u64, stop: &StopSignal) -> Result<(), rocksdb::Error> {
         self.replace(None);
         let bloom = Arc::new(BloomFilter::new(bytes));
         self.replace(Some(Arc::clone(&bloom)));
-        match bloom.insert_stored_keys(db, stop) {
-            Ok(is_complete) => bloom.is_complete.store(is_complete, Ordering::Release),
-            Err(error) => {
-                tracing::warn!(%error, "could not read all keys, so writes of new keys stay \
-                    slower; run `kvstore check` to find the cause");
-                self.replace(None);
-            }
-        }
+        let scanned = bloom.insert_stored_keys(db, stop).inspect_err(|_| self.replace(None));
         self.misses.store(0, Ordering::Relaxed);
+        scanned.map(|is_complete| bloom.is_complete.store(is_complete, Ordering::Release))
     }
 
     fn replace(&self, bloom: Option<Arc<BloomFilter>>) {

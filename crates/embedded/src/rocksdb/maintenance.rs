@@ -17,6 +17,7 @@ use rocksdb::{DB, Error};
 
 use super::{
     column_families::{BLOB_BYTES, VALUES, property},
+    corruption::CorruptionState,
     damage::KnownDamage,
     file_set::FileSet,
     key_filter::KeyFilter,
@@ -53,8 +54,9 @@ impl Maintenance {
         db: &Arc<DB>,
         space: WorkingSpace,
         damage: KnownDamage,
+        corruption: &Arc<CorruptionState>,
         directory: &DataDirectory,
-        key_filter: Arc<KeyFilter>,
+        key_filter: &Arc<KeyFilter>,
     ) -> io::Result<Self> {
         space.update(db, &damage);
         // The sizes of values that were deleted before this startup are unknown, so assume that
@@ -66,6 +68,7 @@ impl Maintenance {
             db: Arc::clone(db),
             space,
             damage,
+            corruption: Arc::clone(corruption),
             owner: directory.owner(),
             root: directory.root().to_owned(),
             checkpoints: directory.checkpoints(),
@@ -78,9 +81,13 @@ impl Maintenance {
         let written_bytes = Arc::clone(&this.written_bytes);
         this.spawn("working-space", measure)?;
         this.spawn("reclaimer", move |reclaimer| reclaim(reclaimer, &written_bytes, &received))?;
-        this.spawn("key-filter", move |Reclaimer { db, stop, .. }| {
-            while stop.wait(TICK) {
-                key_filter.refresh(db, stop);
+        let key_filter = Arc::clone(key_filter);
+        this.spawn("key-filter", move |reclaimer| {
+            while reclaimer.stop.wait(TICK) {
+                if let Err(error) = key_filter.refresh(&reclaimer.db, &reclaimer.stop) {
+                    tracing::warn!(%error, "could not read all keys, so writes of new keys stay slower");
+                    reclaimer.record_damage(&error, None);
+                }
             }
         })?;
         Ok(this)
@@ -104,15 +111,9 @@ impl Maintenance {
         self.reclaimer.damage.description()
     }
 
-    /// See [`KnownDamage::record`].
+    /// See [`Reclaimer::record_damage`].
     pub(super) fn record_damage(&self, error: &Error, value_key: Option<&[u8]>) {
-        let Reclaimer { db, space, damage, .. } = &*self.reclaimer;
-        let had_tables = damage.has_tables();
-        damage.record(db, error, value_key);
-        if damage.has_tables() != had_tables {
-            // The next flush could start a compaction before the next measurement.
-            space.update(db, damage);
-        }
+        self.reclaimer.record_damage(error, value_key);
     }
 
     pub(super) fn request(&self, reporter: CompactionReporter) {

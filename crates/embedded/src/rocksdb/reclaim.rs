@@ -22,11 +22,13 @@ use std::{
 };
 
 use kvstore_storage::{CompactionError, CompactionReporter};
-use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, Error};
 
 use super::{
     column_families::{ENTRIES, MEMTABLE_BYTES, VALUES, flush, property, property_sum, set_option},
+    corruption::CorruptionState,
     damage::KnownDamage,
+    errors::is_corruption,
     file_set::{BlobFile, FileSet, total_bytes},
     working_space::WorkingSpace,
 };
@@ -80,6 +82,7 @@ pub(super) struct Reclaimer {
     pub(super) db: Arc<DB>,
     pub(super) space: WorkingSpace,
     pub(super) damage: KnownDamage,
+    pub(super) corruption: Arc<CorruptionState>,
     pub(super) owner: DirectoryOwner,
     /// The data directory.
     pub(super) root: PathBuf,
@@ -90,6 +93,24 @@ pub(super) struct Reclaimer {
 }
 
 impl Reclaimer {
+    /// Records an error of any read, if it shows damage. A standalone node keeps accepting writes,
+    /// whereas a cluster member leaves them to the healthy nodes. For `value_key`, see
+    /// [`KnownDamage::record`].
+    pub(super) fn record_damage(&self, error: &Error, value_key: Option<&[u8]>) {
+        if !is_corruption(error) {
+            return;
+        }
+        if self.owner == DirectoryOwner::Cluster {
+            return self.corruption.record(error);
+        }
+        let had_tables = self.damage.has_tables();
+        self.damage.record(&self.db, error, value_key);
+        if self.damage.has_tables() != had_tables {
+            // The next flush could start a compaction before the next measurement.
+            self.space.update(&self.db, &self.damage);
+        }
+    }
+
     /// Runs the sweeps that are due and at most one relocation, so that a long series of
     /// relocations cannot delay a sweep. Returns whether it relocated anything.
     pub(super) fn run_round(&self, urgency: Urgency) -> Result<bool, CompactionError> {

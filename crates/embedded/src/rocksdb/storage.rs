@@ -44,8 +44,7 @@ pub struct RocksStorage {
     maintenance: Option<Maintenance>,
     pub(super) db: Arc<DB>,
     resources: Arc<SharedResources>,
-    corruption: CorruptionState,
-    owner: DirectoryOwner,
+    corruption: Arc<CorruptionState>,
     compaction_debt: CompactionDebt,
     pub(super) key_filter: Arc<KeyFilter>,
 }
@@ -68,25 +67,17 @@ impl RocksStorage {
     }
 
     fn read_error(&self, error: Error, value_key: Option<&[u8]>) -> EngineError {
-        if is_corruption(&error) {
-            self.record_damage(&error, value_key);
-        }
+        self.record_damage(&error, value_key);
         read_error(error)
     }
 
     fn write_error(&self, error: &Error) -> EngineError {
-        if is_corruption(error) {
-            self.record_damage(error, None);
-        }
+        self.record_damage(error, None);
         self.corruption.write_error(error)
     }
 
-    /// A standalone node keeps accepting writes despite an unreadable block. A cluster member records
-    /// the corruption and leaves writes to the healthy nodes.
     fn record_damage(&self, error: &Error, value_key: Option<&[u8]>) {
-        if self.owner == DirectoryOwner::Cluster {
-            self.corruption.record(error);
-        } else if let Some(maintenance) = &self.maintenance {
+        if let Some(maintenance) = &self.maintenance {
             maintenance.record_damage(error, value_key);
         }
     }
@@ -123,7 +114,7 @@ impl StorageEngine for RocksStorage {
         if may_have_format_1 {
             format_1::prepare(path, directory, &resources)?;
         }
-        let corruption = CorruptionState::default();
+        let corruption = Arc::<CorruptionState>::default();
         let db = open_db(path, &resources, &corruption)?;
         if may_have_format_1 {
             format_1::convert(&db, path, directory, &resources, &corruption)?;
@@ -136,7 +127,7 @@ impl StorageEngine for RocksStorage {
         let maintenance = corruption
             .description()
             .is_none()
-            .then(|| Maintenance::start(&db, space, damage, directory, Arc::clone(&key_filter)))
+            .then(|| Maintenance::start(&db, space, damage, &corruption, directory, &key_filter))
             .transpose()
             .map_err(|error| OpenError::Other(error.to_string()))?;
         Ok(Self {
@@ -145,7 +136,6 @@ impl StorageEngine for RocksStorage {
             db,
             resources,
             corruption,
-            owner: directory.owner(),
             compaction_debt: CompactionDebt::default(),
         })
     }
@@ -168,8 +158,7 @@ impl StorageEngine for RocksStorage {
             key_filter: KeyFilter::new(&resources),
             db: Arc::new(db),
             resources,
-            corruption: CorruptionState::default(),
-            owner: DirectoryOwner::Standalone,
+            corruption: Arc::default(),
             compaction_debt: CompactionDebt::default(),
         })
     }
@@ -384,8 +373,10 @@ fn open_db(
         resources.column_family_descriptors(),
     ) {
         Err(error)
-            if error.kind() == ErrorKind::Corruption
-                && data_file_in_error(error.as_ref()).is_some() =>
+            if is_corruption(&error)
+                && data_file_in_error(error.as_ref()).is_some_and(|file| {
+                    error.kind() == ErrorKind::Corruption || path.join(file).exists()
+                }) =>
         {
             corruption.record(&error);
             DB::open_cf_descriptors(

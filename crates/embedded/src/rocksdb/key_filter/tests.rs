@@ -55,8 +55,12 @@ fn keys_written_before_during_and_after_a_scan_keep_their_versions() {
     engine.flush().unwrap();
     for _ in 0..10 {
         std::thread::scope(|scope| {
-            let scan = scope
-                .spawn(|| storage.key_filter.rebuild(&storage.db, 1 << 20, &StopSignal::default()));
+            let scan = scope.spawn(|| {
+                storage
+                    .key_filter
+                    .rebuild(&storage.db, 1 << 20, &StopSignal::default())
+                    .expect("intact")
+            });
             for is_last in std::iter::repeat_with(|| scan.is_finished()) {
                 write(&engine, count..count + 100, Some(8));
                 write(&engine, count..count + 100, Some(8));
@@ -83,7 +87,7 @@ fn snapshot_keeps_keys_that_a_new_filter_lacks() {
     let snapshot = engine.snapshot(NOW).unwrap().unwrap();
     write(&engine, 0..2, None);
     let storage = &engine.database.load().storage;
-    storage.key_filter.rebuild(&storage.db, 1_024, &StopSignal::default());
+    storage.key_filter.rebuild(&storage.db, 1_024, &StopSignal::default()).expect("intact");
     assert!(storage.key_filter.excludes(key(0).as_bytes()));
     for keys in [&[key(0)][..], &[key(0), key(1)]] {
         assert!(snapshot.get_many(keys).unwrap().value.iter().all(Option::is_some));

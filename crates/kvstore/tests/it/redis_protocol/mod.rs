@@ -6,7 +6,7 @@ mod backends;
 mod bad_input;
 mod channels;
 mod collection_templates;
-mod collections;
+pub(crate) mod collections;
 mod contention;
 mod damage;
 mod differential;

@@ -4,6 +4,7 @@ mod certificates;
 pub(crate) mod changes;
 pub(crate) mod collections;
 mod containers;
+mod damaged_disk;
 mod file_permissions;
 mod file_systems;
 mod initial_changes;

@@ -104,7 +104,7 @@ pub(super) fn assert_all_intact(wire: &mut RespClient, prefix: &str) {
 
 /// Returns the elements of an array reply.
 #[track_caller]
-pub(crate) fn items(reply: WireReply) -> Vec<WireReply> {
+pub(in crate::redis_protocol) fn items(reply: WireReply) -> Vec<WireReply> {
     let items = if let WireReply::List(_, items) = reply { Ok(items) } else { Err(reply) };
     items.expect("an array")
 }

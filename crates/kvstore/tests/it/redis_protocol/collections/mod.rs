@@ -6,7 +6,7 @@ mod access;
 mod backlogs;
 mod blocking;
 mod collector;
-pub(super) mod fixtures;
+pub(crate) mod fixtures;
 mod full_disk;
 mod group_faults;
 mod groups;
