@@ -29,6 +29,14 @@ impl<E: Replica> LocalMember<E> {
                     timeout.mul_f64(f64::from(getrandom::u32().unwrap_or(1)) / f64::from(u32::MAX));
             }
             let eligibility = self.eligibility();
+            // A leader sends no heartbeats during a leadership transfer, and it leaves a failed
+            // one only through openraft's timer. The other nodes may be unable to win an election.
+            // The timer does not affect a leader without a transfer.
+            self.raft.runtime_config().elect(
+                self.raft.is_leader()
+                    && !self.has_quorum_replied()
+                    && eligibility < LeaderEligibility::Excluded,
+            );
             // Wait longer after an unsuccessful election, because a candidate needs time to sync
             // its vote. An impaired node lets the others try first, but still campaigns because its
             // log may be the only one that can win.

@@ -112,7 +112,7 @@ impl<E: Replica> LocalMember<E> {
     }
 
     /// Transfers leadership and returns the new leader, if one emerges in time. The leader sends no
-    /// heartbeats during a transfer, so a failed transfer leads to an election.
+    /// heartbeats during a transfer, so a failed transfer leads to an election (`election.rs`).
     async fn transfer(&self, to: u64) -> Option<u64> {
         self.raft.trigger().transfer_leader(to).await.ok()?;
         let wait = self.raft.wait(Some(self.timing.request() / 2));

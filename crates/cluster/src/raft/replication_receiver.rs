@@ -13,7 +13,7 @@ use kvstore_embedded::replication::mutant;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::{
     sync::{RwLock, RwLockReadGuard, watch},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -30,6 +30,8 @@ const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a snapshot waits for a backlog to clear. This timeout is longer because a snapshot is
 /// expensive to resend.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long a heartbeat waits for Raft's own reply during an installation.
+const EARLY_REPLY_DELAY: Duration = Duration::from_millis(20);
 
 pub(crate) struct ReplicationReceiver {
     raft: Raft,
@@ -58,7 +60,7 @@ impl ReplicationReceiver {
             return self.pass_to_raft(request).await;
         }
         if request.entries.is_empty() {
-            return timeout(BACKLOG_WAIT_MAX, self.pass_to_raft(request))
+            return timeout(BACKLOG_WAIT_MAX, self.heartbeat(request))
                 .await
                 .map_err(|_| self.rejection_message())?;
         }
@@ -99,6 +101,33 @@ impl ReplicationReceiver {
     /// installed.
     pub(crate) fn try_block_snapshot_install(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.snapshot_lock.try_read().ok()
+    }
+
+    /// Raft holds back its reply to a heartbeat until a snapshot has been installed. If the quorum
+    /// needs this node, the leader's lease would then end, and the leader would start the transfer
+    /// again. During an installation, this therefore replies without waiting for Raft.
+    async fn heartbeat(
+        &self,
+        request: AppendEntriesRequest<Types>,
+    ) -> Result<AppendResult<Types>, String> {
+        let (vote, previous) = (request.vote, request.prev_log_id);
+        let is_confirmed_early = async {
+            loop {
+                sleep(EARLY_REPLY_DELAY).await;
+                // The reply confirms the leadership for reads, so this node must not have voted
+                // again. It does not tell the leader which entries this node has.
+                if self.try_block_snapshot_install().is_none() {
+                    let has_same_vote =
+                        self.raft.with_raft_state(move |raft| *raft.vote_ref() == vote);
+                    return has_same_vote.await.unwrap_or(false);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = self.pass_to_raft(request) => reply,
+            true = is_confirmed_early => Ok(Ok(previous)),
+        }
     }
 
     async fn pass_to_raft(

@@ -175,6 +175,11 @@ impl FaultHarness {
         replace_file(&self.control_file(node, "syncs"), &format!("slow {millis}"));
     }
 
+    /// Unlike [`Self::slow_syncs`], this also affects the files that are not part of the log.
+    pub(super) fn slow_all_syncs(&self, node: usize, millis: u64) {
+        replace_file(&self.control_file(node, "syncs"), &format!("slow {millis} @"));
+    }
+
     pub(super) fn stall_syncs(&self, node: usize) {
         replace_file(&self.control_file(node, "syncs"), "stall");
     }

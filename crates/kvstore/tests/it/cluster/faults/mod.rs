@@ -13,4 +13,5 @@ mod members;
 mod one_redis;
 mod outages;
 mod releases;
+mod snapshots;
 mod timing;
