@@ -37,6 +37,8 @@ pub(crate) const TRANSACTION_WAIT_MS_MAX: u64 = 10_000;
 pub(crate) const OVERDUE_CHECK_MS: u64 = 100;
 /// How long a write outside a transaction waits for key locks before it ignores them.
 pub(crate) const PLAIN_WRITE_WAIT_MS_MAX: u64 = 5_000;
+/// How long a follower may hold the leader's key locks.
+pub(crate) const LENT_LOCKS_MS_MAX: u64 = 2_000;
 /// The maximum number of declared keys in a group of transactions that commit together. A single
 /// transaction may exceed it.
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;

@@ -18,6 +18,8 @@ pub enum ForwardTopic {
     RedisCommands = 2,
     /// A message about a node's Redis subscribers, scripts or clients. Every node accepts it.
     RedisNode = 3,
+    /// A request to lock or unlock keys for a transaction that runs on the follower.
+    KeyLocks = 4,
 }
 
 /// A request that another node has forwarded to this one.

@@ -22,6 +22,7 @@ use super::{collection::Collection, documents::is_hash_head, prefetch::MemberUse
 use crate::{
     Service, ServiceError, Session, TransactionManager, TransactionView, ViewError,
     limits::TRANSACTION_WAIT_MS_MAX, service::BatchWriteOutcome,
+    transact::leader_locks::LeaderLocks,
 };
 
 /// The result of a patch.
@@ -51,7 +52,8 @@ impl Session<'_> {
                 }
                 outcome => return Ok(outcome),
             };
-            if let Some(outcome) = Box::pin(self.merge_into_hashes(batch, conflicts)).await? {
+            let merge = self.merge_into_hashes(batch, conflicts, deadline.is_some());
+            if let Some(outcome) = Box::pin(merge).await? {
                 return Ok(outcome);
             }
             let wait = Duration::from_millis(TRANSACTION_WAIT_MS_MAX);
@@ -66,6 +68,7 @@ impl Session<'_> {
         &self,
         batch: &WriteBatch,
         conflicts: Vec<FailedPatch>,
+        is_retry: bool,
     ) -> Result<Option<BatchWriteOutcome>, ServiceError> {
         let (mut items, mut values) = (batch.items().to_vec(), Vec::new());
         let consistency = Consistency::Linearizable;
@@ -84,7 +87,12 @@ impl Session<'_> {
             }
         }
         let manager = TransactionManager::new(Service::clone(self));
-        let _locks = manager.lock_keys(patched().map(|(_, item)| item.key.clone())).await?;
+        let keys = || patched().map(|(_, item)| item.key.clone());
+        let _locks = manager.lock_keys(keys()).await?;
+        let mut _leader_locks = None;
+        if is_retry && self.is_follower() {
+            _leader_locks = Some(LeaderLocks::acquire(&self.store, keys().collect()).await);
+        }
         for (index, item) in patched() {
             let head = self.store.read(&item.key, Projection::Full, consistency).await?;
             let holds = |head: &Entry| item.condition.is_none_or(|c| c.holds(Some(&head.header)));

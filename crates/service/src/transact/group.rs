@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use super::{
     job::TransactionJob,
     key_locks::LockRequest,
+    leader_locks::LeaderLocks,
     next_step::{AttemptOutcome, GroupKind, NextStep, next_step},
     view::TransactionView,
 };
@@ -60,9 +61,15 @@ impl TransactionGroup {
             return drop(owner.send(Box::new(self)));
         }
         let mut conflicts = 0;
+        let mut leader_locks = None;
         while !self.jobs.is_empty() {
             if self.jobs.len() == 1 && self.kind == GroupKind::Queued {
                 self.kind = GroupKind::Single;
+            }
+            if self.jobs.iter().any(|job| job.state.conflicts > 0 && job.state.has_written)
+                && self.service.is_follower()
+            {
+                Box::pin(self.lock_on_leader(&mut leader_locks)).await;
             }
             let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::GroupFailed);
             if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
@@ -78,6 +85,17 @@ impl TransactionGroup {
                 conflicts += 1;
                 back_off(conflicts).await;
             }
+        }
+    }
+
+    /// Makes sure that the leader has locked the keys of the previous attempt for this group.
+    async fn lock_on_leader(&mut self, locks: &mut Option<Box<LeaderLocks>>) {
+        let used = self.jobs.iter().flat_map(|job| job.keys().chain(&job.usage.keys));
+        let keys = used.cloned().collect();
+        // The new request would wait for the old locks.
+        drop(locks.take_if(|locks| !locks.cover(&keys)));
+        if locks.is_none() {
+            *locks = Some(Box::new(LeaderLocks::acquire(&self.service.store, keys).await));
         }
     }
 

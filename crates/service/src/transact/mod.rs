@@ -43,13 +43,16 @@
 //! which the store computes while it commits. Other commands retry until they are overdue.
 //!
 //! A script or `MULTI` block is never split, and a write that may have been applied is never
-//! repeated. A cluster follower normally sends the job to the leader (`execution/forwarding.rs`).
+//! repeated. A cluster follower normally sends the job to the leader (`execution/forwarding.rs`). A job
+//! that must stay on the follower borrows the leader's locks after a conflict (`leader_locks.rs`).
 
 mod attempt;
 mod concurrent_reads;
 mod group;
 mod job;
 mod key_locks;
+pub(crate) mod leader_locks;
+mod lending;
 mod manager;
 mod next_step;
 mod reads;

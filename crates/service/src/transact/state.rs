@@ -1,12 +1,20 @@
 //! The state that all transactions of a node share.
 
-use std::{sync::Mutex, time::Duration};
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
+use foldhash::{HashMap, HashSet};
 use futures_util::future::BoxFuture;
 use kvstore_storage::WriteGate;
-use kvstore_types::{Mutation, WriteBatch};
+use kvstore_types::{Key, Mutation, WriteBatch};
 
-use super::{job::TransactionJob, key_locks::KeyLocks, threads::ThreadPools};
+use super::{
+    job::{LockGuard, TransactionJob},
+    key_locks::KeyLocks,
+    threads::ThreadPools,
+};
 use crate::limits::PLAIN_WRITE_WAIT_MS_MAX;
 
 #[derive(Default)]
@@ -15,15 +23,51 @@ pub(crate) struct TransactionState {
     pub(super) threads: ThreadPools,
     /// Jobs that hold their locks and will start together.
     pub(super) arrivals: Mutex<Vec<TransactionJob>>,
+    /// The locks that followers hold, by the IDs of their requests.
+    lent: Mutex<HashMap<u64, LentLocks>>,
+}
+
+pub(super) struct LentLocks {
+    /// Identifies the follower, as in the receipts of its batches.
+    pub(super) sender: u64,
+    pub(super) keys: HashSet<Key>,
+    pub(super) _guard: LockGuard,
+}
+
+impl TransactionState {
+    pub(super) fn lend(&self, id: u64, locks: LentLocks) {
+        // Dropping a guard starts other jobs, so it happens after the mutex is released.
+        let _repeated = self.lent().insert(id, locks);
+    }
+
+    pub(super) fn take_back(&self, id: u64) {
+        let _locks = self.lent().remove(&id);
+    }
+
+    fn lent(&self) -> MutexGuard<'_, HashMap<u64, LentLocks>> {
+        self.lent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether a batch comes from a follower that holds the lock of one of its keys. Like a
+    /// transaction of this node, such a batch must not wait for other locks while it holds its own.
+    fn is_from_holder(&self, batch: &WriteBatch) -> bool {
+        batch.receipts().iter().any(|(origin, _)| {
+            self.lent().values().any(|locks| {
+                locks.sender == origin.sender
+                    && batch.items().iter().any(|item| locks.keys.contains(&item.key))
+            })
+        })
+    }
 }
 
 /// A write waits only for the transactions that hold its keys when it arrives, and a transaction
-/// conflicts only with the writes that arrived before it had its locks. Neither can starve.
+/// conflicts only with the writes that arrived before it had its locks. Neither can starve. On a
+/// follower, that requires the leader's locks (`leader_locks.rs`).
 impl WriteGate for TransactionState {
     fn wait_for(&self, batch: &WriteBatch) -> Option<BoxFuture<'static, ()>> {
         let written = batch.items().iter().filter(|item| item.mutation != Mutation::Check);
         let releases = self.locks.releases_of(written.map(|item| &item.key));
-        if releases.is_empty() {
+        if releases.is_empty() || self.is_from_holder(batch) {
             return None;
         }
         let released = async {

@@ -14,4 +14,5 @@ mod one_redis;
 mod outages;
 mod releases;
 mod snapshots;
+mod starvation;
 mod timing;
