@@ -18,6 +18,7 @@ pub(super) struct DatabaseAvailability {
     is_unreachable: AtomicBool,
     is_read_only: AtomicBool,
     lacks_standby: AtomicBool,
+    hides_rows: AtomicBool,
 }
 
 impl DatabaseAvailability {
@@ -62,12 +63,20 @@ impl DatabaseAvailability {
         }
     }
 
+    pub(super) fn record_hidden_rows(&self, are_hidden: bool) {
+        self.hides_rows.store(are_hidden, Ordering::Release);
+    }
+
+    pub(super) fn hides_rows(&self) -> bool {
+        self.hides_rows.load(Ordering::Acquire)
+    }
+
     pub(super) fn is_read_only(&self) -> bool {
         self.is_read_only.load(Ordering::Acquire)
     }
 
     pub(super) fn state(&self) -> StoreState {
-        if self.is_unreachable.load(Ordering::Acquire) {
+        if self.is_unreachable.load(Ordering::Acquire) || self.hides_rows() {
             StoreState::Unreachable
         } else if self.is_read_only() {
             StoreState::ReadOnly

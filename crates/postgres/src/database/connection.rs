@@ -35,6 +35,8 @@ pub(super) struct DatabaseConnection {
     pub(super) task: AbortHandle,
     pub(super) opened_at: Instant,
     pub(super) generation: u64,
+    /// When the role's policies were last checked, unless hidden rows make statements fail.
+    pub(super) policies_checked_at: Option<Instant>,
 }
 
 impl DatabaseConnection {

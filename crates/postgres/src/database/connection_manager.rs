@@ -21,14 +21,15 @@ use super::{
     config::{MigrationPolicy, PostgresConfig},
     connection::DatabaseConnection,
     distribute::is_distributed,
-    error::{ConnectError, is_conflict},
+    error::{ConnectError, SchemaError, is_conflict},
     feed_switch::has_triggers,
     limits::{
         DATABASE_CONNECTION_SECONDS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX,
-        DATABASE_START_WAIT_MS_MAX, DATABASE_STATEMENT_MS_MAX,
+        DATABASE_POLICY_RECHECK_MS, DATABASE_START_WAIT_MS_MAX, DATABASE_STATEMENT_MS_MAX,
     },
     pooling::PoolingMode,
     qualifier::SchemaQualifier,
+    row_security::RowAccess,
     schema,
     statements::Statements,
     target::{ConnectTarget, ConnectionDriver, EstablishedConnection},
@@ -83,7 +84,7 @@ impl ConnectionManager {
         };
         let prepared = self.prepare(&client).await;
         cancel_guard.session = None;
-        let PreparedSession { server, is_distributed, statements } = prepared?;
+        let PreparedSession { server, is_distributed, statements, notices_hidden_rows } = prepared?;
         let generation = self.invalidate_if_new_server(server).unwrap_or(generation);
         self.availability.record_writable(!is_read_only);
         let (pooling, opened_at) = (self.pooling, Instant::now());
@@ -97,11 +98,16 @@ impl ConnectionManager {
             task,
             opened_at,
             generation,
+            policies_checked_at: (!notices_hidden_rows).then_some(opened_at),
         })
     }
 
     /// Migrates the schema if necessary and configures the session.
     async fn prepare(&self, client: &Client) -> Result<PreparedSession, ConnectError> {
+        let shared_statements = self.shared_statements.lock().clone();
+        let schema = shared_statements.map(|shared| shared.schema.clone()).unwrap_or_default();
+        // This comes first, because a hidden schema version would lead to new, empty tables.
+        let is_unrestricted = self.check_row_access(client, &schema).await?;
         if !self.is_migrated.load(Ordering::Acquire) {
             let ran = schema::ensure(
                 client,
@@ -114,27 +120,49 @@ impl ConnectionManager {
             }
             self.is_migrated.store(true, Ordering::Release);
         }
-        let shared_statements = self.shared_statements.lock().clone();
-        let schema = shared_statements.map(|shared| shared.schema.clone()).unwrap_or_default();
-        let server = self.configure_session(client, &schema).await?;
+        let server = self.configure_session(client, &schema, is_unrestricted).await?;
         let (is_distributed, is_feed_on) =
             tokio::try_join!(is_distributed(client, &schema), has_triggers(client, &schema))?;
         self.is_feed_on.store(is_feed_on, Ordering::Release);
         if is_distributed && !self.is_distributed.swap(is_distributed, Ordering::AcqRel) {
             tracing::info!("the table is distributed, so multi-key reads do not share a snapshot");
         }
-        Ok(PreparedSession { server, is_distributed, statements: self.statements(client).await? })
+        // Citus would evaluate a guard on its workers, which lack most of the tables.
+        let notices_hidden_rows =
+            is_unrestricted && (self.pooling == PoolingMode::Session || !is_distributed);
+        let statements = self.statements(client, notices_hidden_rows).await?;
+        Ok(PreparedSession { server, is_distributed, statements, notices_hidden_rows })
     }
 
-    async fn statements(&self, client: &Client) -> Result<Arc<Statements>, Error> {
+    /// Fails if rows are hidden from the role. Returns whether no policy applies to it at all.
+    async fn check_row_access(
+        &self,
+        client: &Client,
+        schema: &SchemaQualifier,
+    ) -> Result<bool, ConnectError> {
+        let access = RowAccess::check(client, schema).await?;
+        self.availability.record_hidden_rows(matches!(access, RowAccess::Hidden(_)));
+        match access {
+            RowAccess::Hidden(causes) => Err(SchemaError::HiddenRows(causes).into()),
+            access => Ok(access == RowAccess::Unrestricted),
+        }
+    }
+
+    async fn statements(
+        &self,
+        client: &Client,
+        has_guards: bool,
+    ) -> Result<Arc<Statements>, Error> {
         if self.pooling == PoolingMode::Session {
             return Statements::prepare(client).await.map(Arc::new);
         }
-        if let Some(shared_statements) = &*self.shared_statements.lock() {
-            return Ok(Arc::clone(shared_statements));
-        }
-        let described = Statements::describe(client).await?;
-        Ok(Arc::clone(self.shared_statements.lock().get_or_insert(described)))
+        let shared_statements = self.shared_statements.lock().clone();
+        let statements = match shared_statements {
+            Some(shared) if shared.has_guards == has_guards => return Ok(shared),
+            Some(shared) => Arc::new(shared.to_unprepared(shared.schema.clone(), has_guards)),
+            None => Statements::describe(client, has_guards).await?,
+        };
+        Ok(Arc::clone(self.shared_statements.lock().insert(statements)))
     }
 
     /// Invalidates existing connections if `server` has not been seen before, and returns the new
@@ -158,7 +186,9 @@ impl ConnectionManager {
         &self,
         client: &Client,
         schema: &SchemaQualifier,
+        is_unrestricted: bool,
     ) -> Result<i64, Error> {
+        let row_security = if is_unrestricted { "off" } else { "on" };
         let limits =
             [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX]
                 .map(|ms| format!("{ms}ms"));
@@ -168,7 +198,7 @@ impl ConnectionManager {
                 client
                     .query_typed_one(
                         include_str!("sql/begin_connection.sql"),
-                        &[statement, lock, idle],
+                        &[statement, lock, idle, (&row_security, Type::TEXT)],
                     )
                     .await?
             }
@@ -197,6 +227,8 @@ struct PreparedSession {
     server: i64,
     is_distributed: bool,
     statements: Arc<Statements>,
+    /// Whether statements fail if row-level security starts to apply.
+    notices_hidden_rows: bool,
 }
 
 fn report_fsync_off() {
@@ -253,6 +285,12 @@ impl managed::Manager for ConnectionManager {
             || connection.generation != self.generation.load(Ordering::Acquire)
         {
             return Err(RecycleError::message("the connection is closed or has expired"));
+        }
+        if let Some(checked_at) = &mut connection.policies_checked_at
+            && checked_at.elapsed() > Duration::from_millis(DATABASE_POLICY_RECHECK_MS)
+        {
+            *checked_at = Instant::now();
+            self.check_row_access(&connection.client, &connection.statements.schema).await?;
         }
         Ok(())
     }

@@ -6,7 +6,10 @@ use deadpool::managed::{PoolError, TimeoutType};
 use kvstore_storage::{RejectionReason, StoreError};
 use tokio_postgres::{Error, error::SqlState};
 
-use super::tls::describe_tls_failure;
+use super::{
+    row_security::{HIDDEN_ROWS, HIDDEN_ROWS_ADVICE, is_row_security_error},
+    tls::describe_tls_failure,
+};
 
 /// The schema does not match this version of kvstore, or could not be migrated.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -28,6 +31,8 @@ pub(super) enum SchemaError {
          to create tables and owns the existing ones"
     )]
     PermissionDenied(String),
+    #[error("stored data would appear to be missing because of {}; {HIDDEN_ROWS_ADVICE}", .0.join(", "))]
+    HiddenRows(Vec<String>),
     #[error("cannot change the database schema: {0}")]
     Failed(String),
     /// Another session has locked the tables. A retry may succeed.
@@ -89,6 +94,9 @@ impl ConnectError {
 /// Describes an error together with its cause, because the error's own message is often just "db
 /// error".
 pub(super) fn describe_error(error: &Error) -> String {
+    if is_row_security_error(error) {
+        return HIDDEN_ROWS.to_owned();
+    }
     if let Some(db) = error.as_db_error() {
         if is_pooler_symptom(db.code()) {
             return format!(
@@ -133,11 +141,12 @@ fn is_session_terminated(code: &SqlState) -> bool {
 }
 
 /// Returns whether all pooled connections should be discarded, because their server has become
-/// read-only or is shutting down.
+/// read-only or is shutting down, or because new connections must check the role's policies.
 pub(super) fn invalidates_pool(error: &Error) -> bool {
-    error.code().is_some_and(|code| {
-        [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::ADMIN_SHUTDOWN].contains(code)
-    })
+    is_row_security_error(error)
+        || error.code().is_some_and(|code| {
+            [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::ADMIN_SHUTDOWN].contains(code)
+        })
 }
 
 /// Returns whether a write was rejected because the transaction is read-only.
@@ -170,6 +179,7 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         SqlState::TOO_MANY_CONNECTIONS,
         SqlState::UNDEFINED_TABLE,
         SqlState::INSUFFICIENT_PRIVILEGE,
+        SqlState::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
     ];
     if is_read_only(error) {
         RejectionReason::DatabaseReadOnly.into()

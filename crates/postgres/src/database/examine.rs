@@ -9,6 +9,8 @@ use tokio_postgres::{Client, Error};
 use super::{
     config::PostgresConfig,
     error::{ConnectError, SchemaError},
+    qualifier::SchemaQualifier,
+    row_security::RowAccess,
     schema::{current_version, has_functions, supported_version},
     target::EstablishedConnection,
 };
@@ -49,6 +51,10 @@ pub struct DatabaseFacts {
     pub may_create: bool,
     /// The table privileges that the role lacks, such as `INSERT on kv`.
     pub missing_privileges: Vec<String>,
+    /// The causes that hide rows from the role, such as `row-level security on kv`.
+    pub hidden_by: Vec<String>,
+    /// The roles for anonymous or web users that can read stored values.
+    pub public_readers: Vec<String>,
     /// The schema version of the database (0 if it has no tables), or the reason why it could not
     /// be determined.
     pub schema: Result<i32, String>,
@@ -135,6 +141,11 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
         full_page_writes: row.try_get("full_page_writes")?,
         may_create: row.try_get("may_create")?,
         missing_privileges: row.try_get("missing")?,
+        hidden_by: match RowAccess::check(client, &SchemaQualifier::default()).await? {
+            RowAccess::Hidden(causes) => causes,
+            RowAccess::Unrestricted | RowAccess::AllowedByPolicies => Vec::new(),
+        },
+        public_readers: row.try_get("public_readers")?,
         schema,
         schema_supported: supported_version(),
         has_functions: has_functions(client).await.unwrap_or(false),

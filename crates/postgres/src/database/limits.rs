@@ -121,3 +121,5 @@ pub(crate) const FEED_SEARCH_MS_MAX: u64 = 3_000;
 pub(crate) const FEED_STATEMENT_COMMITS_MAX: u64 = 1_000;
 /// The approximate maximum size of the changes that one statement deletes.
 pub(crate) const FEED_TRIM_BYTES_MAX: u64 = 16 << 20;
+/// How often a connection checks that the policies for its role still allow every row.
+pub(super) const DATABASE_POLICY_RECHECK_MS: u64 = 100;

@@ -129,6 +129,7 @@ mod read_queue;
 mod read_range;
 mod restore;
 mod revisions;
+mod row_security;
 mod rows;
 mod scan_bounds;
 mod schema;
@@ -152,6 +153,7 @@ pub use self::{
     distribute::DistributeOutcome,
     examine::DatabaseFacts,
     pooling::{PoolingError, PoolingMode},
+    row_security::HIDDEN_ROWS_ADVICE,
 };
 pub(crate) use self::{
     distribute::distribute, examine::examine, feed_switch::switch_feed, schema::migrate,

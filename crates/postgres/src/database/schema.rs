@@ -18,6 +18,8 @@ use super::{
     limits::{
         DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_PAUSE_MS, DATABASE_MIGRATION_WAIT_MS_MAX,
     },
+    qualifier::SchemaQualifier,
+    row_security::RowAccess,
     table_lock::{
         LOCK_OUT_FEED_VACUUM, LOCK_OUT_VACUUM, SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock,
     },
@@ -79,12 +81,12 @@ pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> 
     let EstablishedConnection { client, driver, .. } =
         config.target.connect().await.map_err(|error| to_open_error(&error))?;
     let driver_task = tokio::spawn(driver);
-    let ran = ensure(
-        &client,
-        MigrationPolicy::Run,
-        Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX),
-    )
-    .await;
+    let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
+    let ran = match RowAccess::check(&client, &SchemaQualifier::default()).await {
+        Ok(RowAccess::Hidden(causes)) => Err(SchemaError::HiddenRows(causes)),
+        Ok(_) => ensure(&client, MigrationPolicy::Run, wait).await,
+        Err(error) => Err(schema_error(&error)),
+    };
     driver_task.abort();
     ran.map_err(|error| to_open_error(&error))
 }

@@ -10,7 +10,9 @@ use std::{borrow::Cow, sync::Arc};
 
 use tokio_postgres::{Client, Error, Statement, types::Type};
 
-use super::{limits::DATABASE_CACHED_PLAN_KEYS_MAX, qualifier::SchemaQualifier};
+use super::{
+    limits::DATABASE_CACHED_PLAN_KEYS_MAX, qualifier::SchemaQualifier, row_security::guarded,
+};
 
 #[derive(Clone)]
 pub(super) enum SqlQuery {
@@ -22,6 +24,8 @@ macro_rules! statements {
     ($($name:ident),+ $(,)?) => {
         pub(super) struct Statements {
             pub(super) schema: SchemaQualifier,
+            /// Whether the queries fail if row-level security applies.
+            pub(super) has_guards: bool,
             $(pub(super) $name: SqlQuery),+
         }
 
@@ -32,12 +36,13 @@ macro_rules! statements {
                 let ($($name),+) = tokio::try_join!(
                     $(Box::pin(client.prepare(include_str!(concat!("sql/", stringify!($name), ".sql"))))),+
                 )?;
-                Ok(Self { schema: SchemaQualifier::default(), $($name: SqlQuery::Prepared($name, include_str!(concat!("sql/", stringify!($name), ".sql")))),+ })
+                Ok(Self { schema: SchemaQualifier::default(), has_guards: false, $($name: SqlQuery::Prepared($name, include_str!(concat!("sql/", stringify!($name), ".sql")))),+ })
             }
 
             /// Converts the statements into a form that is sent in full each time.
-            fn to_unprepared(&self, schema: SchemaQualifier) -> Self {
-                Self { $($name: self.$name.to_unprepared(schema.qualify(include_str!(concat!("sql/", stringify!($name), ".sql"))))),+, schema }
+            pub(super) fn to_unprepared(&self, schema: SchemaQualifier, has_guards: bool) -> Self {
+                let text = |sql| if has_guards { guarded(schema.qualify(sql), &schema) } else { schema.qualify(sql) };
+                Self { $($name: self.$name.to_unprepared(text(include_str!(concat!("sql/", stringify!($name), ".sql"))))),+, has_guards, schema }
             }
         }
     };
@@ -59,10 +64,10 @@ statements! {
 impl Statements {
     /// Queries the parameter types of all statements. This runs in one transaction, so it stays on
     /// one server process and leaves no prepared statements behind.
-    pub(super) async fn describe(client: &Client) -> Result<Arc<Self>, Error> {
+    pub(super) async fn describe(client: &Client, has_guards: bool) -> Result<Arc<Self>, Error> {
         client.batch_execute("BEGIN").await?;
         let prepared = Self::prepare(client).await?;
-        let unprepared = prepared.to_unprepared(SchemaQualifier::find(client).await?);
+        let unprepared = prepared.to_unprepared(SchemaQualifier::find(client).await?, has_guards);
         // Dropping the statements closes them before the transaction ends.
         drop(prepared);
         client.batch_execute("COMMIT").await?;

@@ -33,6 +33,7 @@ use super::{
     pool::{ConnectionPool, PooledConnection},
     read_batches,
     read_queue::ReadQueue,
+    row_security::HIDDEN_ROWS,
     shared::PostgresState,
     snapshot::PostgresSnapshot,
     statistics::StatisticsSampler,
@@ -343,6 +344,7 @@ impl Store for PostgresStore {
             self.shared.pool.availability().state()
         };
         let problem = match state {
+            _ if self.shared.pool.availability().hides_rows() => Some(HIDDEN_ROWS.to_owned()),
             StoreState::ReadOnly => Some(READ_ONLY.to_owned()),
             StoreState::Stalled => Some(NO_STANDBY.to_owned()),
             _ => None,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvstore_postgres::DatabaseFacts;
+use kvstore_postgres::{DatabaseFacts, HIDDEN_ROWS_ADVICE};
 use kvstore_storage::{Clock, SystemClock};
 
 use super::diagnosis::Diagnosis;
@@ -146,6 +146,19 @@ fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
 }
 
 fn permissions(facts: &DatabaseFacts) -> Diagnosis {
+    if !facts.hidden_by.is_empty() {
+        let (role, causes) = (&facts.role, facts.hidden_by.join(", "));
+        let detail = format!("stored data is hidden from the role {role} because of {causes}");
+        return Diagnosis::problem(PERMISSIONS, detail, HIDDEN_ROWS_ADVICE);
+    }
+    if facts.missing_privileges.is_empty() && !facts.public_readers.is_empty() {
+        return Diagnosis::warning(
+            PERMISSIONS,
+            format!("every stored value can be read by {}", facts.public_readers.join(", ")),
+            "revoke their privileges on kvstore's tables, or use a schema that only kvstore's role \
+             may use",
+        );
+    }
     if facts.missing_privileges.is_empty() {
         return Diagnosis::ok(
             PERMISSIONS,
@@ -292,6 +305,8 @@ mod tests {
             full_page_writes: "on".into(),
             may_create: false,
             missing_privileges: Vec::new(),
+            hidden_by: Vec::new(),
+            public_readers: Vec::new(),
             schema: Ok(2),
             schema_supported: 2,
             has_functions: true,

@@ -5,6 +5,7 @@ mod changes;
 mod doctor;
 mod nodes;
 mod operation;
+mod permissions;
 mod pooler;
 mod serve;
 mod tls;

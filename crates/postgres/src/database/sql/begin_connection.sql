@@ -4,6 +4,7 @@ SELECT
     set_config('lock_timeout', $2, false),
     set_config('idle_in_transaction_session_timeout', $3, false),
     set_config('synchronous_commit', CASE current_setting('synchronous_commit') WHEN 'off' THEN 'on' ELSE current_setting('synchronous_commit') END, false),
+    set_config('row_security', $4, false),
     set_config('default_transaction_isolation', 'read committed', false),
     -- PostgreSQL sends a warning if a standby did not confirm a commit.
     set_config('client_min_messages', 'warning', false),

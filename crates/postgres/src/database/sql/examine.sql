@@ -17,6 +17,15 @@ SELECT
     coalesce(has_schema_privilege(current_schema(), 'CREATE'), false) AS may_create,
     (SELECT min(seqrelid::regclass::text) FROM pg_sequence
         WHERE seqcache > 1 AND seqrelid IN (to_regclass('kv_revision'), to_regclass('kv_change_steps'))) AS cached_sequence,
+    -- Supabase and PostgREST serve web requests under these names.
+    ARRAY(
+        SELECT reader FROM unnest(ARRAY['public', 'anon', 'authenticated']) AS reader
+        WHERE CASE WHEN reader = 'public' OR reader <> current_user AND to_regrole(reader) IS NOT NULL THEN EXISTS (
+            SELECT FROM pg_class
+            WHERE oid IN (to_regclass('kv'), to_regclass('kv_changes'), to_regclass('kv_requests')) AND NOT relrowsecurity
+                AND has_table_privilege(reader, oid, 'SELECT') AND has_schema_privilege(reader, relnamespace, 'USAGE')
+        ) END
+    ) AS public_readers,
     ARRAY(
         SELECT needed.privilege || ' on ' || needed.name
         FROM (VALUES
