@@ -419,7 +419,10 @@ fn from_store(error: StoreError) -> ApiProblem {
         StoreError::Rejected(_) | StoreError::Unknown(_) => ServiceError::from(error).into(),
         StoreError::TooLarge { limit } => ApiProblem::new(
             ProblemKind::TooLarge,
-            format!("The values total more than {limit} bytes. Request fewer keys."),
+            format!(
+                "The request needs more than {limit} bytes of memory for its values. Use fewer \
+                 keys or elements at a time, or increase --memory-mb."
+            ),
         ),
         StoreError::Membership(reason) => ApiProblem::new(
             ProblemKind::MembershipConflict,

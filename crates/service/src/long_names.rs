@@ -3,13 +3,14 @@
 //! A *name record* is a hidden entry whose value is the database number, as one byte, followed by
 //! the name. Every write that uses the original name stores the record in the same batch. It does
 //! not check first whether the record exists, so it cannot race with the collector, and its cost is
-//! proportional to the size of the request. Only listings and notifications read the record. A key
+//! proportional to the size of the request. Only listings and notifications read the name. A key
 //! without a record is listed under its shortened name.
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use kvstore_storage::{RejectionReason, Store, StoreError};
 use kvstore_types::{
-    Consistency, Entry, Item, Key, Mutation, Value,
+    Consistency, Entry, Item, Key, Mutation, Projection, Value,
     redis_names::{self, is_shortened},
 };
 
@@ -91,6 +92,28 @@ pub(crate) async fn read_names(
         .map_while(|key| if is_shortened(key.as_str()) { records.next() } else { Some(None) })
         .map(|record| record.map(|record| Ok(LongName::from_record(&record)?.name())).transpose())
         .collect()
+}
+
+/// Returns the size of each key's name record, or 0 if it has none, without reading the names.
+pub(crate) async fn record_sizes(
+    store: &dyn Store,
+    entries: &[Entry],
+) -> Result<Vec<u64>, StoreError> {
+    // The caller has read the keys from this node, so the node also has their records.
+    let is_local = store.capabilities().store_wide_order;
+    let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
+    let mut sizes = Vec::with_capacity(entries.len());
+    for entries in entries.chunks(NAMES_PER_READ_MAX) {
+        let reads = entries.iter().map(|Entry { key, .. }| async move {
+            if !is_shortened(key.as_str()) {
+                return Ok(0);
+            }
+            let record = store.read(&name_record_key(key), Projection::Header, consistency).await?;
+            Ok::<_, StoreError>(record.map_or(0, |record| record.header.value_len))
+        });
+        sizes.extend(try_join_all(reads).await?);
+    }
+    Ok(sizes)
 }
 
 fn needs_too_much_memory(error: &StoreError) -> bool {

@@ -16,6 +16,7 @@ use crate::{
         USAGE_ACTIVE_LENGTH_MIN, USAGE_GROUPS_MAX, USAGE_HEADS_PER_READ, USAGE_RANKED_KEYS_MAX,
         USAGE_SAMPLE_BYTES,
     },
+    long_names::record_sizes,
     read_page::read_page,
 };
 
@@ -46,7 +47,7 @@ pub struct UsageTotals {
 pub struct KeyUsage {
     pub key: Key,
     pub type_name: &'static str,
-    /// The uncompressed size of the key and its value or elements.
+    /// The uncompressed size of the key, its original Redis name, and its value or elements.
     pub bytes: u64,
     /// The number of elements of a collection.
     pub length: Option<u64>,
@@ -88,8 +89,10 @@ impl Session<'_> {
             let sizes = self.collection_sizes(entries).await?;
             let early_end = entries.iter().take(sizes.len()).next_back();
             let early_end = early_end.filter(|_| sizes.len() < entries.len());
-            for (entry, size) in entries.iter().zip(sizes) {
-                usage.add(entry, size, folder(entry.key.as_str(), prefix, delimiter));
+            let measured = entries.get(..sizes.len()).unwrap_or(entries);
+            let names = record_sizes(&*self.store, measured).await?;
+            for ((entry, size), name_bytes) in entries.iter().zip(sizes).zip(names) {
+                usage.add(entry, size, name_bytes, folder(entry.key.as_str(), prefix, delimiter));
             }
             let last = scopes.peek().and(entries.last()).map(|entry| entry.key.clone());
             usage.next =
@@ -159,7 +162,13 @@ impl Session<'_> {
 }
 
 impl UsagePage {
-    fn add(&mut self, entry: &Entry, (size, groups): CollectionSizes, folder: Option<&str>) {
+    fn add(
+        &mut self,
+        entry: &Entry,
+        (size, groups): CollectionSizes,
+        name_bytes: u64,
+        folder: Option<&str>,
+    ) {
         let media_type = entry.media_type.as_ref();
         let kind = CollectionKind::of(media_type);
         let value_bytes = size.as_ref().map_or(entry.header.value_len, |size| match kind {
@@ -174,7 +183,7 @@ impl UsagePage {
         let usage = KeyUsage {
             key: entry.key.clone(),
             type_name: kind.map_or(plain, CollectionKind::name),
-            bytes: entry.key.as_bytes().len() as u64 + value_bytes + groups.bytes,
+            bytes: entry.key.as_bytes().len() as u64 + name_bytes + value_bytes + groups.bytes,
             length: size.map(|size| size.length),
             pending: (groups.groups > 0).then_some(groups.pending),
             updated_at: entry.header.updated_at,

@@ -60,6 +60,7 @@ async fn multi_read_that_repeats_a_large_key_is_rejected() {
     let response = server.post_json("/kv-store/v1/read/", &body).await;
     response.problem(413, "too-large");
     assert!(response.text().contains("fewer keys"), "{}", response.text());
+    assert!(response.text().contains("--memory-mb"), "{}", response.text());
     assert_eq!(
         server.post_json("/kv-store/v1/read/", r#"{"keys": ["large", "a"]}"#).await.status,
         200

@@ -34,7 +34,11 @@ pub(super) fn error_for(dir: &Path, expected: &str) -> FatalError {
             ErrorKind::NotFound => {
                 "the directory does not exist; check the path, or mount the directory".into()
             }
-            ErrorKind::NotADirectory => "it is a file; specify a directory".into(),
+            ErrorKind::NotADirectory => {
+                "it is a file; specify a directory. If it is a backup in a tar file, extract it with \
+                 `tar -xf FILE -C DIRECTORY` first"
+                    .into()
+            }
             _ => format!("cannot list it: {error}"),
         },
     };

@@ -190,6 +190,7 @@ fn wrong_archive_path_error_suggests_the_correct_path() {
             format!("inside a backup or archive; specify {} instead\n", fixture.location()),
         ),
         (fixture.path("mount"), "it is empty".into()),
+        (crate::support::running::BINARY.into(), "extract it with `tar -xf".into()),
         (fixture.path("plaec"), "the directory does not exist".into()),
     ] {
         for arguments in [

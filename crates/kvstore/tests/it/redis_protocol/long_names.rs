@@ -287,3 +287,14 @@ fn expired_line_that_is_too_long_for_an_import_prefix_does_not_replace_another_k
     assert!(output.status.success(), "{output:?}");
     assert_eq!(RespClient::connect(&server).query(&format!("GET p{name}")), "live");
 }
+
+#[test]
+fn usage_counts_the_whole_name() {
+    let (server, _dir) = start(&[]);
+    succeed(&mut RespClient::connect(&server), &format!("SET {} 1", "k".repeat(100_000)));
+    let response = server.http_get("/kv-store/v1/usage/");
+    let usage: serde_json::Value =
+        serde_json::from_str(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+    let bytes = usage.pointer("/largest/0/bytes").and_then(serde_json::Value::as_u64);
+    assert!(bytes.is_some_and(|bytes| (100_000..101_000).contains(&bytes)), "{usage}");
+}
