@@ -149,3 +149,14 @@ impl ConnectionCloser {
         self.linger(io).await;
     }
 }
+
+/// Closes a connection whose last response must not be lost. Unlike [`ConnectionCloser::reject`],
+/// this also lingers during a shutdown, but only until the client has been silent for `pause`.
+pub async fn close_when_silent(mut io: impl AsyncRead + AsyncWrite + Unpin, pause: Duration) {
+    let _ = io.shutdown().await;
+    let mut scratch = vec![0; 4 << 10];
+    let reading = async {
+        while matches!(tokio::time::timeout(pause, io.read(&mut scratch)).await, Ok(Ok(1..))) {}
+    };
+    let _ = tokio::time::timeout(LINGER, reading).await;
+}

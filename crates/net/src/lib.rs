@@ -14,7 +14,7 @@ mod shutdown_signal;
 mod stream;
 mod tls;
 
-pub use closer::{CloseReason, ConnectionCloser};
+pub use closer::{CloseReason, ConnectionCloser, close_when_silent};
 pub use connection_limit::{ConnectionLimit, ConnectionPermit, ConnectionState};
 pub use guarded_socket::{BUFFER_BYTES_MAX, GuardedIo, SendTimeouts};
 pub use listener::{

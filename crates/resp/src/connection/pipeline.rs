@@ -119,7 +119,10 @@ impl RespConnection<'_> {
             self.next_group(if is_rejected { only_first } else { requests }, usize::MAX);
         let error = loop {
             let error = match self.authorize(first, group.len) {
-                _ if is_rejected => RejectionReason::NodeBehind.into(),
+                // Libraries do not expect `MULTI` or `PING` to fail.
+                _ if is_rejected && group.first_use_of_store.is_some() => {
+                    RejectionReason::NodeBehind.into()
+                }
                 Ok(caller)
                     if self.queue.is_none()
                         && let Some(call) = BlockingCall::parse(first) =>

@@ -35,6 +35,14 @@ impl RespConnection<'_> {
         false
     }
 
+    /// Restarts the time limit of a stopping node that has not caught up with its input. Only the
+    /// drain limits such a pipeline, because its client may have sent all of it long ago.
+    pub(crate) fn extend_release(&mut self) {
+        if let Release { since: Some(since), is_rejecting: false, .. } = &mut self.release {
+            *since = Instant::now();
+        }
+    }
+
     /// Returns whether commands must fail at once, instead of each waiting for the cluster.
     pub(crate) fn rejects_commands(&mut self) -> bool {
         self.release.is_rejecting |= self.node.outage.releases(&self.client);

@@ -15,7 +15,7 @@ use std::{
 use futures_util::future::{BoxFuture, Either, FutureExt as _};
 use kvstore_net::{
     AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit,
-    ListenerOptions, ListenerProtocol, RequestTracker, accept,
+    ListenerOptions, ListenerProtocol, RequestTracker, accept, close_when_silent,
 };
 use kvstore_service::{CallerCache, RejectionReason};
 use smallvec::SmallVec;
@@ -133,7 +133,12 @@ impl ListenerProtocol for RespServer {
                     return;
                 };
             }
-            Box::pin(closer.reject(&mut connection.socket.stream, b"")).await;
+            let RespConnection { socket, pipeline, .. } = &mut *connection;
+            if closer.is_draining() && pipeline.may_have_written() && !pipeline.has_ended() {
+                Box::pin(close_when_silent(&mut socket.stream, PIPELINE_PAUSE)).await;
+            } else {
+                Box::pin(closer.reject(&mut socket.stream, b"")).await;
+            }
         }))
     }
 
@@ -270,6 +275,7 @@ impl RespConnection<'_> {
         if !self.socket.input.is_empty() {
             self.pipeline.receive(self.release.since.is_none());
         }
+        let has_backlog = self.socket.input.len() >= ITERATION_BYTES_MAX;
         let estimate = (self.socket.input.len() / 32).min(commands_max) + 1;
         let mut argument_ranges = SmallVec::with_capacity(estimate * 3);
         let mut ends = SmallVec::<[_; 4]>::with_capacity(estimate);
@@ -310,6 +316,9 @@ impl RespConnection<'_> {
             self.pipeline.start(requests.len() == 1 && self.socket.input.is_empty());
         }
         self.execute_pipeline(&requests).await?;
+        if has_backlog || requests.len() == ITERATION_COMMANDS_MAX {
+            self.extend_release();
+        }
         let has_unsubscribed =
             self.subscriptions.is_some() && Box::pin(self.pass_open_barriers()).await?;
         if node.channels.cluster.is_some()

@@ -183,8 +183,8 @@ pub(crate) struct Subscriptions {
 pub(crate) struct Release {
     /// When the connection learned that it must close.
     pub(crate) since: Option<Instant>,
-    /// Whether all further commands are rejected. This outlasts the outage, because the commands
-    /// after a rejected `MULTI` would otherwise run outside their transaction.
+    /// Whether all further uses of the store are rejected. This outlasts the outage, so that a
+    /// pipeline does not continue after a gap.
     pub(crate) is_rejecting: bool,
     /// Whether the buffered error is replaced by a close, unless more of a pipeline arrives.
     pub(crate) withholds_error: bool,

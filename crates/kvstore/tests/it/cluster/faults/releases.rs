@@ -4,7 +4,7 @@ use std::net::TcpStream;
 
 use rustix::process::Signal;
 
-use super::harness::FaultHarness;
+use super::harness::{ALL, FaultHarness};
 use crate::{
     cluster::status::wait_until_healthy,
     redis_protocol::{RespClient, port, wire::LISTEN},
@@ -131,9 +131,27 @@ fn large_pipeline_gets_all_of_its_replies_from_a_follower_whose_disk_stalls() {
     let mut client = harness.redis(follower);
     harness.stall_syncs(follower);
     let push = format!("LPUSH jobs {}\r\n", "x".repeat(1_000));
-    client.send(push.repeat(PUSHES).as_bytes()).expect("sent");
+    let pipeline = format!("{}PING\r\nMULTI\r\n{push}EXEC\r\n", push.repeat(PUSHES - 1));
+    client.send(pipeline.as_bytes()).expect("sent");
     let replies = client.read_to_end();
+    assert!(replies.contains("+PONG\r\n+OK\r\n+QUEUED\r\n-CLUSTERDOWN"), "{replies}");
+    let replies = replies.replace("+PONG\r\n+OK\r\n+QUEUED\r\n", "");
     assert_eq!(replies.lines().count(), PUSHES, "{replies}");
     let accepted = replies.lines().filter(|reply| !reply.starts_with("-CLUSTERDOWN")).count();
     assert_eq!(harness.redis(leader).query("LLEN jobs"), format!(":{accepted}"), "{replies}");
+}
+
+#[test]
+fn stopping_node_with_a_slow_disk_finishes_a_pipeline_that_it_has_received() {
+    const PUSHES: usize = 2_000;
+    let harness = FaultHarness::stopped(Some(10_000))
+        .start_cluster(&[LISTEN, ["--drain-ms", "50000"]].concat());
+    let [_, follower, _] = harness.roles();
+    ALL.into_iter().for_each(|node| harness.slow_syncs(node, 120));
+    let mut client = harness.redis(follower);
+    let push = format!("LPUSH jobs {}\r\n", "x".repeat(1_000));
+    client.send(push.repeat(PUSHES).as_bytes()).expect("sent");
+    assert_eq!(client.next(), ":1");
+    harness.server(follower).signal(Signal::TERM);
+    assert_eq!(client.read_to_end().lines().last(), Some(&*format!(":{PUSHES}")));
 }
