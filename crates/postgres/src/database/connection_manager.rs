@@ -143,7 +143,11 @@ impl ConnectionManager {
         let access = RowAccess::check(client, schema).await?;
         self.availability.record_hidden_rows(matches!(access, RowAccess::Hidden(_)));
         match access {
-            RowAccess::Hidden(causes) => Err(SchemaError::HiddenRows(causes).into()),
+            RowAccess::Hidden(causes) => {
+                // The cached plans of other connections may not reflect the change yet.
+                self.invalidate_all();
+                Err(SchemaError::HiddenRows(causes).into())
+            }
             access => Ok(access == RowAccess::Unrestricted),
         }
     }

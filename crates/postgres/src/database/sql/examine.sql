@@ -23,7 +23,7 @@ SELECT
         WHERE CASE WHEN reader = 'public' OR reader <> current_user AND to_regrole(reader) IS NOT NULL THEN EXISTS (
             SELECT FROM pg_class
             WHERE oid IN (to_regclass('kv'), to_regclass('kv_changes'), to_regclass('kv_requests')) AND NOT relrowsecurity
-                AND has_table_privilege(reader, oid, 'SELECT') AND has_schema_privilege(reader, relnamespace, 'USAGE')
+                AND has_any_column_privilege(reader, oid, 'SELECT') AND has_schema_privilege(reader, relnamespace, 'USAGE')
         ) END
     ) AS public_readers,
     ARRAY(
