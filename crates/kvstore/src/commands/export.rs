@@ -91,10 +91,10 @@ pub(super) struct ExportCommand {
     #[arg(long, conflicts_with = "format")]
     with_metadata: bool,
 
-    /// Continue past corrupt or unreadable data
+    /// Skip and list corrupt or unreadable data, keep the rest, and exit with 2
     ///
     /// The export lists each key, range of keys or part of a collection that it skips on stderr. If
-    /// it has skipped anything, it keeps the output but exits with code 2.
+    /// it has skipped nothing, it exits with code 0.
     #[arg(long)]
     skip_unreadable: bool,
 

@@ -90,10 +90,11 @@ impl<'a> CollectionReader<'a> {
             };
             let lines = match (lines, self.salvage) {
                 (Err(error), Some(salvage)) if error.downcast_ref().is_some_and(is_unreadable) => {
-                    let (key, read) = (&self.key, self.position);
-                    salvage.report(&format!(
-                        "the rest of the collection {key:?} after {read} elements"
-                    ));
+                    let key = &self.key;
+                    salvage.report(&match self.position {
+                        0 => format!("the collection {key:?}"),
+                        read => format!("the rest of the collection {key:?} after {read} elements"),
+                    });
                     return Ok(CollectionLines { lines: Vec::new(), end: Some(self.has_lines) });
                 }
                 (lines, _) => lines?,

@@ -37,6 +37,9 @@ impl Salvage {
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
         has_collections: bool,
     ) -> Self {
+        if checkpoint.lock().has_skipped {
+            messages.show("this export has already skipped the data that its earlier runs listed");
+        }
         let damaged_hashes = has_collections.then(Mutex::default);
         Self { client, outage, messages, checkpoint, reported: Mutex::default(), damaged_hashes }
     }
@@ -83,11 +86,8 @@ impl Salvage {
                 }
                 None => {
                     let next = self.first_key_after_damage(query).await?;
-                    let from = query.after.take().map(|key| format!("after {key:?}"));
-                    let from = from.unwrap_or_else(|| "from the start".into());
-                    let until = next.as_ref().map(|key| format!("before {key:?}"));
-                    let until = until.unwrap_or_else(|| "up to the end".into());
-                    self.report(&format!("the keys {from} and {until}"));
+                    self.report(&describe_gap(query, next.as_ref()));
+                    query.after = None;
                     if next.is_none() {
                         return Ok(None);
                     }
@@ -199,11 +199,12 @@ impl Salvage {
         }
         // This needs only the collection's head.
         let Some(end) = self.element_at(key, u64::MAX).await? else { return Ok(None) };
-        if *position >= end.length {
+        let length = end.length;
+        if *position >= length {
             return read(1).await;
         }
         // Near positions are tried first, so that the search does not jump over readable elements.
-        let (mut first, mut last, mut step) = (*position, end.length, 1_u64);
+        let (mut first, mut last, mut step) = (*position, length, 1_u64);
         let mut page = Some(end);
         while first < last {
             let probe = first + (step - 1).min((last - first) / 2);
@@ -211,6 +212,10 @@ impl Salvage {
                 Some(found) => (last, page) = (probe, found),
                 None => (first, step) = (probe + 1, step.saturating_mul(2)),
             }
+        }
+        // An empty collection in the output would replace an intact copy at the destination.
+        if *position == 0 && last == length {
+            return read(1).await;
         }
         if last > *position {
             let from = *position + 1;
@@ -228,6 +233,22 @@ impl Salvage {
         let cursor = format!("@{position}");
         self.outage.retry(|| self.client.read_elements(key, Some(&cursor), 1)).await
     }
+}
+
+/// Describes the keys between the position of `query` and the next readable key.
+fn describe_gap(query: &PageQuery, next: Option<&Key>) -> String {
+    let from = match (&query.after, &query.start) {
+        (Some(key), _) => format!("after {key:?}"),
+        (None, Some(key)) => format!("from {key:?}"),
+        (None, None) => "from the start".into(),
+    };
+    let until = match (next, &query.end) {
+        (Some(key), _) => format!("before {key:?}"),
+        (None, Some(key)) => format!("up to {key:?}"),
+        (None, None) => "up to the end".into(),
+    };
+    let prefix = query.prefix.as_ref().map(|prefix| format!(" with the prefix {prefix:?}"));
+    format!("the keys{} {from} and {until}", prefix.unwrap_or_default())
 }
 
 /// Halves the size of a page until it can be read. Returns `None` if even one item cannot.

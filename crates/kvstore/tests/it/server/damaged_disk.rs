@@ -191,6 +191,20 @@ fn export_saves_the_readable_elements_of_a_damaged_collection() {
 }
 
 #[test]
+fn export_leaves_out_a_collection_without_a_readable_element() {
+    for add in ["RPUSH c", "SADD c", "XADD c * field"] {
+        let disk = FaultyDisk::new();
+        let server = disk.serve();
+        succeed(&mut RespClient::connect(&server), &format!("{add} {}; SET k v", word(0, 200_000)));
+        server.stop();
+        disk.damage(Damage::BadSector, 0);
+        let output = disk.serve().client(&["export", "--skip-unreadable"], b"");
+        assert_eq!(expect_exit(&output, 2), "{\"key\":\"k\",\"value\":\"v\"}\n", "{add}");
+        assert!(text(&output.stderr).contains("skipped: the collection \"c\"\n"), "{output:?}");
+    }
+}
+
+#[test]
 fn export_of_a_sound_store_skips_nothing() {
     let disk = FaultyDisk::with_values();
     let server = disk.serve();
