@@ -22,6 +22,8 @@ async fn restore_preserves_values_and_metadata() {
     let server = ApiTestServer::start().await;
     let mut expiring = entry("b", 7);
     expiring["expires_at"] = "2026-12-01T00:00:00.000000Z".into();
+    // An entry is created after its last update if the store clock has moved back.
+    expiring["created_at"] = "2026-11-22T10:00:00.000000Z".into();
     let items = [entry("a", 9), expiring];
     let response = server.post_json(RESTORE, &body(0, &items)).await;
     assert_eq!(
@@ -82,7 +84,7 @@ async fn invalid_entry_error_points_to_the_field() {
         (without("revision"), "/items/0/revision"),
         (with("revision", json!(1_u64 << 60)), "/items/0"),
         (with("created_at", json!("yesterday")), "/items/0/created_at"),
-        (with("created_at", json!("2026-11-22T10:00:00Z")), "/items/0"),
+        (with("created_at", json!("1970-01-01T00:00:00Z")), "/items/0"),
         (without("updated_at"), "/items/0/updated_at"),
         (with("updated_at", json!("2026-11-21T10:00:00.0000001Z")), "/items/0/updated_at"),
         (with("updated_at", json!("2126-11-21T10:00:00Z")), "/items/0/updated_at"),
