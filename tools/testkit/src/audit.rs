@@ -1,7 +1,7 @@
 //! Checks that a store passes kvstore's own checks. Fault tests end with this audit, because a fault
 //! can leave a state that serves correct data but that a check, a backup or an import rejects.
 
-use std::{ffi::OsStr, path::Path, process::Command};
+use std::{ffi::OsStr, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 
@@ -10,6 +10,9 @@ use crate::{
     process::ChildProcess,
     wait::{WAIT_TIMEOUT, wait_until},
 };
+
+/// Long enough to import the data of the soak test on a busy machine.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The settings that a client needs in order to connect.
 const CLIENT_VARIABLES: [&str; 2] = ["KVSTORE_TOKEN", "KVSTORE_CA_FILE"];
@@ -120,7 +123,9 @@ impl StoreAudit<'_> {
 fn run(command: Command) -> Result<()> {
     let arguments = Vec::from_iter(command.get_args().map(OsStr::to_string_lossy)).join(" ");
     let mut process = ChildProcess::start("the command", command, None)?;
-    let status = process.blocking_wait().with_context(|| format!("running `{arguments}`"))?;
+    let what = format!("`{arguments}` to exit");
+    wait_until(&what, COMMAND_TIMEOUT, || Ok(process.check_running().is_err()))?;
+    let status = process.blocking_wait()?;
     ensure!(status.success(), "`{arguments}` failed with {status}: {}", process.log()?.trim());
     Ok(())
 }
