@@ -93,7 +93,7 @@ pub(super) struct Reclaimer {
 }
 
 impl Reclaimer {
-    /// Records an error of any read, if it shows damage. A standalone node keeps accepting writes,
+    /// Records an error of any read, if it shows corruption. A single node keeps accepting writes,
     /// whereas a cluster member leaves them to the healthy nodes. For `value_key`, see
     /// [`KnownDamage::record`].
     pub(super) fn record_damage(&self, error: &Error, value_key: Option<&[u8]>) {

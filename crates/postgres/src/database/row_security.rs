@@ -12,7 +12,7 @@ use tokio_postgres::{Client, Error, error::SqlState};
 
 use super::qualifier::SchemaQualifier;
 
-/// What a node reports while rows are hidden.
+/// The health problem of a node while rows are hidden.
 pub(super) const HIDDEN_ROWS: &str = "the database's permissions hide rows from this node's role, so \
     requests get 503; run `kvstore doctor`";
 /// How to make the rows visible.

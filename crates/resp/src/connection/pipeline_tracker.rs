@@ -19,7 +19,7 @@ pub(crate) struct PipelineTracker {
     answered_at: Option<Instant>,
     /// Whether the unprocessed input arrived before the preceding reply was sent.
     is_overlapping: bool,
-    /// How many consecutive commands arrived alone, each after the preceding reply.
+    /// How many consecutive commands arrived one at a time, each after the preceding reply.
     single_commands: u8,
 }
 

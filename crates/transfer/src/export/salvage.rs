@@ -1,6 +1,6 @@
-//! `export --skip-unreadable`, which reads around the damaged parts of a store.
+//! `export --skip-unreadable`, which reads around the corrupt parts of a store.
 //!
-//! The server fails a page that touches damaged data. Smaller pages lead up to the damage, and a
+//! The server fails a page that touches corrupt data. Smaller pages lead up to that data, and a
 //! search then finds the first place after it at which the server can read again.
 
 use std::{collections::HashSet, sync::Arc};
@@ -22,7 +22,7 @@ pub(super) struct Salvage {
     outage: OutageTracker,
     messages: Arc<dyn MessageSink>,
     checkpoint: Arc<Mutex<ExportCheckpoint>>,
-    /// An export with columns meets the same damage in both of its passes.
+    /// An export with columns finds the same gaps in both of its passes.
     reported: Mutex<HashSet<String>>,
     /// Large hashes that cannot be read as one value, so they must be exported as collections.
     /// This is `None` for a format without collections.
@@ -150,7 +150,7 @@ impl Salvage {
 
     /// Finds the lowest character above `failed` that makes `stem` a readable start. Returns the
     /// first key from there, and the preceding character. Near characters are tried first, so that
-    /// the search does not jump into further damage.
+    /// the search does not jump into the next gap.
     async fn search_character(
         &self,
         query: &PageQuery,
@@ -165,7 +165,7 @@ impl Salvage {
                 None if step > 64 => u32::from(char::MAX) - u32::from(failed),
                 None => step.min(u32::from(char::MAX) - u32::from(failed)),
             };
-            // This passes over the surrogate code points, which are not characters.
+            // This skips the surrogate code points, which are not characters.
             let next = (u32::from(failed) + distance..).find_map(char::from_u32);
             let next = next.filter(|next| *next > failed && Some(*next) != limit);
             let start = next.and_then(|next| Key::new(&format!("{stem}{next}")).ok());

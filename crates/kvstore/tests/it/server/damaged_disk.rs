@@ -58,7 +58,7 @@ impl FaultyDisk {
         fs::write(self.path("trigger"), fault).expect("a file");
     }
 
-    /// Damages the block of a stopped store that contains the value with this seed.
+    /// Corrupts the block of a stopped store that contains the value with this seed.
     fn damage(&self, damage: Damage, seed: u64) {
         let marker = word(seed, 40);
         let files = fs::read_dir(self.path("data/db-000001")).expect("a database").flatten();
