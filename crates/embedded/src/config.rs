@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use kvstore_storage::{Budget, MemoryPlan, limits::RECLAIM_INTERVAL_MS};
+use kvstore_storage::{Budget, MemoryPlan, TimeLimits, limits::RECLAIM_INTERVAL_MS};
 use kvstore_types::limits::{
     CHANGES_KEPT_BYTES_DEFAULT, CHANGES_KEPT_HOURS_DEFAULT, FREE_SPACE_FLOOR_BYTES_DEFAULT,
     MEMORY_MB_DEFAULT,
@@ -41,6 +41,7 @@ pub struct EmbeddedConfig {
     pub archive_retention_bytes: Option<u64>,
     /// How often expired entries are deleted, or `None` to never delete them.
     pub reclaim_interval: Option<Duration>,
+    pub time_limits: &'static TimeLimits,
 }
 
 impl EmbeddedConfig {
@@ -55,6 +56,7 @@ impl EmbeddedConfig {
             archive_retention_bytes: None,
             min_free_space_bytes: FREE_SPACE_FLOOR_BYTES_DEFAULT,
             reclaim_interval: Some(Duration::from_millis(RECLAIM_INTERVAL_MS)),
+            time_limits: TimeLimits::PRODUCTION,
         }
     }
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, CompactionReporter, DiskShortage, EngineError, Position,
-    ReservedRead, SpaceClass,
+    ReservedRead, SpaceClass, TimeLimits,
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -244,6 +244,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Takes a snapshot, if the engine supports it. Expiry is evaluated as in `get_many`.
     fn snapshot(&self, _now: Timestamp) -> Result<Option<Arc<dyn EngineSnapshot>>, EngineError> {
         Ok(None)
+    }
+
+    /// Returns the time limits with which the engine was opened.
+    fn time_limits(&self) -> &'static TimeLimits {
+        TimeLimits::PRODUCTION
     }
 
     /// Returns the position after the last applied group.

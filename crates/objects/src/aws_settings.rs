@@ -50,7 +50,7 @@ impl AwsSettings {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        debug_assert!(VARIABLES.contains(&name), "{name} is missing from VARIABLES");
+        assert!(VARIABLES.contains(&name), "{name} is missing from VARIABLES");
         self.0.get(name).map(String::as_str)
     }
 

@@ -60,11 +60,6 @@ pub(crate) const RETRIES_MAX: u32 = u32::MAX;
 pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
 /// How often a cluster node chooses the node for a transaction that keeps conflicting.
 pub(crate) const PLACEMENT_ATTEMPTS_MAX: u32 = 3;
-/// The time limit for one attempt of a command, a script or an `EXEC`.
-pub(crate) const TRANSACTION_TIME_MAX: Duration = Duration::from_secs(5);
-/// A transaction of several operations commits the finished ones after this time, because it holds
-/// the locks of all of them.
-pub(crate) const GROUP_TIME_MAX: Duration = Duration::from_millis(250);
 /// How far `TIME` may run ahead of the store clock in order to keep increasing.
 pub(crate) const TIME_LEAD_MICROS_MAX: i64 = 5_000_000;
 /// The time limit for `KEYS` or `DBSIZE` outside a transaction.

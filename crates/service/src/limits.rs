@@ -9,9 +9,6 @@ pub(crate) const WATCHERS_MAX_DEFAULT: usize = 1_000;
 pub(crate) const REQUESTS_MAX_DEFAULT: usize = 4_096;
 /// The maximum number of tokens per store.
 pub(crate) const TOKENS_MAX: usize = 10_000;
-/// The time limit for building one page of a listing with a delimiter. The page still contains at
-/// least one item unless the range is empty.
-pub(crate) const DELIMITED_LISTING_MS_MAX: u64 = 100;
 /// The approximate number of value bytes that are read at a time to create previews.
 pub(crate) const PREVIEWS_READ_BYTES_MAX: u64 = 512 << 10;
 
@@ -31,9 +28,7 @@ pub(crate) const SCHEDULE_POLL_SECONDS: u64 = 60;
 /// permit.
 pub(crate) const BACKUP_STALL_MS: u64 = 10_000;
 
-/// How long a transaction waits for its key locks and a thread, including retries.
-pub(crate) const TRANSACTION_WAIT_MS_MAX: u64 = 10_000;
-/// How often the queue for key locks is checked for transactions that have waited that long.
+/// How often the queue for key locks is checked for transactions that have waited too long.
 pub(crate) const OVERDUE_CHECK_MS: u64 = 100;
 /// How long a write outside a transaction waits for key locks before it ignores them.
 pub(crate) const PLAIN_WRITE_WAIT_MS_MAX: u64 = 5_000;
@@ -57,22 +52,14 @@ pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 pub(crate) const TRANSACTION_THREADS: usize = 32;
 /// The minimum number of threads for heavy reads, which applies on machines with few cores.
 pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
-/// The time limit for a group of several transactions. Once it has passed, the group postpones
-/// those of its remaining transactions that may block.
-pub(crate) const GROUP_TIME_MS_MAX: u64 = 100;
-/// How long a transaction with `may_block` set can run on an async worker. Once a group has run
-/// there for twice this long, its remaining `may_block` transactions move to a blocking thread.
-pub(crate) const INLINE_TIME_MS_MAX: u64 = 1;
-/// A long pipeline gets that time again for each this many steps. `INLINE_WORK_BYTES_MAX` limits the
-/// total to five times.
+/// A long pipeline gets `TimeLimits::inline` again for each this many steps. `INLINE_WORK_BYTES_MAX`
+/// limits the total to five times.
 pub(crate) const INLINE_TIME_STEPS: usize = 64;
 /// The maximum number of value bytes that commands may parse on an async worker thread.
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
 /// A group of transactions runs on an async worker thread only if it processes at most this many
 /// bytes in the worst case.
 pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;
-/// The time limit for reading and writing the parts of collections in one attempt of a transaction.
-pub(crate) const PARTS_TIME_MS_MAX: u64 = 5_000;
 /// The maximum number of messages in one commit. Their keys have space for four digits.
 pub(crate) const MESSAGES_MAX: usize = 10_000;
 /// A transaction reserves memory for undeclared keys and for the parts of collections each time

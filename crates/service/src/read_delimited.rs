@@ -4,16 +4,14 @@
 //! Each common prefix is skipped with a single seek, regardless of how many keys it covers. A page
 //! therefore takes several store reads and is not a consistent snapshot.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kvstore_storage::{Reservation, ReservedRead};
 use kvstore_types::{
     Consistency, Entry, Key, KeyFilter, Projection, RangeQuery, limits::KEY_CHARS_MAX,
 };
 
-use crate::{
-    Permission, ServiceError, Session, limits::DELIMITED_LISTING_MS_MAX, read_page::read_page,
-};
+use crate::{Permission, ServiceError, Session, read_page::read_page};
 
 /// The parameters of a listing with a delimiter.
 #[derive(Debug, Clone)]
@@ -86,7 +84,7 @@ impl Session<'_> {
                 }
             }
             let is_full = listing.entries.len() + listing.prefixes.len() >= limit
-                || started.elapsed() > Duration::from_millis(DELIMITED_LISTING_MS_MAX);
+                || started.elapsed() > self.limits().time.scan;
             if next.is_none() || is_full {
                 let consistency = Consistency::Linearizable;
                 let last = self

@@ -8,7 +8,7 @@ use std::{
 
 use kvstore_storage::{
     ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, SpaceClass,
-    Store, StoreError, SystemClock, WriteGate as _, limits::CLOCK_TOLERANCE_MICROS,
+    Store, StoreError, SystemClock, TimeLimits, WriteGate as _, limits::CLOCK_TOLERANCE_MICROS,
 };
 use kvstore_types::{
     CollectionKind, Consistency, FailedCondition, FailedPatch, Key, Outcome, Projection, Revision,
@@ -44,6 +44,8 @@ pub struct ServiceLimits {
     pub watchers_max: usize,
     /// The maximum number of concurrent key-value requests.
     pub requests_max: usize,
+    /// The time limits of listings and transactions.
+    pub time: &'static TimeLimits,
 }
 
 impl Default for ServiceLimits {
@@ -53,6 +55,7 @@ impl Default for ServiceLimits {
             body_bytes_max: limits::BODY_BYTES_MAX_DEFAULT,
             watchers_max: WATCHERS_MAX_DEFAULT,
             requests_max: REQUESTS_MAX_DEFAULT,
+            time: TimeLimits::PRODUCTION,
         }
     }
 }

@@ -29,6 +29,7 @@ mod snapshot;
 mod space_class;
 mod store;
 mod store_state;
+mod time_limits;
 
 pub use archive::{
     ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource, LogRecord, RecordId, RestorePoint,
@@ -67,3 +68,4 @@ pub use store::{
     ValueVisitor, owner_record_of,
 };
 pub use store_state::StoreState;
+pub use time_limits::TimeLimits;

@@ -1,7 +1,5 @@
 //! Limits that all backends share.
 
-/// The maximum time spent examining records for one page.
-pub const SCAN_TIME_MS_MAX: u64 = 100;
 /// The maximum total size of the retained idempotency records. The oldest are removed first.
 pub const IDEMPOTENCY_BYTES_MAX: u64 = 1 << 30;
 
@@ -11,9 +9,6 @@ pub const GROUP_BYTES_MAX: usize = 4 << 20;
 pub const GROUP_BATCHES_MAX: usize = 4_096;
 /// The maximum number of batches queued for the committer.
 pub const QUEUE_BATCHES_MAX: usize = 16_384;
-/// How long a batch may wait in the committer's queue before it is withdrawn and reported as not
-/// applied.
-pub const QUEUE_WAIT_MS_MAX: u64 = 5_000;
 /// How long the commit of a dequeued batch may take before its outcome is reported as unknown.
 pub const COMMIT_WAIT_MS_MAX: u64 = 30_000;
 /// The maximum number of idempotency records that one reclaim batch deletes. In PostgreSQL, the

@@ -62,7 +62,7 @@ pub fn evaluate<'a, E>(
     revision: Revision,
     stamp: Timestamp,
 ) -> Result<Evaluation<'a>, E> {
-    debug_assert_eq!(batch.items().len(), current.len(), "there must be one header for each item");
+    assert_eq!(batch.items().len(), current.len(), "there must be one header for each item");
     if let (Some((_, hash)), Some(record)) = (batch.idempotency(), record)
         && record.is_live(stamp)
     {

@@ -168,7 +168,7 @@ pub fn evaluate_restore<'a>(
     stamp: Timestamp,
     proposed: Timestamp,
 ) -> RestoreEvaluation<'a> {
-    debug_assert_eq!(batch.items().len(), current.len(), "there must be one header for each item");
+    assert_eq!(batch.items().len(), current.len(), "there must be one header for each item");
     let without_changes =
         |outcome| RestoreEvaluation { outcome, entries: Vec::new(), revision, stamp };
     let now = stamp.max(proposed);

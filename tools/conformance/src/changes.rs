@@ -10,7 +10,7 @@ use kvstore_types::{
 use super::{
     CaseError,
     assertions::{cases, ensure, ensure_eq},
-    test_store::{TestStore, delete, pattern, put, put_ttl, retry_timeouts},
+    test_store::{TestStore, delete, pattern, put, put_ttl},
 };
 use kvstore_storage::StoreError;
 
@@ -23,7 +23,7 @@ cases! {
 }
 
 async fn feed_end(harness: &TestStore) -> Result<FeedCursor, CaseError> {
-    match retry_timeouts(|| harness.store.changes_end()).await {
+    match harness.store.changes_end().await {
         Err(StoreError::NotSupported(_)) => Err(CaseError::Skipped("the store has no change feed")),
         end => Ok(end?),
     }
@@ -34,7 +34,7 @@ fn start_after(start_after: FeedCursor) -> FeedQuery {
 }
 
 async fn read(harness: &TestStore, query: FeedQuery) -> Result<FeedPage, CaseError> {
-    Ok(retry_timeouts(|| harness.store.read_changes(query.clone(), Duration::ZERO)).await?.value)
+    Ok(harness.store.read_changes(query, Duration::ZERO).await?.value)
 }
 
 /// Applies change events to the reader's rebuilt contents.

@@ -4,14 +4,16 @@
 use std::{fs, path::Path, time::Duration};
 
 use kvstore_embedded::EmbeddedConfig;
-use kvstore_storage::MemoryPlan;
+use kvstore_storage::{MemoryPlan, TimeLimits};
 
-/// Returns a test configuration that uses little memory and requires no free disk space.
+/// Returns a test configuration that uses little memory, requires no free disk space and has long
+/// time limits.
 pub fn config(dir: &Path, reclaim_interval: Option<Duration>) -> EmbeddedConfig {
     EmbeddedConfig {
         memory: MemoryPlan::from_mb(64),
         min_free_space_bytes: 0,
         reclaim_interval,
+        time_limits: TimeLimits::LONG,
         ..EmbeddedConfig::new(dir)
     }
 }

@@ -21,7 +21,12 @@ pub const PERSISTENCE_CLAUSES: [&str; 4] = ["C14", "C22", "C26", "C30"];
 
 /// Runs all cases except those of [`run_large_cases`], and panics if any case fails.
 pub fn run_suite(factory: FixtureFactory<'_>) -> ConformanceReport {
-    assert_passed(runtime().block_on(run_regular(factory)))
+    assert_passed(runtime().block_on(run_regular(factory, 1)))
+}
+
+/// Like [`run_suite`], but runs only every fifth case. This is for the variations of a backend.
+pub fn run_sample(factory: FixtureFactory<'_>) {
+    assert_passed(runtime().block_on(run_regular(factory, 5)));
 }
 
 /// Runs the cases that reach the scan limits, one at a time, and panics if one fails. A backend

@@ -44,7 +44,7 @@ pub use self::{
     clauses::CLAUSES,
     harness::{
         EAGER_RECLAIM_INTERVAL, PERSISTENCE_CLAUSES, START, assert_passed, run_large_cases,
-        run_suite, unproven_store_clauses,
+        run_sample, run_suite, unproven_store_clauses,
     },
     report::{CaseResult, CaseVerdict, ConformanceReport},
     runner::run_named,

@@ -197,15 +197,14 @@ async fn page_is_a_consistent_snapshot(harness: TestStore) -> Result<(), CaseErr
         .await?;
     harness.put("a", "token").await?;
     let mut writing = harness.keep_writing(move_token);
-    let mut complete_pages = 0;
     while let Some(number) = writing.next_check() {
         let page =
             harness.read_range(&RangeQuery { reverse: number % 2 == 1, ..everything() }).await?;
-        // On a busy machine, the scan's time limit can end a page before the second token key.
-        if page.next.is_some() {
-            continue;
-        }
-        complete_pages += 1;
+        ensure!(
+            page.next.is_none(),
+            "the page ended at {:?}, before the end of its range",
+            page.next
+        );
         let found = page.entries.len();
         ensure!(
             found == 501 || !harness.has_common_snapshot(),
@@ -216,7 +215,6 @@ async fn page_is_a_consistent_snapshot(harness: TestStore) -> Result<(), CaseErr
         ensure_eq!(filler, 500, "the number of unmodified filler entries");
     }
     writing.stop().await?;
-    ensure!(complete_pages > 0, "no page covered the whole range");
     ensure_eq!(
         harness.pages(everything()).await?.iter().map(|page| page.entries.len()).sum::<usize>(),
         501,

@@ -10,7 +10,7 @@ use kvstore_types::{
 use super::{
     CaseError,
     assertions::{cases, ensure, ensure_eq},
-    test_store::{TestStore, delete, key_of, pattern, put, put_ttl, retry_timeouts},
+    test_store::{TestStore, delete, key_of, pattern, put, put_ttl},
 };
 
 cases! {
@@ -50,7 +50,7 @@ async fn restore(
     items: Vec<RestoreItem>,
 ) -> Result<RestoreOutcome, CaseError> {
     let batch = Arc::new(RestoreBatch::new(expected, items)?);
-    Ok(retry_timeouts(|| harness.store.restore(Arc::clone(&batch))).await?)
+    Ok(harness.store.restore(batch).await?)
 }
 
 /// Restores entries, and fails the case unless they are accepted.

@@ -20,10 +20,17 @@ const CONCURRENT_CASES: usize = 4;
 pub(super) const LARGE_CASES: [&str; 2] =
     ["page_ends_at_its_scan_budget", "filtered_scan_advances_without_matches"];
 
-/// Runs every case except the large ones.
-pub(super) async fn run_regular(factory: FixtureFactory<'_>) -> ConformanceReport {
-    run(factory, cases().into_iter().filter(|case| !LARGE_CASES.contains(&case.name)).collect())
-        .await
+/// Runs every `step`th case, except the large ones.
+pub(super) async fn run_regular(factory: FixtureFactory<'_>, step: usize) -> ConformanceReport {
+    run(
+        factory,
+        cases()
+            .into_iter()
+            .filter(|case| !LARGE_CASES.contains(&case.name))
+            .step_by(step)
+            .collect(),
+    )
+    .await
 }
 
 /// Runs the cases with these names.

@@ -6,7 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kvstore_types::{
@@ -17,7 +17,7 @@ use kvstore_types::{
 use tokio::task::JoinHandle;
 
 use super::{CaseError, Fixture};
-use kvstore_storage::{Checkpoint, Clock, Store, StoreError};
+use kvstore_storage::{Checkpoint, Clock, Store};
 
 /// A store under test.
 #[derive(Clone)]
@@ -127,7 +127,7 @@ impl TestStore {
     }
 
     pub(super) async fn write_batch(&self, batch: Arc<WriteBatch>) -> Result<Outcome, CaseError> {
-        Ok(retry_timeouts(|| self.store.write(Arc::clone(&batch))).await?)
+        Ok(self.store.write(batch).await?)
     }
 
     /// Writes items, and fails the case unless they are applied.
@@ -155,8 +155,7 @@ impl TestStore {
     pub(super) async fn get(&self, key: &str) -> Result<Option<Entry>, CaseError> {
         yield_to_writers().await;
         let key = key_of(key)?;
-        let read = || self.store.read(&key, Projection::Full, Consistency::Linearizable);
-        Ok(retry_timeouts(read).await?)
+        Ok(self.store.read(&key, Projection::Full, Consistency::Linearizable).await?)
     }
 
     pub(super) async fn value(&self, key: &str) -> Result<Option<Vec<u8>>, CaseError> {
@@ -170,12 +169,12 @@ impl TestStore {
     pub(super) async fn get_many(&self, keys: &[&str]) -> Result<Vec<Option<Entry>>, CaseError> {
         yield_to_writers().await;
         let keys = keys.iter().map(|key| key_of(key)).collect::<Result<Vec<_>, _>>()?;
-        Ok(retry_timeouts(|| self.store.read_many(&keys, Consistency::Linearizable)).await?.value)
+        Ok(self.store.read_many(&keys, Consistency::Linearizable).await?.value)
     }
 
     pub(super) async fn read_range(&self, scan: &RangeQuery) -> Result<Page, CaseError> {
         yield_to_writers().await;
-        Ok(retry_timeouts(|| self.store.read_range(scan, Consistency::Linearizable)).await?.value)
+        Ok(self.store.read_range(scan, Consistency::Linearizable).await?.value)
     }
 
     /// Reads all pages of a range. Fails the case if the cursor does not advance.
@@ -244,24 +243,6 @@ impl TestStore {
         }
         Ok(results)
     }
-}
-
-/// Repeats a request that was rejected as not applied after a long wait, because a stalled machine
-/// can exceed any timeout of a store. An immediate rejection is not repeated, so it still fails the
-/// case. Cases that test rejections call the store directly.
-pub(super) async fn retry_timeouts<T, F: Future<Output = Result<T, StoreError>>>(
-    request: impl Fn() -> F,
-) -> Result<T, StoreError> {
-    const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
-    const RETRIES_MAX: usize = 3;
-    for _ in 0..RETRIES_MAX {
-        let started_at = Instant::now();
-        match request().await {
-            Err(error) if error.is_retryable() && started_at.elapsed() >= SHORTEST_TIMEOUT => {}
-            result => return result,
-        }
-    }
-    request().await
 }
 
 /// Yields to the runtime. A read may complete without waiting, so a loop of reads could otherwise

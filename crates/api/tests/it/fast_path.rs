@@ -3,15 +3,14 @@
 //! Each case is sent to two servers with identical clocks. For one server, every request includes a
 //! header that forces the fallback to hyper but has no other effect.
 
-use std::{sync::LazyLock, time::Duration};
+use std::sync::LazyLock;
 
-use kvstore_api::ApiOptions;
 use kvstore_service::{RejectionReason, StoreError};
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::support::{ApiTestConfig, ApiTestServer, StoreMode, within};
+use crate::support::{ApiTestServer, StoreMode, within};
 
 /// An empty `TE` header, which forces the fallback to hyper but does not change the response.
 const FORCE_HYPER_HEADER: &str = "TE: \r\n";
@@ -162,10 +161,7 @@ async fn run_requests(
     chunk_sizes: &[usize],
     store_error: Option<&StoreError>,
 ) -> (Vec<String>, Value) {
-    let timeout = Duration::from_millis(100);
-    let api =
-        ApiOptions { body_idle_timeout: timeout, body_timeout: timeout, ..ApiOptions::default() };
-    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
+    let server = ApiTestServer::start().await;
     server.put_json("/kv-store/v1/kv/a/", r#"{"value":"first"}"#).await;
     server.store.set(store_error.map_or(StoreMode::Works, |error| StoreMode::Fails(error.clone())));
     let last = "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";

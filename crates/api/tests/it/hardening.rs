@@ -8,7 +8,7 @@ use kvstore_service::ServiceLimits;
 use tokio::io::AsyncWriteExt;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{ApiTestConfig, ApiTestServer, StoreMode, request, within};
+use crate::support::{ApiTestConfig, ApiTestServer, RawHttpConnection, StoreMode, request, within};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
@@ -223,8 +223,11 @@ async fn slow_headers_and_idle_connections_time_out() {
         idle.closed().await.is_empty(),
         "an idle connection should be closed without a response"
     );
-    let mut slow = server.connect().await;
-    slow.send(b"GET /livez HTTP/1.1\r\nHost: loc").await;
+    // The server shares this thread, so its timer cannot start before the bytes have arrived.
+    let mut stream = std::net::TcpStream::connect(server.address).unwrap();
+    std::io::Write::write_all(&mut stream, b"GET /livez HTTP/1.1\r\nHost: loc").unwrap();
+    stream.set_nonblocking(true).unwrap();
+    let mut slow = RawHttpConnection { stream: stream.try_into().unwrap(), buffer: Vec::new() };
     slow.response("GET").await.problem(408, "head-timeout");
     assert!(slow.closed().await.is_empty());
 }

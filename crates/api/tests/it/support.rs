@@ -13,7 +13,7 @@ use kvstore_embedded::open_memory_with_budget;
 use kvstore_service::{
     Budget, ReservedRead, Service, ServiceLimits, Store, StoreError, StoreStatus,
 };
-use kvstore_storage::{Checkpoint, ManualClock};
+use kvstore_storage::{Checkpoint, ManualClock, TimeLimits};
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, Timestamp, WriteBatch,
@@ -75,8 +75,12 @@ impl ApiTestServer {
         let budget = Budget::new(setup.budget);
         let inner = open_memory_with_budget(budget.clone(), clock.clone()).unwrap();
         let store = Arc::new(FaultyStore { inner, mode: Mutex::new(StoreMode::Works) });
-        let service =
-            Service::new(store.clone(), budget.clone(), setup.limits).with_clock(clock.clone());
+        let service = Service::new(
+            store.clone(),
+            budget.clone(),
+            ServiceLimits { time: TimeLimits::LONG, ..setup.limits },
+        )
+        .with_clock(clock.clone());
         if let Some(token) = setup.token {
             service.token_cache().set_root(token);
         }
@@ -188,7 +192,7 @@ pub(crate) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: 
 /// A raw HTTP client connection.
 pub(crate) struct RawHttpConnection {
     pub(crate) stream: TcpStream,
-    buffer: Vec<u8>,
+    pub(crate) buffer: Vec<u8>,
 }
 
 impl RawHttpConnection {

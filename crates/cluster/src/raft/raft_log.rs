@@ -31,6 +31,7 @@ use std::{
     io,
     path::Path,
     sync::Arc,
+    thread::{Builder, JoinHandle},
     time::{Duration, Instant},
 };
 
@@ -66,6 +67,9 @@ struct RaftLogGuard {
     files: LogFiles,
     stats: Arc<LogStats>,
     followers: FollowerTracker,
+    /// Only tests join the thread, because a stalled disk would block a node's shutdown.
+    #[cfg_attr(not(test), expect(dead_code))]
+    writer: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Drop for RaftLogGuard {
@@ -144,12 +148,13 @@ impl RaftLog {
             wal.stats(),
         );
         let writer = RaftLogWriter::new(Arc::clone(&state), wal, high_water_mark);
-        std::thread::Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
+        let thread = Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
         Ok(Self(Arc::new(RaftLogGuard {
             state,
             files,
             stats,
             followers: FollowerTracker::default(),
+            writer: Mutex::new(Some(thread)),
         })))
     }
 

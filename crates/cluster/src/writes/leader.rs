@@ -4,15 +4,15 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_embedded::replication::{EngineWriter, Replica};
-use kvstore_storage::{RejectionReason, SpaceClass, StoreError, limits::QUEUE_WAIT_MS_MAX};
+use kvstore_storage::{RejectionReason, SpaceClass, StoreError};
 use kvstore_types::{ForwardId, Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 use tokio::time::sleep;
 
 use crate::{member::LocalMember, transport::batch_codec::WriteReply};
 
-/// A write waits at least this long for a quorum. If it is still queued, it therefore times out
-/// there first, and its client learns that it was not applied.
-const QUORUM_WAIT_MIN: Duration = Duration::from_millis(QUEUE_WAIT_MS_MAX + 50);
+/// A write waits this much longer for a quorum than in the queue. If it is still queued, it therefore
+/// times out there first, and its client learns that it was not applied.
+const QUORUM_WAIT_MARGIN: Duration = Duration::from_millis(50);
 const UNCONFIRMED: &str = "the write was proposed but not confirmed";
 
 impl<E: Replica> LocalMember<E> {
@@ -82,7 +82,7 @@ impl<E: Replica> LocalMember<E> {
             )
         };
         let quorum_lost = async {
-            sleep(QUORUM_WAIT_MIN).await;
+            sleep(self.engine.time_limits().queue_wait + QUORUM_WAIT_MARGIN).await;
             self.quorum_lost().await;
         };
         let result = tokio::select! {

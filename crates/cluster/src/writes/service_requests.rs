@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{
     ForwardTopic, ForwardedRequest, RejectionReason, StoreError,
-    limits::{COMMIT_WAIT_MS_MAX, QUEUE_BATCHES_MAX, QUEUE_WAIT_MS_MAX},
+    limits::{COMMIT_WAIT_MS_MAX, QUEUE_BATCHES_MAX},
 };
 use kvstore_types::{DecodeError, ForwardId, encoding::Reader as _};
 use tokio::{sync::mpsc, time::timeout};
@@ -41,10 +41,9 @@ const HANDLED: u8 = 1;
 /// The service tier dropped the request or did not respond in time, so the outcome is unknown.
 const UNANSWERED: u8 = 2;
 
-/// How long the leader waits for its service tier to respond. A transaction may wait for 10 seconds
-/// and run for 5 seconds before its commit starts.
-const RESPONSE_WAIT_MAX: Duration =
-    Duration::from_millis(20_000 + QUEUE_WAIT_MS_MAX + COMMIT_WAIT_MS_MAX);
+/// How long the leader waits for its service tier to respond. A transaction may wait for 10 seconds,
+/// run for 5 seconds, and then wait for 5 seconds in the committer's queue.
+const RESPONSE_WAIT_MAX: Duration = Duration::from_millis(25_000 + COMMIT_WAIT_MS_MAX);
 
 impl SubmissionResult for Option<Bytes> {
     fn from_reply(reply: &Bytes) -> Result<(WriteReply<Self>, u64), DecodeError> {

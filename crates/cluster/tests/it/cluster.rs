@@ -36,8 +36,8 @@ use crate::cluster_harness::ClusterHarness;
 
 pub(crate) const NODES: [&str; 3] = ["http://n1", "http://n2", "http://n3"];
 
-/// Lower than the default, because the conformance suite restarts clusters often.
-const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
+/// No stall of a busy machine is long enough to cause an election.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// An in-memory network that connects nodes by URL.
 #[derive(Clone, Default)]

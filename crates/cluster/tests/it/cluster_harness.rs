@@ -11,7 +11,7 @@ use std::{
 use kvstore_cluster::{MembershipSettings, open_cluster};
 use kvstore_conformance::data_dirs::config;
 use kvstore_embedded::{EmbeddedConfig, identify};
-use kvstore_storage::{Clock, ClusterStatus, MemoryPlan, OpenError, Store, SystemClock};
+use kvstore_storage::{Clock, ClusterStatus, OpenError, Store, SystemClock, TimeLimits};
 use kvstore_testkit::until;
 use kvstore_types::{Consistency, Key, Projection};
 use tempfile::TempDir;
@@ -80,7 +80,8 @@ impl ClusterHarness {
     }
 
     pub(crate) fn config(&self, node: usize) -> EmbeddedConfig {
-        EmbeddedConfig { memory: MemoryPlan::from_mb(64), ..config(&self.data(node), None) }
+        // The tests lose their quorum, and wait for the requests to time out.
+        EmbeddedConfig { time_limits: TimeLimits::PRODUCTION, ..config(&self.data(node), None) }
     }
 
     pub(crate) async fn start(&mut self, node: usize) {

@@ -17,7 +17,7 @@ use std::{
 
 use kvstore_storage::{
     EngineError, RejectionReason, StoreError,
-    limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_WAIT_MS_MAX},
+    limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX},
     metrics::CommitterMetrics,
 };
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome};
@@ -41,6 +41,7 @@ use crate::{
 /// The handle used to submit batches to the committer thread.
 pub struct Committer {
     queue: Arc<JobQueue<CommitterJob>>,
+    queue_wait: Duration,
     progress: Arc<CommitterProgress>,
     stopping: AtomicBool,
     /// The number of batch items submitted to the engine since the last call to `take_written`.
@@ -81,6 +82,7 @@ impl Committer {
         let (queue, progress, written) = <(Arc<_>, Arc<_>, Arc<_>)>::default();
         let (failure_sender, failure) = watch::channel(None);
         let metrics = CommitterMetrics::default();
+        let queue_wait = engine.time_limits().queue_wait;
         let worker = CommitWorker {
             engine,
             time,
@@ -94,6 +96,7 @@ impl Committer {
             std::thread::Builder::new().name("committer".into()).spawn(move || worker.run())?;
         Ok(Self {
             queue,
+            queue_wait,
             progress,
             stopping: AtomicBool::new(false),
             written,
@@ -140,7 +143,7 @@ impl Committer {
         // without a reply, the committer had already started the job.
         let committer_stopped =
             |_| RejectionReason::StoreFailed.outcome_unknown("the committer stopped");
-        match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut response).await {
+        match timeout(self.queue_wait, &mut response).await {
             Ok(received) => {
                 slot.detach();
                 return received.map_err(committer_stopped);

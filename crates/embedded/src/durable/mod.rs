@@ -38,7 +38,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{
     ArchiveSource, CompactionReporter, DiskShortage, EngineError, OpenError, Position,
-    ReservedRead, SpaceClass,
+    ReservedRead, SpaceClass, TimeLimits,
 };
 use kvstore_types::{
     Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
@@ -309,7 +309,12 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn snapshot(&self, now: Timestamp) -> Result<Option<Arc<dyn EngineSnapshot>>, EngineError> {
-        snapshot::owned(self.database.load_full(), now, &self.context.config.budget).map(Some)
+        let budget = self.context.config.budget.clone();
+        snapshot::owned((self.database.load_full(), budget, self.time_limits().scan), now).map(Some)
+    }
+
+    fn time_limits(&self) -> &'static TimeLimits {
+        self.context.config.time_limits
     }
 
     fn get_many_from_memory(
@@ -329,7 +334,9 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     ) -> Result<ReservedRead<Page>, EngineError> {
         let database = self.database.load();
         database.record_scan();
-        database.view(now, tier, &self.context.config.budget)?.read_range(scan)
+        database
+            .view(now, tier, &self.context.config.budget, self.time_limits().scan)?
+            .read_range(scan)
     }
 
     fn change_feed(&self) -> Option<Arc<ChangeFeed>> {

@@ -8,9 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_storage::{
-    Budget, EngineError, ReservedRead, ResponseReservation, limits::SCAN_TIME_MS_MAX,
-};
+use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
 use kvstore_types::{
     Entry, Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX,
 };
@@ -130,10 +128,11 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         scan: &RangeQuery,
         now: Timestamp,
         budget: &Budget,
+        time_max: Duration,
     ) -> Result<ReservedRead<Page>, EngineError> {
         let (mut page, mut reservation) = (Page::default(), ResponseReservation::new(budget));
         let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
-        let deadline = Instant::now() + Duration::from_millis(SCAN_TIME_MS_MAX);
+        let deadline = Instant::now() + time_max;
         let (mut examined, mut last) = (0, Vec::new());
         let (mut span, mut mode) =
             (remaining_span(scan, scan.after.as_ref().map(Key::as_bytes)), self.mode);

@@ -1,6 +1,6 @@
 //! Reads from a consistent view of all applied writes.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{Budget, EngineError, ReservedRead};
 use kvstore_types::{Entry, Key, Page, RangeQuery, Revision, Timestamp};
@@ -25,16 +25,18 @@ pub(super) struct AppliedView<'a, T: StorageEngine> {
     now: Timestamp,
     applied: Revision,
     budget: &'a Budget,
+    scan_time: Duration,
 }
+
+/// A database, the budget for its responses, and the time limit for a page.
+type SnapshotSource<T> = (Arc<DatabaseGeneration<T>>, Budget, Duration);
 
 /// Takes a snapshot that keeps its database open.
 pub(super) fn owned<T: StorageEngine>(
-    database: Arc<DatabaseGeneration<T>>,
+    owner: SnapshotSource<T>,
     now: Timestamp,
-    budget: &Budget,
 ) -> Result<Arc<dyn EngineSnapshot>, EngineError> {
-    let owner = Box::new((database, budget.clone()));
-    Ok(Arc::new(OwnedSnapshot::try_new(owner, |owner| owner.view(now))?))
+    Ok(Arc::new(OwnedSnapshot::try_new(Box::new(owner), |owner| owner.view(now))?))
 }
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
@@ -43,6 +45,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         now: Timestamp,
         tier: ReadTier,
         budget: &'a Budget,
+        scan_time: Duration,
     ) -> Result<AppliedView<'a, T>, EngineError> {
         let applied = self.position().revision;
         let (snapshot, dirty) = self.snapshot(tier)?;
@@ -54,7 +57,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         } else {
             self.position()
         };
-        Ok(AppliedView { view, dirty, now: now.max(position.stamp), applied, budget })
+        Ok(AppliedView { view, dirty, now: now.max(position.stamp), applied, budget, scan_time })
     }
 }
 
@@ -65,7 +68,7 @@ impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
     }
 
     fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
-        let mut page = self.view.page(scan, self.now, self.budget)?;
+        let mut page = self.view.page(scan, self.now, self.budget, self.scan_time)?;
         page.value.applied = self.applied;
         overlay::merge_into_page(&mut page.value, &self.dirty, scan, self.now);
         Ok(page)
@@ -79,9 +82,9 @@ trait SnapshotOwner: Send + Sync {
     fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError>;
 }
 
-impl<T: StorageEngine> SnapshotOwner for (Arc<DatabaseGeneration<T>>, Budget) {
+impl<T: StorageEngine> SnapshotOwner for SnapshotSource<T> {
     fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError> {
-        Ok(Box::new(self.0.view(now, ReadTier::Disk, &self.1)?))
+        Ok(Box::new(self.0.view(now, ReadTier::Disk, &self.1, self.2)?))
     }
 }
 

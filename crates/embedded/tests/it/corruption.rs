@@ -5,7 +5,6 @@ use std::{
     fs,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use kvstore_conformance::{
@@ -14,6 +13,7 @@ use kvstore_conformance::{
 };
 use kvstore_embedded::open_embedded;
 use kvstore_storage::{ManualClock, OpenError, Store, StoreError, StoreState};
+use kvstore_testkit::until;
 use kvstore_types::{Condition, Consistency, Entry, Item, Key, Mutation, Projection, WriteBatch};
 use tempfile::TempDir;
 
@@ -214,32 +214,27 @@ async fn corruption_found_by_compaction_makes_store_read_only_until_a_restart() 
         // log.
         let _ = store.shutdown().await;
     }
+    // Without this file, the next startup compacts the corrupt file even if a shutdown has found it.
+    let _ = fs::remove_file(dir.path().join("db-000001/DAMAGED"));
     for start in ["the first", "the second", "the third"] {
         let store = open_embedded(
             &config(dir.path(), EAGER_RECLAIM_INTERVAL),
             Arc::new(ManualClock::at(START)),
         )
         .expect("the store should start");
-        let found = async {
-            while store.status().state != StoreState::Corrupt && store.status().damage.is_none() {
-                kvstore_testkit::pause().await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), found)
-            .await
-            .expect("compaction should find the corruption and the store should report it");
+        if start == "the first" {
+            until("the store is read-only", async || write(&store, 0..1).await.is_err()).await;
+            assert_eq!(store.status().state, StoreState::Corrupt);
+            assert!(write(&store, 0..1).await.expect_err("a rejection").is_not_applied());
+        } else {
+            write(&store, 0..1).await.expect("a restart makes the store writable");
+        }
         let problem =
             store.status().problem.or(store.status().damage).expect("a description of the problem");
         assert!(
             problem.contains(sst_file.file_name().and_then(|name| name.to_str()).expect("a name")),
             "{problem}"
         );
-        if let Err(rejected) = write(&store, 0..1).await {
-            assert!(
-                rejected.is_not_applied() && start == "the first",
-                "{start} startup: {rejected}"
-            );
-        }
         let (intact, corrupt) = read_all(&store).await;
         assert!(
             corrupt > 0 && intact > KEYS / 2,

@@ -142,6 +142,7 @@ async fn serve_store(
         value_bytes_max: settings.max_value_bytes,
         body_bytes_max: settings.max_body_bytes,
         watchers_max,
+        time: settings.time_limits(),
         ..ServiceLimits::default()
     };
     let mut service = Service::new(Arc::clone(&store), budget, limits)

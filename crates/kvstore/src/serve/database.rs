@@ -88,6 +88,7 @@ pub(crate) fn config(settings: &ServerSettings) -> anyhow::Result<PostgresConfig
     };
     config.connections = settings.database_connections;
     config.pooling = settings.pooling();
+    config.time_limits = settings.time_limits();
     config.migrate = match settings.migrate {
         settings::MigrateSetting::Run => MigrationPolicy::Run,
         settings::MigrateSetting::Check => MigrationPolicy::Check,

@@ -50,6 +50,7 @@ async fn open_data_dir(
             age: Duration::from_secs(settings.changes_kept_hours * 3_600),
         },
         archive_retention_bytes: settings.archive_location()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
+        time_limits: settings.time_limits(),
         ..EmbeddedConfig::new(&settings.data_dir)
     };
     let clock = Arc::new(SystemClock::default());

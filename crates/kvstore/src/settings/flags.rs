@@ -8,6 +8,8 @@ use kvstore_postgres::PoolingMode;
 use kvstore_types::limits;
 use serde::{Deserialize, Serialize};
 
+use kvstore_storage::TimeLimits;
+
 use super::{
     MigrateSetting, StorageBackend,
     listen::{RedisListen, parse_listen, parse_redis_listen},
@@ -246,6 +248,11 @@ pub(crate) struct ServerSettings {
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) collect_every_ms: Option<u32>,
 
+    /// Time limits (tests use long ones, which a busy machine does not reach)
+    #[arg(long, env = "KVSTORE_TIME_LIMITS", default_value = "production", hide = true, help_heading = LIMITS)]
+    #[arg(value_parser = ["production", "long"])]
+    pub(crate) time_limits: String,
+
     /// Maximum size of a request body, which must be at least `--max-value-bytes`
     #[arg(long, env = "KVSTORE_MAX_BODY_BYTES", value_name = "BYTES", default_value_t = limits::BODY_BYTES_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
@@ -423,4 +430,10 @@ pub(crate) struct ServerSettings {
     /// warn.
     #[arg(long, env = "KVSTORE_LOG", value_name = "LEVEL", default_value = "info", help_heading = GENERAL)]
     pub(crate) log: String,
+}
+
+impl ServerSettings {
+    pub(crate) fn time_limits(&self) -> &'static TimeLimits {
+        if self.time_limits == "long" { TimeLimits::LONG } else { TimeLimits::PRODUCTION }
+    }
 }

@@ -3,7 +3,7 @@
 use std::{str::FromStr, time::Duration};
 
 use kvstore_storage::{
-    Budget, OpenError,
+    Budget, OpenError, TimeLimits,
     limits::{IDEMPOTENCY_BYTES_MAX, RECLAIM_INTERVAL_MS},
 };
 use kvstore_types::limits::{
@@ -55,6 +55,7 @@ pub struct PostgresConfig {
     pub write_max: Duration,
     /// The maximum time between reading a write's snapshot and the write's arrival at the database.
     pub arrival_max: Duration,
+    pub time_limits: &'static TimeLimits,
 }
 
 /// Connection parameters, as an alternative to a URL.
@@ -159,6 +160,7 @@ impl PostgresConfig {
             idempotency_bytes: IDEMPOTENCY_BYTES_MAX,
             write_max: Duration::from_millis(DATABASE_WRITE_MS_MAX),
             arrival_max: Duration::from_millis(DATABASE_ARRIVAL_MS_MAX),
+            time_limits: TimeLimits::PRODUCTION,
         })
     }
 }

@@ -1,7 +1,5 @@
 //! Limits of the PostgreSQL store.
 
-/// How long a request waits for a connection from the pool.
-pub(crate) const DATABASE_POOL_WAIT_MS_MAX: u64 = 5_000;
 /// The timeout for connecting to the database, including any wait for another node's migration.
 /// Each additional host extends it by that host's timeout.
 pub(crate) const DATABASE_CONNECT_MS_MAX: u64 = 10_000;

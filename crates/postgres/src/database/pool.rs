@@ -9,7 +9,7 @@ use deadpool::{
     Runtime,
     managed::{self, Object, QueueMode},
 };
-use kvstore_storage::StoreError;
+use kvstore_storage::{StoreError, TimeLimits};
 use tokio::time::error::Elapsed;
 use tokio_postgres::Error;
 
@@ -24,9 +24,7 @@ use super::{
         ConnectError, QueryError, invalidates_pool, is_broken, is_read_only, pool_error,
         response_timeout_error,
     },
-    limits::{
-        DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_RECHECK_MS, DATABASE_UNUSED_SECONDS_MAX,
-    },
+    limits::{DATABASE_READ_ONLY_RECHECK_MS, DATABASE_UNUSED_SECONDS_MAX},
     pooling::PoolingMode,
     time::PostgresStoreClock,
 };
@@ -35,6 +33,7 @@ use super::{
 pub(super) struct ConnectionPool {
     connections: managed::Pool<ConnectionManager>,
     limiter: ConnectionLimiter,
+    pub(super) time_limits: &'static TimeLimits,
 }
 
 impl ConnectionPool {
@@ -44,6 +43,7 @@ impl ConnectionPool {
     ) -> Result<Self, String> {
         let connect = config.target.connect_timeout_total();
         let connections_max = config.connections;
+        let time_limits = config.time_limits;
         let manager = ConnectionManager::new(config, time);
         let built = managed::Pool::builder(manager)
             .max_size(connections_max)
@@ -51,12 +51,12 @@ impl ConnectionPool {
             // and can be closed.
             .queue_mode(QueueMode::Lifo)
             .runtime(Runtime::Tokio1)
-            .wait_timeout(Some(Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX)))
+            .wait_timeout(Some(time_limits.queue_wait))
             .create_timeout(Some(connect))
             .recycle_timeout(Some(connect))
             .build();
         let connections = built.map_err(|error| error.to_string())?;
-        Ok(Self { connections, limiter: ConnectionLimiter::new(connections_max) })
+        Ok(Self { connections, limiter: ConnectionLimiter::new(connections_max), time_limits })
     }
 
     pub(super) async fn get(&self) -> Result<PooledConnection, StoreError> {
@@ -68,7 +68,7 @@ impl ConnectionPool {
     pub(super) async fn try_get(
         &self,
     ) -> Result<PooledConnection, managed::PoolError<ConnectError>> {
-        let until = tokio::time::Instant::now() + Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX);
+        let until = tokio::time::Instant::now() + self.time_limits.queue_wait;
         loop {
             let permit = self
                 .limiter

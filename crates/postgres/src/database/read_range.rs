@@ -7,15 +7,9 @@
 //! within the page are read afterwards. Both steps use the same snapshot, unless the table is
 //! sharded.
 
-use std::{
-    collections::HashMap,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, time::Instant};
 
-use kvstore_storage::{
-    Budget, RejectionReason, ReservedRead, ResponseReservation, StoreError,
-    limits::SCAN_TIME_MS_MAX,
-};
+use kvstore_storage::{RejectionReason, ReservedRead, ResponseReservation, StoreError};
 use kvstore_types::{
     Entry, Key, KeyFilter, Page, Projection, RangeQuery, Revision,
     limits::{INLINE_VALUE_BYTES_MAX, PAGE_ENTRIES_MAX},
@@ -68,7 +62,7 @@ impl PostgresState {
         pooled: &mut PooledConnection,
         scan: &RangeQuery,
     ) -> Result<ReservedRead<Page>, QueryError> {
-        let (mut builder, bounds) = (PageBuilder::new(scan, &self.budget), ScanBounds::new(scan));
+        let (mut builder, bounds) = (PageBuilder::new(scan, self), ScanBounds::new(scan));
         let (requested, values) =
             (builder.limit + 1, InlineValues::UpTo(INLINE_VALUE_BYTES_MAX as u64));
         let result =
@@ -121,7 +115,7 @@ impl PostgresState {
         scan: &RangeQuery,
         bounds: &ScanBounds<'_>,
     ) -> Result<Option<PageBuilder>, QueryError> {
-        let mut builder = PageBuilder::new(scan, &self.budget);
+        let mut builder = PageBuilder::new(scan, self);
         let requested = builder.limit + 1;
         let values = match scan.projection {
             Projection::Full => {
@@ -147,7 +141,7 @@ impl PostgresState {
         scan: &RangeQuery,
         mut bounds: ScanBounds<'_>,
     ) -> Result<PageBuilder, QueryError> {
-        let mut builder = PageBuilder::new(scan, &self.budget);
+        let mut builder = PageBuilder::new(scan, self);
         let mut requested = builder.limit + 1;
         let mut pooled = self.pool.get().await?;
         let is_distributed = pooled.is_distributed;
@@ -264,14 +258,14 @@ struct PageBuilder {
 }
 
 impl PageBuilder {
-    fn new(scan: &RangeQuery, budget: &Budget) -> Self {
+    fn new(scan: &RangeQuery, PostgresState { budget, pool, .. }: &PostgresState) -> Self {
         Self {
             filter: scan.filter.clone(),
             records_max: scan.records_max(),
             now: None,
             limit: scan.limit.clamp(1, PAGE_ENTRIES_MAX),
             projection: scan.projection,
-            deadline: Instant::now() + Duration::from_millis(SCAN_TIME_MS_MAX),
+            deadline: Instant::now() + pool.time_limits.scan,
             entries: Vec::new(),
             just_expired: JustExpired::default(),
             before_expired: Vec::new(),

@@ -1,6 +1,6 @@
 //! Implements `StoreSnapshot` as a `REPEATABLE READ` transaction.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use kvstore_storage::{RejectionReason, ReservedRead, StoreError, StoreSnapshot};
@@ -14,7 +14,6 @@ use tokio::{
 use super::{
     connection::with_response_timeout,
     error::QueryError,
-    limits::DATABASE_POOL_WAIT_MS_MAX,
     pool::{PooledConnection, roll_back},
     pooling::TransactionKind,
     shared::PostgresState,
@@ -37,7 +36,7 @@ impl PostgresSnapshot {
         if shared.pool.is_distributed() {
             return Ok(None);
         }
-        let wait = Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX);
+        let wait = shared.pool.time_limits.queue_wait;
         let Ok(Ok(permit)) = timeout(wait, Arc::clone(permits).acquire_owned()).await else {
             return Err(RejectionReason::ReadQueueFull.into());
         };

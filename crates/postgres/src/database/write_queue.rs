@@ -18,10 +18,7 @@ use std::{
 use foldhash::{HashSet, HashSetExt};
 use kvstore_storage::{
     CacheWriteGuard, RejectionReason, StoreError,
-    limits::{
-        COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_BATCHES_MAX,
-        QUEUE_WAIT_MS_MAX,
-    },
+    limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_BATCHES_MAX},
     metrics::CommitterMetrics,
 };
 use kvstore_types::{IdempotencyKey, Key, WriteBatch};
@@ -63,6 +60,7 @@ pub(super) struct WriteQueue {
     stop: Mutex<Option<oneshot::Sender<()>>>,
     worker: tokio::sync::Mutex<Option<JoinHandle<()>>>,
     write_max: Duration,
+    queue_wait: Duration,
     metrics: CommitterMetrics,
 }
 
@@ -71,6 +69,7 @@ impl WriteQueue {
         let (jobs, received) = mpsc::unbounded_channel();
         let (stop, stopped) = oneshot::channel();
         let metrics = CommitterMetrics::default();
+        let queue_wait = shared.pool.time_limits.queue_wait;
         let worker = WriteQueueWorker {
             shared,
             jobs: received,
@@ -87,6 +86,7 @@ impl WriteQueue {
             stop: Mutex::new(Some(stop)),
             worker: tokio::sync::Mutex::new(Some(tokio::spawn(worker.run(stopped)))),
             write_max,
+            queue_wait,
             metrics,
         }
     }
@@ -120,7 +120,7 @@ impl WriteQueue {
         self.jobs.send(pending).map_err(|_| RejectionReason::ShuttingDown)?;
         self.metrics.adjust_queue_len(1.0);
         let withdraw = WithdrawOnDrop { claim, metrics: &self.metrics };
-        wait(receiver, &withdraw.claim).await
+        wait(receiver, &withdraw.claim, self.queue_wait).await
     }
 
     pub(super) const fn write_max(&self) -> Duration {
@@ -147,8 +147,12 @@ impl WriteQueue {
     }
 }
 
-async fn wait(mut receiver: oneshot::Receiver<BatchResult>, claim: &WriteClaim) -> BatchResult {
-    match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut receiver).await {
+async fn wait(
+    mut receiver: oneshot::Receiver<BatchResult>,
+    claim: &WriteClaim,
+    queue_wait: Duration,
+) -> BatchResult {
+    match timeout(queue_wait, &mut receiver).await {
         Ok(result) => return result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
         Err(_) if claim.withdraw() => return Err(RejectionReason::WriteQueueTimeout.into()),
         Err(_) => {}

@@ -17,7 +17,7 @@ use kvstore_postgres::{
     CacheConfig, PoolingMode, PostgresConfig, distribute_postgres, migrate_postgres, open_cached,
     open_postgres_with_clock,
 };
-use kvstore_storage::{ManualClock, Store};
+use kvstore_storage::{ManualClock, Store, TimeLimits};
 use kvstore_testkit::{PgBouncer, PoolMode};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio_postgres::NoTls;
@@ -240,6 +240,7 @@ impl PostgresFixture {
     async fn open(&self, url: &str) -> Result<Arc<dyn Store>, CaseError> {
         let mut config = self.config(url)?;
         config.reclaim_every = self.reclaim_every;
+        config.time_limits = TimeLimits::LONG;
         let store = open_postgres_with_clock(config, self.clock.clone()).await?;
         let Some(redis) = &self.cache else { return Ok(store) };
         let config = CacheConfig { times: conformance_times(), ..CacheConfig::new(redis.url()) };

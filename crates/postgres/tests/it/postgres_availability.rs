@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::future::join_all;
 use kvstore_postgres::{PoolingMode, open_postgres};
-use kvstore_storage::{RejectionReason, StoreError, limits::SCAN_TIME_MS_MAX};
+use kvstore_storage::{RejectionReason, StoreError, TimeLimits};
 use kvstore_testkit::{PgBouncer, PoolMode, Proxy, TrafficDirection, TrafficFlow};
 use kvstore_types::{Consistency, FeedQuery, KeyFilter, KeyRange, Projection, RangeQuery};
 use tokio::task::block_in_place;
@@ -176,7 +176,7 @@ fn search_advances_quickly_on_a_slow_database() {
         let url = format!("postgres://postgres@127.0.0.1:{}/{}", proxy.port(), database.name);
         let node = database.node_with(config_for(&url)).await;
         write_many(&*node, "key-", 1_000, 0).await;
-        let latency = Duration::from_millis(SCAN_TIME_MS_MAX);
+        let latency = TimeLimits::PRODUCTION.scan;
         proxy.set(TrafficDirection::ToClient, TrafficFlow::Latency(latency));
 
         let filter = Some(KeyFilter::contains("00999"));

@@ -9,10 +9,7 @@ use super::collections::replies_while;
 use crate::{
     error::CommandError,
     handler::command::CommandContext,
-    limits::{
-        BACKLOG_REPLY_BYTES_MAX, COUNTED_REPLY_BYTES_MAX, COUNTED_REPLY_ELEMENTS_MAX,
-        TRANSACTION_TIME_MAX,
-    },
+    limits::{BACKLOG_REPLY_BYTES_MAX, COUNTED_REPLY_BYTES_MAX, COUNTED_REPLY_ELEMENTS_MAX},
     protocol::reply::Reply,
 };
 
@@ -82,7 +79,7 @@ impl ReplyLimit {
             bytes_left: bytes_max
                 .min((context.node.reply_budget.limit() / replies_per_budget) as usize),
             elements_left: COUNTED_REPLY_ELEMENTS_MAX,
-            end: Some(Instant::now() + TRANSACTION_TIME_MAX / 2),
+            end: Some(Instant::now() + context.node.service.limits().time.transaction / 2),
             is_new_key: true,
         }
     }

@@ -24,7 +24,7 @@ use crate::{
     },
     limits::{
         ARGUMENT_BYTES, GROUP_KEYS_MAX, INLINE_SLICE_TIME, LISTING_TIME_MAX,
-        PREFETCHED_COMMANDS_MAX, READ_SLICE_TIME, SEND_BYTES, TRANSACTION_TIME_MAX,
+        PREFETCHED_COMMANDS_MAX, READ_SLICE_TIME, SEND_BYTES,
     },
     node::{client::ClientSettings, state::RespNode},
 };
@@ -210,7 +210,7 @@ impl ReadSlice<'_> {
         let started = view.started();
         let after = |time| Deadline::at(started + time).or_when(abandoned).on(view);
         let deadline = &after(LISTING_TIME_MAX);
-        let exec_deadline = &after(TRANSACTION_TIME_MAX);
+        let exec_deadline = &after(view.time_limits().transaction);
         let slice_time = if view.is_on_thread() {
             Some(READ_SLICE_TIME)
         } else {

@@ -22,8 +22,8 @@ use crate::{
         deadline::Deadline,
     },
     limits::{
-        GROUP_TIME_MAX, LOGGED_READ_BYTES_MAX, LOGGED_READ_BYTES_PER_WRITE,
-        PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS, TRANSACTION_TIME_MAX,
+        LOGGED_READ_BYTES_MAX, LOGGED_READ_BYTES_PER_WRITE, PREFETCHED_COMMANDS_MAX,
+        REMOVAL_BATCH_ELEMENTS,
     },
     node::{client::ClientSettings, state::RespNode},
 };
@@ -174,7 +174,8 @@ impl RespNode {
         let closure = move |view: &mut TransactionView| {
             let mut client = Arc::clone(&original_client);
             let mut state = GroupState::default();
-            let time = if plan.may_end_early { GROUP_TIME_MAX } else { TRANSACTION_TIME_MAX };
+            let limits = view.time_limits();
+            let time = if plan.may_end_early { limits.pipeline } else { limits.transaction };
             let end = view.started() + time;
             let deadline =
                 Deadline::at(view.time_limit().map_or(end, |limit| limit.min(end))).on(view);

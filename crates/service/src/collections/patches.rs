@@ -4,10 +4,7 @@
 //! that sets strings or removes fields changes only their parts. Any other patch stores the result
 //! as one JSON document, because a paged hash can hold only strings.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use indexmap::IndexMap;
@@ -21,8 +18,7 @@ use kvstore_types::{
 use super::{collection::Collection, documents::is_hash_head, prefetch::MemberUse};
 use crate::{
     Service, ServiceError, Session, TransactionManager, TransactionView, ViewError,
-    limits::TRANSACTION_WAIT_MS_MAX, service::BatchWriteOutcome,
-    transact::leader_locks::LeaderLocks,
+    service::BatchWriteOutcome, transact::leader_locks::LeaderLocks,
 };
 
 /// The result of a patch.
@@ -56,7 +52,7 @@ impl Session<'_> {
             if let Some(outcome) = Box::pin(merge).await? {
                 return Ok(outcome);
             }
-            let wait = Duration::from_millis(TRANSACTION_WAIT_MS_MAX);
+            let wait = self.limits().time.lock_wait;
             if Instant::now() > *deadline.get_or_insert_with(|| Instant::now() + wait) {
                 return Err(RejectionReason::Contention.into());
             }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use kvstore_storage::{Budget, SystemClock};
+use kvstore_storage::{Budget, SystemClock, TimeLimits};
 use kvstore_types::{CollectionKind, Consistency, Entry, Key, KeyRange, Projection, RangeQuery};
 use proptest::prelude::*;
 
@@ -18,8 +18,12 @@ fn key(name: &str) -> Key {
 fn service() -> Service {
     let store = kvstore_embedded::open_memory(Arc::new(SystemClock::default()), None).unwrap();
     let settings = CollectionSettings { page_bytes: 64, ..CollectionSettings::default() };
-    Service::new(store, Budget::default(), ServiceLimits::default())
-        .with_collection_settings(settings)
+    Service::new(
+        store,
+        Budget::default(),
+        ServiceLimits { time: TimeLimits::LONG, ..ServiceLimits::default() },
+    )
+    .with_collection_settings(settings)
 }
 
 async fn transact<T: Send + 'static>(

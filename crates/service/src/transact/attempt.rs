@@ -23,7 +23,8 @@ impl TransactionGroup {
     /// Returns the outcome for the jobs that have no separate outcome.
     pub(super) async fn attempt(&mut self) -> Result<AttemptOutcome, ServiceError> {
         let now = Instant::now();
-        let deadlines = self.jobs.iter_mut().map(|job| job.deadline(now));
+        let deadlines =
+            self.jobs.iter_mut().map(|job| job.deadline(now, self.service.limits().time));
         let Some(deadline) = deadlines.max().filter(|latest| now <= *latest) else {
             return Ok(AttemptOutcome::Overdue);
         };

@@ -171,7 +171,8 @@ pub(super) fn watch_lock_queue(service: &Arc<Service>) {
         loop {
             tokio::time::sleep(Duration::from_millis(OVERDUE_CHECK_MS)).await;
             let now = Instant::now();
-            let is_overdue = |job: &mut TransactionJob| now > job.deadline(now);
+            let is_overdue =
+                |job: &mut TransactionJob| now > job.deadline(now, service.limits().time);
             let Some(ready) = locks.withdraw(is_overdue, &mut overdue.jobs) else { return };
             start_groups(&service, ready);
             overdue.take_next_steps(Some(&AttemptOutcome::Overdue));

@@ -1,24 +1,20 @@
 //! Defines a queued transaction, and runs the transactions of a group one after another on a shared
 //! view.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
 use kvstore_types::{ForwardId, Key, Receipt};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
+
+use kvstore_storage::TimeLimits;
 
 use super::{
     key_locks::LockRequest,
     next_step::{AttemptOutcome, JobMode, JobState},
     view::{KeyUsage, PendingCommit, TransactionView},
 };
-use crate::{
-    Caller, ServiceError,
-    limits::{GROUP_TIME_MS_MAX, INLINE_TIME_MS_MAX, INLINE_TIME_STEPS, TRANSACTION_WAIT_MS_MAX},
-};
+use crate::{Caller, ServiceError, limits::INLINE_TIME_STEPS};
 
 pub type DeclaredKeys = SmallVec<[(Key, ReadRequirement); 2]>;
 
@@ -120,8 +116,8 @@ pub(super) struct Job<W: ?Sized> {
 
 impl Job<dyn TransactionWork> {
     /// Returns the deadline for waiting for locks, threads and retries.
-    pub(super) fn deadline(&mut self, now: Instant) -> Instant {
-        *self.deadline.get_or_insert_with(|| now + Duration::from_millis(TRANSACTION_WAIT_MS_MAX))
+    pub(super) fn deadline(&mut self, now: Instant, limits: &TimeLimits) -> Instant {
+        *self.deadline.get_or_insert_with(|| now + limits.lock_wait)
     }
 
     /// Returns `None` if the job's outcome depends on the commit.
@@ -131,7 +127,7 @@ impl Job<dyn TransactionWork> {
         now: Instant,
         group_end: Option<Instant>,
     ) -> Option<AttemptOutcome> {
-        let time_limit = if now > self.deadline(now) {
+        let time_limit = if now > self.deadline(now, view.time_limits()) {
             return Some(AttemptOutcome::Overdue);
         } else if self.state.mode == JobMode::Quick {
             None
@@ -142,8 +138,8 @@ impl Job<dyn TransactionWork> {
             self.state.mode = self.state.mode.max(JobMode::Thread);
             group_end
         } else {
-            let factor = 1 + (self.spec.steps / INLINE_TIME_STEPS) as u64;
-            Some(now + Duration::from_millis(INLINE_TIME_MS_MAX * factor))
+            let factor = 1 + (self.spec.steps / INLINE_TIME_STEPS) as u32;
+            Some(now + view.time_limits().inline * factor)
         };
         view.begin_job(&self.spec.caller, now, time_limit);
         let result = view.atomically(|view| {
@@ -179,9 +175,10 @@ pub(super) fn run_jobs(
     jobs: &mut [TransactionJob],
 ) -> PendingCommit {
     // A group holds the locks of all its jobs, so one slow job would delay the clients of the others.
-    let limit_ms = if view.is_on_thread() { GROUP_TIME_MS_MAX } else { 2 * INLINE_TIME_MS_MAX };
+    let limits = view.time_limits();
+    let limit = if view.is_on_thread() { limits.group } else { 2 * limits.inline };
     let mut now = Instant::now();
-    let group_end = (jobs.len() > 1).then(|| now + Duration::from_millis(limit_ms));
+    let group_end = (jobs.len() > 1).then(|| now + limit);
     for (index, job) in jobs.iter_mut().enumerate() {
         if index > 0 && (job.state.mode > JobMode::Quick || view.is_on_thread()) {
             now = Instant::now();

@@ -99,7 +99,7 @@ impl Session<'_> {
         mut transaction: TransactionSpec,
         closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
     ) -> impl Future<Output = Result<Option<Result<T, E>>, ViewError>> {
-        debug_assert!(
+        assert!(
             std::ptr::eq(self.caller, &*transaction.caller),
             "the transaction must belong to the session's caller"
         );

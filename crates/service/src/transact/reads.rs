@@ -5,7 +5,7 @@
 //! changed, the read runs again on a snapshot, which cannot conflict. Only a store without
 //! snapshots falls back to a transaction.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::{Consistency, Entry, Key, Projection, Revision, limits::READ_KEYS_MAX};
@@ -21,10 +21,7 @@ use super::{
     view::{TransactionView, ViewResources},
     view_error::ViewError,
 };
-use crate::{
-    Caller, Permission, Service, ServiceError, Session,
-    limits::{INLINE_READ_ATTEMPTS_MAX, TRANSACTION_WAIT_MS_MAX},
-};
+use crate::{Caller, Permission, Service, ServiceError, Session, limits::INLINE_READ_ATTEMPTS_MAX};
 
 /// How an attempt to read on an async worker ended.
 pub enum InlineRead<T> {
@@ -131,7 +128,7 @@ impl Session<'_> {
         consistency: Consistency,
         may_split: bool,
     ) -> Result<(), ServiceError> {
-        debug_assert!(std::ptr::eq(self.caller, &*view.caller), "the view has another caller");
+        assert!(std::ptr::eq(self.caller, &*view.caller), "the view has another caller");
         let needs_values = keys.iter().any(|(_, need)| *need == ReadRequirement::Value);
         let projection = if needs_values { Projection::Full } else { Projection::Header };
         let mut distinct = SmallVec::<[Key; 1]>::with_capacity(keys.len());
@@ -177,6 +174,7 @@ impl Service {
             value_bytes_max: limits.value_bytes_max,
             written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
             collections: self.collections,
+            time_limits: limits.time,
         };
         TransactionView::new(resources, Arc::clone(caller), self.store_clock(), keys)
     }
@@ -246,7 +244,7 @@ impl Service {
             ReadPool::Listing => &threads.listings,
             ReadPool::Parts => &threads.part_reads,
         };
-        pool.acquire(Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)).await
+        pool.acquire(Instant::now() + self.limits().time.lock_wait).await
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt;
-use kvstore_storage::{Budget, Store, SystemClock};
+use kvstore_storage::{Budget, Store, SystemClock, TimeLimits};
 use kvstore_types::{Consistency, Entry, KeyRange, Projection, RangeQuery, Revision};
 
 use super::*;
@@ -44,7 +44,11 @@ impl TransactionFixture {
     }
 
     fn on(store: Arc<dyn Store>) -> Self {
-        let service = Service::new(store, Budget::default(), ServiceLimits::default());
+        let service = Service::new(
+            store,
+            Budget::default(),
+            ServiceLimits { time: TimeLimits::LONG, ..ServiceLimits::default() },
+        );
         Self { transactions: TransactionManager::new(service.clone()), service }
     }
 

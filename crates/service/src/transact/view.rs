@@ -16,6 +16,7 @@ use bytes::Bytes;
 use foldhash::{HashMap, HashMapExt, HashSet};
 use kvstore_storage::{
     Budget, RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreSnapshot,
+    TimeLimits,
 };
 use kvstore_types::{
     Consistency, Entry, ForwardId, Key, Projection, Receipt, Revision, Timestamp, Ttl, WriteBatch,
@@ -76,6 +77,7 @@ pub(super) struct ViewResources {
     pub(super) value_bytes_max: usize,
     pub(super) written_bytes_max: usize,
     pub(super) collections: CollectionSettings,
+    pub(super) time_limits: &'static TimeLimits,
 }
 
 /// The entries that a transaction works on.
@@ -179,6 +181,12 @@ impl TransactionView {
     #[must_use]
     pub const fn time_limit(&self) -> Option<Instant> {
         self.time_limit
+    }
+
+    /// Returns the time limits of this node.
+    #[must_use]
+    pub const fn time_limits(&self) -> &'static TimeLimits {
+        self.resources.time_limits
     }
 
     /// Returns when the running transaction or read began.

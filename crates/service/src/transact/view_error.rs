@@ -1,12 +1,9 @@
 //! The errors that a transaction gets from its view.
 
-use kvstore_storage::RejectionReason;
+use kvstore_storage::{RejectionReason, TimeLimits};
 use kvstore_types::limits::{TRANSACTION_ITEMS_MAX, TRANSACTION_KEYS_MAX};
 
-use crate::{
-    ServiceError,
-    limits::{MESSAGES_MAX, PARTS_TIME_MS_MAX},
-};
+use crate::{ServiceError, limits::MESSAGES_MAX};
 
 /// The reason why an access to a view failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -23,7 +20,7 @@ pub enum ViewError {
     TooManyBytes(usize),
     /// The transaction spent too much time on the parts of collections.
     #[error("the command ran for too long and was rolled back (the limit is {} seconds, or 60 for a \
-         listing)", PARTS_TIME_MS_MAX / 1_000)]
+         listing)", TimeLimits::PRODUCTION.transaction.as_secs())]
     TimedOut,
     /// Only ends the closure. The view has recorded the reason, and the closure's result is
     /// discarded even if it ignores this error.

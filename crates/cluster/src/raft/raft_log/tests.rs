@@ -49,8 +49,8 @@ async fn truncated_entries_stay_deleted_after_restart() {
     log.blocking_append(blank_entries(2, 5..8)).await.expect("written");
     let expected = [(1, 0), (1, 1), (1, 2), (1, 3), (1, 4), (2, 5), (2, 6), (2, 7)];
     assert_eq!(terms(&mut log).await, expected);
-    drop(log);
-    let mut log = reopen(dir.path()).await;
+    close(log);
+    let mut log = open(dir.path());
     assert_eq!(terms(&mut log).await, expected, "after a restart");
     log.purge(log_id(1, 3)).await.expect("purged");
     assert_eq!(terms(&mut log).await, expected[4..], "after entries were purged");
@@ -69,8 +69,7 @@ async fn open_rejects_corrupt_last_record_or_missing_high_water_mark() {
     let mut log = open(dir.path());
     log.blocking_append(blank_entries(1, 0..3)).await.expect("written");
     log.blocking_append(blank_entries(1, 3..4)).await.expect("written");
-    drop(log);
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    close(log);
     let files = std::fs::read_dir(dir.path())
         .expect("a directory")
         .map(|file| file.expect("a file").path());
@@ -84,17 +83,18 @@ async fn open_rejects_corrupt_last_record_or_missing_high_water_mark() {
     std::fs::write(&newest, &corrupt).expect("writable");
     assert!(open_error(dir.path()).contains("is missing entries that this node has acknowledged"));
     std::fs::write(&newest, &intact).expect("writable");
-    assert_eq!(terms(&mut open(dir.path())).await.len(), 4);
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    let mut log = open(dir.path());
+    assert_eq!(terms(&mut log).await.len(), 4);
+    close(log);
     std::fs::remove_file(dir.path().join("MARK")).expect("removable");
     assert!(open_error(dir.path()).contains("MARK is missing"));
 }
 
-/// Reopens the log after a short wait, because the writer thread exits slightly after the last
-/// handle is dropped.
-async fn reopen(dir: &Path) -> RaftLog {
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    open(dir)
+/// Drops the last handle and waits until the writer thread has closed its files.
+fn close(log: RaftLog) {
+    let writer = log.0.writer.lock().take().expect("a thread");
+    drop(Arc::into_inner(log.0).expect("the last handle"));
+    writer.join().expect("no panic");
 }
 
 /// Waits until the purged files are deleted. The writer thread deletes them, possibly after the
@@ -154,20 +154,23 @@ async fn files_from_before_a_snapshot_do_not_block_purging() {
 
     let dir = TempDir::new().expect("a directory");
     // Each startup creates a new file.
-    open(dir.path()).blocking_append(blank_entries(1, 0..3)).await.expect("written");
-    let mut log = reopen(dir.path()).await;
+    let mut log = open(dir.path());
+    log.blocking_append(blank_entries(1, 0..3)).await.expect("written");
+    close(log);
+    let mut log = open(dir.path());
     log.purge(log_id(1, 100)).await.expect("purged");
     wait_for_single_file(dir.path());
-    drop(log);
-    let mut log = reopen(dir.path()).await;
+    close(log);
+    let mut log = open(dir.path());
     log.blocking_append(blank_entries(1, 101..104)).await.expect("written");
     wait_for_single_file(dir.path());
-    drop(log);
+    close(log);
     for restart in 0..2 {
-        let mut log = reopen(dir.path()).await;
+        let mut log = open(dir.path());
         log.blocking_append(blank_entries(1, 104 + restart..105 + restart)).await.expect("written");
         let first_end = log.contents().files().map(|file| file.end).find(|end| *end > 101);
         assert_eq!(first_end, Some(104), "the next purge boundary after restart {restart}");
+        close(log);
     }
 }
 
@@ -204,8 +207,10 @@ async fn purged_files_are_deleted_while_disk_is_full() {
     use openraft::storage::RaftLogStorage as _;
 
     let dir = TempDir::new().expect("a directory");
-    open(dir.path()).blocking_append(blank_entries(1, 0..3)).await.expect("written");
-    let mut log = reopen(dir.path()).await;
+    let mut log = open(dir.path());
+    log.blocking_append(blank_entries(1, 0..3)).await.expect("written");
+    close(log);
+    let mut log = open(dir.path());
     log.blocking_append(blank_entries(1, 3..6)).await.expect("written");
     *log.disk_fault().await = Some(io::ErrorKind::StorageFull);
     log.contents().append(blank_entries(1, 6..7), None);
@@ -224,8 +229,8 @@ async fn purged_files_are_deleted_while_disk_is_full() {
     log.blocking_append(blank_entries(1, 7..8))
         .await
         .expect("the append succeeds once there is disk space");
-    drop(log);
-    assert_eq!(terms(&mut reopen(dir.path()).await).await, [3, 4, 5, 6, 7].map(|index| (1, index)));
+    close(log);
+    assert_eq!(terms(&mut open(dir.path())).await, [3, 4, 5, 6, 7].map(|index| (1, index)));
 }
 
 /// In a replication message, an entry's index is derived from its position. A read that silently
@@ -256,19 +261,18 @@ async fn recovery_keeps_entries_that_replace_truncated_start_of_oldest_file() {
     use openraft::storage::RaftLogStorage as _;
 
     let dir = TempDir::new().expect("a directory");
-    open(dir.path()).blocking_append(blank_entries(1, 0..6)).await.expect("written");
-    let mut log = reopen(dir.path()).await;
+    let mut log = open(dir.path());
+    log.blocking_append(blank_entries(1, 0..6)).await.expect("written");
+    close(log);
+    let mut log = open(dir.path());
     log.blocking_append(blank_entries(1, 6..7)).await.expect("written");
     log.truncate_after(Some(log_id(1, 2))).await.expect("truncated");
     log.blocking_append(blank_entries(2, 3..8)).await.expect("written");
     log.purge(log_id(1, 2)).await.expect("purged");
     log.blocking_append(blank_entries(2, 8..9)).await.expect("written");
     wait_for_single_file(dir.path());
-    drop(log);
-    assert_eq!(
-        terms(&mut reopen(dir.path()).await).await,
-        [3, 4, 5, 6, 7, 8].map(|index| (2, index))
-    );
+    close(log);
+    assert_eq!(terms(&mut open(dir.path())).await, [3, 4, 5, 6, 7, 8].map(|index| (2, index)));
 }
 
 /// The followers can commit without the leader's disk, so without a limit every write would

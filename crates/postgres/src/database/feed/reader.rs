@@ -17,8 +17,7 @@ use super::{
 use crate::database::{
     background::BackgroundTask,
     limits::{
-        DATABASE_LOCK_MS_MAX, DATABASE_POOL_WAIT_MS_MAX, FEED_QUERIES_MAX, FEED_SEARCH_MS_MAX,
-        FEED_STATEMENT_COMMITS_MAX,
+        DATABASE_LOCK_MS_MAX, FEED_QUERIES_MAX, FEED_SEARCH_MS_MAX, FEED_STATEMENT_COMMITS_MAX,
     },
     shared::PostgresState,
 };
@@ -165,7 +164,7 @@ impl ChangeFeed {
     }
 
     async fn query_permit(&self) -> Result<SemaphorePermit<'_>, RejectionReason> {
-        let wait = Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX);
+        let wait = self.shared.pool.time_limits.queue_wait;
         let permit = timeout(wait, self.queries.acquire()).await;
         permit.ok().and_then(Result::ok).ok_or(RejectionReason::DatabaseBusy)
     }

@@ -2,10 +2,7 @@
 //! the head, and the head's revision guards the parts, so they get no conditions and no locks. A
 //! part occupies a slot only if it is written.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use kvstore_storage::{RejectionReason, StoreError};
@@ -20,8 +17,8 @@ use crate::{
     CollectionSettings, ServiceError, TransactionValue, ViewError,
     collections::is_part,
     limits::{
-        INLINE_TIME_MS_MAX, PART_CACHE_BYTES_MAX, PARTS_TIME_MS_MAX, PREFETCHED_PART_BYTES_MAX,
-        PREFETCHED_PARTS_MAX, SLOW_READS_BEFORE_PREFETCH,
+        PART_CACHE_BYTES_MAX, PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX,
+        SLOW_READS_BEFORE_PREFETCH,
     },
     transact::slot::{KeySlot, ReadDependency},
 };
@@ -223,10 +220,10 @@ impl TransactionView {
         }
         let now = Instant::now();
         let elapsed = now - *self.started.get_or_insert(now);
-        if elapsed > Duration::from_millis(INLINE_TIME_MS_MAX) && !self.is_on_thread() {
+        if elapsed > self.time_limits().inline && !self.is_on_thread() {
             self.require_thread()?;
         }
-        let is_over = elapsed > Duration::from_millis(PARTS_TIME_MS_MAX)
+        let is_over = elapsed > self.time_limits().transaction
             || self.time_limit.is_some_and(|limit| now >= limit);
         if is_over { Err(ViewError::TimedOut) } else { Ok(()) }
     }

@@ -1,0 +1,51 @@
+//! The time limits that a short stall of the machine can reach. Each of them shortens a result,
+//! splits a commit or fails a request, so tests that are not about these limits lengthen them.
+
+use std::time::Duration;
+
+/// One set of time limits, which a node passes to all of its tiers.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct TimeLimits {
+    /// The time spent examining records for one page.
+    pub scan: Duration,
+    /// How long a batch waits for the committer, or a request for a database connection. It is then
+    /// reported as not applied.
+    pub queue_wait: Duration,
+    /// How long a transaction that may block runs on an async worker. Once a group has run there for
+    /// twice this long, its remaining such transactions move to a blocking thread.
+    pub inline: Duration,
+    /// After this time on a thread, a group postpones its remaining transactions that may block.
+    pub group: Duration,
+    /// After this time, a pipeline commits its finished operations, because it holds the locks of all
+    /// of them.
+    pub pipeline: Duration,
+    /// The time for one attempt of a command, a script or an `EXEC`.
+    pub transaction: Duration,
+    /// How long a transaction waits for its key locks and a thread, including retries.
+    pub lock_wait: Duration,
+}
+
+impl TimeLimits {
+    /// The limits that the manual describes.
+    pub const PRODUCTION: &Self = &Self {
+        scan: Duration::from_millis(100),
+        queue_wait: Duration::from_secs(5),
+        inline: Duration::from_millis(1),
+        group: Duration::from_millis(100),
+        pipeline: Duration::from_millis(250),
+        transaction: Duration::from_secs(5),
+        lock_wait: Duration::from_secs(10),
+    };
+
+    /// The limits for tests, which an overloaded machine does not reach.
+    pub const LONG: &Self = &Self {
+        scan: Duration::from_secs(20),
+        queue_wait: Duration::from_secs(50),
+        inline: Duration::from_secs(1),
+        group: Duration::from_secs(20),
+        pipeline: Duration::from_secs(20),
+        transaction: Duration::from_secs(50),
+        lock_wait: Duration::from_secs(50),
+    };
+}
