@@ -5,8 +5,8 @@ use std::{fs, net::TcpStream, path::PathBuf, time::Duration};
 use anyhow::{Result, bail};
 
 use crate::{
-    certificates::ServerCertificate, ports::free_port, supervisor::SupervisedServer,
-    wait::wait_until,
+    certificates::ServerCertificate, ports::free_port, programs::find_program,
+    supervisor::SupervisedServer, wait::wait_until,
 };
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,13 +44,7 @@ impl Nginx {
         );
         fs::write(&file, settings)?;
         let log = dir.join("log");
-        let program = ["/usr/sbin/nginx", "/usr/bin/nginx"]
-            .map(PathBuf::from)
-            .into_iter()
-            .find(|path| path.exists());
-        let Some(program) = program else {
-            bail!("nginx is not installed; run scripts/install-deps.sh system")
-        };
+        let program = find_program("nginx")?;
         let arguments = [&program, &PathBuf::from("-p"), &dir, &PathBuf::from("-c"), &file];
         let command: Vec<_> =
             arguments.iter().map(|argument| argument.display().to_string()).collect();

@@ -1,12 +1,13 @@
 //! Runs PgBouncer in front of a test PostgreSQL server.
 
-use std::{fs, net::TcpStream, path::PathBuf, time::Duration};
+use std::{fs, net::TcpStream, time::Duration};
 
 use anyhow::{Result, bail};
 
 use crate::{
     ports::free_port,
     postgres::{chown_to_postgres, run_as_postgres_prefix},
+    programs::find_program,
     supervisor::SupervisedServer,
     wait::wait_until,
 };
@@ -62,7 +63,7 @@ impl PgBouncer {
         let log = dir.join("log");
         let command: Vec<_> = run_as_postgres_prefix()?
             .into_iter()
-            .chain([binary()?.display().to_string(), file.display().to_string()])
+            .chain([find_program("pgbouncer")?.display().to_string(), file.display().to_string()])
             .collect();
         let server = SupervisedServer::start(&command, "INT", &dir, &log)?;
         let mut up = false;
@@ -84,12 +85,4 @@ impl PgBouncer {
     pub fn url(&self, database: &str) -> String {
         format!("postgres://postgres@127.0.0.1:{}/{database}", self.port)
     }
-}
-
-fn binary() -> Result<PathBuf> {
-    let paths = ["/usr/sbin/pgbouncer", "/usr/bin/pgbouncer"].map(PathBuf::from);
-    let Some(path) = paths.into_iter().find(|path| path.exists()) else {
-        bail!("PgBouncer is not installed; run scripts/install-deps.sh test")
-    };
-    Ok(path)
 }

@@ -19,6 +19,7 @@ use crate::{
     cache::cache_dir,
     certificates::ServerCertificate,
     ports::free_port,
+    programs::find_program,
     supervisor::{Signal, SupervisedServer},
     wait::wait_until,
 };
@@ -34,9 +35,8 @@ pub const FAKE_CITUS_CATALOG: &str = "INSERT INTO pg_extension (oid, extname, ex
 
 /// The startup timeout, including crash recovery.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
-/// The user that runs PostgreSQL if the tests run as root, because PostgreSQL does not run as root.
-/// The Debian package creates this user.
-const USER: &str = "postgres";
+/// PostgreSQL does not run as root, so tests that do use the first of these users that exists.
+const USERS: [&str; 2] = ["postgres", "nobody"];
 
 /// Whether commits are synced to disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -375,7 +375,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
     checked_stdout("cp", Command::new("cp").arg("-a").args([from, to]).output()?).map(drop)
 }
 
-/// Returns the path of a program from the newest installed PostgreSQL version.
+/// Returns the path of a program from Debian's newest PostgreSQL version, or else from the `PATH`.
 fn binary(name: &str) -> Result<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql")
         .into_iter()
@@ -389,10 +389,7 @@ fn binary(name: &str) -> Result<PathBuf> {
             .and_then(|name| name.parse::<u32>().ok());
         number.unwrap_or_default()
     });
-    Ok(newest
-        .context("PostgreSQL is not installed; run scripts/install-deps.sh test")?
-        .join("bin")
-        .join(name))
+    newest.map_or_else(|| find_program(name), |newest| Ok(newest.join("bin").join(name)))
 }
 
 /// Returns the user and group IDs that PostgreSQL runs as, or `None` if it runs as the current
@@ -402,14 +399,9 @@ fn postgres_user_ids() -> Result<Option<(u32, u32)>> {
         return Ok(None);
     }
     let users = fs::read_to_string("/etc/passwd")?;
-    let fields = users
-        .lines()
-        .map(|line| line.split(':').collect::<Vec<_>>())
-        .find(|fields| fields.first() == Some(&USER));
-    let fields = fields.context(
-        "the user postgres does not exist; run scripts/install-deps.sh test, which installs \
-         PostgreSQL and creates the user",
-    )?;
+    let entries = Vec::from_iter(users.lines().map(|line| Vec::from_iter(line.split(':'))));
+    let find = |user| entries.iter().find(|fields| fields.first() == Some(user));
+    let fields = USERS.iter().find_map(find).context("the user postgres does not exist")?;
     let number = |at: usize| {
         fields.get(at).and_then(|field| field.parse().ok()).context("/etc/passwd is malformed")
     };

@@ -1,4 +1,4 @@
-//! Manages a background process, including its readiness check, signals, exit status and log.
+//! Manages a background process, including its signals, exit status and log.
 
 use std::{
     fs::File,
@@ -28,7 +28,6 @@ pub struct ChildProcess {
     log: File,
     /// The length of the output that earlier processes wrote to the log.
     log_start: u64,
-    started: Instant,
 }
 
 impl ChildProcess {
@@ -42,9 +41,9 @@ impl ChildProcess {
             .map_or_else(tempfile::tempfile, open)
             .with_context(|| format!("opening the log of {name}"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);
-        let (log_start, started) = (log.metadata()?.len(), Instant::now());
+        let log_start = log.metadata()?.len();
         let child = command.spawn().with_context(|| format!("starting {name}"))?;
-        Ok(Self { name, child, log, log_start, started })
+        Ok(Self { name, child, log, log_start })
     }
 
     /// Returns the process ID.
@@ -78,24 +77,6 @@ impl ChildProcess {
         })
         .with_context(|| format!("{} did not log {part:?}: {}", self.name, self.log_tail()))?;
         self.log()
-    }
-
-    /// Polls `ready` until it returns true. Returns the time since the process started.
-    ///
-    /// # Errors
-    /// Returns an error if the process exits or does not become ready in time.
-    pub async fn wait_ready<F: Future<Output = bool>>(
-        &mut self,
-        mut ready: impl FnMut() -> F,
-    ) -> Result<Duration> {
-        while self.started.elapsed() < WAIT_TIMEOUT {
-            if tokio::time::timeout(WAIT_TIMEOUT, ready()).await == Ok(true) {
-                return Ok(self.started.elapsed());
-            }
-            self.check_running()?;
-            pause().await;
-        }
-        bail!("{} was not ready after {WAIT_TIMEOUT:?}: {}", self.name, self.log_tail())
     }
 
     /// Checks that the process is still running.
@@ -153,17 +134,6 @@ impl ChildProcess {
     pub async fn stop(&mut self) -> Result<ExitStatus> {
         self.signal(Signal::TERM)?;
         self.wait().await
-    }
-
-    /// Like `stop`, but falls back to SIGKILL.
-    ///
-    /// # Errors
-    /// Returns an error if the process still does not exit.
-    pub async fn stop_or_kill(&mut self) -> Result<()> {
-        match self.stop().await {
-            Ok(_) => Ok(()),
-            Err(_) => self.kill().await,
-        }
     }
 
     /// Sends SIGKILL to simulate a crash, and waits for the process to exit. It is not an error if

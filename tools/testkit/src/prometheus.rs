@@ -10,10 +10,11 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-use crate::{ports::free_port, supervisor::SupervisedServer, wait::wait_until};
+use crate::{
+    ports::free_port, programs::find_program, supervisor::SupervisedServer, wait::wait_until,
+};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-const PROGRAM: &str = "/usr/bin/prometheus";
 
 /// A running Prometheus.
 #[derive(Debug)]
@@ -29,15 +30,13 @@ impl Prometheus {
     /// # Errors
     /// Returns an error if Prometheus is not installed or rejects the configuration.
     pub fn start(configuration: &str, rules: &Path) -> Result<Self> {
-        if !Path::new(PROGRAM).exists() {
-            bail!("Prometheus is not installed; run scripts/install-deps.sh system");
-        }
+        let program = find_program("prometheus")?.display().to_string();
         let dir = tempfile::Builder::new().prefix("kvstore-prometheus-").tempdir()?.keep();
         let (file, log, port) = (dir.join("prometheus.yml"), dir.join("log"), free_port()?);
         fs::write(&file, configuration)?;
         fs::copy(rules, dir.join(rules.file_name().context("the rules path has no file name")?))?;
         let command = [
-            PROGRAM.to_owned(),
+            program,
             format!("--config.file={}", file.display()),
             format!("--storage.tsdb.path={}", dir.join("data").display()),
             format!("--web.listen-address=127.0.0.1:{port}"),

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The minimum and maximum interval between two checks of a condition.
-const POLL_MIN: Duration = Duration::from_millis(5);
+const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -34,6 +34,21 @@ pub fn wait_until(
         // time to the awaited work.
         std::thread::park_timeout((started.elapsed() * 4).clamp(POLL_MIN, POLL_MAX));
     }
+}
+
+/// Like [`eventually`], but blocks the thread.
+///
+/// # Errors
+/// Returns the last failure after [`WAIT_TIMEOUT`].
+pub fn retry_blocking<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let mut result = attempt();
+    let waited = wait_until(what, WAIT_TIMEOUT, || {
+        if result.is_err() {
+            result = attempt();
+        }
+        Ok(result.is_ok())
+    });
+    result.map_err(|error| waited.err().into_iter().fold(error, anyhow::Error::context))
 }
 
 /// Repeats a request to a server until it succeeds, slowly enough to add no load. The request needs

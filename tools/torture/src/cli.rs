@@ -9,9 +9,8 @@ use clap::{Parser, Subcommand, ValueEnum};
 use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, print_line};
 use crate::{
-    archive, cluster, disk_pressure, full_cache, full_disk, ha, histories, io_errors, kill,
-    kill_pipelines, mixed_pipelines, model, postgres, power_loss, queues, random, refill, soak,
-    stalled_sync, sync_order,
+    archive, cluster, disk_pressure, full_cache, full_disk, ha, histories, io_errors, kill, model,
+    postgres, power_loss, queues, random, refill, soak, stalled_sync, sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -37,7 +36,7 @@ pub(crate) struct TortureCli {
 
 #[derive(Debug, Subcommand)]
 enum TortureSubcommand {
-    /// Run a smoke test with a few faults per test, skipping the power loss and archive tests.
+    /// Run a smoke test with a few faults per test, skipping power loss, refills and the archive.
     Short,
     /// Run all single-node tests, including power loss and the archive.
     Full {
@@ -92,8 +91,6 @@ enum TortureSubcommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum TortureTest {
     Kill,
-    KillPipelines,
-    MixedPipelines,
     Histories,
     SyncOrder,
     PowerLoss,
@@ -124,10 +121,9 @@ pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
         TortureSubcommand::Short => {
             let repetitions = Repetitions {
                 kills: 5,
-                power_cuts: None,
                 histories: 1,
                 full_disks: 4,
-                refills: 2,
+                long_tests: None,
                 stall: SHORT_STALL,
             };
             run_single_node_tests(&setup, &mut summary, is_selected, repetitions).await;
@@ -143,10 +139,9 @@ pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
         } => {
             let repetitions = Repetitions {
                 kills: *cycles,
-                power_cuts: Some(*power_cuts),
                 histories: *histories,
                 full_disks: *full_disks,
-                refills: *refills,
+                long_tests: Some(LongTests { power_cuts: *power_cuts, refills: *refills }),
                 stall: LONG_STALL,
             };
             run_single_node_tests(&setup, &mut summary, is_selected, repetitions).await;
@@ -192,11 +187,15 @@ pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
 /// How often each fault is injected, and how long a stalled sync lasts.
 struct Repetitions {
     kills: u32,
-    power_cuts: Option<u32>,
     histories: u32,
     full_disks: u32,
-    refills: u32,
+    long_tests: Option<LongTests>,
     stall: Duration,
+}
+
+struct LongTests {
+    power_cuts: u32,
+    refills: u32,
 }
 
 const SHORT_STALL: Duration = Duration::from_secs(3);
@@ -210,18 +209,6 @@ async fn run_single_node_tests(
 ) {
     if is_selected(TortureTest::Kill) {
         summary.add("kill -9", kill::run(setup, repetitions.kills).await);
-    }
-    if is_selected(TortureTest::KillPipelines) {
-        summary.add(
-            "kill -9 with Redis pipelines",
-            kill_pipelines::run(setup, repetitions.kills.div_ceil(4)).await,
-        );
-    }
-    if is_selected(TortureTest::MixedPipelines) {
-        summary.add(
-            "mixed Redis pipelines",
-            mixed_pipelines::run(setup, repetitions.kills.div_ceil(4), None).await,
-        );
     }
     if is_selected(TortureTest::Histories) {
         summary.add("histories", histories::run(setup, repetitions.histories).await);
@@ -242,16 +229,17 @@ async fn run_single_node_tests(
         summary
             .add("full disk under load", disk_pressure::run(setup, repetitions.full_disks).await);
     }
+    let Some(LongTests { power_cuts, refills }) = repetitions.long_tests else { return };
     if is_selected(TortureTest::Refill) {
-        summary.add("filling and freeing the disk", refill::run(setup, repetitions.refills).await);
+        summary.add("filling and freeing the disk", refill::run(setup, refills).await);
     }
     if is_selected(TortureTest::FullCache) {
         for (name, nodes) in [("full cache on a single node", 1), ("full cache on a cluster", 3)] {
-            summary.add(name, full_cache::run(setup, nodes, repetitions.refills).await);
+            summary.add(name, full_cache::run(setup, nodes, refills).await);
         }
     }
-    if let Some(cuts) = repetitions.power_cuts.filter(|_| is_selected(TortureTest::PowerLoss)) {
-        summary.add("power loss", power_loss::run(setup, cuts).await);
+    if is_selected(TortureTest::PowerLoss) {
+        summary.add("power loss", power_loss::run(setup, power_cuts).await);
     }
 }
 

@@ -14,7 +14,7 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 use kvstore_client::{Client, NewToken};
-use kvstore_testkit::{LaunchConfig, WAIT_TIMEOUT, eventually, free_port};
+use kvstore_testkit::{Deployment, WAIT_TIMEOUT, eventually};
 use rand::{Rng as _, RngCore as _};
 use redis::{AsyncCommands as _, AsyncConnectionConfig, RedisResult, aio::MultiplexedConnection};
 
@@ -22,7 +22,6 @@ use crate::{
     filler::{DiskFiller, FreeSpace},
     mount::LoopDisk,
     random,
-    server::{ServerUnderTest, wait_for_leader},
     setup::TortureSetup,
     summary::{TestReport, not_run},
 };
@@ -41,45 +40,32 @@ pub(crate) async fn run(
     nodes: usize,
     rounds: u32,
 ) -> anyhow::Result<TestReport> {
-    let name = format!("full-cache-of-{nodes}");
-    let mut test = FullCacheTest { rounds, noise: vec![0; VALUE_BYTES.end], ..Default::default() };
+    let mut deployment = setup.deployment(&format!("full-cache-of-{nodes}"), nodes, 0)?;
+    deployment.set("KVSTORE_TOKEN", ROOT_TOKEN);
+    let disks = match LoopDisk::for_each_node(&setup.scratch, &mut deployment, DISK_MIB)? {
+        Ok(disks) => disks,
+        Err(reason) => return not_run(reason),
+    };
+    let (admin, all) = (Client::new(&deployment.node(0).url, Some(ROOT_TOKEN))?, deployment.all());
+    let mut test = FullCacheTest {
+        deployment,
+        disks,
+        rounds,
+        noise: vec![0; VALUE_BYTES.end],
+        keys: Cell::new(0),
+    };
     random::rng().fill_bytes(&mut test.noise);
-    let mut url = String::new();
-    let mut launches = LaunchConfig::cluster(&setup.binary, &setup.scratch, &name, nodes)?;
-    for launch in &mut launches {
-        let disk = match LoopDisk::mounted(
-            &setup.scratch,
-            &format!("{name}-{}", test.disks.len()),
-            DISK_MIB,
-        )? {
-            Ok(disk) => disk,
-            Err(reason) => return not_run(reason),
-        };
-        let address = format!("127.0.0.1:{}", free_port()?);
-        launch.data_dir = disk.path.join("data");
-        launch.environment.extend([
-            ("KVSTORE_REDIS_LISTEN", address.clone().into()),
-            ("KVSTORE_TOKEN", ROOT_TOKEN.into()),
-        ]);
-        test.disks.push(disk);
-        test.addresses.push(address);
-        test.servers.push(ServerUnderTest::start(launch).await?);
-        url = launch.url();
-    }
-    let result = test.run(&Client::new(&url, Some(ROOT_TOKEN))?).await;
-    for server in test.servers.drain(..) {
-        server.kill().await?;
-    }
+    test.deployment.start_nodes(&all)?;
+    let result = test.run(&admin).await;
+    test.deployment.kill_nodes(&all);
     Ok(result
         .map_or_else(|error| TestReport::Failed(vec![format!("{error:#}")]), TestReport::Passed)
-        .audited(&launches))
+        .audited(&test.deployment.launches()))
 }
 
-#[derive(Default)]
 struct FullCacheTest {
-    servers: Vec<ServerUnderTest>,
+    deployment: Deployment,
     disks: Vec<LoopDisk>,
-    addresses: Vec<String>,
     rounds: u32,
     noise: Vec<u8>,
     /// The number of keys that the cache has tried to create.
@@ -96,7 +82,7 @@ impl FullCacheTest {
         let jobs = self.rounds * JOBS_PER_ROUND;
         let _: u32 = root.rpush("queue", Vec::from_iter(0..jobs)).await?;
 
-        if self.servers.len() > 1 {
+        if self.disks.len() > 1 {
             self.fill_leader(&worker).await?;
         }
         let (refreshed, least) = self
@@ -122,7 +108,7 @@ impl FullCacheTest {
 
     /// Connects to one of the nodes, so that consecutive clients use all of them.
     async fn connect(&self, client: usize, token: &str) -> anyhow::Result<MultiplexedConnection> {
-        let address = self.addresses.iter().cycle().nth(client).context("no nodes")?;
+        let address = &self.deployment.node(client % self.disks.len()).redis_address;
         let node = redis::Client::open(format!("redis://:{token}@{address}"))?;
         let config = AsyncConnectionConfig::new().set_response_timeout(Some(WAIT_TIMEOUT));
         eventually("a connection", async || {
@@ -203,7 +189,7 @@ impl FullCacheTest {
     /// Pops each job and pushes it back, and stores a result when it gets the job again.
     async fn drain(&self, token: &str, jobs: u32) -> anyhow::Result<()> {
         let mut nodes =
-            try_join_all((0..self.addresses.len()).map(|node| self.connect(node, token))).await?;
+            try_join_all((0..self.disks.len()).map(|node| self.connect(node, token))).await?;
         let mut retried = BTreeSet::new();
         loop {
             nodes.rotate_left(1);
@@ -229,9 +215,7 @@ impl FullCacheTest {
         let fillers: Vec<_> =
             self.disks.iter().map(|disk| DiskFiller::new(&disk.path)).collect::<Result<_, _>>()?;
         try_join_all(fillers.iter().map(|filler| filler.fill(FreeSpace::Bytes(200 << 20)))).await?;
-        let clients: Vec<_> =
-            self.servers.iter().map(|server| &server.client).enumerate().collect();
-        let leader = fillers.get(wait_for_leader(&clients).await?.index).context("no such node")?;
+        let leader = fillers.get(self.deployment.leader()?.index).context("no such node")?;
         leader.fill(FreeSpace::Bytes(55 << 20)).await?;
         self.wait_for_write(token).await.context("the full leader kept its leadership")?;
         try_join_all(fillers.iter().map(DiskFiller::release)).await?;

@@ -10,8 +10,7 @@ use crate::journal::JournalOperation;
 use crate::round::RoundRunner;
 use crate::server::ServerUnderTest;
 use crate::setup::TortureSetup;
-use crate::shim::Shim;
-use crate::summary::{TestReport, not_run};
+use crate::summary::TestReport;
 use crate::workload::{LoadState, is_applied, request};
 
 /// The faults, in the format of the library's trigger file.
@@ -29,16 +28,10 @@ const LOAD_DURATION: Duration = Duration::from_millis(300);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(setup: &TortureSetup) -> anyhow::Result<TestReport> {
-    let shim = match Shim::compile(&setup.scratch).await {
-        Ok(shim) => shim,
-        Err(error) => {
-            return not_run(format!("cannot compile the fault injection library: {error:#}"));
-        }
-    };
     let mut rounds = RoundRunner::default();
     for (round, fault) in (1..).zip(FAULTS) {
-        single_write(setup, &shim, fault, &mut rounds.violations).await?;
-        under_load(setup, &shim, fault, round, &mut rounds).await?;
+        single_write(setup, fault, &mut rounds.violations).await?;
+        under_load(setup, fault, round, &mut rounds).await?;
         if !rounds.violations.is_empty() {
             break;
         }
@@ -49,22 +42,21 @@ pub(crate) async fn run(setup: &TortureSetup) -> anyhow::Result<TestReport> {
         FAULTS.join(", "),
         rounds.summary()
     );
-    let (launch, _) = shim.launch(setup, LOAD_STORE)?;
+    let (launch, _) = setup.launch_with_faults(LOAD_STORE)?;
     Ok(TestReport::new(rounds.violations, summary).audited(&[launch]))
 }
 
 /// Injects the fault into a single write, whose outcome must be reported as unknown.
 async fn single_write(
     setup: &TortureSetup,
-    shim: &Shim,
     fault: &str,
     violations: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let (launch, trigger) =
-        shim.launch(setup, &format!("single-write-{}", fault.replace(' ', "-")))?;
+    let (launch, faults) =
+        setup.launch_with_faults(&format!("single-write-{}", fault.replace(' ', "-")))?;
     let mut server = ServerUnderTest::start(&launch).await?;
     request::put(&server.client, "before", "1".into()).await?;
-    std::fs::write(&trigger, fault)?;
+    faults.break_disk(fault);
     match request::put(&server.client, "during", "2".into()).await {
         Ok(()) => violations.push(format!("{fault}: the failed write was acknowledged")),
         Err(error) => {
@@ -80,7 +72,7 @@ async fn single_write(
         }
     }
     expect_exit(&mut server, fault, violations).await?;
-    std::fs::remove_file(&trigger)?;
+    faults.heal_disk();
     let server = ServerUnderTest::start(&launch).await?;
     if request::get(&server.client, "before").await?.as_deref() != Some(b"1".as_slice()) {
         violations.push(format!("{fault}: the write before the fault was lost"));
@@ -90,22 +82,21 @@ async fn single_write(
 
 async fn under_load(
     setup: &TortureSetup,
-    shim: &Shim,
     fault: &str,
     round: u32,
     rounds: &mut RoundRunner,
 ) -> anyhow::Result<()> {
-    let (launch, trigger) = shim.launch(setup, LOAD_STORE)?;
+    let (launch, faults) = setup.launch_with_faults(LOAD_STORE)?;
     let mut server = ServerUnderTest::start(&launch).await?;
     rounds.watch(&server.client).await?;
     let load = rounds.start_load(std::slice::from_ref(&server.client));
     RoundRunner::wait_for_all_kinds(&load, LOAD_DURATION).await?;
-    std::fs::write(&trigger, fault)?;
+    faults.break_disk(fault);
     let since = std::time::Instant::now();
     expect_exit(&mut server, fault, &mut rounds.violations).await?;
     let (ops, shared) = rounds.abort_load(load).await;
     rounds.violations.extend(invalid_responses(fault, since, &ops, &shared));
-    std::fs::remove_file(&trigger)?;
+    faults.heal_disk();
     let server = ServerUnderTest::start(&launch).await?;
     rounds.check(&server.client, round, &ops).await?;
     rounds.check_retries(&server.client, round).await?;

@@ -142,7 +142,7 @@ impl Journal {
 impl JournalState {
     fn set(&mut self, handle: RequestHandle, outcome: ObservedOutcome) {
         if let Some(op) = self.ops.get_mut(handle.index) {
-            debug_assert_eq!(op.id, handle.id, "a request handle outlived its journal");
+            assert_eq!(op.id, handle.id, "a request handle outlived its journal");
             op.outcome = outcome;
         }
     }

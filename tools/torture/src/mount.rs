@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
+use kvstore_testkit::{Deployment, Node};
 use rustix::ioctl::{Setter, ioctl};
 
 /// `EXT4_IOC_SHUTDOWN` from `fs/ext4/ext4.h` in Linux.
@@ -24,6 +25,20 @@ pub(crate) struct LoopDisk {
 }
 
 impl LoopDisk {
+    /// Moves each node's data directory to its own disk. The nodes must stop before the disks are
+    /// dropped.
+    pub(crate) fn for_each_node(
+        dir: &Path,
+        deployment: &mut Deployment,
+        mib: u64,
+    ) -> anyhow::Result<Result<Vec<Self>, String>> {
+        let mount = |node: &mut Node| {
+            let disk = Self::mounted(dir, &node.name, mib)?;
+            anyhow::Ok(disk.inspect(|disk| node.launch.data_dir = disk.path.join("data")))
+        };
+        deployment.nodes.iter_mut().map(mount).collect()
+    }
+
     /// Creates a disk image of `mib` MiB in `scratch` and mounts it. The inner error explains why
     /// this is not possible on this machine.
     pub(crate) fn mounted(

@@ -1,10 +1,10 @@
-//! Manages a running `kvstore serve` process together with a client for it.
+//! Pairs a running `kvstore serve` process, or the nodes of a deployment, with clients.
 
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use kvstore_client::{Client, Retries};
-use kvstore_testkit::{ChildProcess, LaunchConfig, eventually};
+use kvstore_testkit::{ChildProcess, Deployment, LaunchConfig, Node, PROBE_TIMEOUT};
 
 /// A running server. Dropping it kills the process.
 pub(crate) struct ServerUnderTest {
@@ -46,32 +46,23 @@ pub(crate) struct NodeClients {
 }
 
 impl NodeClients {
-    pub(crate) fn new(http: &Client, redis: &redis::Client) -> Self {
-        Self { http: http.clone().with_retries(Retries::KeyedWrites), redis: redis.clone() }
+    pub(crate) fn of(deployment: &Deployment) -> Vec<Self> {
+        let clients = |(http, node): (Client, &Node)| {
+            let redis = redis::Client::open(format!("redis://{}", node.redis_address));
+            Self { http, redis: redis.expect("a valid URL") }
+        };
+        http_clients(deployment).into_iter().zip(deployment.members()).map(clients).collect()
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ObservedLeader {
-    pub(crate) index: usize,
-    pub(crate) term: u64,
+/// Returns one client per member.
+pub(crate) fn http_clients(deployment: &Deployment) -> Vec<Client> {
+    let client = |node: &Node| Client::new(&node.launch.url(), None).expect("a valid URL");
+    deployment.members().map(|node| client(node).with_retries(Retries::KeyedWrites)).collect()
 }
 
-/// Waits until one of the nodes, each given with its index, reports that it is the leader and no
-/// reachable node knows a later term.
-pub(crate) async fn wait_for_leader(nodes: &[(usize, &Client)]) -> anyhow::Result<ObservedLeader> {
-    eventually("a leader", async || {
-        let mut views = Vec::new();
-        for &(index, client) in nodes {
-            let Ok(health) = client.health().await else { continue };
-            let term = health.document.pointer("/cluster/term").and_then(|term| term.as_u64());
-            let role = health.document.pointer("/cluster/role");
-            views.push((term, role.is_some_and(|role| role == "leader"), index));
-        }
-        match views.iter().max() {
-            Some(&(Some(term), true, index)) => Ok(ObservedLeader { index, term }),
-            _ => anyhow::bail!("(term, is leader, index) of each node: {views:?}"),
-        }
-    })
-    .await
+/// Returns a client with a short timeout.
+pub(crate) fn probe(node: &Node) -> Client {
+    let client = Client::with_timeout(&node.launch.url(), None, PROBE_TIMEOUT);
+    client.expect("a valid URL").with_retries(Retries::KeyedWrites)
 }

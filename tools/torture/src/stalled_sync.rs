@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kvstore_client::{Client, ClientError, WriteOutcome};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use kvstore_testkit::http_request;
 use tokio::time::{Instant, timeout};
 
 use crate::server::ServerUnderTest;
 use crate::setup::TortureSetup;
-use crate::shim::Shim;
-use crate::summary::{TestReport, not_run};
+use crate::summary::TestReport;
 use crate::workload::request;
 
 /// The time limit for each probe. It allows for a machine that is busy with other work.
@@ -29,17 +27,11 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(33);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(setup: &TortureSetup, stall: Duration) -> anyhow::Result<TestReport> {
-    let shim = match Shim::compile(&setup.scratch).await {
-        Ok(shim) => shim,
-        Err(error) => {
-            return not_run(format!("cannot compile the fault injection library: {error:#}"));
-        }
-    };
-    let (launch, trigger) = shim.launch(setup, "stalled-sync")?;
+    let (launch, faults) = setup.launch_with_faults("stalled-sync")?;
     let mut server = ServerUnderTest::start(&launch).await?;
     let client = server.client.clone();
     request::put(&client, "before", "1".into()).await?;
-    std::fs::write(&trigger, "stall")?;
+    faults.break_disk("stall");
     let started_at = Instant::now();
     let writer = client.clone();
     let write =
@@ -52,7 +44,7 @@ pub(crate) async fn run(setup: &TortureSetup, stall: Duration) -> anyhow::Result
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
     let stall_ended_at = Instant::now();
-    std::fs::remove_file(&trigger)?;
+    faults.heal_disk();
     let (response, responded_at) = write.await?;
     server.process.check_running()?;
     let mut violations = std::mem::take(&mut probes.violations);
@@ -137,15 +129,8 @@ impl ProbeResults {
 /// Requests `/livez` directly, because the client only offers a readiness check, which tests more
 /// than liveness.
 async fn livez(port: u16) -> anyhow::Result<()> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    stream
-        .write_all(
-            format!("GET /livez HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n")
-                .as_bytes(),
-        )
-        .await?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await?;
+    let response =
+        http_request(&format!("127.0.0.1:{port}"), "GET /livez", "", b"", PROBE_TIMEOUT)?;
     anyhow::ensure!(response.starts_with("HTTP/1.1 200 "), "unexpected response {response:?}");
     Ok(())
 }

@@ -42,7 +42,7 @@ def main(library):
         Path(library).touch()
         while library != "redis-py" and number > Path(library).read_text().count("\n") + 20:
             time.sleep(0.1)
-        time.sleep(0.1 if library == "rq" else 0.03)
+        time.sleep(0.3 if library == "rq" else 0.03)
 
 
 if __name__ == "__main__":

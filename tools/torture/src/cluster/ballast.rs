@@ -12,6 +12,8 @@ use rand::rngs::SmallRng;
 use rand::{RngCore as _, SeedableRng as _};
 
 use super::deployment::ClusterDeployment;
+use crate::cluster::files::NodeDataDir;
+use crate::server::probe;
 use crate::workload::request;
 
 const BALLAST_MIB: usize = 4;
@@ -51,8 +53,8 @@ pub(super) async fn fill_log_file(
 ) -> anyhow::Result<Vec<PathBuf>> {
     let mut newest = Vec::new();
     for index in nodes {
-        deployment.wait_until_serving(*index).await?;
-        let files = deployment.node(*index)?.files.clone();
+        deployment.wait_until_serving(&[*index])?;
+        let files = NodeDataDir::of(deployment.node(*index));
         newest.push((files.log_files().pop().context("no log file exists")?, files));
     }
     for _ in 0..FILL_MIB_MAX / BALLAST_MIB {
@@ -102,10 +104,10 @@ pub(super) async fn check_cold_values(
     deployment: &ClusterDeployment,
     index: usize,
 ) -> anyhow::Result<()> {
-    let node = deployment.node(index)?;
+    let node = deployment.node(index);
     for number in 0..COLD_VALUES {
         let read = eventually("a successful read of the cold values", async || {
-            request::get(&node.probe, &cold_key(number)).await
+            request::get(&probe(node), &cold_key(number)).await
         })
         .await?;
         anyhow::ensure!(

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::Context as _;
+use kvstore_testkit::Node;
 use tokio::process::Command;
 
 /// A flipped byte is at most this far from the end of the log, so that the node reads it during
@@ -18,6 +19,15 @@ const LOG_TAIL_BYTES: usize = 256 << 10;
 pub(super) struct NodeDataDir(pub(super) PathBuf);
 
 impl NodeDataDir {
+    pub(super) fn of(node: &Node) -> Self {
+        Self(node.launch.data_dir.clone())
+    }
+
+    /// Returns the place for a copy of the node's files, which is not on the node's disk.
+    pub(super) fn saved_copy(node: &Node) -> Self {
+        Self(node.launch.log.with_extension("copy"))
+    }
+
     /// Returns the Raft log files, oldest first.
     pub(super) fn log_files(&self) -> Vec<PathBuf> {
         let mut files = children(&self.0.join("raft"));

@@ -1,7 +1,10 @@
 //! The limits on each node's memory, log size and disk usage. Every round must stay within them.
 
-use super::node::{ClusterNode, MEMORY_MIB};
+use kvstore_testkit::{Node, peak_memory_kib};
 
+use super::files::NodeDataDir;
+
+pub(super) const MEMORY_MIB: u64 = 64;
 /// A node's configured memory budget plus 128 MiB for fixed overhead, which is the same however
 /// small the budget is.
 const MEMORY_MIB_MAX: u64 = MEMORY_MIB + 128;
@@ -23,11 +26,12 @@ pub(super) struct PeakUsage {
 
 impl PeakUsage {
     /// Records a node's resource usage, and fails if it exceeds a limit.
-    pub(super) fn measure(&mut self, node: &ClusterNode) -> anyhow::Result<()> {
+    pub(super) fn measure(&mut self, node: &Node) -> anyhow::Result<()> {
+        let kib = node.server.as_ref().and_then(|server| peak_memory_kib(server.process.pid()));
         for (resource, bytes, peak, limit) in [
-            ("memory", node.memory_peak_bytes().unwrap_or(0), &mut self.memory, MEMORY_MIB_MAX),
-            ("log", node.files.log_bytes(), &mut self.log, LOG_MIB_MAX),
-            ("disk", node.files.disk_usage(), &mut self.disk, DISK_MIB_MAX),
+            ("memory", kib.unwrap_or(0) << 10, &mut self.memory, MEMORY_MIB_MAX),
+            ("log", NodeDataDir::of(node).log_bytes(), &mut self.log, LOG_MIB_MAX),
+            ("disk", NodeDataDir::of(node).disk_usage(), &mut self.disk, DISK_MIB_MAX),
         ] {
             let mib = bytes >> 20;
             *peak = mib.max(*peak);
@@ -49,8 +53,9 @@ impl PeakUsage {
 }
 
 /// Fails if a node still has log files or snapshots that were needed only during a fault.
-pub(super) fn check_steady_state(node: &ClusterNode) -> anyhow::Result<()> {
-    let (log, snapshots) = (node.files.log_bytes() >> 20, node.files.snapshots());
+pub(super) fn check_steady_state(node: &Node) -> anyhow::Result<()> {
+    let (log, snapshots) =
+        (NodeDataDir::of(node).log_bytes() >> 20, NodeDataDir::of(node).snapshots());
     anyhow::ensure!(
         log <= STEADY_STATE_LOG_MIB_MAX,
         "{} retains {log} MiB of log; the limit is {STEADY_STATE_LOG_MIB_MAX}",

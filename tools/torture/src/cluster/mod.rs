@@ -5,7 +5,6 @@
 //! that resource limits are respected.
 
 mod ballast;
-mod counters;
 mod deployment;
 mod failovers;
 mod fault;
@@ -13,8 +12,7 @@ mod files;
 mod inject;
 mod limits;
 pub(crate) mod mutants;
-mod node;
-mod operator;
+pub(crate) mod operator;
 mod plan;
 mod rate;
 mod rounds;
@@ -73,9 +71,7 @@ pub(crate) async fn run(
         setup,
         options.nodes,
         ("KVSTORE_ELECTION_TIMEOUT_MS", &options.election_timeout_ms.to_string()),
-    )
-    .await
-    {
+    ) {
         Ok(Ok(deployment)) => deployment,
         Ok(Err(reason)) => return summary.add("cluster", not_run(reason)),
         Err(error) => return summary.add("cluster", Err(error)),
@@ -84,13 +80,27 @@ pub(crate) async fn run(
     if options.failovers > 0 {
         summary.add(
             "leader killed",
-            failovers::run(&mut deployment, options.failovers, LeaderExit::Killed, rate).await,
+            failovers::run(
+                &mut deployment,
+                options.failovers,
+                LeaderExit::Killed,
+                rate,
+                &setup.scratch,
+            )
+            .await,
         );
     }
     if options.handovers > 0 {
         summary.add(
             "leader stopped",
-            failovers::run(&mut deployment, options.handovers, LeaderExit::Stopped, rate).await,
+            failovers::run(
+                &mut deployment,
+                options.handovers,
+                LeaderExit::Stopped,
+                rate,
+                &setup.scratch,
+            )
+            .await,
         );
     }
     if options.rounds > 0 && !summary.has_failed() {

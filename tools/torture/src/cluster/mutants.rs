@@ -14,7 +14,7 @@ use super::rate::RequestRate;
 use super::rounds::ClusterRun;
 use crate::setup::TortureSetup;
 use crate::summary::{TestReport, not_run, print_line};
-use crate::{mixed_pipelines, model, queues};
+use crate::{model, queues};
 
 /// Options for the `cluster-mutants` subcommand.
 #[derive(Debug, Args)]
@@ -46,8 +46,8 @@ enum MutantTest {
     Rounds(&'static [ClusterFault]),
     /// The job queue test with its default options.
     Queues,
-    /// Mixed pipelines on a single node.
-    Pipelines,
+    /// The model test on a single node whose disk fills up.
+    FullDisk,
     /// The model test on a single node.
     Model,
     /// A nearly empty queue with resets of peer connections.
@@ -91,15 +91,11 @@ const MUTANTS: [Mutant; 23] = [
         exposed_by: MutantTest::Queues,
         symptom: "the collection renamed:",
     },
-    Mutant {
-        name: "read-before-sync",
-        exposed_by: MutantTest::Pipelines,
-        symptom: "after a read had returned",
-    },
+    Mutant { name: "read-before-sync", exposed_by: MutantTest::FullDisk, symptom: "no order" },
     Mutant {
         name: "omits-unchanged-receipts",
         exposed_by: MutantTest::PeerResets,
-        symptom: "not delivered exactly once",
+        symptom: "queue: no order",
     },
     Mutant { name: "shares-time", exposed_by: MutantTest::Model, symptom: "limiter: no order" },
 ];
@@ -125,8 +121,8 @@ pub(crate) async fn run(
                 let resets = options.rounds * model::RESETS_PER_ROUND;
                 model::run_resets(&setup, resets, Some(name)).await?
             }
-            MutantTest::Pipelines => {
-                mixed_pipelines::run(&setup, options.rounds, Some(name)).await?
+            MutantTest::FullDisk => {
+                model::run_full_disk(&setup, options.rounds, Some(name)).await?
             }
         };
         let violations = match report {
@@ -158,7 +154,7 @@ async fn run_rounds(
     name: &str,
     faults: &[ClusterFault],
 ) -> anyhow::Result<TestReport> {
-    let deployment = match ClusterDeployment::start(setup, 3, ("KVSTORE_MUTANT", name)).await? {
+    let deployment = match ClusterDeployment::start(setup, 3, ("KVSTORE_MUTANT", name))? {
         Ok(deployment) => deployment,
         Err(reason) => return not_run(reason),
     };

@@ -3,12 +3,11 @@
 
 use anyhow::Context as _;
 use kvstore_client::ClusterMember;
-use kvstore_testkit::eventually;
+use kvstore_testkit::{Deployment, Node, eventually};
 use tokio::process::Command;
 
-use super::deployment::ClusterDeployment;
-use super::node::ClusterNode;
 pub(super) use crate::command::run;
+use crate::server::probe;
 
 /// A membership change.
 #[derive(Debug, Clone)]
@@ -27,14 +26,14 @@ pub(super) enum OperatorAction {
 }
 
 /// Builds a `kvstore cluster` command with the given arguments, addressed to the given node.
-pub(super) fn command(via: &ClusterNode, arguments: &[&str]) -> Command {
+pub(super) fn command(via: &Node, arguments: &[&str]) -> Command {
     let mut command = via.launch.command();
     command.arg("cluster").args(arguments).env("KVSTORE_URL", via.launch.url());
     command
 }
 
 /// Checks that the given node reports all members as healthy and caught up.
-pub(super) async fn check_status(via: &ClusterNode) -> anyhow::Result<()> {
+pub(super) async fn check_status(via: &Node) -> anyhow::Result<()> {
     match run(command(via, &["status", "--check"])).await {
         // This error means that all members are healthy but the cluster cannot tolerate a failure.
         // It is expected between a removal and an addition, when there are only two members.
@@ -44,31 +43,28 @@ pub(super) async fn check_status(via: &ClusterNode) -> anyhow::Result<()> {
 }
 
 /// Returns the member ID that is registered at a node's address.
-pub(super) async fn member_id(
-    deployment: &ClusterDeployment,
-    index: usize,
-) -> anyhow::Result<String> {
-    let node = deployment.node(index)?;
+pub(super) async fn member_id(deployment: &Deployment, index: usize) -> anyhow::Result<String> {
+    let node = deployment.node(index);
     eventually("the node's member ID", async || {
-        let members = node.probe.members().await?;
+        let members = probe(node).members().await?;
         members
             .into_iter()
-            .find(|member| member.url == node.url())
+            .find(|member| member.url == node.url)
             .map(|member| member.id)
             .context("the node is not in the member list")
     })
     .await
 }
 
-pub(super) async fn transfer_leadership(
-    deployment: &ClusterDeployment,
+pub(crate) async fn transfer_leadership(
+    deployment: &Deployment,
     target: usize,
     via: usize,
 ) -> anyhow::Result<()> {
     let id = member_id(deployment, target).await?;
     eventually("the chosen node to become the leader", async || {
-        run(command(deployment.node(via)?, &["lead", &id])).await?;
-        let leader = deployment.leader().await?;
+        run(command(deployment.node(via), &["lead", &id])).await?;
+        let leader = deployment.leader()?;
         anyhow::ensure!(
             leader.index == target,
             "the command succeeded for node index {target}, but the leader is {leader:?}"
@@ -79,52 +75,45 @@ pub(super) async fn transfer_leadership(
 }
 
 /// Restarts a member with an empty disk. Returns the change that adds it back to the cluster.
-pub(super) async fn lose_disk(
-    deployment: &mut ClusterDeployment,
+pub(super) fn lose_disk(
+    deployment: &mut Deployment,
     index: usize,
     lost_id: String,
 ) -> anyhow::Result<OperatorAction> {
-    deployment.node_mut(index)?.wipe().await?;
-    deployment.start_node(index).await?;
-    Ok(OperatorAction::Replace { lost_id, url: deployment.node(index)?.url() })
+    deployment.node_mut(index).wipe()?;
+    deployment.start_nodes(&[index])?;
+    Ok(OperatorAction::Replace { lost_id, url: deployment.node(index).url.clone() })
 }
 
 /// Wipes a member and adds it back at the same address. This is the fix for a rejected or corrupt
 /// node.
 pub(super) async fn replace(
-    deployment: &mut ClusterDeployment,
+    deployment: &mut Deployment,
     index: usize,
     lost_id: String,
 ) -> anyhow::Result<()> {
-    let change = lose_disk(deployment, index, lost_id).await?;
+    let change = lose_disk(deployment, index, lost_id)?;
     change.complete(deployment, (index + 1) % deployment.count()).await?;
-    deployment.wait_until_serving(index).await
+    deployment.wait_until_serving(&[index])
 }
 
 /// Removes the spare machine from the cluster and wipes it.
-pub(super) async fn remove_spare(
-    deployment: &mut ClusterDeployment,
-    via: usize,
-) -> anyhow::Result<()> {
+pub(super) async fn remove_spare(deployment: &mut Deployment, via: usize) -> anyhow::Result<()> {
     let spare = deployment.count();
     OperatorAction::Remove { id: member_id(deployment, spare).await? }
         .complete(deployment, via)
         .await?;
     // The old configuration may need this node for its quorum until the change is complete.
     wait_until_healthy(deployment, via).await?;
-    deployment.node_mut(spare)?.wipe().await
+    deployment.node_mut(spare).wipe()
 }
 
-pub(super) async fn wait_until_healthy(
-    deployment: &ClusterDeployment,
-    via: usize,
-) -> anyhow::Result<()> {
-    eventually("all members to be healthy", async || check_status(deployment.node(via)?).await)
-        .await
+pub(super) async fn wait_until_healthy(deployment: &Deployment, via: usize) -> anyhow::Result<()> {
+    eventually("all members to be healthy", async || check_status(deployment.node(via)).await).await
 }
 
 impl OperatorAction {
-    pub(super) fn command(&self, via: &ClusterNode) -> Command {
+    pub(super) fn command(&self, via: &Node) -> Command {
         match self {
             Self::Add { url } => command(via, &["add", url]),
             Self::Replace { lost_id, url } => command(via, &["replace", lost_id, url]),
@@ -133,19 +122,15 @@ impl OperatorAction {
     }
 
     /// Runs the command against a member until that member's status reflects the change.
-    pub(super) async fn complete(
-        &self,
-        deployment: &ClusterDeployment,
-        via: usize,
-    ) -> anyhow::Result<()> {
-        let node = deployment.node(via)?;
+    pub(super) async fn complete(&self, deployment: &Deployment, via: usize) -> anyhow::Result<()> {
+        let node = deployment.node(via);
         eventually(&format!("{self:?}"), async || {
-            node.check_serving().await?;
-            if !self.is_done(&node.probe.members().await?) {
+            node.check_serving()?;
+            if !self.is_done(&probe(node).members().await?) {
                 run(self.command(node)).await?;
-                node.check_serving().await?;
+                node.check_serving()?;
             }
-            let members = node.probe.members().await?;
+            let members = probe(node).members().await?;
             anyhow::ensure!(
                 self.is_done(&members),
                 "the command succeeded, but the members are {members:?}"

@@ -10,7 +10,6 @@ use anyhow::Context as _;
 use kvstore_testkit::{WAIT_TIMEOUT, eventually};
 use tokio::time::Instant;
 
-use super::counters::CounterLoad;
 use super::deployment::ClusterDeployment;
 use super::fault::ClusterFault;
 use super::inject::inject;
@@ -24,6 +23,8 @@ use crate::journal::JournalOperation;
 use crate::model::{ModelLoad, ModelPlan, ModelStats};
 use crate::observe;
 use crate::round::RoundRunner;
+use crate::server::probe;
+use crate::server::{NodeClients, http_clients};
 use crate::summary::{TestReport, print_line};
 use crate::transactions::{TransactionCounts, TransactionRecording};
 use crate::verify::StoreContents;
@@ -55,7 +56,6 @@ pub(super) struct ClusterRun {
     transactions: TransactionCounts,
     injected: BTreeMap<ClusterFault, u32>,
     overlapped: u32,
-    increments: usize,
 }
 
 impl ClusterRun {
@@ -64,7 +64,7 @@ impl ClusterRun {
         rate: RequestRate,
         scratch: PathBuf,
     ) -> anyhow::Result<Self> {
-        let clients = deployment.clients();
+        let clients = http_clients(&deployment);
         eventually("the store to be cleared", async || {
             observe::clear(clients.first().context("no nodes")?).await
         })
@@ -84,7 +84,6 @@ impl ClusterRun {
             injected,
             model: ModelStats::default(),
             overlapped: 0,
-            increments: 0,
         })
     }
 
@@ -121,7 +120,7 @@ impl ClusterRun {
         }
         self.rounds
             .violations
-            .extend(self.deployment.stop().await.err().map(|error| format!("{error:#}")));
+            .extend(self.deployment.stop_all().err().map(|error| format!("{error:#}")));
         let (during_faults, has_load) = (
             self.histories.during_faults,
             self.injected.keys().any(|fault| !fault.needs_idle_cluster()),
@@ -132,8 +131,7 @@ impl ClusterRun {
                  {DURING_FAULTS_MIN} are required"
             ));
         }
-        let mut launches =
-            Vec::from_iter(self.deployment.members().map(|node| node.launch.clone()));
+        let mut launches = self.deployment.launches();
         if let Some(versions) = &self.versions {
             launches.iter_mut().for_each(|launch| launch.binary.clone_from(&versions.current));
         }
@@ -152,7 +150,7 @@ impl ClusterRun {
             self.step(step).await?;
         }
         let ops = self.load(round, steps).await?;
-        let clients = self.deployment.clients();
+        let clients = http_clients(&self.deployment);
         let reader = clients.get(round as usize % clients.len()).context("no nodes")?;
         self.rounds.check(reader, round, &ops).await?;
         self.rounds.check_retries(reader, round).await?;
@@ -161,11 +159,11 @@ impl ClusterRun {
         self.watchers.check(&ops, &contents).await?;
         for node in self.deployment.members() {
             anyhow::ensure!(
-                !node.has_logged("data differs from the leader's"),
+                node.times_logged("data differs from the leader's") == 0,
                 "{} skipped a log entry because its data has diverged from the leader's data",
                 node.name
             );
-            anyhow::ensure!(!node.has_logged("panicked"), "{} panicked", node.name);
+            anyhow::ensure!(node.times_logged("panicked") == 0, "{} panicked", node.name);
             eventually("the idle node to be within its limits", async || {
                 limits::check_steady_state(node)
             })
@@ -180,7 +178,7 @@ impl ClusterRun {
         round: u32,
         steps: &[FaultStep],
     ) -> anyhow::Result<Vec<JournalOperation>> {
-        let clients = self.deployment.clients();
+        let clients = http_clients(&self.deployment);
         let load = self.rounds.start_load(&clients);
         let recording =
             Recording::start(self.rate.histories(histories::plan(clients.clone(), round)?));
@@ -191,18 +189,23 @@ impl ClusterRun {
         let expects_corruption =
             steps.iter().any(|step| step.first.fault == ClusterFault::TableByteFlipped);
         let plan = self.rate.model(ModelPlan { expects_corruption, ..plan });
-        let model = ModelLoad::start(&self.deployment.node_clients(), plan);
+        let model = ModelLoad::start(&NodeClients::of(&self.deployment), plan);
         let mut spans = Vec::new();
         for step in steps.iter().filter(|step| !step.first.fault.needs_idle_cluster()) {
             tokio::time::sleep(WARM_UP).await;
-            let is_failover = step.first.fault.affects_only_leader() && step.second.is_none();
-            let victim = is_failover.then_some(self.deployment.leader().await?.index);
-            let counters = CounterLoad::start(&self.deployment, victim).await?;
+            let mut survivors = None;
+            if step.first.fault.affects_only_leader() && step.second.is_none() {
+                let leader = self.deployment.leader()?.index;
+                survivors = Some(ModelLoad::start_beside(&self.deployment, leader, plan).await?);
+            }
             let from = recording.now();
             self.step(step).await?;
             spans.push(FaultSpan { from, to: recording.now() });
-            self.increments +=
-                counters.verify(&self.deployment).await.with_context(|| step.to_string())?;
+            if let Some(survivors) = survivors {
+                let episodes =
+                    survivors.finish_without_errors().await.with_context(|| step.to_string())?;
+                self.rounds.violations.extend(self.model.verify(&episodes, &self.scratch)?);
+            }
         }
         RoundRunner::wait_for_all_kinds_since(&load, &load.shared.counts.snapshot(), WAIT_TIMEOUT)
             .await?;
@@ -258,12 +261,12 @@ impl ClusterRun {
     async fn wait_until_recovered(&mut self, via: usize) -> anyhow::Result<()> {
         let deployment = &mut self.deployment;
         for index in deployment.all() {
-            let served = deployment.wait_until_serving(index).await;
-            deployment.node_mut(index)?.check_running().and(served)?;
+            let served = deployment.wait_until_serving(&[index]);
+            deployment.node_mut(index).check_running().and(served)?;
         }
-        let node = deployment.node(via)?;
+        let node = deployment.node(via);
         eventually("all members to be healthy", async || {
-            let members = node.probe.members().await?;
+            let members = probe(node).members().await?;
             let voters = members.iter().filter(|member| member.role != "learner").count();
             anyhow::ensure!(
                 voters == members.len() && voters == deployment.count(),
@@ -278,8 +281,8 @@ impl ClusterRun {
     /// TTL.
     async fn common_contents(&self) -> anyhow::Result<StoreContents> {
         let mut last: Option<StoreContents> = None;
-        for node in self.deployment.members() {
-            let contents = observe::scan(&node.client).await?.contents;
+        for (node, client) in self.deployment.members().zip(http_clients(&self.deployment)) {
+            let contents = observe::scan(&client).await?.contents;
             let without_ttl = |contents: &StoreContents| {
                 contents
                     .clone()
@@ -317,7 +320,6 @@ impl ClusterRun {
             self.histories.summary(),
             format!("model: {}", self.model),
             format!("multi-key: {snapshots} snapshots, {commits} commits"),
-            format!("{} increments applied exactly once", self.increments),
             self.watchers.summary(),
             self.deployment.peaks.summary(),
         ];

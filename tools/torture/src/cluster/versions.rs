@@ -29,11 +29,11 @@ impl MixedVersions {
         for index in 0..=deployment.count() {
             let is_earlier = index == EARLIER_NODE || index != CURRENT_NODE && has_earlier_majority;
             let binary = if is_earlier { &self.earlier } else { &self.current };
-            let node = deployment.node_mut(index)?;
+            let node = deployment.node_mut(index);
             let previous = std::mem::replace(&mut node.launch.binary, binary.clone());
             if previous != *binary && node.server.is_some() {
-                node.stop().await?;
-                deployment.start_node(index).await?;
+                node.stop()?;
+                deployment.start_nodes(&[index])?;
                 operator::wait_until_healthy(deployment, index).await?;
             }
         }

@@ -3,8 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use kvstore_client::{AppendOptions, ClientError, DeleteOptions, PutOptions, WriteOutcome};
-use kvstore_types::{CollectionKind, Key};
+use kvstore_client::{
+    AppendOptions, ClientError, DeleteOptions, PatchOptions, PutOptions, WriteOutcome,
+};
+use kvstore_types::{CollectionKind, Edit, Expiry, Key};
 use redis::AsyncConnectionConfig;
 use redis::aio::{ConnectionLike as _, MultiplexedConnection};
 use serde_json::{Value, json};
@@ -170,6 +172,11 @@ impl ModelClient {
                     .await?;
                 json!("OK")
             }
+            "INCR" => {
+                let options = PatchOptions::default();
+                let patched = http.patch(key, &Edit::Increment(1), Expiry::Keep, &options).await?;
+                serde_json::from_slice(&patched.entry.value.unwrap_or_default())?
+            }
             "DEL" => json!(u8::from(http.delete(key, &DeleteOptions::default()).await?)),
             "LPUSH" | "RPUSH" => {
                 let mut options = AppendOptions::default();
@@ -217,7 +224,7 @@ impl ModelClient {
 /// Returns the routes that can carry these calls.
 pub(super) fn routes(calls: &[ModelCall]) -> &'static [Route] {
     let has_rest_route = |command: &str| match commands::name(command) {
-        "GET" | "SET" | "LPUSH" | "RPUSH" | "LRANGE" | "SCARD" | "ZCARD" | "XLEN" => true,
+        "GET" | "SET" | "INCR" | "LPUSH" | "RPUSH" | "LRANGE" | "SCARD" | "ZCARD" | "XLEN" => true,
         _ => matches!(command, "DEL @a" | "DEL @b"),
     };
     match calls {

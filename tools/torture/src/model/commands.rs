@@ -42,6 +42,7 @@ pub(super) const MIXED: &[CommandFamily] = &[
         &["SET $key $value", "SETNX $key $value", "GETDEL $key"],
         &["GET @a", "GET @b", "MGET @a @b"],
     ),
+    family("counters", &["INCR $key"], &["GET @a", "GET @b", "MGET @a @b"]),
     family(
         "sets",
         &["SADD $key $member", "SREM $key $member", "SREM $key x y", "SMOVE $key $key $member"],

@@ -155,6 +155,11 @@ impl Contents {
                 *self = Self { elements: [value.to_owned()].into(), ..Self::default() };
                 json!("OK")
             }
+            ("INCR", _) => {
+                let count = self.elements.pop_front().map_or(0, |count| count.parse().unwrap_or(0));
+                self.elements.push_front((count + 1).to_string());
+                json!(count + 1)
+            }
             ("SETNX", _) if self.exists() => json!(0),
             ("LPUSH" | "SETNX", &[value]) => {
                 self.elements.push_front(value.to_owned());

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use kvstore_testkit::{WAIT_TIMEOUT, eventually, pause};
+use kvstore_testkit::{Deployment, WAIT_TIMEOUT, eventually, pause};
 use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::rngs::SmallRng;
@@ -71,6 +71,7 @@ struct LoadState {
     plan: ModelPlan,
     episodes: Mutex<Vec<Arc<OpenEpisode>>>,
     replies: AtomicUsize,
+    failures: AtomicUsize,
     is_stopped: AtomicBool,
 }
 
@@ -85,8 +86,8 @@ struct OpenEpisode {
 
 impl ModelLoad {
     pub(crate) fn start(nodes: &[NodeClients], plan: ModelPlan) -> Self {
-        let (episodes, replies, is_stopped) = Default::default();
-        let shared = Arc::new(LoadState { plan, episodes, replies, is_stopped });
+        let (episodes, replies, failures, is_stopped) = Default::default();
+        let shared = Arc::new(LoadState { plan, episodes, replies, failures, is_stopped });
         let clients = (0..plan.teams * TEAM_CLIENTS)
             .zip(ModelClient::sequence(nodes, Instant::now(), plan.adds_markers))
             .map(|(number, client)| {
@@ -96,9 +97,50 @@ impl ModelLoad {
         Self { shared, clients }
     }
 
+    /// Starts one team on the nodes other than a leader that is about to fail.
+    pub(crate) async fn start_beside(
+        deployment: &Deployment,
+        leader: usize,
+        plan: ModelPlan,
+    ) -> anyhow::Result<Self> {
+        let mut survivors = NodeClients::of(deployment);
+        survivors.remove(leader);
+        let load = Self::start(
+            &survivors,
+            ModelPlan { teams: 1, pause_max: Duration::from_millis(10), ..plan },
+        );
+        load.wait_for_more(TEAM_CLIENTS as usize).await?;
+        Ok(load)
+    }
+
+    /// Like `finish`, but fails if any call has no reply. A failover must only delay the clients of
+    /// the other nodes.
+    pub(crate) async fn finish_without_errors(self) -> anyhow::Result<Vec<Episode>> {
+        let episodes = self.finish().await?;
+        match episodes.iter().flat_map(|episode| &episode.operations).find(|call| !call.has_reply())
+        {
+            Some(failed) => anyhow::bail!("a call failed on a surviving node: {failed}"),
+            None => Ok(episodes),
+        }
+    }
+
     /// Waits until `count` more operations have succeeded.
     pub(crate) async fn wait_for_more(&self, count: usize) -> anyhow::Result<()> {
-        let replies = || self.shared.replies.load(Ordering::Relaxed);
+        self.wait_for("succeeded", &self.shared.replies, count).await
+    }
+
+    /// Waits until `count` more operations have failed.
+    pub(super) async fn wait_for_failures(&self, count: usize) -> anyhow::Result<()> {
+        self.wait_for("failed", &self.shared.failures, count).await
+    }
+
+    async fn wait_for(
+        &self,
+        event: &str,
+        counter: &AtomicUsize,
+        count: usize,
+    ) -> anyhow::Result<()> {
+        let replies = || counter.load(Ordering::Relaxed);
         let target = replies() + count;
         let progress = async {
             while replies() < target {
@@ -107,7 +149,7 @@ impl ModelLoad {
         };
         tokio::time::timeout(WAIT_TIMEOUT, progress)
             .await
-            .with_context(|| format!("fewer than {count} operations succeeded in {WAIT_TIMEOUT:?}"))
+            .with_context(|| format!("fewer than {count} operations {event} in {WAIT_TIMEOUT:?}"))
     }
 
     /// Stops the clients, reads the final state of each episode, and returns the episodes.
@@ -156,6 +198,7 @@ impl LoadState {
             }
             let replies = operations.iter().filter(|operation| operation.has_reply()).count();
             self.replies.fetch_add(replies, Ordering::Relaxed);
+            self.failures.fetch_add(operations.len() - replies, Ordering::Relaxed);
             episode.operations.lock().extend(operations);
             drop(permits);
             let pause = rng.random_range(Duration::ZERO..=self.plan.pause_max);

@@ -11,7 +11,6 @@
 mod client;
 mod commands;
 mod episode;
-mod jobs;
 mod keyspace;
 mod load;
 mod runs;
@@ -21,6 +20,7 @@ mod verdict;
 
 pub(crate) use load::{ModelLoad, ModelPlan, TEAM_CLIENTS};
 pub(crate) use runs::{
-    ModelCommand, PeerResetsCommand, RESET_HOLD, RESETS_PER_ROUND, run, run_embedded, run_resets,
+    ModelCommand, PeerResetsCommand, RESET_HOLD, RESETS_PER_ROUND, run, run_embedded,
+    run_full_disk, run_resets,
 };
 pub(crate) use verdict::ModelStats;

@@ -5,26 +5,31 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
+use kvstore_testkit::Deployment;
 
-use super::jobs::JobCounts;
 use super::load::{ModelLoad, ModelPlan};
 use super::verdict::ModelStats;
+use crate::audit::stop_and_audit;
+use crate::filler::{DiskFiller, FreeSpace};
+use crate::mount::LoopDisk;
 use crate::postgres::deployment::{CacheMode, PostgresDeployment};
 use crate::postgres::injected_fault::InjectedFault;
-use crate::queues::deployment::QueueDeployment;
+use crate::queues::deployment::{QueueFault, configure};
 use crate::server::NodeClients;
 use crate::setup::TortureSetup;
-use crate::summary::{TestReport, TortureSummary};
+use crate::summary::{TestReport, TortureSummary, not_run};
 
 pub(crate) const RESETS_PER_ROUND: u32 = 10;
 /// How long the leader's replies are held before a reset loses them.
 pub(crate) const RESET_HOLD: Duration = Duration::from_millis(50);
 
-/// This many operations are enough for an episode of every family.
-const OPERATIONS_BEFORE_FAULT: usize = 1_000;
+/// This many operations before a fault are enough for an episode of every family.
+const OPERATIONS_PER_FAMILY: usize = 150;
 const OPERATIONS_AFTER_FAULT: usize = 300;
 const OPERATIONS_BEFORE_RESET: usize = 50;
+const FAILURES_ON_FULL_DISK: usize = 100;
 const PAGE_BYTES: u32 = 256;
+const DISK_MIB: u64 = 512;
 
 const POSTGRES_FAULTS: [InjectedFault; 4] = [
     InjectedFault::ResponsesLost,
@@ -38,7 +43,7 @@ const POSTGRES_FAULT_MS: std::ops::Range<u64> = 300..1_000;
 #[derive(Debug, Args)]
 pub(crate) struct ModelCommand {
     /// Comma-separated list of deployments to test.
-    #[arg(long, value_delimiter = ',', default_value = "single,cluster,postgres")]
+    #[arg(long, value_delimiter = ',', default_value = "single,full-disk,cluster,postgres")]
     deployments: Vec<DeploymentKind>,
     /// Number of rounds for each deployment. Each round injects one fault, and in a cluster it also
     /// resets ten peer connections.
@@ -57,6 +62,7 @@ pub(crate) struct PeerResetsCommand {
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum DeploymentKind {
     Single,
+    FullDisk,
     Cluster,
     Postgres,
 }
@@ -71,6 +77,9 @@ pub(crate) async fn run(
         let (name, result) = match deployment {
             DeploymentKind::Single => {
                 ("model on one node", run_embedded(setup, 1, rounds, None).await)
+            }
+            DeploymentKind::FullDisk => {
+                ("model on a full disk", run_full_disk(setup, rounds, None).await)
             }
             DeploymentKind::Cluster => {
                 ("model in a cluster", run_embedded(setup, 3, rounds, None).await)
@@ -88,76 +97,90 @@ pub(crate) async fn run_embedded(
     rounds: u32,
     mutant: Option<&str>,
 ) -> anyhow::Result<TestReport> {
-    let mut deployment = QueueDeployment::start(setup, nodes, PAGE_BYTES, mutant).await?;
-    let mut faults = deployment.fault_plan();
-    let clients = deployment.node_clients();
+    let mut deployment = configure(setup, "model", nodes, PAGE_BYTES, mutant)?;
+    deployment.start_all()?;
+    let mut faults = QueueFault::plan(nodes);
+    let clients = NodeClients::of(&deployment);
     let inject = async |load: &ModelLoad| {
         if nodes > 1 {
             reset_connections(&deployment, load, RESETS_PER_ROUND).await?;
         }
-        deployment.inject(faults.next().context("no faults")?).await?;
-        deployment.start_stopped_nodes().await
+        faults.next().context("no faults")?.inject(&mut deployment).await?;
+        deployment.start_all()
     };
-    let report = run_rounds(setup, &clients, rounds, inject).await?;
-    deployment.stop().await?;
-    Ok(report)
+    let report = run_rounds(setup, &clients, ModelPlan::MIXED, rounds, inject).await?;
+    stop_and_audit(&mut deployment).map(|()| report)
 }
 
-/// Resets peer connections under a nearly empty queue. With a mutant, the run ends as soon as a job
-/// has been lost or doubled.
-pub(crate) async fn run_resets(
+/// Tests a single node whose disk fills up. Reads must continue, and must not see a write that fails.
+pub(crate) async fn run_full_disk(
     setup: &TortureSetup,
-    planned: u32,
+    rounds: u32,
     mutant: Option<&str>,
 ) -> anyhow::Result<TestReport> {
-    let mut deployment = QueueDeployment::start(setup, 3, PAGE_BYTES, mutant).await?;
-    let mut counts = JobCounts::default();
-    let mut stats = ModelStats::default();
-    let mut violations = Vec::new();
-    let mut resets = 0;
-    while resets < planned && (mutant.is_none() || counts.is_exactly_once()) {
-        let load = ModelLoad::start(&deployment.node_clients(), ModelPlan::QUEUE);
-        let count = RESETS_PER_ROUND.min(planned - resets);
-        reset_connections(&deployment, &load, count).await?;
-        resets += count;
-        let episodes = load.finish().await?;
-        episodes.iter().for_each(|episode| counts.add(&episode.operations));
-        violations.extend(stats.verify(&episodes, &setup.scratch)?);
-    }
-    deployment.stop().await?;
-    let JobCounts { jobs, lost, doubled } = counts;
-    anyhow::ensure!(jobs > 0, "no job was pushed");
-    let summary = format!("{resets} resets, {jobs} jobs, {lost} lost, {doubled} doubled; {stats}");
-    if !counts.is_exactly_once() {
-        violations.insert(0, format!("jobs were not delivered exactly once: {summary}"));
-    }
-    Ok(TestReport::new(violations, summary))
+    let mut deployment = configure(setup, "full-disk", 1, PAGE_BYTES, mutant)?;
+    deployment.set("KVSTORE_FREE_SPACE_FLOOR_MB", "96");
+    let disks = match LoopDisk::for_each_node(&setup.scratch, &mut deployment, DISK_MIB)? {
+        Ok(disks) => disks,
+        Err(reason) => return not_run(reason),
+    };
+    // The node must be dropped before its disk.
+    let mut deployment = deployment;
+    deployment.start_all()?;
+    let filler = DiskFiller::new(&disks.first().context("no disk")?.path)?;
+    // Just below the floor, the server still accepts the writes that add no data.
+    let mut levels = [0, 70 << 20].into_iter().cycle();
+    let clients = NodeClients::of(&deployment);
+    let inject = async |load: &ModelLoad| {
+        filler.fill(FreeSpace::Bytes(levels.next().unwrap_or(0))).await?;
+        load.wait_for_failures(FAILURES_ON_FULL_DISK).await?;
+        load.wait_for_more(OPERATIONS_BEFORE_RESET).await.context("on the full disk")?;
+        filler.release().await?;
+        load.wait_for_more(OPERATIONS_AFTER_FAULT).await?;
+        QueueFault::AllKilled.inject(&mut deployment).await
+    };
+    let report = run_rounds(setup, &clients, ModelPlan::MIXED, rounds, inject).await?;
+    stop_and_audit(&mut deployment).map(|()| report)
+}
+
+/// Resets peer connections under a nearly empty queue, until a job is lost or doubled.
+pub(crate) async fn run_resets(
+    setup: &TortureSetup,
+    resets: u32,
+    mutant: Option<&str>,
+) -> anyhow::Result<TestReport> {
+    let mut deployment = configure(setup, "resets", 3, PAGE_BYTES, mutant)?;
+    deployment.start_all()?;
+    let (clients, rounds) = (NodeClients::of(&deployment), resets.div_ceil(RESETS_PER_ROUND));
+    let inject =
+        async |load: &ModelLoad| reset_connections(&deployment, load, RESETS_PER_ROUND).await;
+    let report = run_rounds(setup, &clients, ModelPlan::QUEUE, rounds, inject).await?;
+    stop_and_audit(&mut deployment).map(|()| report)
 }
 
 async fn run_postgres(setup: &TortureSetup, rounds: u32) -> anyhow::Result<TestReport> {
-    let mut deployment = PostgresDeployment::start(setup, "model", CacheMode::On, None).await?;
+    let mut deployment = PostgresDeployment::start(setup, "model", CacheMode::On, None)?;
     let mut faults = POSTGRES_FAULTS.into_iter().cycle();
-    let clients = deployment.node_clients();
+    let clients = NodeClients::of(&deployment.nodes);
     let inject = async |_: &ModelLoad| {
         faults.next().context("no faults")?.inject(&mut deployment, POSTGRES_FAULT_MS).await
     };
-    let report = run_rounds(setup, &clients, rounds, inject).await?;
-    let mut violations = Vec::new();
-    deployment.stop(&mut violations).await?;
-    Ok(report.with_violations(violations))
+    let report = run_rounds(setup, &clients, ModelPlan::MIXED, rounds, inject).await?;
+    Ok(deployment.finish(report))
 }
 
 /// Runs rounds until one of them finds a violation.
 async fn run_rounds(
     setup: &TortureSetup,
     nodes: &[NodeClients],
+    plan: ModelPlan,
     rounds: u32,
     mut inject: impl AsyncFnMut(&ModelLoad) -> anyhow::Result<()>,
 ) -> anyhow::Result<TestReport> {
     let mut stats = ModelStats::default();
     for round in 1..=rounds {
-        let load = ModelLoad::start(nodes, ModelPlan::MIXED);
-        load.wait_for_more(OPERATIONS_BEFORE_FAULT).await?;
+        let load = ModelLoad::start(nodes, plan);
+        load.wait_for_more(OPERATIONS_PER_FAMILY * plan.families.len()).await?;
         inject(&load).await.with_context(|| format!("round {round}"))?;
         load.wait_for_more(OPERATIONS_AFTER_FAULT).await?;
         let violations = stats.verify(&load.finish().await?, &setup.scratch)?;
@@ -165,18 +188,18 @@ async fn run_rounds(
             return Ok(TestReport::Failed(violations));
         }
     }
-    stats.check_coverage()?;
+    stats.check_coverage(plan.families)?;
     Ok(TestReport::Passed(format!("{rounds} rounds with faults; {stats}")))
 }
 
 async fn reset_connections(
-    deployment: &QueueDeployment,
+    deployment: &Deployment,
     load: &ModelLoad,
     count: u32,
 ) -> anyhow::Result<()> {
     for _ in 0..count {
         load.wait_for_more(OPERATIONS_BEFORE_RESET).await?;
-        deployment.reset_peer_connection(RESET_HOLD).await?;
+        deployment.node(deployment.leader()?.index).proxy.reset_one(RESET_HOLD).await?;
     }
     Ok(())
 }

@@ -1,7 +1,6 @@
 //! Tests the checker with short histories.
 
 use super::episode::{CallOutcome, ModelCall, ModelOperation, Route};
-use super::jobs::JobCounts;
 use super::verdict::check;
 
 /// Parses lines of the form `COMMAND -> OUTCOME`, where semicolons make a `MULTI` block. A line
@@ -120,10 +119,7 @@ fn search_that_gives_up_is_a_failure() {
 }
 
 #[test]
-fn lost_and_doubled_jobs_are_counted() {
-    let mut counts = JobCounts::default();
-    counts.add(&history(&["LPUSH @a v -> 1", "LRANGE @a 0 -1 -> []"]));
-    counts.add(&history(&["LPUSH @a v -> 1", "RPOP @a -> unknown", "LRANGE @a 0 -1 -> []"]));
-    counts.add(&history(&["LPUSH @a v -> 1", "BRPOP @a 1 -> ['@a','v']", "RPOP @a -> 'v'"]));
-    assert_eq!(counts, JobCounts { jobs: 3, lost: 1, doubled: 1 });
+fn increment_is_applied_exactly_once() {
+    assert_last_rejected(&["INCR @a -> 1", "& INCR @a -> 1"]);
+    assert_last_rejected(&["INCR @a -> unknown", "INCR @a -> 2", "GET @a -> '3'"]);
 }

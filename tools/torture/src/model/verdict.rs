@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
-use super::commands::MIXED;
+use super::commands::CommandFamily;
 use super::episode::{CallOutcome, Episode, ModelOperation, Route};
 use super::keyspace::Keyspace;
 use crate::linear::{
@@ -56,11 +56,12 @@ impl ModelStats {
     }
 
     /// Fails unless operations have succeeded on every route and every type of key.
-    pub(super) fn check_coverage(&self) -> anyhow::Result<()> {
-        for route in [Route::Redis, Route::Pipeline, Route::RedisOverHttp, Route::Rest] {
+    pub(super) fn check_coverage(&self, families: &[CommandFamily]) -> anyhow::Result<()> {
+        let pipeline = families.iter().any(|family| family.is_combined).then_some(Route::Pipeline);
+        for route in [Route::Redis, Route::RedisOverHttp, Route::Rest].into_iter().chain(pipeline) {
             anyhow::ensure!(self.replies.contains_key(&route), "no {route:?} request succeeded");
         }
-        for name in MIXED.iter().map(|family| family.name) {
+        for name in families.iter().map(|family| family.name) {
             anyhow::ensure!(self.families.contains(name), "no write to the {name} succeeded");
         }
         Ok(())

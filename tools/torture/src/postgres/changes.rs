@@ -11,6 +11,7 @@ use super::overtaking::{self, ForeignTransaction};
 use crate::feed::NodeWatchers;
 use crate::observe;
 use crate::round::{ALL_KINDS_TIMEOUT, RoundRunner};
+use crate::server::http_clients;
 use crate::summary::{TestReport, print_line};
 use crate::watcher::OnLostCursor;
 use crate::workload::{LoadConfig, RunningLoad};
@@ -30,7 +31,7 @@ pub(super) async fn run(
     deployment: &mut PostgresDeployment,
     changes: u64,
 ) -> anyhow::Result<TestReport> {
-    let clients = deployment.clients();
+    let clients = http_clients(&deployment.nodes);
     let reader = clients.first().context("no nodes")?;
     observe::clear(reader).await?;
     let watchers = NodeWatchers::start(&clients, OnLostCursor::Fails).await?;
@@ -99,15 +100,15 @@ async fn kill_and_restart(
     node: usize,
     restart_at: u64,
 ) -> anyhow::Result<()> {
-    deployment.node(node)?.kill().await?;
+    deployment.nodes.kill_nodes(&[node]);
     let (killed, acknowledged) = (watchers.progress(node)?, load.shared.counts.snapshot());
-    print_line(&format!("changes: killed node-{} after {} changes", node + 1, killed.changes()));
+    print_line(&format!("changes: killed node {node} after {} changes", killed.changes()));
     RoundRunner::wait_for_all_kinds_since(load, &acknowledged, ALL_KINDS_TIMEOUT).await?;
     watchers
         .wait_for(node, "continue on the other node", |now| now.from_others > killed.from_others)
         .await?;
     wait_for_changes(watchers, node, restart_at).await?;
-    deployment.node(node)?.start().await?;
+    deployment.nodes.start_nodes(&[node])?;
     let restarted = watchers.progress(node)?;
     watchers.wait_for(node, "return to its node", |now| now.from_own > restarted.from_own).await
 }

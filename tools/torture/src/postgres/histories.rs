@@ -8,10 +8,11 @@ use std::time::Duration;
 use rand::seq::SliceRandom as _;
 use tokio::time::Instant;
 
-use super::deployment::{CacheMode, DatabaseUnderTest, PostgresDeployment};
+use super::deployment::{CacheMode, PostgresDeployment};
 use super::injected_fault::InjectedFault;
 use crate::histories::{Coverage, FaultSpan, HistoryStats, Recording, plan, random_duration};
 use crate::random;
+use crate::server::http_clients;
 use crate::summary::{TestReport, print_line};
 
 /// The minimum duration of a history.
@@ -35,7 +36,7 @@ pub(super) async fn run(
     let (mut violations, mut stats, mut injected) =
         (Vec::new(), HistoryStats::default(), BTreeMap::new());
     for history in 1..=histories {
-        let recording = Recording::start(plan(deployment.clients(), history)?);
+        let recording = Recording::start(plan(http_clients(&deployment.nodes), history)?);
         let spans = inject_faults(
             deployment,
             &plan_faults(deployment, cache, history)?,
@@ -78,9 +79,9 @@ fn plan_faults(
     } else {
         InjectedFault::REDIS.to_vec()
     };
-    planned_faults.push(match (&deployment.database, history % 3) {
-        (DatabaseUnderTest::External, _) | (_, 0) => InjectedFault::one_of(&InjectedFault::NODES)?,
-        (DatabaseUnderTest::Managed(_), _) => InjectedFault::one_of(&InjectedFault::POSTGRES)?,
+    planned_faults.push(match (deployment.is_external(), history % 3) {
+        (true, _) | (_, 0) => InjectedFault::one_of(&InjectedFault::NODES)?,
+        (false, _) => InjectedFault::one_of(&InjectedFault::POSTGRES)?,
     });
     planned_faults.shuffle(&mut random::rng());
     Ok(planned_faults)

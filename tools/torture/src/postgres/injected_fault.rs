@@ -13,7 +13,7 @@ use rand::seq::IndexedRandom as _;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use super::deployment::{DatabaseUnderTest, PostgresDeployment};
+use super::deployment::PostgresDeployment;
 use crate::histories::random_duration;
 use crate::random;
 
@@ -73,7 +73,8 @@ impl InjectedFault {
         deployment: &mut PostgresDeployment,
         duration: std::ops::Range<u64>,
     ) -> anyhow::Result<()> {
-        let index = random::rng().random_range(0..deployment.nodes.len());
+        let index = random::rng().random_range(0..deployment.nodes.count());
+        let redis_proxy = deployment.redis_proxies.get(index).context("no such node")?;
         let duration = random_duration(duration);
         match self {
             Self::PostgresKilled => {
@@ -100,14 +101,15 @@ impl InjectedFault {
                 Ok(())
             }
             Self::NodeKilled => {
-                deployment.node(index)?.kill().await?;
+                deployment.nodes.kill_nodes(&[index]);
                 tokio::time::sleep(duration).await;
-                deployment.node(index)?.start().await
+                deployment.nodes.start_nodes(&[index])
             }
             Self::NodePaused => {
-                deployment.node(index)?.running()?.process.signal(Signal::STOP)?;
+                deployment.nodes.node(index).signal(Signal::STOP);
                 tokio::time::sleep(duration).await;
-                deployment.node(index)?.running()?.process.signal(Signal::CONT)
+                deployment.nodes.node(index).signal(Signal::CONT);
+                deployment.nodes.node_mut(index).check_running()
             }
             Self::RedisKilled => {
                 block_in_place(|| deployment.redis.kill())?;
@@ -122,15 +124,15 @@ impl InjectedFault {
             Self::RedisFlushed => send_command(&deployment.redis, "FLUSHALL"),
             Self::RedisSaved => send_command(&deployment.redis, "SAVE"),
             Self::RedisRefused => {
-                deployment.node(index)?.redis_proxy.refuse();
+                redis_proxy.refuse();
                 tokio::time::sleep(duration).await;
-                deployment.node(index)?.redis_proxy.heal();
+                redis_proxy.heal();
                 Ok(())
             }
             Self::RedisPartitioned => {
-                deployment.node(index)?.redis_proxy.set_both(TrafficFlow::Hold);
+                redis_proxy.set_both(TrafficFlow::Hold);
                 tokio::time::sleep(duration).await;
-                deployment.node(index)?.redis_proxy.heal();
+                redis_proxy.heal();
                 Ok(())
             }
         }
@@ -143,20 +145,14 @@ impl InjectedFault {
 }
 
 fn managed_postgres(deployment: &PostgresDeployment) -> anyhow::Result<&PostgresServer> {
-    match &deployment.database {
-        DatabaseUnderTest::Managed(postgres) => Ok(postgres),
-        DatabaseUnderTest::External => {
-            anyhow::bail!("cannot inject faults into an external database")
-        }
-    }
+    Ok(deployment.managed_database().context("cannot inject faults into an external database")?.0)
 }
 
 /// Returns the proxy between a node and PostgreSQL.
-fn postgres_proxy(deployment: &mut PostgresDeployment, index: usize) -> anyhow::Result<&Proxy> {
+fn postgres_proxy(deployment: &PostgresDeployment, index: usize) -> anyhow::Result<&Proxy> {
     deployment
-        .node(index)?
-        .postgres_proxy
-        .as_ref()
+        .postgres_proxies
+        .get(index)
         .context("an external database has no proxy for injecting faults")
 }
 

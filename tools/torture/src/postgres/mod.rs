@@ -80,8 +80,7 @@ async fn run_restarts(
         &format!("restarts-{cache:?}"),
         cache,
         options.database_url.as_deref(),
-    )
-    .await?;
+    )?;
     // The restarts are divided among the values of `--cache`.
     let restarts_per_mode = options.restarts.div_ceil(u32::try_from(options.cache.len().max(1))?);
     let missing_feed = deployment.missing_feed().await?;
@@ -90,7 +89,7 @@ async fn run_restarts(
         summary.add("watchers during the cycles", Ok(TestReport::NotRun(reason)));
     }
     let report = restarts::run(&mut deployment, restarts_per_mode, has_feed).await?;
-    finish(deployment, report).await
+    Ok(deployment.finish(report))
 }
 
 async fn run_histories(
@@ -103,10 +102,9 @@ async fn run_histories(
         &format!("histories-{cache:?}"),
         cache,
         options.database_url.as_deref(),
-    )
-    .await?;
+    )?;
     let report = histories::run(&mut deployment, cache, options.histories, &setup.scratch).await?;
-    finish(deployment, report).await
+    Ok(deployment.finish(report))
 }
 
 async fn run_changes(
@@ -115,17 +113,10 @@ async fn run_changes(
 ) -> anyhow::Result<TestReport> {
     // The feed is read from the database, so a cache would only slow this test down.
     let url = options.database_url.as_deref();
-    let mut deployment = PostgresDeployment::start(setup, "changes", CacheMode::Off, url).await?;
+    let mut deployment = PostgresDeployment::start(setup, "changes", CacheMode::Off, url)?;
     let report = match deployment.missing_feed().await? {
         Some(reason) => TestReport::NotRun(reason),
         None => changes::run(&mut deployment, options.changes).await?,
     };
-    finish(deployment, report).await
-}
-
-/// Stops the deployment. A node that does not exit cleanly counts as a violation.
-async fn finish(deployment: PostgresDeployment, report: TestReport) -> anyhow::Result<TestReport> {
-    let mut violations = Vec::new();
-    deployment.stop(&mut violations).await?;
-    Ok(report.with_violations(violations))
+    Ok(deployment.finish(report))
 }

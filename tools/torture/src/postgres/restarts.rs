@@ -9,10 +9,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::time::Instant;
 
-use super::deployment::{DatabaseUnderTest, PostgresDeployment};
+use super::deployment::PostgresDeployment;
 use super::injected_fault::InjectedFault;
 use crate::feed::NodeWatchers;
 use crate::round::{ALL_KINDS_TIMEOUT, RoundRunner};
+use crate::server::http_clients;
 use crate::summary::{TestReport, print_line};
 use crate::watcher::OnLostCursor;
 use crate::workload::RunningLoad;
@@ -47,11 +48,12 @@ pub(super) async fn run(
     has_feed: bool,
 ) -> anyhow::Result<TestReport> {
     let mut cycles = RestartCycles::default();
-    if let Some(client) = deployment.clients().first() {
+    if let Some(client) = http_clients(&deployment.nodes).first() {
         observe::clear(client).await?;
     }
     if has_feed {
-        let watchers = NodeWatchers::start(&deployment.clients(), OnLostCursor::Fails).await?;
+        let watchers =
+            NodeWatchers::start(&http_clients(&deployment.nodes), OnLostCursor::Fails).await?;
         cycles.rounds.node_watchers = Some(watchers);
     }
     for cycle in 1..=restarts {
@@ -76,21 +78,19 @@ impl RestartCycles {
         deployment: &mut PostgresDeployment,
         cycle: u32,
     ) -> anyhow::Result<()> {
-        let clients = deployment.clients();
+        let clients = http_clients(&deployment.nodes);
         let load = self.rounds.start_load(&clients);
         RoundRunner::wait_for_all_kinds(&load, histories::random_duration(LOAD_MS)).await?;
-        let secondary_fault = match (cycle % 3, &deployment.database) {
-            (0, _) | (1, DatabaseUnderTest::External) => {
-                InjectedFault::one_of(&InjectedFault::NODES)?
-            }
-            (1, DatabaseUnderTest::Managed(_)) => InjectedFault::ResponsesLost,
+        let secondary_fault = match (cycle % 3, deployment.is_external()) {
+            (0, _) | (1, true) => InjectedFault::one_of(&InjectedFault::NODES)?,
+            (1, false) => InjectedFault::ResponsesLost,
             _ => InjectedFault::one_of(&InjectedFault::REDIS)?,
         };
         let before = load.shared.counts.total();
         self.inject(deployment, secondary_fault).await?;
         self.during_faults += load.shared.counts.total() - before;
         tokio::time::sleep(histories::random_duration(LOAD_MS)).await;
-        if matches!(deployment.database, DatabaseUnderTest::Managed(_)) {
+        if !deployment.is_external() {
             if cycle.is_multiple_of(PARTITION_EVERY) {
                 self.inject(deployment, InjectedFault::PostgresPartitioned).await?;
             }
@@ -143,7 +143,7 @@ impl RestartCycles {
             |fault: &InjectedFault| self.injected.get(fault).copied().unwrap_or_default();
         let database_restarts =
             count_of(&InjectedFault::PostgresKilled) + count_of(&InjectedFault::PostgresRestarted);
-        if matches!(deployment.database, DatabaseUnderTest::Managed(_))
+        if !deployment.is_external()
             && database_restarts < restarts
             && self.rounds.violations.is_empty()
         {
@@ -160,11 +160,8 @@ impl RestartCycles {
         }
         let injected: Vec<String> =
             self.injected.iter().map(|(fault, times)| format!("{fault} {times} times")).collect();
-        let since = if matches!(deployment.database, DatabaseUnderTest::Managed(_)) {
-            "PostgreSQL's startup"
-        } else {
-            "the end of a fault"
-        };
+        let since =
+            if !deployment.is_external() { "PostgreSQL's startup" } else { "the end of a fault" };
         let summary = format!(
             "{}; all kinds of writes resumed within {:.2?} of {since}; {}; {} requests were \
              acknowledged during faults in other components",

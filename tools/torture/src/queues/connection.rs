@@ -4,12 +4,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use kvstore_testkit::WAIT_TIMEOUT;
+use kvstore_testkit::{Deployment, WAIT_TIMEOUT};
 use rand::Rng as _;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, Pipeline, RedisError, ToRedisArgs};
 
 use crate::random;
+use crate::server::NodeClients;
 
 /// A client changes its node after this many requests on average, so that a restarted node gets
 /// clients again.
@@ -29,7 +30,8 @@ enum RequestFailure {
 }
 
 impl QueueConnection {
-    pub(super) fn new(nodes: Vec<redis::Client>) -> Self {
+    pub(super) fn new(deployment: &Deployment) -> Self {
+        let nodes = NodeClients::of(deployment).into_iter().map(|node| node.redis).collect();
         Self { nodes, current: None }
     }
 

@@ -23,9 +23,10 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use kvstore_testkit::Deployment;
 use rand::Rng as _;
 
-use self::deployment::{QueueDeployment, QueueFault};
+use self::deployment::QueueFault;
 use self::parts::PartCounter;
 use self::workload::QueueWorkload;
 use crate::random;
@@ -93,7 +94,8 @@ async fn run_deployment(
         "the test needs at least one fault and {JOBS_PER_FAULT_MIN} jobs per fault; change --jobs \
          or --faults"
     );
-    let mut deployment = QueueDeployment::start(setup, nodes, options.page_bytes, mutant).await?;
+    let mut deployment = deployment::configure(setup, "queues", nodes, options.page_bytes, mutant)?;
+    deployment.start_all()?;
     let parts = PartCounter::calibrate(&deployment, &setup.scratch).await?;
     let backlog = (options.jobs / options.faults / 4).min(BACKLOG_MAX);
     let mut workload = QueueWorkload::start(&deployment, backlog);
@@ -101,7 +103,7 @@ async fn run_deployment(
         let faults = run_rounds(&mut deployment, &mut workload, options).await?;
         let work = workload.stop_and_verify().await?;
         let collected = parts.check_all_collected(&deployment, options.jobs).await?;
-        deployment.stop().await?;
+        crate::audit::stop_and_audit(&mut deployment)?;
         anyhow::Ok(format!("{faults}; {work}; {collected} parts collected at the end"))
     };
     Ok(match result.await {
@@ -115,29 +117,29 @@ async fn run_deployment(
 /// only after the fault. Jobs are therefore pushed and finished both before and after the fault,
 /// however fast the machine is. The churn clients must also make progress before and after it.
 async fn run_rounds(
-    deployment: &mut QueueDeployment,
+    deployment: &mut Deployment,
     workload: &mut QueueWorkload,
     options: &QueuesTortureCommand,
 ) -> anyhow::Result<String> {
     let mut injected = BTreeMap::<QueueFault, usize>::new();
-    for (round, fault) in deployment.fault_plan().take(options.faults).enumerate() {
+    for (round, fault) in QueueFault::plan(deployment.count()).take(options.faults).enumerate() {
         let [first, end] = [round, round + 1].map(|round| options.jobs * round / options.faults);
         let eighth = (end - first) / 8;
         let result = async {
             workload.wait_for_churn().await?;
             workload.release_jobs(end - 2 * eighth);
             workload.wait_for_jobs(first + random::rng().random_range(eighth..3 * eighth)).await?;
-            deployment.inject(fault).await?;
+            fault.inject(deployment).await?;
             workload.release_jobs(end);
             workload.wait_for_jobs(end - eighth).await?;
             workload.wait_for_churn().await?;
-            deployment.start_stopped_nodes().await?;
+            deployment.start_all()?;
             workload.wait_for_jobs(end).await
         };
-        result.await.with_context(|| format!("round {} ({fault})", round + 1))?;
+        result.await.with_context(|| format!("round {} ({fault:?})", round + 1))?;
         *injected.entry(fault).or_default() += 1;
     }
     let counts: Vec<_> =
-        injected.iter().map(|(fault, times)| format!("{times} × {fault}")).collect();
+        injected.iter().map(|(fault, times)| format!("{times} × {fault:?}")).collect();
     Ok(counts.join(", "))
 }

@@ -9,11 +9,10 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use kvstore_testkit::{LaunchConfig, WAIT_TIMEOUT, eventually};
+use kvstore_testkit::{Deployment, LaunchConfig, WAIT_TIMEOUT, eventually};
 use tokio::process::Command;
 
-use super::connection::command;
-use super::deployment::QueueDeployment;
+use super::connection::{QueueConnection, command};
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
@@ -25,11 +24,8 @@ pub(super) struct PartCounter {
 
 impl PartCounter {
     /// Counts the records of a new deployment, once it accepts collections.
-    pub(super) async fn calibrate(
-        deployment: &QueueDeployment,
-        scratch: &Path,
-    ) -> anyhow::Result<Self> {
-        let mut connection = deployment.connection();
+    pub(super) async fn calibrate(deployment: &Deployment, scratch: &Path) -> anyhow::Result<Self> {
+        let mut connection = QueueConnection::new(deployment);
         // A cluster first has to record that all of its members support collections.
         eventually("collections to be enabled", async || {
             connection.send::<u64>(command(("LPUSH", "probe", "element"))).await
@@ -37,7 +33,7 @@ impl PartCounter {
         .await?;
         connection.send::<u64>(command(("DEL", "probe"))).await?;
         let mut counter = Self { backup: scratch.join("queues-backup"), empty: 0 };
-        counter.empty = counter.count(deployment.launches().next().context("no nodes")?).await?;
+        counter.empty = counter.count(&deployment.node(0).launch).await?;
         Ok(counter)
     }
 
@@ -45,18 +41,18 @@ impl PartCounter {
     /// the deletion.
     pub(super) async fn check_all_collected(
         &self,
-        deployment: &QueueDeployment,
+        deployment: &Deployment,
         jobs: usize,
     ) -> anyhow::Result<usize> {
-        let mut connection = deployment.connection();
+        let mut connection = QueueConnection::new(deployment);
         let keys: Vec<String> = connection.send(command(("KEYS", "*"))).await?;
-        let records = self.count(deployment.launches().next().context("no nodes")?).await?;
+        let records = self.count(&deployment.node(0).launch).await?;
         let parts = records.saturating_sub(keys.len());
         // Check that the count includes parts, because otherwise the wait below would prove
         // nothing. Each job has at least one part, which is its entry in a member index.
         ensure!(parts >= jobs, "a backup has only {parts} parts for {jobs} jobs");
         connection.send::<u64>(command(("DEL", keys))).await?;
-        for launch in deployment.launches() {
+        for launch in &deployment.launches() {
             self.wait_until_empty(launch).await?;
         }
         Ok(parts)

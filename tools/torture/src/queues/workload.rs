@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use kvstore_testkit::Deployment;
 use kvstore_testkit::WAIT_TIMEOUT;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -12,7 +13,6 @@ use tokio::task::JoinSet;
 use super::churn::{self, ChurnedCollection};
 use super::connection::QueueConnection;
 use super::contents::RedisType;
-use super::deployment::QueueDeployment;
 use super::jobs::{self, PRODUCERS, WORKERS};
 use super::ledger::JobLedger;
 
@@ -38,12 +38,12 @@ struct QueueProgress {
 
 impl QueueWorkload {
     /// Starts the clients. The producers wait for [`Self::release_jobs`].
-    pub(super) fn start(deployment: &QueueDeployment, backlog_max: usize) -> Self {
+    pub(super) fn start(deployment: &Deployment, backlog_max: usize) -> Self {
         let (renames, recreations, stopped) = Default::default();
         let ledger = Mutex::new(JobLedger::new(backlog_max));
         let progress = Arc::new(QueueProgress { ledger, renames, recreations, stopped });
         let mut clients = JoinSet::new();
-        let handles = || (deployment.connection(), Arc::clone(&progress));
+        let handles = || (QueueConnection::new(deployment), Arc::clone(&progress));
         for number in 0..PRODUCERS {
             let (connection, shared) = handles();
             clients.spawn(async move {
@@ -74,7 +74,7 @@ impl QueueWorkload {
                 result.context("a client that recreates collections failed")
             });
         }
-        Self { progress, clients, connection: deployment.connection() }
+        Self { progress, clients, connection: QueueConnection::new(deployment) }
     }
 
     /// Lets the producers continue until they have pushed `total` jobs.

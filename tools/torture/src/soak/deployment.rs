@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kvstore_client::{Client, ClientOptions};
-use kvstore_testkit::{ChildProcess, LaunchConfig, TestCa, eventually, free_port};
+use kvstore_testkit::{ChildProcess, Deployment, TestCa, eventually, free_port};
 use tokio::process::Command;
 
 use crate::setup::TortureSetup;
@@ -13,19 +13,12 @@ const ROOT_TOKEN: &str = "the-root-token-of-the-soak-test";
 const HAPROXY_EXAMPLE: &str = include_str!("../../../../examples/haproxy/haproxy.cfg");
 
 pub(super) struct SoakDeployment {
-    pub(super) nodes: Vec<SoakNode>,
+    pub(super) nodes: Deployment,
     pub(super) ca: TestCa,
     pub(super) archive: PathBuf,
     pub(super) http_front: String,
     pub(super) redis_front: String,
     _haproxy: ChildProcess,
-}
-
-pub(super) struct SoakNode {
-    pub(super) launch: LaunchConfig,
-    pub(super) process: ChildProcess,
-    pub(super) url: String,
-    ca_file: PathBuf,
 }
 
 impl SoakDeployment {
@@ -39,26 +32,21 @@ impl SoakDeployment {
         let mut haproxy = haproxy(&setup.scratch, &ca)?;
         haproxy.env("FRONT", &http_front).env("REDIS_FRONT", &redis_front);
 
-        let launches = LaunchConfig::cluster(&setup.binary, &setup.scratch, "node", 3)?;
-        let members: Vec<_> = launches.iter().map(https_url).collect();
-        let mut nodes = Vec::new();
-        for (number, mut launch) in (1..).zip(launches) {
-            let redis = free_address()?;
-            haproxy.env(format!("NODE_{number}"), format!("127.0.0.1:{}", launch.port()));
-            haproxy.env(format!("REDIS_{number}"), &redis);
-            launch.set_members(&members);
-            launch.environment.extend([
-                ("KVSTORE_REDIS_LISTEN", redis.into()),
-                ("KVSTORE_TLS_CERT", certificate.clone().into()),
-                ("KVSTORE_TLS_KEY", key.clone().into()),
-                ("KVSTORE_CA_FILE", ca.file().into()),
-                ("KVSTORE_TOKEN", ROOT_TOKEN.into()),
-                ("KVSTORE_CLUSTER_SECRET", "the-shared-secret-of-the-soak-test".into()),
-                ("KVSTORE_ARCHIVE", archive.clone().into()),
-                ("KVSTORE_MEMORY_MB", "128".into()),
-            ]);
-            nodes.push(SoakNode::start(launch, &ca).await?);
+        // The spare machine serves the restored archive.
+        let mut nodes = setup.deployment("node", 3, 1)?;
+        nodes.set("KVSTORE_TLS_CERT", certificate);
+        nodes.set("KVSTORE_TLS_KEY", key);
+        nodes.set("KVSTORE_CA_FILE", ca.file());
+        nodes.set("KVSTORE_TOKEN", ROOT_TOKEN);
+        nodes.set("KVSTORE_CLUSTER_SECRET", "the-shared-secret-of-the-soak-test");
+        nodes.set("KVSTORE_ARCHIVE", &archive);
+        nodes.set("KVSTORE_MEMORY_MB", "128");
+        for (number, node) in (1..).zip(&mut nodes.nodes) {
+            haproxy.env(format!("NODE_{number}"), node.address());
+            haproxy.env(format!("REDIS_{number}"), &node.redis_address);
+            node.url = format!("https://{}", node.address());
         }
+        nodes.start_nodes(&nodes.all())?;
         let _haproxy =
             ChildProcess::start("HAProxy", haproxy, Some(&setup.scratch.join("haproxy.log")))?;
         let deployment = Self { nodes, ca, archive, http_front, redis_front, _haproxy };
@@ -66,21 +54,14 @@ impl SoakDeployment {
         Ok(deployment)
     }
 
-    pub(super) fn node(&mut self, index: usize) -> anyhow::Result<&mut SoakNode> {
-        self.nodes.get_mut(index).context("no such node")
-    }
-
-    pub(super) async fn lead(&mut self, index: usize) -> anyhow::Result<()> {
-        let node = self.node(index)?;
-        node.run(&["cluster", "lead", &node.member_id().await?]).await
+    pub(super) async fn lead(&self, index: usize) -> anyhow::Result<()> {
+        self.run(index, &["cluster", "lead", &self.member_id(index).await?]).await
     }
 
     pub(super) async fn wait_until_healthy(&self) -> anyhow::Result<()> {
-        for node in &self.nodes {
-            eventually("a healthy cluster", async || {
-                node.run(&["cluster", "status", "--check"]).await
-            })
-            .await?;
+        for index in self.nodes.all() {
+            let check = async || self.run(index, &["cluster", "status", "--check"]).await;
+            eventually("a healthy cluster", check).await?;
         }
         Ok(())
     }
@@ -91,57 +72,40 @@ impl SoakDeployment {
         name: &str,
         prefixes: &[&str],
     ) -> anyhow::Result<String> {
-        let node = self.nodes.first().context("no nodes")?;
-        let mut command = node.command(&["token", "create", name, "--rights", "read,write"]);
+        let mut command = self.command(0, &["token", "create", name, "--rights", "read,write"]);
         let output =
             command.args(prefixes.iter().flat_map(|prefix| ["--prefix", prefix])).output().await?;
         anyhow::ensure!(output.status.success(), "cannot create a token: {output:?}");
         let token = String::from_utf8(output.stdout)?.trim().to_owned();
-        for node in &self.nodes {
-            let client = node.client(&token)?;
+        for index in self.nodes.all() {
+            let client = self.client(index, &token)?;
             eventually("the token to reach a node", async || Ok(client.access().await?)).await?;
         }
         Ok(token)
     }
-}
 
-impl SoakNode {
-    pub(super) async fn start(launch: LaunchConfig, ca: &TestCa) -> anyhow::Result<Self> {
-        Ok(Self {
-            process: launch.start().await?,
-            url: https_url(&launch),
-            launch,
-            ca_file: ca.file(),
-        })
-    }
-
-    pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
-        let status = self.process.stop().await?;
-        anyhow::ensure!(status.success(), "{} exited with {status} after SIGTERM", self.url);
-        Ok(())
-    }
-
-    /// Returns a `kvstore` command that connects to this node with the root token.
-    pub(super) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = self.launch.command();
-        command.args(arguments).env("KVSTORE_URL", &self.url).kill_on_drop(true);
-        command.env("KVSTORE_TOKEN", ROOT_TOKEN).env("KVSTORE_CA_FILE", &self.ca_file);
+    /// Returns a `kvstore` command that connects to a node with the root token.
+    pub(super) fn command(&self, index: usize, arguments: &[&str]) -> Command {
+        let node = self.nodes.node(index);
+        let mut command = node.launch.command();
+        command.args(arguments).env("KVSTORE_URL", &node.url).kill_on_drop(true);
+        command.env("KVSTORE_TOKEN", ROOT_TOKEN).env("KVSTORE_CA_FILE", self.ca.file());
         command
     }
 
-    pub(super) async fn run(&self, arguments: &[&str]) -> anyhow::Result<()> {
-        crate::command::run(self.command(arguments)).await
+    pub(super) async fn run(&self, index: usize, arguments: &[&str]) -> anyhow::Result<()> {
+        crate::command::run(self.command(index, arguments)).await
     }
 
-    fn client(&self, token: &str) -> anyhow::Result<Client> {
-        let (token, ca_file) = (Some(token.into()), Some(self.ca_file.clone()));
+    fn client(&self, index: usize, token: &str) -> anyhow::Result<Client> {
+        let (token, ca_file) = (Some(token.into()), Some(self.ca.file()));
         let options = ClientOptions { token, ca_file, ..ClientOptions::default() };
-        Ok(Client::with_options(&self.url, &options)?)
+        Ok(Client::with_options(&self.nodes.node(index).url, &options)?)
     }
 
-    pub(super) async fn member_id(&self) -> anyhow::Result<String> {
-        let members = self.client(ROOT_TOKEN)?.members().await?;
-        let member = members.into_iter().find(|member| member.url == self.url);
+    pub(super) async fn member_id(&self, index: usize) -> anyhow::Result<String> {
+        let members = self.client(index, ROOT_TOKEN)?.members().await?;
+        let member = members.into_iter().find(|member| member.url == self.nodes.node(index).url);
         Ok(member.context("the node is not a member")?.id)
     }
 }
@@ -155,15 +119,11 @@ fn haproxy(dir: &Path, ca: &TestCa) -> anyhow::Result<std::process::Command> {
             r#"default-server ssl verify required ca-file "${CA}" check"#,
         );
     std::fs::write(dir.join("haproxy.cfg"), configuration)?;
-    let mut command = std::process::Command::new("/usr/sbin/haproxy");
+    let mut command = std::process::Command::new(kvstore_testkit::find_program("haproxy")?);
     command.args(["-db", "-f", "haproxy.cfg"]).current_dir(dir).env("CA", ca.file());
     Ok(command)
 }
 
 fn free_address() -> anyhow::Result<String> {
     Ok(format!("127.0.0.1:{}", free_port()?))
-}
-
-fn https_url(launch: &LaunchConfig) -> String {
-    format!("https://127.0.0.1:{}", launch.port())
 }

@@ -48,19 +48,17 @@ impl SoakFault {
         if self.is_leader {
             deployment.lead(self.node).await?;
         }
-        let node = deployment.node(self.node)?;
-        let (id, url) = (node.member_id().await?, node.url.clone());
+        let id = deployment.member_id(self.node).await?;
         match self.kind {
-            FaultKind::Restart => node.stop().await?,
-            FaultKind::Kill | FaultKind::Replace => node.process.kill().await?,
-        }
-        if self.kind == FaultKind::Replace {
-            std::fs::remove_dir_all(&node.launch.data_dir)?;
+            FaultKind::Restart => deployment.nodes.node_mut(self.node).stop()?,
+            FaultKind::Kill => deployment.nodes.kill_nodes(&[self.node]),
+            FaultKind::Replace => deployment.nodes.node_mut(self.node).wipe()?,
         }
         sleep(DOWNTIME).await;
-        node.process = node.launch.start().await?;
+        deployment.nodes.start_nodes(&[self.node])?;
         if self.kind == FaultKind::Replace {
-            deployment.node(SURVIVOR)?.run(&["cluster", "replace", &id, &url]).await?;
+            let url = &deployment.nodes.node(self.node).url;
+            deployment.run(SURVIVOR, &["cluster", "replace", &id, url]).await?;
         }
         deployment.wait_until_healthy().await?;
         deployment.lead(SURVIVOR).await

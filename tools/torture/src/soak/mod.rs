@@ -48,7 +48,7 @@ pub(crate) async fn run(setup: &TortureSetup, options: &SoakCommand) -> anyhow::
     timeline.requests = application.requests()?;
     std::fs::write(&options.svg, chart::draw(&timeline))?;
     violations.extend(timeline.judge());
-    let compared = restore::compare(setup, deployment).await;
+    let compared = restore::compare(deployment).await;
     violations.extend(compared.unwrap_or_else(|error| vec![format!("restoring: {error:#}")]));
     let summary = format!(
         "{} requests and {} faults in {} minutes, charted in {}",
@@ -72,8 +72,8 @@ async fn observe(
     let mut schedule = faults::schedule(duration).peekable();
     while started.elapsed() < duration {
         application.process.check_running()?;
-        for (node, samples) in deployment.nodes.iter_mut().zip(&mut timeline.usage) {
-            node.process.check_running()?;
+        for (node, samples) in deployment.nodes.nodes.iter_mut().zip(&mut timeline.usage) {
+            node.check_running()?;
             samples.push(usage::measure(node, unix_seconds())?);
         }
         if let Some((_, fault)) = schedule.next_if(|(due, _)| started.elapsed() >= *due) {

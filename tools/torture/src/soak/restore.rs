@@ -11,8 +11,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use super::deployment::{SoakDeployment, SoakNode};
-use crate::setup::TortureSetup;
+use super::deployment::SoakDeployment;
 use crate::summary::print_line;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -23,28 +22,24 @@ struct ExportedLine {
 }
 
 /// Returns the differences in keys, values, versions, revisions and timestamps.
-pub(super) async fn compare(
-    setup: &TortureSetup,
-    mut deployment: SoakDeployment,
-) -> anyhow::Result<Vec<String>> {
+pub(super) async fn compare(mut deployment: SoakDeployment) -> anyhow::Result<Vec<String>> {
     let mut exports = Vec::new();
-    for node in &deployment.nodes {
-        exports.push(export(node).await?);
+    for index in deployment.nodes.all() {
+        exports.push(export(&deployment, index).await?);
     }
-    for node in &mut deployment.nodes {
-        node.stop().await?;
-    }
+    deployment.nodes.stop_all()?;
 
-    let mut launch = setup.launch("restored")?;
-    launch.environment = deployment.node(0)?.launch.environment.clone();
+    let spare = deployment.nodes.count();
+    let mut launch = deployment.nodes.node(spare).launch.clone();
     launch.environment.retain(|name, _| name.contains("TLS") || name.contains("TOKEN"));
     let mut restore = launch.command();
     restore.arg("restore").arg(&deployment.archive).arg("--data-dir").arg(&launch.data_dir);
     crate::command::run(restore).await?;
-    let restored = export(&SoakNode::start(launch, &deployment.ca).await?).await?;
+    let _server = launch.start().await?;
+    let restored = export(&deployment, spare).await?;
     print_line(&format!("checked: {} exported lines of the restored archive", restored.len()));
 
-    crate::audit::audit(&Vec::from_iter(deployment.nodes.iter().map(|node| node.launch.clone())))?;
+    crate::audit::audit(&deployment.nodes.launches())?;
 
     // Entries have continued to expire between the exports.
     let now = Timestamp::now();
@@ -58,8 +53,12 @@ pub(super) async fn compare(
     Ok(differences)
 }
 
-async fn export(node: &SoakNode) -> anyhow::Result<BTreeSet<ExportedLine>> {
-    let mut command = node.command(&["export", "--with-metadata", "--progress", "none"]);
+async fn export(
+    deployment: &SoakDeployment,
+    index: usize,
+) -> anyhow::Result<BTreeSet<ExportedLine>> {
+    let mut command =
+        deployment.command(index, &["export", "--with-metadata", "--progress", "none"]);
     let mut child = command.stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("no output")?).lines();
     let mut exported = BTreeSet::new();
@@ -74,8 +73,7 @@ async fn export(node: &SoakNode) -> anyhow::Result<BTreeSet<ExportedLine>> {
     }
     anyhow::ensure!(
         child.wait().await?.success() && !exported.is_empty(),
-        "cannot export {}",
-        node.url
+        "cannot export node {index}"
     );
     Ok(exported)
 }

@@ -5,8 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-
-use super::deployment::SoakNode;
+use kvstore_testkit::Node;
 
 pub(super) struct UsageSample {
     pub(super) time: f64,
@@ -23,8 +22,9 @@ pub(super) const RESOURCES: [(&str, Reading); 3] = [
     ("Open files and sockets", |sample| sample.open_files),
 ];
 
-pub(super) fn measure(node: &SoakNode, time: f64) -> anyhow::Result<UsageSample> {
-    let process = Path::new("/proc").join(node.process.pid().to_string());
+pub(super) fn measure(node: &Node, time: f64) -> anyhow::Result<UsageSample> {
+    let process = Path::new("/proc")
+        .join(node.server.as_ref().context("the node is down")?.process.pid().to_string());
     let status = fs::read_to_string(process.join("status"))?;
     let kib =
         status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());

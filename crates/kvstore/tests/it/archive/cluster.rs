@@ -5,11 +5,9 @@ use std::{fs, path::Path};
 
 use super::{ArchiveFixture, archive_health, assert_contains_all, export_entries, histories};
 use crate::support::{
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::{ALL, TestCluster},
     running::{ServerProcess, eventually, expect_exit, kvstore, run},
 };
-
-const ALL: [usize; 3] = [0, 1, 2];
 
 /// Stores a value, retrying if a leader change makes the write fail.
 fn put(server: &ServerProcess, key: &str) {
@@ -40,10 +38,10 @@ fn wait_for_leader_to_archive(running: &[ServerProcess]) -> (String, usize) {
 
 #[test]
 fn archive_continues_after_failover_and_after_cluster_restore() {
-    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(4));
+    let (fixture, nodes) = (ArchiveFixture::new(), TestCluster::with_failovers(4));
     let location = fixture.location();
     let start = |node, all: &[usize]| {
-        nodes.start_with(node, all, &["--archive", &location, "--archive-every", "1"])
+        nodes.spawn(node, all, &["--archive", &location, "--archive-every", "1"])
     };
     let mut running = Vec::from(ALL.map(|node| start(node, &ALL)));
     put(&running[0], "first");
@@ -90,7 +88,7 @@ fn archive_continues_after_failover_and_after_cluster_restore() {
 /// instead of the abandoned state.
 #[test]
 fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
-    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
+    let (fixture, nodes) = (ArchiveFixture::new(), TestCluster::with_failovers(3));
     let (location, data) = (fixture.location(), nodes.data(0));
     let server = fixture.serve("data");
     let (kept, _) = super::put(&server, "kept", "v");
@@ -112,7 +110,7 @@ fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
         0,
     );
     nodes.run_offline("init", 0, 0);
-    let sole_node = [nodes.start_with(0, &ALL, &["--archive", &location, "--archive-every", "1"])];
+    let sole_node = [nodes.spawn(0, &ALL, &["--archive", &location, "--archive-every", "1"])];
     wait_for_leader_to_archive(&sole_node);
     put(&sole_node[0], "in the cluster");
     let (newest, _) = wait_for_leader_to_archive(&sole_node);
@@ -129,10 +127,9 @@ fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
 /// Three nodes that have lost their disks must not serve an empty store.
 #[test]
 fn empty_nodes_wait_for_restore_instead_of_bootstrapping_over_archive() {
-    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
+    let (fixture, nodes) = (ArchiveFixture::new(), TestCluster::with_failovers(3));
     let (location, data) = (fixture.location(), nodes.data(0));
-    let start =
-        |node| nodes.start_with(node, &ALL, &["--archive", &location, "--archive-every", "1"]);
+    let start = |node| nodes.spawn(node, &ALL, &["--archive", &location, "--archive-every", "1"]);
     let server = fixture.serve("lost");
     put(&server, "k");
     let lost = export_entries(&server);

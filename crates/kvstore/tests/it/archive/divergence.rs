@@ -8,7 +8,7 @@ use super::{
     run_suggested, wait_for_problem, wait_until_archived,
 };
 use crate::support::{
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::TestCluster,
     running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
@@ -132,7 +132,7 @@ fn both_servers_of_an_overlapping_deployment_report_the_writes_that_they_lack() 
 
 #[test]
 fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
-    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
+    let (fixture, nodes) = (ArchiveFixture::new(), TestCluster::with_failovers(3));
     let server = fixture.serve("data");
     put(&server, "k", "1");
     server.stop();
@@ -154,11 +154,8 @@ fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
     put(&server, "k", "2");
     server.stop();
     nodes.run_offline("init", 0, 0);
-    let leader = nodes.start_with(
-        0,
-        &[0, 1, 2],
-        &["--archive", &fixture.location(), "--archive-every", "1"],
-    );
+    let leader =
+        nodes.spawn(0, &[0, 1, 2], &["--archive", &fixture.location(), "--archive-every", "1"]);
     wait_until_archived(&leader);
     wait_for_problem(&leader, "revisions 2 to 2 of history");
 }

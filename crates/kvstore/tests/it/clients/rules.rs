@@ -51,9 +51,12 @@ fn node_client_keeps_the_rules() {
 
 #[test]
 fn bursts_succeed_beside_many_watches() {
-    for class in ["ThreadsBurst", "AsyncioBurst", "FetchBurst", "NodeBurst"] {
-        check_rules(&[class], None);
-    }
+    check_rules(&["AsyncioBurst"], None);
+}
+
+#[test]
+fn bursts_succeed_with_the_other_transports() {
+    check_rules(&["ThreadsBurst", "FetchBurst", "NodeBurst"], None);
 }
 
 #[test]

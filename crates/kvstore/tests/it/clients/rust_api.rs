@@ -7,19 +7,16 @@ const CRATES: [&str; 2] = ["kvstore-client", "kvstore-types"];
 
 /// Lists the public items of both crates in the checkout at `root`, one per line.
 fn public_items(root: &Path) -> String {
-    // The JSON output of rustdoc is unstable. Enabling it would invalidate the usual build.
-    let target = root.join("target/rust-api");
+    let target = tempfile::tempdir().expect("a directory");
     let mut cargo = Command::new("cargo");
     cargo
-        .args(["doc", "--quiet", "--locked", "--offline", "--no-deps", "--target-dir"])
-        .arg(&target);
-    cargo.args(CRATES.map(|name| format!("--package={name}"))).current_dir(root);
+        .args(["test", "--quiet", "--locked", "--offline", "--workspace", "--doc"])
+        .current_dir(root);
     cargo
-        .env("RUSTC_BOOTSTRAP", "1")
-        .env("RUSTDOCFLAGS", "-Zunstable-options --output-format=json");
-    assert!(cargo.status().expect("Cargo starts").success());
+        .env("RUSTDOC", Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/rustdoc-json.sh"));
+    assert!(cargo.env("JSON_DIR", target.path()).status().expect("Cargo starts").success());
     let list = |name: &str| {
-        let json = target.join(format!("doc/{}.json", name.replace('-', "_")));
+        let json = target.path().join(format!("{}.json", name.replace('-', "_")));
         let api = public_api::Builder::from_rustdoc_json(json).omit_blanket_impls(true).build();
         api.expect("the public-api crate supports this version of rustdoc").to_string()
     };

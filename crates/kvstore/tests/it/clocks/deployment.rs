@@ -1,16 +1,15 @@
 //! Runs a deployment whose system clock a test can shift. In a cluster, the clocks of all nodes move
 //! together. On PostgreSQL, only the database's clock moves.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
+use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use kvstore_testkit::{ImportOutcome, PostgresOptions, PostgresServer, audit_store};
+use kvstore_testkit::{Faults, ImportOutcome, PostgresOptions, PostgresServer, audit_store};
 
 use crate::{
     archive::ArchiveFixture,
     redis_protocol::{RespClient, wire::LISTEN},
     support::{
-        cluster_nodes::ClusterLayout,
-        preload::compile_preload_library,
+        cluster_nodes::TestCluster,
         running::{ServerProcess, eventually, kvstore, run, text},
     },
 };
@@ -23,11 +22,9 @@ pub(super) enum DeploymentKind {
 }
 
 pub(super) struct ShiftedDeployment {
-    servers: Vec<ServerProcess>,
+    nodes: TestCluster,
     postgres: Option<PostgresServer>,
-    nodes: Vec<usize>,
-    layout: ClusterLayout,
-    environment: [(&'static str, String); 2],
+    pub(super) faults: Faults,
     pub(super) archive: ArchiveFixture,
 }
 
@@ -37,51 +34,30 @@ impl ShiftedDeployment {
         // PostgreSQL runs as another user.
         fs::set_permissions(archive.path(""), fs::Permissions::from_mode(0o755))
             .expect("a directory");
-        let library = compile_preload_library(Path::new(&archive.path("")));
-        let environment = [
-            ("LD_PRELOAD", library.display().to_string()),
-            ("TORTURE_CLOCK", archive.path("clock")),
-        ];
-        let postgres = (kind == DeploymentKind::Postgres).then(|| {
+        let faults = Faults::new(archive.path("").as_ref(), "all");
+        let variables = faults.environment().expect("a library");
+        let mut nodes =
+            TestCluster::with_failovers(if kind == DeploymentKind::Cluster { 3 } else { 1 });
+        let mut postgres = None;
+        if kind == DeploymentKind::Postgres {
             let environment =
-                environment.iter().map(|(name, value)| format!("{name}={value}")).collect();
-            PostgresServer::start(PostgresOptions { environment, ..Default::default() })
-                .expect("PostgreSQL starts")
-        });
-        let nodes = if kind == DeploymentKind::Cluster { vec![0, 1, 2] } else { vec![0] };
-        let layout = ClusterLayout::new(nodes.len());
-        Self { servers: Vec::new(), postgres, nodes, layout, environment, archive }
-    }
-
-    pub(super) fn shift_clock(&self, seconds: i64) {
-        fs::write(self.archive.path("next"), seconds.to_string()).expect("a file");
-        fs::rename(self.archive.path("next"), self.archive.path("clock")).expect("a file");
-    }
-
-    fn command(&self, subcommand: &str, node: usize) -> Command {
-        let mut command = kvstore(&[subcommand, "--listen", &self.layout.address(node)]);
-        match &self.postgres {
-            Some(postgres) => {
-                command.args(["--storage", "postgres", "--database-url", &postgres.url("postgres")])
-            }
-            None => {
-                command.arg("--data-dir").arg(self.layout.data(node)).envs(self.environment.clone())
-            }
-        };
-        command
+                variables.map(|(name, value)| format!("{name}={}", value.display())).into();
+            let started =
+                PostgresServer::start(PostgresOptions { environment, ..Default::default() });
+            nodes.use_postgres(
+                &postgres.insert(started.expect("PostgreSQL starts")).url("postgres"),
+            );
+        } else {
+            variables.into_iter().for_each(|(name, value)| nodes.set(name, value));
+            nodes.set("KVSTORE_ARCHIVE", archive.location());
+        }
+        Self { nodes, postgres, faults, archive }
     }
 
     pub(super) fn start(&mut self) {
-        let members: Vec<_> = self.nodes.iter().map(|node| self.layout.address(*node)).collect();
-        for node in &self.nodes {
-            let mut command = self.command("serve", *node);
-            command
-                .args(LISTEN)
-                .envs((members.len() > 1).then(|| ("REPLICA_NODES", members.join(","))));
-            if self.postgres.is_none() {
-                command.args(["--archive", &self.archive.location(), "--archive-every", "1"]);
-            }
-            self.servers.push(ServerProcess::start_command(command));
+        let every: &[&str] = if self.postgres.is_none() { &["--archive-every", "1"] } else { &[] };
+        for node in self.nodes.all() {
+            self.nodes.start_with(node, &[&LISTEN, every].concat());
         }
         self.query("SET started 1");
         self.wait_for_archive(|archive| {
@@ -92,7 +68,8 @@ impl ShiftedDeployment {
     /// Kills all nodes once the archive has their writes.
     pub(super) fn kill(&mut self) {
         self.wait_for_archive(|_| true);
-        self.servers.clear();
+        let all = self.nodes.all();
+        self.nodes.kill_nodes(&all);
     }
 
     /// The archiver takes a snapshot when it notices that the system clock has been set back.
@@ -102,7 +79,8 @@ impl ShiftedDeployment {
 
     fn wait_for_archive(&self, condition: impl Fn(&serde_json::Value) -> bool) {
         eventually("the archive has caught up", || {
-            let mut archives = self.servers.iter().map(|server| server.health("/archive"));
+            let mut archives =
+                self.nodes.all().into_iter().map(|node| self.nodes.server(node).health("/archive"));
             self.postgres.is_some()
                 || archives.any(|archive| {
                     archive.get("behind_seconds") == Some(&0.into()) && condition(&archive)
@@ -117,7 +95,7 @@ impl ShiftedDeployment {
     }
 
     pub(super) fn server(&self) -> &ServerProcess {
-        self.servers.first().expect("the deployment is running")
+        self.nodes.server(0)
     }
 
     /// Repeats a command until a cluster has a leader.
@@ -135,23 +113,15 @@ impl ShiftedDeployment {
 
     /// Audits the store of the stopped deployment.
     pub(super) fn audit(&self) -> ImportOutcome {
-        let launches = self.nodes.iter().map(|node| {
-            let mut launch = self.layout.node(*node).clone();
-            match &self.postgres {
-                Some(postgres) => launch.environment.extend([
-                    ("KVSTORE_STORAGE", "postgres".into()),
-                    ("KVSTORE_DATABASE_URL", postgres.url("postgres").into()),
-                ]),
-                None => {
-                    launch.environment.extend([("KVSTORE_ARCHIVE", self.archive.location().into())])
-                }
-            }
-            launch
-        });
-        audit_store(&Vec::from_iter(launches)).expect("the audit passes")
+        let mut launches = self.nodes.launches();
+        // The audit must run with the true time.
+        launches.iter_mut().for_each(|launch| drop(launch.environment.remove("LD_PRELOAD")));
+        audit_store(&launches).expect("the audit passes")
     }
 
     pub(super) fn doctor(&self) -> String {
-        text(&run(self.command("doctor", 0), b"").stdout)
+        let mut command = kvstore(&["doctor", "--listen", &self.nodes.address(0), "--data-dir"]);
+        command.arg(self.nodes.data(0)).envs(&self.nodes.node(0).launch.environment);
+        text(&run(command, b"").stdout)
     }
 }

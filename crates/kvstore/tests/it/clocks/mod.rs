@@ -156,7 +156,7 @@ fn change_clock(deployment: &mut ShiftedDeployment, phase: Phase, error: i64) {
     if phase == Stopped {
         deployment.kill();
     }
-    deployment.shift_clock(error);
+    deployment.faults.shift_clock(error);
     if phase != Running {
         deployment.start();
     }
@@ -207,15 +207,18 @@ fn is_flagged(stderr: &str) -> bool {
     stderr.contains("clock may have been wrong") || stderr.contains("before the first snapshot")
 }
 
-/// The cases mostly wait, so several run at once. Each thread is named after its case.
-fn run_table(kind: DeploymentKind, concurrency: usize) {
+/// Runs every `step`th case. The cases mostly wait, so several run at once. Each thread is named after
+/// its case.
+fn run_table(kind: DeploymentKind, step: usize) {
     let mut cases = Vec::new();
     for error in [AHEAD, BEHIND] {
         for starts in [BeforeFirstStart, Running, Stopped] {
             cases.extend([Running, Stopped].map(|ends| ClockCase { kind, error, starts, ends }));
         }
     }
-    for cases in cases.chunks(concurrency) {
+    // A step of 3 covers both directions, with an error while running and one while stopped.
+    let cases = Vec::from_iter(cases.into_iter().skip(step - 1).step_by(step));
+    for cases in cases.chunks(if kind == Cluster { 2 } else { 6 }) {
         thread::scope(|scope| {
             for case in cases {
                 let thread = thread::Builder::new().name(format!("{case:?}"));
@@ -226,16 +229,11 @@ fn run_table(kind: DeploymentKind, concurrency: usize) {
 }
 
 #[test]
-fn table_holds_on_a_single_node() {
-    run_table(SingleNode, 12);
+fn sample_of_the_table_holds_on_every_deployment() {
+    [SingleNode, Cluster, Postgres].into_iter().for_each(|kind| run_table(kind, 3));
 }
 
 #[test]
-fn table_holds_on_a_cluster() {
-    run_table(Cluster, 3);
-}
-
-#[test]
-fn table_holds_on_postgres() {
-    run_table(Postgres, 6);
+fn table_holds_on_every_deployment() {
+    [SingleNode, Cluster, Postgres].into_iter().for_each(|kind| run_table(kind, 1));
 }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use crate::support::{
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::TestCluster,
     running::{ServerProcess, eventually, text},
 };
 
@@ -39,8 +39,8 @@ fn read_next_page(server: &ServerProcess, cursor: &mut String, seen: &mut HashMa
 
 #[test]
 fn watcher_that_switches_nodes_misses_no_changes_during_failovers() {
-    let nodes = ClusterLayout::new(3);
-    let mut running: Vec<_> = NODES.iter().map(|node| nodes.start(*node, &NODES)).collect();
+    let nodes = TestCluster::with_failovers(3);
+    let mut running: Vec<_> = NODES.iter().map(|node| nodes.spawn(*node, &NODES, &[])).collect();
     eventually("the cluster has a leader", || running.iter().any(ServerProcess::is_leader));
     let mut cursor = String::new();
     eventually("a cursor is available", || {
@@ -57,7 +57,7 @@ fn watcher_that_switches_nodes_misses_no_changes_during_failovers() {
         if key % 30 == 10 {
             let leader = running.iter().position(ServerProcess::is_leader).expect("a leader");
             drop(running.remove(leader));
-            running.insert(leader, nodes.start(leader, &NODES));
+            running.insert(leader, nodes.spawn(leader, &NODES, &[]));
         }
         let name = format!("key-{key}");
         eventually("the write succeeds", || {

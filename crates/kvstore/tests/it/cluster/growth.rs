@@ -13,11 +13,11 @@ use std::{
 };
 
 use crate::{
-    cluster::stalls::{log_mib, put},
+    cluster::stalls::log_mib,
     support::{
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::TestCluster,
         noise::noise,
-        running::{ServerProcess, eventually, text},
+        running::{ServerProcess, eventually, put, text},
     },
 };
 
@@ -81,7 +81,7 @@ fn forward(
 #[test]
 #[ignore = "it takes minutes"]
 fn single_node_with_2_gb_grows_to_three_under_write_load() {
-    let (nodes, noise) = (ClusterLayout::new(3), noise(1, 1_000_000));
+    let (nodes, noise) = (TestCluster::with_failovers(3), noise(1, 1_000_000));
     let single = ServerProcess::start(&nodes.data(0), &[]);
     for number in 0..DATA_MB {
         eventually("a value is stored", || {

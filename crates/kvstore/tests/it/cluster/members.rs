@@ -2,7 +2,7 @@
 //! replacing a lost node, and recovering from a single survivor.
 
 use crate::support::{
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::TestCluster,
     running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
@@ -38,7 +38,7 @@ fn has_voters(server: &ServerProcess, count: usize) -> bool {
 
 #[test]
 fn single_node_becomes_a_cluster_that_survives_its_first_node() {
-    let nodes = ClusterLayout::new(4);
+    let nodes = TestCluster::new(4);
     let standalone = ServerProcess::start(&nodes.data(0), &[]);
     expect_exit(
         &standalone.client(
@@ -64,9 +64,9 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
 
     nodes.run_offline("init", 0, 0);
     assert!(nodes.run_offline("init", 0, 3).contains("belongs to a cluster node"));
-    let first = nodes.start(0, &[0, 1, 2]);
+    let first = nodes.spawn(0, &[0, 1, 2], &[]);
     assert_eq!(export(&first), before, "the first node must serve requests before the others join");
-    let (second, third) = (nodes.start(1, &[0, 1, 2]), nodes.start(2, &[0, 1, 2]));
+    let (second, third) = (nodes.spawn(1, &[0, 1, 2], &[]), nodes.spawn(2, &[0, 1, 2], &[]));
     eventually("the cluster has three nodes", || has_voters(&first, 3));
     for node in [&second, &third] {
         assert_eq!(export(node), before);
@@ -75,7 +75,7 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
     // The first node's machine is lost, and a new machine replaces it.
     let lost = id_of(&second, &nodes.address(0));
     drop(first);
-    let fourth = nodes.start(3, &[1, 2, 3]);
+    let fourth = nodes.spawn(3, &[1, 2, 3], &[]);
     eventually("another node becomes the leader", || {
         members(&second).iter().any(|[id, _, role]| role == "leader" && *id != lost)
     });
@@ -86,7 +86,7 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
 
     // The lost node was only powered off. When it returns, it stays out of the cluster and reports
     // what the operator should do.
-    let returned = nodes.start(0, &[0, 1, 2]);
+    let returned = nodes.spawn(0, &[0, 1, 2], &[]);
     returned.wait_for("this node was removed from its cluster");
     expect_exit(&returned.client(&["put", "d", "4", "--timeout", "10"], b""), 2);
     assert!(text(&returned.client(&["health"], b"").stdout).contains("an empty data directory"));
@@ -113,8 +113,8 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
 
 #[test]
 fn one_node_of_three_is_recovered_as_a_new_cluster() {
-    let nodes = ClusterLayout::new(3);
-    let running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
+    let nodes = TestCluster::with_failovers(3);
+    let running: Vec<_> = (0..3).map(|node| nodes.spawn(node, &[0, 1, 2], &[])).collect();
     eventually("the cluster accepts writes", || {
         running[0].client(&["put", "a", "1"], b"").status.success()
     });
@@ -123,10 +123,10 @@ fn one_node_of_three_is_recovered_as_a_new_cluster() {
     drop(running);
 
     nodes.run_offline("recover", 2, 0);
-    let survivor = nodes.start(2, &[0, 1, 2]);
+    let survivor = nodes.spawn(2, &[0, 1, 2], &[]);
     assert_eq!(export(&survivor), before);
     // One of the lost nodes returns with its old data. It must not join the new cluster.
-    let returned = nodes.start(0, &[0, 1, 2]);
+    let returned = nodes.spawn(0, &[0, 1, 2], &[]);
     expect_exit(&survivor.client(&["put", "b", "2"], b""), 0);
     expect_exit(&returned.client(&["get", "b", "--timeout", "10"], b""), 2);
     returned.wait_for("belongs to a different cluster");
@@ -134,7 +134,7 @@ fn one_node_of_three_is_recovered_as_a_new_cluster() {
     for node in 0..2 {
         std::fs::remove_dir_all(nodes.data(node)).expect("removable");
     }
-    let others = [nodes.start(0, &[0, 1, 2]), nodes.start(1, &[0, 1, 2])];
+    let others = [nodes.spawn(0, &[0, 1, 2], &[]), nodes.spawn(1, &[0, 1, 2], &[])];
     eventually("the cluster has three nodes again", || has_voters(&survivor, 3));
     for node in &others {
         assert_eq!(export(node), export(&survivor));
@@ -145,11 +145,11 @@ fn one_node_of_three_is_recovered_as_a_new_cluster() {
 /// scheduled backups.
 #[test]
 fn cluster_node_creates_scheduled_backups() {
-    let (nodes, backups) = (ClusterLayout::new(3), tempfile::TempDir::new().expect("a directory"));
+    let (nodes, backups) = (TestCluster::new(3), tempfile::TempDir::new().expect("a directory"));
     ServerProcess::start(&nodes.data(0), &[]).stop();
     nodes.run_offline("init", 0, 0);
     let node =
-        nodes.start_with(0, &[0, 1, 2], &["--backup-dir", backups.path().to_str().expect("UTF-8")]);
+        nodes.spawn(0, &[0, 1, 2], &["--backup-dir", backups.path().to_str().expect("UTF-8")]);
     node.wait_for("scheduled backup completed and verified");
     let backup_dir = std::fs::read_dir(backups.path())
         .expect("readable")
@@ -163,10 +163,10 @@ fn cluster_node_creates_scheduled_backups() {
 
 #[test]
 fn check_verifies_the_raft_log_of_a_cluster_node() {
-    let nodes = ClusterLayout::new(3);
+    let nodes = TestCluster::new(3);
     ServerProcess::start(&nodes.data(0), &[]).stop();
     nodes.run_offline("init", 0, 0);
-    let node = nodes.start(0, &[0, 1, 2]);
+    let node = nodes.spawn(0, &[0, 1, 2], &[]);
     expect_exit(&node.client(&["put", "a", "1"], b""), 0);
     node.stop();
     let check = || run(kvstore(&["check", nodes.data(0).to_str().expect("UTF-8")]), b"");
@@ -181,10 +181,10 @@ fn check_verifies_the_raft_log_of_a_cluster_node() {
 /// requests.
 #[test]
 fn node_with_little_memory_keeps_accepting_writes() {
-    let nodes = ClusterLayout::new(3);
+    let nodes = TestCluster::new(3);
     ServerProcess::start(&nodes.data(0), &[]).stop();
     nodes.run_offline("init", 0, 0);
-    let node = nodes.start_with(0, &[0, 1, 2], &["--memory-mb", "64"]);
+    let node = nodes.spawn(0, &[0, 1, 2], &["--memory-mb", "64"]);
     let large = "v".repeat(1 << 20);
     for number in 0..24 {
         expect_exit(&node.client(&["put", &format!("large-{number}"), "-"], large.as_bytes()), 0);

@@ -13,12 +13,11 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::{
-    cluster_nodes::{ClusterLayout, wait_for_leader},
+    cluster_nodes::{ALL, TestCluster},
     running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 const MANUAL_PAGE: &str = include_str!("../../../../../docs/operations/cluster.md");
-const ALL: [usize; 3] = [0, 1, 2];
 
 /// Returns the heading and the text of each procedure (a `###` section) in `part`, which is all or
 /// part of [`MANUAL_PAGE`].
@@ -86,14 +85,13 @@ impl RunbookProcedure {
 
     /// Wipes a node and runs the last two commands of the procedure, which replace it with an
     /// empty node.
-    fn replace(&mut self, cluster: &mut RunbookCluster, node: usize) {
-        cluster.servers[node] = None;
-        fs::remove_dir_all(cluster.nodes.data(node)).expect("removable");
+    fn replace(&mut self, cluster: &mut TestCluster, node: usize) {
+        cluster.node_mut(node).wipe().expect("removable");
         cluster.start(node);
         let (other, url) = (cluster.server((node + 1) % 3), cluster.url(node));
         let lost = find_node_id(&self.run_until_success(other, &[]), &url);
         self.run_until_success(other, &[("ID", &lost), ("URL", &url)]);
-        cluster.assert_healthy();
+        assert_healthy(cluster, ALL);
     }
 }
 
@@ -121,66 +119,25 @@ fn utf8(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
-/// A three-node cluster that contains the key `k`.
-struct RunbookCluster {
-    servers: [Option<ServerProcess>; 3],
-    nodes: ClusterLayout,
+/// Starts a three-node cluster that contains the key `k`.
+fn start_cluster(arguments: &[&str]) -> TestCluster {
+    let cluster = TestCluster::with_failovers(4).started(arguments);
+    cluster.put(0, "k");
+    assert_healthy(&cluster, ALL);
+    cluster
 }
 
-impl RunbookCluster {
-    fn new(arguments: &[&str]) -> Self {
-        let nodes = ClusterLayout::new(4);
-        let cluster =
-            Self { servers: ALL.map(|node| Some(nodes.start_with(node, &ALL, arguments))), nodes };
-        cluster.put(0, "k");
-        cluster.assert_healthy();
-        cluster
-    }
-
-    fn server(&self, node: usize) -> &ServerProcess {
-        self.servers[node].as_ref().expect("a running node")
-    }
-
-    fn url(&self, node: usize) -> String {
-        format!("http://{}", self.nodes.address(node))
-    }
-
-    fn start(&mut self, node: usize) {
-        self.restart(node, &[]);
-    }
-
-    fn restart(&mut self, node: usize, arguments: &[&str]) {
-        self.stop(node);
-        self.servers[node] = Some(self.nodes.start_with(node, &ALL, arguments));
-    }
-
-    fn stop(&mut self, node: usize) {
-        self.servers[node].take().map(ServerProcess::stop);
-    }
-
-    fn put(&self, node: usize, key: &str) {
-        eventually("a write", || {
-            self.server(node).client(&["put", key, "v"], b"").status.success()
+/// Asserts that the cluster has three voters and that each of them serves the key `k`. This avoids
+/// `cluster status --check`, which also fails if a disk is busy.
+fn assert_healthy(cluster: &TestCluster, members: [usize; 3]) {
+    for node in members {
+        eventually("three voting members", || {
+            let status = cluster.status(node);
+            status.lines().count() == 3 && !status.contains("\tlearner\t")
         });
-    }
-
-    fn leader(&self) -> usize {
-        wait_for_leader(|node| self.server(node).is_leader())
-    }
-
-    /// Asserts that the cluster has three voters and that each of them serves the key `k`. This
-    /// avoids `cluster status --check`, which also fails if a disk is busy.
-    fn assert_healthy(&self) {
-        for node in ALL {
-            eventually("three voting members", || {
-                let status = text(&self.server(node).client(&["cluster", "status"], b"").stdout);
-                eprint!("{status}");
-                status.lines().count() == 3 && !status.contains("\tlearner\t")
-            });
-            eventually("the entry", || {
-                text(&self.server(node).client(&["get", "k"], b"").stdout) == "v"
-            });
-        }
+        eventually("the entry", || {
+            text(&cluster.server(node).client(&["get", "k"], b"").stdout) == "v"
+        });
     }
 }
 
@@ -200,31 +157,32 @@ fn each_procedure_has_a_test() {
 
 #[test]
 fn a_lost_machine_is_replaced() {
-    RunbookProcedure::of("Replace a failed node").replace(&mut RunbookCluster::new(&[]), 1);
+    RunbookProcedure::of("Replace a failed node").replace(&mut start_cluster(&[]), 1);
 }
 
 #[test]
 fn node_without_its_log_fails_to_start_and_is_replaced() {
-    let mut cluster = RunbookCluster::new(&[]);
+    let mut cluster = start_cluster(&[]);
     cluster.stop(1);
-    fs::remove_dir_all(cluster.nodes.data(1).join("raft")).expect("removable");
-    expect_exit(&run(cluster.nodes.command(1, &ALL), b""), 4);
+    fs::remove_dir_all(cluster.data(1).join("raft")).expect("removable");
+    expect_exit(&run(cluster.command(1, &ALL), b""), 4);
     RunbookProcedure::of("Replace a failed node").replace(&mut cluster, 1);
 }
 
 #[test]
 fn rolled_back_node_is_rejected_and_replaced() {
-    let (mut cluster, images) = (RunbookCluster::new(&[]), TempDir::new().expect("a directory"));
+    let (mut cluster, images) = (start_cluster(&[]), TempDir::new().expect("a directory"));
     let copy = |from: &Path, to: &Path| {
         assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success())
     };
-    let node = (cluster.leader() + 1) % 3;
-    let (data, image) = (cluster.nodes.data(node), images.path().join("image"));
+    let node = (cluster.roles()[0] + 1) % 3;
+    let (data, image) = (cluster.data(node), images.path().join("image"));
     cluster.stop(node);
     copy(&data, &image);
     // Only a leader that received the node's acknowledgment can detect the rollback. Retry, because
     // a busy machine may cause an election in between.
     eventually("the node is rejected", || {
+        cluster.kill(node);
         cluster.start(node);
         ["later", "still later"].into_iter().for_each(|key| cluster.put(node, key));
         cluster.stop(node);
@@ -245,8 +203,8 @@ fn rolled_back_node_is_rejected_and_replaced() {
 #[test]
 fn stale_reads_continue_during_temporary_quorum_loss() {
     let (mut cluster, mut procedure) =
-        (RunbookCluster::new(&[]), RunbookProcedure::of("Recover from a temporary loss of quorum"));
-    cluster.servers[1..].fill_with(|| None);
+        (start_cluster(&[]), RunbookProcedure::of("Recover from a temporary loss of quorum"));
+    cluster.kill_nodes(&[1, 2]);
     eventually("the node is not ready", || {
         cluster.server(0).http_get("/readyz").starts_with("HTTP/1.1 503")
     });
@@ -266,69 +224,60 @@ fn stale_reads_continue_during_temporary_quorum_loss() {
 #[test]
 fn permanent_quorum_loss_is_recovered_from_one_node() {
     let (mut cluster, mut procedure) =
-        (RunbookCluster::new(&[]), RunbookProcedure::of("Recover from a permanent loss of quorum"));
-    cluster.servers[1..].fill_with(|| None);
+        (start_cluster(&[]), RunbookProcedure::of("Recover from a permanent loss of quorum"));
+    cluster.kill_nodes(&[1, 2]);
     let health: Value =
         serde_json::from_slice(&run_against(cluster.server(0), &procedure.next(&[])).stdout)
             .expect("JSON");
     assert_eq!(health["storage"]["applied_revision"], 1, "{health}");
     cluster.stop(0);
-    procedure.run_offline(&[("DIR", utf8(&cluster.nodes.data(0)))]);
+    procedure.run_offline(&[("DIR", utf8(&cluster.data(0)))]);
     cluster.start(0);
     cluster.put(0, "alone");
-    (1..3).for_each(|node| fs::remove_dir_all(cluster.nodes.data(node)).expect("removable"));
+    (1..3).for_each(|node| fs::remove_dir_all(cluster.data(node)).expect("removable"));
     for node in 1..3 {
         cluster.start(node);
     }
-    cluster.assert_healthy();
+    assert_healthy(&cluster, ALL);
 }
 
 #[test]
 fn cluster_is_bootstrapped_from_a_backup() {
     let (mut cluster, mut procedure) =
-        (RunbookCluster::new(&[]), RunbookProcedure::of("Recover from the loss of all nodes"));
+        (start_cluster(&[]), RunbookProcedure::of("Recover from the loss of all nodes"));
     let backups = TempDir::new().expect("a directory");
     let backup = backups.path().join("backup");
     eventually("a backup", || {
         cluster.server(1).client(&["backup", utf8(&backup)], b"").status.success()
     });
-    cluster = RunbookCluster { servers: Default::default(), nodes: ClusterLayout::new(3) };
-    let (data, url) = (cluster.nodes.data(0), cluster.url(0));
+    cluster = TestCluster::with_failovers(3);
+    let (data, url) = (cluster.data(0), cluster.url(0));
     let values = [("SOURCE", utf8(&backup)), ("DIR", utf8(&data)), ("URL", &url)];
     procedure.run_offline(&values);
     procedure.run_offline(&values);
     ALL.into_iter().for_each(|node| cluster.start(node));
-    cluster.assert_healthy();
+    assert_healthy(&cluster, ALL);
 }
 
 #[test]
 fn a_node_moves_to_a_new_address_with_its_data() {
     let (mut cluster, mut procedure) =
-        (RunbookCluster::new(&[]), RunbookProcedure::of("Change the address of a node"));
-    let id = find_node_id(
-        &text(&cluster.server(0).client(&["cluster", "status"], b"").stdout),
-        &cluster.url(2),
-    );
+        (start_cluster(&[]), RunbookProcedure::of("Change the address of a node"));
+    let id = find_node_id(&cluster.status(0), &cluster.url(2));
     cluster.stop(2);
-    fs::rename(cluster.nodes.data(2), cluster.nodes.data(3)).expect("movable");
-    cluster.servers[2] = Some(cluster.nodes.start(3, &[0, 1, 3]));
-    cluster.put(2, "before the command");
+    fs::rename(cluster.data(2), cluster.data(3)).expect("movable");
+    cluster.start(3);
+    cluster.put(3, "before the command");
     procedure.run_until_success(cluster.server(0), &[("URL", &cluster.url(3))]);
-    cluster.assert_healthy();
-    assert_eq!(
-        find_node_id(
-            &text(&cluster.server(0).client(&["cluster", "status"], b"").stdout),
-            &cluster.url(3)
-        ),
-        id
-    );
+    assert_healthy(&cluster, [0, 1, 3]);
+    assert_eq!(find_node_id(&cluster.status(0), &cluster.url(3)), id);
 }
 
 #[test]
 fn cluster_secret_is_rotated_without_losing_members() {
     let [old, new] = ["the-old-secret-0123456789", "the-new-secret-0123456789"];
     let (mut cluster, mut procedure) = (
-        RunbookCluster::new(&["--cluster-secret", old]),
+        start_cluster(&["--cluster-secret", old]),
         RunbookProcedure::of("Rotate the shared secret"),
     );
     let (check, (_, steps)) = (
@@ -341,7 +290,8 @@ fn cluster_secret_is_rotated_without_losing_members() {
     for flags in rounds {
         let flags = flags.replace("OLD", old).replace("NEW", new);
         for node in ALL {
-            cluster.restart(node, &flags.split(' ').collect::<Vec<_>>());
+            cluster.stop(node);
+            cluster.start_with(node, &flags.split(' ').collect::<Vec<_>>());
             cluster.put(node, "during");
             eventually("all nodes are healthy", || {
                 run_against(cluster.server(node), &check).status.success()
@@ -353,8 +303,8 @@ fn cluster_secret_is_rotated_without_losing_members() {
 #[test]
 fn leadership_is_transferred_away_from_an_unhealthy_leader() {
     let (cluster, mut procedure) =
-        (RunbookCluster::new(&[]), RunbookProcedure::of("Move leadership from an unhealthy node"));
-    let healthy = (cluster.leader() + 1) % 3;
+        (start_cluster(&[]), RunbookProcedure::of("Move leadership from an unhealthy node"));
+    let healthy = (cluster.roles()[0] + 1) % 3;
     let id = find_node_id(
         &procedure.run_until_success(cluster.server(healthy), &[]),
         &cluster.url(healthy),
@@ -362,7 +312,7 @@ fn leadership_is_transferred_away_from_an_unhealthy_leader() {
     let arguments = procedure.next(&[("ID", &id)]);
     eventually("the chosen node is the leader", || {
         run_against(cluster.server(healthy), &arguments).status.success()
-            && cluster.leader() == healthy
+            && cluster.roles()[0] == healthy
     });
 }
 
@@ -371,17 +321,19 @@ fn leadership_is_transferred_away_from_an_unhealthy_leader() {
 #[test]
 fn writes_continue_when_one_node_has_a_full_disk() {
     let (mut cluster, mut procedure) =
-        (RunbookCluster::new(&[]), RunbookProcedure::of("Free a full disk"));
-    let full = cluster.leader();
-    cluster.restart(full, &["--free-space-floor-mb", "1000000000"]);
+        (start_cluster(&[]), RunbookProcedure::of("Free a full disk"));
+    let full = cluster.roles()[0];
+    cluster.stop(full);
+    cluster.start_with(full, &["--free-space-floor-mb", "1000000000"]);
     ALL.into_iter().for_each(|node| cluster.put(node, "beside"));
     let status = procedure.next(&[]);
     eventually("the status reports the full disk", || {
         let listed = text(&run_against(cluster.server((full + 1) % 3), &status).stdout);
         listed.lines().any(|line| line.contains(&cluster.url(full)) && line.contains("disk"))
     });
+    cluster.stop(full);
     cluster.start(full);
-    cluster.assert_healthy();
+    assert_healthy(&cluster, ALL);
 }
 
 #[test]
@@ -390,8 +342,8 @@ fn scheduled_backups_on_all_nodes_survive_the_loss_of_one() {
         (TempDir::new().expect("a directory"), RunbookProcedure::of("Schedule backups"));
     let serve = procedure.next(&[("DIR", utf8(backups.path()))]);
     let flags = serve.iter().skip(1).map(String::as_str).chain(["--backup-every", "1"]);
-    let mut cluster = RunbookCluster::new(&flags.collect::<Vec<_>>());
-    cluster.servers[0] = None;
+    let mut cluster = start_cluster(&flags.collect::<Vec<_>>());
+    cluster.kill(0);
     let backup_count = |node| {
         cluster.server(node).log().matches("scheduled backup completed and verified").count()
     };

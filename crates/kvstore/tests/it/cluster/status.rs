@@ -2,11 +2,9 @@
 //! readiness and metrics.
 
 use crate::support::{
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::TestCluster,
     running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
-
-const ALL: [usize; 3] = [0, 1, 2];
 
 pub(crate) fn wait_until_healthy(server: &ServerProcess) {
     let mut listed = String::new();
@@ -30,8 +28,8 @@ fn transfer_leadership(server: &ServerProcess, address: &str) {
 
 #[test]
 fn status_health_and_metrics_report_node_failures() {
-    let nodes = ClusterLayout::new(3);
-    let [first, second, third] = ALL.map(|node| nodes.start(node, &ALL));
+    let nodes = TestCluster::new(3);
+    let [first, second, third] = nodes.spawn_members(&[]);
     wait_until_healthy(&first);
     transfer_leadership(&second, &nodes.address(0));
     let wait_for_metrics = |lines: &[&str]| {
@@ -95,7 +93,7 @@ fn status_health_and_metrics_report_node_failures() {
 
 #[test]
 fn cluster_init_rejects_a_short_secret_on_a_non_loopback_address() {
-    let nodes = ClusterLayout::new(1);
+    let nodes = TestCluster::new(1);
     ServerProcess::start(&nodes.data(0), &[]).stop();
     let init = |secret: &str| {
         let mut command = kvstore(&[

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::{
     docs::prometheus::{examples, is_cluster_or_tls_series, json, series},
     support::{
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::TestCluster,
         running::{ServerProcess, eventually, kvstore, run, text},
     },
 };
@@ -22,7 +22,7 @@ const TOKEN: &str = "the-first-token";
 
 struct TlsCluster {
     servers: Vec<ServerProcess>,
-    nodes: ClusterLayout,
+    nodes: TestCluster,
     authority: TestCa,
     dir: TempDir,
 }
@@ -31,7 +31,7 @@ impl TlsCluster {
     /// Starts three nodes with certificates for the given names.
     fn start(names: [&str; 3]) -> Self {
         let (nodes, authority, dir) = (
-            ClusterLayout::new(3),
+            TestCluster::with_failovers(3),
             TestCa::new().expect("a CA"),
             TempDir::new().expect("a directory"),
         );

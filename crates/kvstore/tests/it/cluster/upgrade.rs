@@ -8,12 +8,11 @@ use crate::{
     cluster::status::wait_until_healthy,
     redis_protocol::RespClient,
     support::{
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::{ALL, TestCluster},
         running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
     },
 };
 
-const ALL: [usize; 3] = [0, 1, 2];
 const REDIS: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 
 fn earlier(arguments: &[&str]) -> Command {
@@ -27,7 +26,7 @@ fn binary_in(variable: &str, arguments: &[&str]) -> Command {
     command
 }
 
-fn start(nodes: &ClusterLayout, binary: Command, node: usize) -> ServerProcess {
+fn start(nodes: &TestCluster, binary: Command, node: usize) -> ServerProcess {
     let mut command = nodes.command_with_binary(binary.get_program().as_ref(), node, &ALL);
     command.args(REDIS);
     ServerProcess::start_command(command)
@@ -55,7 +54,7 @@ fn rolling_upgrade_works_with_either_version_as_leader() {
 }
 
 fn upgrade_one_node_at_a_time(variable: &str) {
-    let nodes = ClusterLayout::new(3);
+    let nodes = TestCluster::with_failovers(3);
     let start_earlier = |node| start(&nodes, binary_in(variable, &[]), node);
     let start_current = |node| start(&nodes, kvstore(&[]), node);
     let mut written = BTreeSet::new();
@@ -97,7 +96,7 @@ fn upgrade_one_node_at_a_time(variable: &str) {
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn reserve_token_needs_every_member_upgraded_and_survives_a_downgrade() {
-    let nodes = ClusterLayout::new(3);
+    let nodes = TestCluster::with_failovers(3);
     let start = |binary: Command, node| {
         let mut command = nodes.command_with_binary(binary.get_program().as_ref(), node, &ALL);
         command.args(REDIS).env("KVSTORE_TOKEN", "root-secret");
@@ -128,7 +127,7 @@ fn reserve_token_needs_every_member_upgraded_and_survives_a_downgrade() {
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn collections_are_enabled_only_after_every_member_has_been_upgraded() {
-    let nodes = ClusterLayout::new(3);
+    let nodes = TestCluster::with_failovers(3);
     let mut running = Vec::from(ALL.map(|node| start(&nodes, earlier(&[]), node)));
     wait_until_healthy(&running[0]);
     // The first node is upgraded, downgraded and upgraded again.

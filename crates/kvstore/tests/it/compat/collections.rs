@@ -23,7 +23,7 @@ use super::{
 use crate::{
     redis_protocol::RespClient,
     support::{
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::TestCluster,
         running::{ServerProcess, eventually, expect_exit, kvstore, run},
     },
 };
@@ -158,10 +158,10 @@ fn collections_in_data_directories_backups_and_archives_are_intact() {
 #[test]
 fn collections_of_a_cluster_node_are_intact() {
     for set in sets() {
-        let nodes = ClusterLayout::new(3);
+        let nodes = TestCluster::new(3);
         tarball::unpack(&set.join("node-0.tar.zst"), nodes.dir());
         nodes.run_offline("recover", 0, 0);
-        let server = nodes.start_with(0, &[0, 1, 2], &REDIS);
+        let server = nodes.spawn(0, &[0, 1, 2], &REDIS);
         eventually("the node is ready", || server.http_get("/readyz").contains(" 200 "));
         assert_collections_intact(&server);
         server.stop();

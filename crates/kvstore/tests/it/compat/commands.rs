@@ -24,7 +24,7 @@ use crate::{
     docs::readme::normalized,
     redis_protocol,
     support::{
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::TestCluster,
         running::{ServerProcess, eventually, run, text},
     },
 };
@@ -211,7 +211,7 @@ fn redis_cli_commands_match_their_recording() {
 /// `$FIFTH` are empty nodes, and `$STOPPED` is the data directory of a stopped single node.
 #[test]
 fn cluster_and_token_commands_match_their_recording() {
-    let nodes = ClusterLayout::new(6);
+    let nodes = TestCluster::new(6);
     let start = |node: usize| {
         let mut command = nodes.command(node, &[0, 1, node.max(2)]);
         command.env("KVSTORE_TOKEN", ROOT_TOKEN);

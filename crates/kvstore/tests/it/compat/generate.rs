@@ -23,7 +23,7 @@ use super::{
 use crate::{
     archive::{ArchiveFixture, wait_until_archived},
     support::{
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::{ALL, TestCluster},
         running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
     },
 };
@@ -118,14 +118,13 @@ fn request_field(
 #[test]
 #[ignore = "writes fixtures to the source tree"]
 fn generate_cluster_fixtures() {
-    const ALL: [usize; 3] = [0, 1, 2];
     for name in ["stopped", "killed"] {
-        let nodes = ClusterLayout::new(3);
+        let nodes = TestCluster::with_failovers(3);
         if name == "killed" {
             ServerProcess::start(&nodes.data(0), &[]).stop();
             nodes.run_offline("init", 0, 0);
         }
-        let mut running = Vec::from(ALL.map(|node| nodes.start(node, &ALL)));
+        let mut running = Vec::from(nodes.spawn_members(&[]));
         let followers = |node: &ServerProcess| {
             text(&node.client(&["cluster", "status"], b"").stdout).matches("follower").count()
         };
@@ -176,7 +175,7 @@ fn generate_cluster_fixtures() {
 #[ignore = "writes fixtures to the source tree"]
 fn generate_archive_fixture() {
     let set = new_set(&format!("archive-{}", env!("CARGO_PKG_VERSION")));
-    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
+    let (fixture, nodes) = (ArchiveFixture::new(), TestCluster::with_failovers(3));
     let location = fixture.location();
     let put = |server: &ServerProcess, key: &str| {
         eventually("the write succeeds", || {
@@ -203,8 +202,7 @@ fn generate_archive_fixture() {
     .expect("a file");
     nodes.run_offline("init", 0, 0);
     for key in ["of the first term", "of the second term"] {
-        let server =
-            nodes.start_with(0, &[0, 1, 2], &["--archive", &location, "--archive-every", "1"]);
+        let server = nodes.spawn(0, &[0, 1, 2], &["--archive", &location, "--archive-every", "1"]);
         put(&server, key);
         wait_until_archived(&server);
         save_entries(&server, &set.join("cluster.ndjson"));
@@ -307,11 +305,10 @@ fn dump_database(postgres: &PostgresServer, url: &str, set: &Path) {
 #[test]
 #[ignore = "writes fixtures to the source tree"]
 fn generate_collection_fixtures() {
-    const ALL: [usize; 3] = [0, 1, 2];
     let set = fixture_path("stored").join(format!("collections-{DATA_FORMAT}"));
     fs::create_dir(&set)
         .expect("the data set does not exist yet (existing sets must never change)");
-    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
+    let (fixture, nodes) = (ArchiveFixture::new(), TestCluster::with_failovers(3));
     let [data, backup, archive] =
         ["killed", "backup", "archive"].map(|name| nodes.dir().join(name));
     let flags = ["--archive", &fixture.location(), "--archive-every", "1", REDIS[0], REDIS[1]];
@@ -326,7 +323,7 @@ fn generate_collection_fixtures() {
     tarball::pack(&backup, &set.join("backup.tar.zst"));
     tarball::pack(&archive, &set.join("archive.tar.zst"));
 
-    let running = ALL.map(|node| nodes.start_with(node, &ALL, &REDIS));
+    let running = nodes.spawn_members(&REDIS);
     eventually("the cluster is ready", || running[0].http_get("/readyz").contains(" 200 "));
     write_collections(&running[0]);
     drop(running);

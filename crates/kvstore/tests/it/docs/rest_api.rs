@@ -2,7 +2,7 @@
 
 use super::readme::run_document;
 use crate::support::{
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::TestCluster,
     running::{ServerProcess, eventually},
 };
 
@@ -11,8 +11,8 @@ const ROOT_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 #[test]
 fn examples_work_on_single_nodes_and_a_cluster() {
-    let layout = ClusterLayout::new(5);
-    let members = [0, 1, 2].map(|node| layout.start(node, &[0, 1, 2]));
+    let layout = TestCluster::new(5);
+    let members = layout.spawn_members(&[]);
     let archive = layout.dir().join("archive");
     std::fs::create_dir(&archive).expect("a directory");
     let second = ServerProcess::start_with(
@@ -24,7 +24,7 @@ fn examples_work_on_single_nodes_and_a_cluster() {
         members[0].client(&["cluster", "status", "--check"], b"").status.success()
     });
     // A new node must list an odd number of nodes, but the fifth does not have to run.
-    let new_node = layout.start(3, &[0, 1, 2, 3, 4]);
+    let new_node = layout.spawn(3, &[0, 1, 2, 3, 4], &[]);
 
     let page = std::fs::read_to_string(format!("{}/../../{PAGE}", env!("CARGO_MANIFEST_DIR")))
         .expect("the page exists")

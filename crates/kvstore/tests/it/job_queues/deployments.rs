@@ -7,7 +7,7 @@ use crate::{
     redis_protocol::port,
     support::{
         backend::Backend,
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::TestCluster,
         running::{ServerProcess, eventually, expect_exit, run, text},
     },
 };
@@ -24,8 +24,8 @@ pub(super) fn on_postgres(scenario: fn(&[String]) -> Output) {
 
 /// The first URL belongs to a follower.
 pub(super) fn on_cluster(scenario: fn(&[String]) -> Output) {
-    let layout = ClusterLayout::new(3);
-    let mut servers = layout.start_stable(&LISTEN);
+    let layout = TestCluster::new(3);
+    let mut servers = layout.spawn_members(&LISTEN);
     for server in &servers {
         eventually("the node accepts collections", || accepts_collections(server));
     }

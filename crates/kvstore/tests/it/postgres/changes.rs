@@ -1,15 +1,13 @@
 //! Tests the parts of the change feed that are specific to PostgreSQL: several nodes that share one
 //! feed, `migrate --changes`, and the privileges that the feed needs.
 
-use std::io::{Read, Write};
-
 use serde_json::{Value, json};
 
 use crate::{
     server::changes::{changes, cursor, json_body, next_event, open_event_stream_with_query},
     support::{
         backend::TestDatabase,
-        running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
+        running::{JSON, ServerProcess, eventually, expect_exit, kvstore, run, text},
     },
 };
 
@@ -83,16 +81,8 @@ fn link_signed_by_one_node_streams_changes_from_another() {
         ServerProcess::start_command(command)
     });
     let body = json!({ "path": format!("{CHANGES}?prefix=todo:") }).to_string();
-    let (mut connection, mut response) = (signer.connect(), String::new());
-    write!(
-        connection,
-        "POST /kv-store/v1/links/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-         Authorization: Bearer {TOKEN}\r\nContent-Type: application/json\r\n\
-         Content-Length: {}\r\n\r\n{body}",
-        body.len()
-    )
-    .expect("sent");
-    connection.read_to_string(&mut response).expect("a response");
+    let headers = format!("Authorization: Bearer {TOKEN}\r\n{JSON}");
+    let response = signer.http("POST /kv-store/v1/links/", &headers, &body);
     let link = json_body(&response);
     let query = link["url"].as_str().and_then(|url| url.strip_prefix(CHANGES)).expect("a link");
     let mut stream = open_event_stream_with_query(&other, query, "");

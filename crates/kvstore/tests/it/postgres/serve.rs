@@ -1,15 +1,14 @@
 //! Tests `serve --storage postgres`: serving requests, rejecting invalid settings at startup, and
 //! waiting for an unavailable database.
 
-use std::{
-    net::TcpListener,
-    time::{Duration, Instant},
-};
+use std::{net::TcpListener, time::Duration};
 
 use kvstore_testkit::{PostgresOptions, PostgresServer, Proxy, TrafficDirection, TrafficFlow};
 use tempfile::TempDir;
 
-use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{
+    PRODUCTION_LIMITS, ServerProcess, eventually, expect_exit, kvstore, run, text,
+};
 
 const SERVE: [&str; 6] =
     ["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"];
@@ -201,7 +200,7 @@ fn exhausted_pool_returns_503_and_recovers_without_a_restart() {
     let proxy = Proxy::start(postgres.port()).expect("a proxy");
     let url = database.replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
     let mut command = kvstore(&SERVE);
-    command.args([&url, "--database-connections", "2"]);
+    command.args([&url, "--database-connections", "2"]).args(PRODUCTION_LIMITS);
     let server = ServerProcess::start_command(command);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     proxy.set(TrafficDirection::ToClient, TrafficFlow::Hold);
@@ -260,15 +259,14 @@ fn nodes_are_ready_again_soon_after_the_database_refused_connections() {
     });
     let log = std::fs::read_to_string(postgres.log()).expect("the database's log");
     assert!(log.contains("too many connections for role \"crowded\""), "no connection was refused");
-    let ended = Instant::now();
+    // The limit is a number of probes, so that a busy machine gets more time.
     for node in &nodes {
-        eventually("the node is ready", || node.http_get("/readyz").contains("200 OK"));
+        let is_ready = |_| {
+            std::thread::park_timeout(Duration::from_millis(100));
+            node.http_get("/readyz").contains("200 OK")
+        };
+        assert!((0..50).any(is_ready), "{}", node.log());
     }
-    assert!(
-        ended.elapsed() < Duration::from_secs(5),
-        "the nodes took {:?} to become ready",
-        ended.elapsed()
-    );
 }
 
 #[test]

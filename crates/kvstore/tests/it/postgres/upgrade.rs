@@ -12,11 +12,10 @@ use std::{
 
 use super::changes::keys;
 use crate::{
-    cluster::stalls::put,
     server::changes::{changes, cursor},
     support::{
         backend::TestDatabase,
-        running::{DEADLINE, ServerProcess, eventually, expect_exit},
+        running::{DEADLINE, ServerProcess, eventually, expect_exit, put},
     },
 };
 

@@ -14,7 +14,7 @@ use super::{
     wire::{LISTEN, RespClient, WireReply, assert_starts_with, port},
 };
 use crate::support::{
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::TestCluster,
     running::{ServerProcess, eventually, kvstore},
 };
 
@@ -157,8 +157,8 @@ fn messages_reach_all_nodes(servers: &[ServerProcess], counted: usize) {
 
 #[test]
 fn every_cluster_node_serves_commands() {
-    let nodes = ClusterLayout::new(3);
-    let servers = nodes.start_stable(&LISTEN);
+    let nodes = TestCluster::new(3);
+    let servers = nodes.spawn_members(&LISTEN);
     reset_cluster(&servers);
     nodes_share_keys(&servers);
     messages_reach_all_nodes(&servers, 3);
@@ -170,9 +170,9 @@ fn every_cluster_node_serves_commands() {
 
 #[test]
 fn every_cluster_node_needs_a_quorum_for_writes() {
-    let nodes = ClusterLayout::new(3);
+    let nodes = TestCluster::new(3);
     let mut servers: Vec<ServerProcess> =
-        (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
+        (0..3).map(|node| nodes.spawn(node, &[0, 1, 2], &LISTEN)).collect();
     reset_cluster(&servers);
     servers.truncate(1);
     let mut wire = RespClient::connect(servers.first().expect("one"));
@@ -188,8 +188,8 @@ fn every_cluster_node_needs_a_quorum_for_writes() {
 
 #[test]
 fn cluster_pipelines_and_read_only_transactions_survive_contention() {
-    let nodes = ClusterLayout::new(3);
-    let servers = nodes.start_stable(&LISTEN);
+    let nodes = TestCluster::new(3);
+    let servers = nodes.spawn_members(&LISTEN);
     reset_cluster(&servers);
     pipelined_commands_do_not_conflict(&servers);
     read_only_transactions_see_one_snapshot(&servers);

@@ -5,7 +5,7 @@ use std::{thread, time::Instant};
 use super::wire::{LISTEN, RespClient, TIMEOUT_ERROR, encode, script, split_command, start};
 use crate::support::{
     backend::{Backend, test_each_backend},
-    running::DEADLINE,
+    running::{DEADLINE, PRODUCTION_LIMITS},
 };
 
 test_each_backend!(
@@ -168,7 +168,7 @@ fn a_large_batch_of_messages_reaches_a_subscriber_that_reads(backend: Backend) {
 /// a time limit, that would take many seconds.
 #[test]
 fn slow_pattern_matching_times_out_and_delays_no_other_client() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let (mut publisher, mut subscriber, mut other) =
         (RespClient::connect(&server), RespClient::connect(&server), RespClient::connect(&server));
     let patterns: String = (0..10_000).map(|number| format!(" *[{number:01000}]")).collect();

@@ -14,12 +14,12 @@ use super::{
 };
 use crate::support::{
     backend::Backend,
-    running::{ServerProcess, eventually},
+    running::{PRODUCTION_LIMITS, ServerProcess, eventually},
 };
 
 #[test]
 fn scripts_with_undeclared_keys_do_not_starve() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     thread::scope(|scope| {
         for mut wire in (0..64).map(|_| RespClient::connect(&server)) {
             scope.spawn(move || {
@@ -37,7 +37,7 @@ fn scripts_with_undeclared_keys_do_not_starve() {
 /// it nearly always conflicts with those HTTP writes.
 #[test]
 fn pipelined_commands_all_succeed_despite_a_conflict_on_one_key() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let (mut wire, pipeline) = (
         RespClient::connect(&server),
         format!("SET own 1; INCR hits; EXPIRE hits 600{}", "; SETRANGE large 1999999 x".repeat(20)),
@@ -100,7 +100,7 @@ fn send_in_order<const N: usize>(
 
 #[test]
 fn a_slow_script_delays_only_its_own_keys() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let endless = |keys| script("while true do end", keys);
     let commands = [
         endless(&["a", "b", "c"]),

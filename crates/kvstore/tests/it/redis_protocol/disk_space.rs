@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use super::wire::{LISTEN, RespClient, start};
 use crate::support::{
-    cluster_nodes::{ClusterLayout, wait_for_leader},
+    cluster_nodes::{TestCluster, wait_for_leader},
     noise::noise,
     running::{ServerProcess, eventually, expect_exit, run, text},
     volume::SmallVolume,
@@ -159,7 +159,7 @@ fn log_of_one_hot_key_is_trimmed() {
 
 #[test]
 fn log_of_one_hot_key_is_trimmed_in_a_cluster() {
-    let (layout, all) = (ClusterLayout::new(3), [0, 1, 2]);
-    let nodes = all.map(|node| layout.start_with(node, &all, &SHORT_LOG));
+    let layout = TestCluster::new(3);
+    let nodes = layout.spawn_members(&SHORT_LOG);
     overwrite_one_key(&nodes[wait_for_leader(|node| nodes[node].is_leader())], &nodes);
 }

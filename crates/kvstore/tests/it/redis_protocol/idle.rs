@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::wire::{RespClient, encode, port, split_command, start};
+use crate::support::running::eventually;
 
 const WARMUP_CONNECTIONS: u64 = 500;
 const CONNECTIONS: u64 = 10_000;
@@ -21,11 +22,12 @@ fn ten_thousand_idle_connections_take_under_2_kb_each() {
     let first = connect(port, WARMUP_CONNECTIONS);
     let before = server.memory_kib();
     let idle = connect(port, CONNECTIONS);
-    let bytes_per_connection = server.memory_kib().saturating_sub(before) * 1_024 / CONNECTIONS;
     let clients = RespClient::connect_to_port(port).query("INFO clients");
     let all = format!("connected_clients:{}\r", first.len() + idle.len() + 1);
     assert!(clients.contains(&all), "{clients}; is the hard limit of open files below 15,000?");
-    assert!(bytes_per_connection < BYTES_MAX, "{bytes_per_connection} bytes per connection");
+    eventually("the connections have returned their buffers", || {
+        server.memory_kib().saturating_sub(before) * 1_024 / CONNECTIONS < BYTES_MAX
+    });
     // Let the server close first, so that the client ports are freed immediately.
     server.stop();
 }

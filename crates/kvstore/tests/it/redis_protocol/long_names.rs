@@ -13,7 +13,7 @@ use super::{
 };
 use crate::support::{
     backend::TestDatabase,
-    cluster_nodes::{ClusterLayout, wait_for_leader},
+    cluster_nodes::{TestCluster, wait_for_leader},
     noise::seed,
     running::{ServerProcess, eventually},
 };
@@ -206,8 +206,8 @@ fn names_are_exact_on_a_single_node() {
 
 #[test]
 fn names_are_exact_in_a_cluster() {
-    let layout = ClusterLayout::new(3);
-    let nodes = [0, 1, 2].map(|node| layout.start_with(node, &[0, 1, 2], &LISTEN));
+    let layout = TestCluster::new(3);
+    let nodes = layout.spawn_members(&LISTEN);
     let leader = wait_for_leader(|node| nodes[node].is_leader());
     let [writer, reader] = [1, 2].map(|offset| &nodes[(leader + offset) % 3]);
     eventually("the nodes know each other's versions", || {

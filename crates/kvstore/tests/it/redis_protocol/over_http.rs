@@ -13,7 +13,7 @@ use crate::{
     compat::exchange::send,
     support::{
         backend::{Backend, test_each_backend},
-        cluster_nodes::{ClusterLayout, wait_for_leader},
+        cluster_nodes::{TestCluster, wait_for_leader},
         running::{ServerProcess, expect_exit, kvstore, run, text},
     },
 };
@@ -84,8 +84,8 @@ fn commands_run_with_the_redis_port_off(backend: Backend) {
 
 #[test]
 fn cluster_nodes_share_commands_and_scripts_with_the_redis_port_off() {
-    let layout = ClusterLayout::new(3);
-    let nodes = [0, 1, 2].map(|node| layout.start(node, &[0, 1, 2]));
+    let layout = TestCluster::new(3);
+    let nodes = layout.spawn_members(&[]);
     wait_for_leader(|node| nodes[node].is_leader());
     nodes.iter().for_each(check_commands);
     let loaded = nodes[0].client(&["redis", "SCRIPT", "LOAD", "return 7"], b"");

@@ -1,14 +1,11 @@
 //! Tests that expiry times on PostgreSQL follow the database's clock instead of the node's clock.
 
-use std::fs;
-
 use jiff::fmt::rfc2822::DateTimeParser;
+use kvstore_testkit::Faults;
 use tempfile::TempDir;
 
 use super::wire::{LISTEN, RespClient};
-use crate::support::{
-    backend::TestDatabase, preload::compile_preload_library, running::ServerProcess,
-};
+use crate::support::{backend::TestDatabase, running::ServerProcess};
 
 const AHEAD_MS: i64 = 5_000;
 /// The permitted error in the node's estimate of the database's time.
@@ -16,10 +13,10 @@ const TOLERANCE_MS: i64 = 1_000;
 
 /// Starts a node whose system clock is [`AHEAD_MS`] ahead of the database's clock.
 fn start_node_ahead(database: &TestDatabase, dir: &TempDir) -> ServerProcess {
-    let shift = dir.path().join("clock");
-    fs::write(&shift, (AHEAD_MS / 1_000).to_string()).expect("a file");
+    let faults = Faults::new(dir.path(), "node");
+    faults.shift_clock(AHEAD_MS / 1_000);
     let mut command = database.serve_command(&LISTEN);
-    command.env("LD_PRELOAD", compile_preload_library(dir.path())).env("TORTURE_CLOCK", shift);
+    command.envs(faults.environment().expect("a library"));
     ServerProcess::start_command(command)
 }
 

@@ -1,15 +1,13 @@
 //! Tests that the `reserve` permission covers every kind of write, but only by its token. A floor
 //! above the size of the disk simulates a full disk.
 
-use std::io::{Read as _, Write as _};
-
 use super::{
     access::{ROOT_TOKEN, authenticate, run_token_command},
     wire::{LISTEN, RespClient},
 };
 use crate::support::{
-    cluster_nodes::ClusterLayout,
-    running::{ServerProcess, eventually},
+    cluster_nodes::TestCluster,
+    running::{JSON, ServerProcess, eventually},
 };
 
 const ENVIRONMENT: [(&str, &str); 2] =
@@ -34,16 +32,7 @@ const REQUESTS: [(&str, &str); 5] = [
 ];
 
 fn request(server: &ServerProcess, token: &str, target: &str, body: &str) -> String {
-    let mut stream = server.connect();
-    let request = format!(
-        "{target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\nConnection: close\r\n\
-         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).expect("the request is sent");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("a response");
-    response
+    server.http(target, &format!("Authorization: Bearer {token}\r\n{JSON}"), body)
 }
 
 fn check_permission(servers: &[ServerProcess]) {
@@ -102,7 +91,7 @@ fn applies_to_its_token_and_prefix_on_a_single_node() {
 
 #[test]
 fn applies_through_every_node_of_a_cluster() {
-    let (layout, all) = (ClusterLayout::new(3), [0, 1, 2]);
+    let (layout, all) = (TestCluster::new(3), [0, 1, 2]);
     let start = |node| {
         let mut command = layout.command(node, &all);
         command.args(LISTEN).envs(ENVIRONMENT);

@@ -3,10 +3,11 @@
 use super::wire::{
     RespClient, TIMEOUT_ERROR, WireReply, assert_starts_with, encode, script, split_command, start,
 };
+use crate::support::running::PRODUCTION_LIMITS;
 
 #[test]
 fn failed_script_is_rolled_back_regardless_of_the_cause() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let mut wire = RespClient::connect(&server);
     for (ending, error) in [
         ("error('stop')", "-ERR user_script:1: stop"),
@@ -68,7 +69,7 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
 
 #[test]
 fn looping_script_times_out_and_does_not_block_other_keys() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let (mut looping, mut other) = (RespClient::connect(&server), RespClient::connect(&server));
     looping
         .send(b"EVAL \"redis.call('SET', KEYS[1], 1) while true do pcall(function() while true do end end) end\" 1 k\r\n")
@@ -81,7 +82,7 @@ fn looping_script_times_out_and_does_not_block_other_keys() {
 
 #[test]
 fn script_is_sandboxed_and_cannot_modify_globals() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let mut wire = RespClient::connect(&server);
     for name in
         ["os", "io", "require", "debug", "loadstring", "getfenv", "setfenv", "coroutine", "print"]
@@ -108,7 +109,7 @@ fn script_is_sandboxed_and_cannot_modify_globals() {
 /// each of these scripts would spend longer than the test's `DEADLINE` in a single call.
 #[test]
 fn long_search_or_sort_stops_at_the_script_deadline() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let mut waiting = [
         "local a = string.rep('a', 3e6) return (a .. a):find(a .. 'b', 1, true)",
         "local a, long, t = string.rep('a', 1e6), {}, {} for i = 1, 16 do long[i] = a .. i end \
@@ -128,7 +129,7 @@ fn long_search_or_sort_stops_at_the_script_deadline() {
 
 #[test]
 fn script_errors_count_toward_the_reply_size_limit() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let mut wire = RespClient::connect(&server);
     let commands = [
         vec![split_command("MULTI")],
@@ -148,7 +149,7 @@ fn script_errors_count_toward_the_reply_size_limit() {
 /// through that range, because the script must work on both sides of that boundary.
 #[test]
 fn script_with_thousands_of_arguments_works_at_every_heap_size() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let mut wire = RespClient::connect(&server);
     for count in (3_000..=10_000).step_by(100) {
         let arguments = (0..count).map(|number| format!("{number:060}").into_bytes());
@@ -171,7 +172,7 @@ fn script_with_thousands_of_arguments_works_at_every_heap_size() {
 /// Each script spends its time in one call of a native function.
 #[test]
 fn native_loops_stop_at_the_deadline() {
-    let (server, _dir) = start(&["--memory-mb", "1024"]);
+    let (server, _dir) = start(&[PRODUCTION_LIMITS, ["--memory-mb", "1024"]].concat());
     let emptied = "local e = {} for i = 1, 5e4 do e[i] = 1 end for i = 1, 5e4 do e[i] = nil end";
     let scripts = [
         format!("{emptied} return cjson.encode(table.create(1e3, table.create(1e3, e)))"),
@@ -199,7 +200,7 @@ fn native_loops_stop_at_the_deadline() {
 
 #[test]
 fn a_script_in_use_is_not_evicted_by_other_scripts() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let mut wire = RespClient::connect(&server);
     let sha = wire.query("SCRIPT LOAD return'kept'");
     for number in 0..1_100 {
@@ -216,7 +217,7 @@ fn a_script_in_use_is_not_evicted_by_other_scripts() {
 /// to notice the restart, even with `pcall`.
 #[test]
 fn script_that_moves_to_a_thread_writes_only_once() {
-    let (server, _dir) = start(&[]);
+    let (server, _dir) = start(&PRODUCTION_LIMITS);
     let mut wire = RespClient::connect(&server);
     assert_eq!(wire.query("SET undeclared 7"), "+OK");
     let mut count = 0;

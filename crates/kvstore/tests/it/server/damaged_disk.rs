@@ -1,17 +1,16 @@
 //! Tests a single node whose disk has a bad block or fails writes, and the export that saves what is
 //! still readable.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::FileExt as _, path::PathBuf};
+use std::{collections::BTreeSet, fs, os::unix::fs::FileExt as _};
 
+use kvstore_testkit::Faults;
 use tempfile::TempDir;
 
 use crate::{
-    cluster::stalls::put,
     redis_protocol::{RespClient, collections::fixtures::succeed, wire::LISTEN},
     support::{
         noise::noise,
-        preload::compile_preload_library,
-        running::{DEADLINE, ServerProcess, eventually, expect_exit, kvstore, run, text},
+        running::{DEADLINE, ServerProcess, eventually, expect_exit, kvstore, put, run, text},
     },
 };
 
@@ -26,7 +25,7 @@ enum Damage {
 /// A data directory whose server has the preload library.
 struct FaultyDisk {
     dir: TempDir,
-    library: PathBuf,
+    faults: Faults,
 }
 
 /// Returns an incompressible word, which can be found in the data files.
@@ -41,7 +40,7 @@ fn word(seed: u64, bytes: usize) -> String {
 impl FaultyDisk {
     fn new() -> Self {
         let dir = TempDir::new().expect("a directory");
-        Self { library: compile_preload_library(dir.path()), dir }
+        Self { faults: Faults::new(dir.path(), "server"), dir }
     }
 
     fn path(&self, name: &str) -> String {
@@ -49,13 +48,10 @@ impl FaultyDisk {
     }
 
     fn serve(&self) -> ServerProcess {
-        let (library, trigger) = (self.library.display().to_string(), self.path("trigger"));
-        let environment = [("LD_PRELOAD", &*library), ("TORTURE_TRIGGER", &*trigger)];
-        ServerProcess::start_with(self.path("data").as_ref(), &LISTEN, &environment)
-    }
-
-    fn set_fault(&self, fault: &str) {
-        fs::write(self.path("trigger"), fault).expect("a file");
+        let mut command =
+            kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir", &self.path("data")]);
+        command.args(LISTEN).envs(self.faults.environment().expect("a library"));
+        ServerProcess::start_command(command)
     }
 
     /// Corrupts the block of a stopped store that contains the value with this seed.
@@ -79,7 +75,8 @@ impl FaultyDisk {
                     .expect("written");
             }
             Damage::BadSector => {
-                self.set_fault(&format!("unreadable {offset} @{}", file.file_name().display()));
+                self.faults
+                    .break_disk(&format!("unreadable {offset} @{}", file.file_name().display()));
             }
         }
     }
@@ -217,12 +214,12 @@ fn failed_flush_is_not_called_corruption() {
     let disk = FaultyDisk::new();
     let mut server = disk.serve();
     succeed(&mut RespClient::connect(&server), "SET kept 1");
-    disk.set_fault("sync EIO @.sst");
+    disk.faults.break_disk("sync EIO @.sst");
     assert!(!server.client(&["compact"], b"").status.success());
     eventually("a write fails", || !put(server.address(), "k", b"v", DEADLINE));
     assert_eq!(server.wait().code(), Some(5), "{}", server.log());
     assert!(!server.log().contains("corrupt"), "{}", server.log());
-    disk.set_fault("");
+    disk.faults.break_disk("");
     assert_eq!(RespClient::connect(&disk.serve()).query("GET kept; SET k v"), "1; +OK");
 }
 
@@ -234,9 +231,9 @@ fn store_starts_after_a_write_to_its_log_has_run_out_of_space() {
         let server = disk.serve();
         (0..stored_mib)
             .for_each(|_| assert!(put(server.address(), "before", &vec![1; 1 << 20], DEADLINE)));
-        disk.set_fault("cramped");
+        disk.faults.break_disk("cramped");
         assert!(!put(server.address(), "refused", &noise(2, 2 << 20), DEADLINE));
-        disk.set_fault("");
+        disk.faults.break_disk("");
         eventually("a write", || put(server.address(), "after", &vec![1; 4 << 20], DEADLINE));
         drop(server);
         expect_exit(&run(kvstore(&["check", &disk.path("data")]), b""), 0);

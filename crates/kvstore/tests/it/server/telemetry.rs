@@ -150,8 +150,7 @@ fn idle_server_uses_little_memory() {
     let dir = TempDir::new().expect("a directory");
     let server = ServerProcess::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["health"], b""), 0);
-    let resident = server.memory_kib();
-    assert!(resident < 30 << 10, "an idle server uses {resident} KiB");
+    eventually("the memory of the startup is freed", || server.memory_kib() < 30 << 10);
     server.stop();
 }
 

@@ -11,15 +11,13 @@ use std::{
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
     ops::Deref,
-    process::Command,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::Instant,
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use kvstore_testkit::{ChildProcess, free_port, wait_until};
+use kvstore_testkit::{Chromedriver, wait_until};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::support::running::DEADLINE;
 
@@ -29,33 +27,16 @@ const HEIGHT: u32 = 1000;
 /// The JSON key under which WebDriver returns an element's ID.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// The idle browsers and the number of tests that currently use a browser. Browsers are reused
-/// because starting one takes longer than most page tests.
-static POOL: Mutex<(Vec<Chromium>, usize)> = Mutex::new((Vec::new(), 0));
+/// Browsers are reused because starting one takes longer than most page tests.
+static IDLE: Mutex<Vec<Chromium>> = Mutex::new(Vec::new());
 
-fn lock_pool() -> MutexGuard<'static, (Vec<Chromium>, usize)> {
-    POOL.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// A browser that one test has borrowed from the pool. Dropping it returns it to the pool, and the
-/// last user shuts down all idle browsers.
+/// A browser that one test has borrowed. Dropping it makes it idle.
 pub(crate) struct Browser(Option<Chromium>);
 
 impl Browser {
     pub(crate) fn start() -> Self {
-        let reused = {
-            let mut pool = lock_pool();
-            pool.1 += 1;
-            pool.0.pop()
-        };
-        // The user count is already incremented, so create the guard first. It decrements the count
-        // even if the code below panics.
-        let mut browser = Self(reused);
-        match &browser.0 {
-            Some(reused) => reused.reset(),
-            None => browser.0 = Some(Chromium::start()),
-        }
-        browser
+        let idle = IDLE.lock().expect("no panic").pop();
+        Self(Some(idle.inspect(Chromium::reset).unwrap_or_else(Chromium::start)))
     }
 }
 
@@ -72,38 +53,22 @@ impl Drop for Browser {
         // Do not reuse the browser of a failed test, because it may be hung and would block the
         // next test.
         let reusable = self.0.take().filter(|_| !std::thread::panicking());
-        let mut pool = lock_pool();
-        pool.1 -= 1;
-        pool.0.extend(reusable);
-        let to_close = if pool.1 == 0 { std::mem::take(&mut pool.0) } else { Vec::new() };
-        drop(pool);
-        drop(to_close);
+        IDLE.lock().expect("no panic").extend(reusable);
     }
 }
 
 /// A browser with one window.
 pub(crate) struct Chromium {
-    _driver: ChildProcess,
-    address: String,
+    driver: Chromedriver,
     session: String,
-    profile: TempDir,
 }
 
 impl Chromium {
-    /// Starts chromedriver on a free port and uses it to launch a browser with a fresh profile.
+    /// Launches a browser with a fresh profile.
     fn start() -> Self {
-        let profile = tempfile::tempdir().expect("a directory for the profile");
-        let port = free_port().expect("a port");
-        let mut command = Command::new("chromedriver");
-        command.args([&format!("--port={port}"), "--log-level=WARNING"]);
-        // Keep any files that Chromium writes outside its profile in the temporary directory too.
-        command.env("HOME", profile.path());
-        let driver = ChildProcess::start("chromedriver", command, None)
-            .expect("chromedriver is installed (run `make deps-system`)");
-        driver.wait_for_log("started successfully").expect("chromedriver starts");
-        let address = format!("127.0.0.1:{port}");
-        let mut browser = Self { _driver: driver, address, session: String::new(), profile };
-        let data = format!("--user-data-dir={}", browser.profile.path().join("data").display());
+        let driver = Chromedriver::start().expect("chromedriver starts");
+        let data = format!("--user-data-dir={}", driver.dir.join("data").display());
+        let mut browser = Self { driver, session: String::new() };
         let size = format!("--window-size={WIDTH},{HEIGHT}");
         let mut options = vec![
             "--headless",
@@ -328,11 +293,12 @@ impl Chromium {
     /// Sends one request to chromedriver over a new connection.
     fn try_call(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let mut stream = TcpStream::connect(&self.address).map_err(|error| error.to_string())?;
+        let mut stream =
+            TcpStream::connect(&self.driver.address).map_err(|error| error.to_string())?;
         stream.set_read_timeout(Some(2 * DEADLINE)).map_err(|error| error.to_string())?;
         let headers = format!(
             "{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}",
-            self.address,
+            self.driver.address,
             body.len()
         );
         write!(stream, "{headers}\r\nContent-Type: application/json\r\n\r\n{body}")
@@ -346,13 +312,6 @@ impl Chromium {
         } else {
             Ok(value)
         }
-    }
-}
-
-impl Drop for Chromium {
-    fn drop(&mut self) {
-        // Close the browser first, because it would otherwise outlive its driver.
-        let _ = self.try_call("DELETE", &format!("/session/{}", self.session), &Value::Null);
     }
 }
 

@@ -4,6 +4,5 @@ pub(crate) mod backend;
 pub(crate) mod chromium;
 pub(crate) mod cluster_nodes;
 pub(crate) mod noise;
-pub(crate) mod preload;
 pub(crate) mod running;
 pub(crate) mod volume;

@@ -1,15 +1,18 @@
 //! Test helpers that start and stop a real server process and run commands against it.
 
 use std::{
-    io::{Read, Write},
+    io::Write,
     net::TcpStream,
+    ops::{Deref, DerefMut},
     path::Path,
     process::{Command, ExitStatus, Output, Stdio},
     sync::mpsc::{self, RecvTimeoutError},
     time::Duration,
 };
 
-use kvstore_testkit::{ChildProcess, WAIT_TIMEOUT, free_port, start_server, wait_until};
+use kvstore_testkit::{
+    Server, WAIT_TIMEOUT, free_port, http_request, http_status, start_server, wait_until,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The maximum time that a test waits for any condition.
@@ -17,6 +20,8 @@ pub(crate) const DEADLINE: Duration = WAIT_TIMEOUT;
 /// The time limit for one command, which is generous enough for a very busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_kvstore");
+/// Servers get long time limits, unless a test of those limits passes these flags.
+pub(crate) const PRODUCTION_LIMITS: [&str; 2] = ["--time-limits", "production"];
 
 /// Returns a kvstore command with a clean environment, so that this machine's settings cannot
 /// affect it.
@@ -25,7 +30,7 @@ pub(crate) fn kvstore(arguments: &[&str]) -> Command {
     command.args(arguments).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     // Disable retries so that a rejected request fails immediately instead of after the timeout.
     // `retries.rs` tests the default behavior.
-    command.env("KVSTORE_RETRIES", "0");
+    command.env("KVSTORE_RETRIES", "0").env("KVSTORE_TIME_LIMITS", "long");
     command
 }
 
@@ -77,9 +82,26 @@ pub(crate) fn expect_exit(output: &Output, code: i32) -> String {
 }
 
 /// A running server. Its methods fail the test instead of returning errors.
-pub(crate) struct ServerProcess {
-    process: ChildProcess,
-    pub(crate) url: String,
+pub(crate) struct ServerProcess(Server);
+
+impl From<Server> for ServerProcess {
+    fn from(server: Server) -> Self {
+        Self(server)
+    }
+}
+
+impl Deref for ServerProcess {
+    type Target = Server;
+
+    fn deref(&self) -> &Server {
+        &self.0
+    }
+}
+
+impl DerefMut for ServerProcess {
+    fn deref_mut(&mut self) -> &mut Server {
+        &mut self.0
+    }
 }
 
 impl ServerProcess {
@@ -101,7 +123,7 @@ impl ServerProcess {
     /// Starts a server with a custom command and waits for its banner.
     pub(crate) fn start_command(command: Command) -> Self {
         let (process, url) = start_server(command, None).expect("the server starts");
-        Self { process, url }
+        Self(Server { process, url })
     }
 
     /// Waits until the server's log contains `part`, and returns the whole log.
@@ -156,12 +178,13 @@ impl ServerProcess {
 
     /// Sends a GET request and returns the raw response, including its headers.
     pub(crate) fn http_get(&self, path: &str) -> String {
-        let mut stream = self.connect();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-            .expect("the request is sent");
-        let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).expect("a response");
-        text(&bytes)
+        self.http(&format!("GET {path}"), "", "")
+    }
+
+    /// Like `http_get`, for a request such as `POST /path`. Each header must end with CRLF.
+    pub(crate) fn http(&self, request: &str, headers: &str, body: &str) -> String {
+        http_request(self.address(), request, headers, body.as_bytes(), DEADLINE)
+            .expect("a response")
     }
 
     /// Returns a field of the health response, such as `/storage/problem`, or null if it is missing.
@@ -191,6 +214,16 @@ impl ServerProcess {
     pub(crate) fn memory_kib(&self) -> u64 {
         kvstore_testkit::memory_kib(self.process.pid()).expect("the process exists")
     }
+}
+
+/// The header of a request with a JSON body.
+pub(crate) const JSON: &str = "Content-Type: application/json\r\n";
+
+/// Sends a PUT request and returns whether it was acknowledged within `limit`.
+pub(crate) fn put(address: &str, key: &str, value: &[u8], limit: Duration) -> bool {
+    let headers = "Prefer: return=minimal\r\nContent-Type: application/octet-stream\r\n";
+    http_request(address, &format!("PUT /kv-store/v1/kv/{key}/"), headers, value, limit)
+        .is_ok_and(|response| http_status(&response) / 100 == 2)
 }
 
 /// Reserves an address at which a server can be started repeatedly.

@@ -2,7 +2,7 @@
 
 use crate::support::{
     chromium::Browser,
-    cluster_nodes::ClusterLayout,
+    cluster_nodes::TestCluster,
     running::{ServerProcess, eventually, expect_exit},
 };
 
@@ -14,8 +14,8 @@ fn fits_viewport(browser: &Browser) -> bool {
 
 #[test]
 fn lost_node_is_highlighted_with_a_working_replace_command() {
-    let nodes = ClusterLayout::new(4);
-    let mut running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
+    let nodes = TestCluster::with_failovers(4);
+    let mut running: Vec<_> = (0..3).map(|node| nodes.spawn(node, &[0, 1, 2], &[])).collect();
     eventually("the cluster accepts writes", || {
         running[0].client(&["put", "a", "1"], b"").status.success()
     });
@@ -61,7 +61,7 @@ fn lost_node_is_highlighted_with_a_working_replace_command() {
     browser.screenshot("nodes-lost-narrow");
 
     // Check that the command shown on the page works.
-    let new = nodes.start(3, &[0, 1, 3]);
+    let new = nodes.spawn(3, &[0, 1, 3], &[]);
     let command = browser.run("return document.querySelector('#nodes-lost code').innerText");
     let command = command.as_str().expect("a command").replace("NEW_NODE_URL", &new.url);
     let arguments: Vec<_> = command.split(' ').skip(1).collect();

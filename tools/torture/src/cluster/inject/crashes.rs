@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use kvstore_testkit::Signal;
+use kvstore_testkit::{Faults, Signal};
 use tokio::time::Instant;
 
 use super::transient::SLOW_SYNC;
 use crate::cluster::ballast;
 use crate::cluster::deployment::ClusterDeployment;
-use crate::cluster::node::SyncControl;
+use crate::cluster::files::NodeDataDir;
 use crate::cluster::plan::FaultParams;
 
 /// How long to wait after SIGSTOP so that any sync that the process had already started can finish.
@@ -32,9 +32,9 @@ pub(super) async fn kill(
     nodes: &[usize],
     params: &FaultParams,
 ) -> anyhow::Result<()> {
-    deployment.kill_nodes(nodes).await?;
+    deployment.crash(nodes)?;
     tokio::time::sleep(params.duration / 2).await;
-    deployment.start_nodes(nodes).await
+    deployment.start_nodes(nodes)
 }
 
 pub(super) async fn kill_minority(
@@ -42,11 +42,11 @@ pub(super) async fn kill_minority(
     nodes: &[usize],
     params: &FaultParams,
 ) -> anyhow::Result<()> {
-    deployment.kill_nodes(nodes).await?;
+    deployment.crash(nodes)?;
     deployment
         .wait_until_writable(&deployment.all_except(nodes), params.fault, Instant::now())
         .await?;
-    deployment.start_nodes(nodes).await
+    deployment.start_nodes(nodes)
 }
 
 pub(super) async fn kill_all(
@@ -54,9 +54,9 @@ pub(super) async fn kill_all(
     slow: usize,
     params: &FaultParams,
 ) -> anyhow::Result<()> {
-    let syncs = slow_down(deployment, slow).await?;
+    let faults = slow_down(deployment, slow).await?;
     kill(deployment, &deployment.all(), params).await?;
-    syncs.heal();
+    faults.heal_disk();
     Ok(())
 }
 
@@ -66,16 +66,11 @@ pub(super) async fn fail_over_with_slow_disk(
     slow: usize,
     params: &FaultParams,
 ) -> anyhow::Result<()> {
-    deployment.node(slow)?.syncs.delay(VERY_SLOW_SYNC)?;
+    deployment.node(slow).faults.slow_syncs(VERY_SLOW_SYNC);
     tokio::time::sleep(LAG_TIME).await;
     kill_minority(deployment, &[leader], params).await?;
-    deployment.node(slow)?.syncs.heal();
+    deployment.node(slow).faults.heal_disk();
     Ok(())
-}
-
-pub(super) async fn restart(deployment: &mut ClusterDeployment, node: usize) -> anyhow::Result<()> {
-    deployment.node_mut(node)?.stop().await?;
-    deployment.start_node(node).await
 }
 
 /// Kills all nodes right after a log file is purged. The entries of that file must already be in
@@ -97,9 +92,9 @@ pub(super) async fn kill_after_purge(
             tokio::time::sleep(SETTLE_TIME).await;
         }
         deployment.put(&all, "probe", &"small".into()).await?;
-        deployment.kill_nodes(&all).await?;
-        closed = deployment.node(node)?.files.log_files();
-        deployment.start_nodes(&all).await?;
+        deployment.crash(&all)?;
+        closed = NodeDataDir::of(deployment.node(node)).log_files();
+        deployment.start_nodes(&all)?;
     }
     Ok(())
 }
@@ -111,28 +106,27 @@ pub(super) async fn cut_power(
     nodes: &[usize],
     slow: usize,
 ) -> anyhow::Result<()> {
-    let syncs = slow_down(deployment, slow).await?;
+    let faults = slow_down(deployment, slow).await?;
     for node in nodes {
-        deployment.node(*node)?.signal(Signal::STOP);
+        deployment.node(*node).signal(Signal::STOP);
     }
     tokio::time::sleep(SETTLE_TIME).await;
     for node in nodes {
-        deployment.node(*node)?.disk.cut_power()?;
+        deployment.disk(*node)?.cut_power()?;
     }
+    deployment.kill_nodes(nodes);
     for node in nodes {
-        let node = deployment.node_mut(*node)?;
-        node.kill().await?;
-        node.disk.unmount()?;
-        node.disk.mount()?;
+        deployment.disk(*node)?.unmount()?;
+        deployment.disk(*node)?.mount()?;
     }
-    syncs.heal();
-    deployment.start_nodes(nodes).await
+    faults.heal_disk();
+    deployment.start_nodes(nodes)
 }
 
 /// Makes a node's log fall behind the others by delaying its syncs until the caller heals them.
-async fn slow_down(deployment: &ClusterDeployment, node: usize) -> anyhow::Result<SyncControl> {
-    let syncs = deployment.node(node)?.syncs.clone();
-    syncs.delay(SLOW_SYNC)?;
+async fn slow_down(deployment: &ClusterDeployment, node: usize) -> anyhow::Result<Faults> {
+    let faults = deployment.node(node).faults.clone();
+    faults.slow_syncs(SLOW_SYNC);
     tokio::time::sleep(LAG_TIME).await;
-    Ok(syncs)
+    Ok(faults)
 }

@@ -2,11 +2,13 @@
 //! in the log.
 
 use anyhow::Context as _;
+use kvstore_testkit::eventually;
 use tokio::time::Instant;
 
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::fault::ClusterFault;
-use crate::cluster::node::MEMORY_MIB;
+use crate::cluster::files::NodeDataDir;
+use crate::cluster::limits::MEMORY_MIB;
 use crate::cluster::plan::FaultParams;
 use crate::cluster::{ballast, operator};
 use crate::filler::{DiskFiller, FreeSpace};
@@ -36,8 +38,7 @@ pub(super) async fn fill_leader(
     let filler = fill_disk(deployment, leader).await?;
     let (since, others) = (Instant::now(), deployment.all_except(&[leader]));
     let moved = async {
-        deployment
-            .leader_among(&others)
+        eventually("a leader", async || deployment.find_leader(&others))
             .await
             .context("a leader with a full disk did not transfer leadership")
     };
@@ -61,8 +62,7 @@ pub(super) async fn keep_full(
     while_full(&filler, purged).await?;
     filler.release().await?;
     deployment
-        .wait_until_serving(follower)
-        .await
+        .wait_until_serving(&[follower])
         .context("the follower did not recover after disk space was freed")
 }
 
@@ -70,8 +70,8 @@ pub(super) async fn fail_sync(
     deployment: &mut ClusterDeployment,
     index: usize,
 ) -> anyhow::Result<()> {
-    let node = deployment.node_mut(index)?;
-    node.syncs.fail()?;
+    let node = deployment.node_mut(index);
+    node.faults.break_disk("sync EIO");
     let status = node
         .server
         .take()
@@ -85,22 +85,22 @@ pub(super) async fn fail_sync(
         "{} exited with {status} after a failed sync, but exit code 5 was expected",
         node.name
     );
-    node.syncs.heal();
-    deployment.start_node(index).await
+    node.faults.heal_disk();
+    deployment.start_nodes(&[index])
 }
 
 pub(super) async fn stall_leader(
     deployment: &mut ClusterDeployment,
     leader: usize,
 ) -> anyhow::Result<()> {
-    let (syncs, others) =
-        (deployment.node(leader)?.syncs.clone(), deployment.all_except(&[leader]));
-    syncs.stall()?;
+    let (faults, others) =
+        (deployment.node(leader).faults.clone(), deployment.all_except(&[leader]));
+    faults.break_disk("stall");
     ballast::write(deployment, &others, STALL_BALLAST_MIB)
         .await
         .context("while the leader's sync is stalled")?;
-    syncs.heal();
-    deployment.wait_until_serving(leader).await
+    faults.heal_disk();
+    deployment.wait_until_serving(&[leader])
 }
 
 /// Flips a byte in a node's log. The node may fail to start or be rejected by the leader. If it
@@ -111,14 +111,12 @@ pub(super) async fn corrupt_log(
     params: &FaultParams,
 ) -> anyhow::Result<()> {
     let id = operator::member_id(deployment, index).await?;
-    deployment.kill_nodes(&[index]).await?;
+    deployment.crash(&[index])?;
     // If the byte is in the last record, that record is dropped as a torn write. Wait until the
     // other nodes have every committed entry, so that a majority still has the dropped one.
-    for other in deployment.all_except(&[index]) {
-        deployment.wait_until_serving(other).await?;
-    }
-    deployment.node(index)?.files.flip_log_byte(params.selector)?;
-    match deployment.start_node(index).await {
+    deployment.wait_until_serving(&deployment.all_except(&[index]))?;
+    NodeDataDir::of(deployment.node(index)).flip_log_byte(params.selector)?;
+    match deployment.start_nodes(&[index]) {
         Ok(()) => tokio::time::sleep(params.duration).await,
         Err(error) => anyhow::ensure!(
             format!("{error:#}").contains("exit status: 4"),
@@ -128,8 +126,8 @@ pub(super) async fn corrupt_log(
     operator::replace(deployment, index, id).await
 }
 
-async fn fill_disk(deployment: &ClusterDeployment, node: usize) -> anyhow::Result<DiskFiller> {
-    let filler = DiskFiller::new(&deployment.node(node)?.disk.path)?;
+async fn fill_disk(deployment: &mut ClusterDeployment, node: usize) -> anyhow::Result<DiskFiller> {
+    let filler = DiskFiller::new(&deployment.disk(node)?.path)?;
     filler.fill(FreeSpace::Bytes(0)).await?;
     Ok(filler)
 }

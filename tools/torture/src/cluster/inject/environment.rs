@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::transient::LATENCY;
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::plan::FaultParams;
+use crate::server::probe;
 use crate::workload::request;
 
 const LEASE: &str = "clock-lease";
@@ -22,11 +23,11 @@ pub(super) async fn add_latency(
     deployment: &mut ClusterDeployment,
     params: &FaultParams,
 ) -> anyhow::Result<()> {
-    deployment.members().for_each(|node| node.proxy.set_both(TrafficFlow::Latency(LATENCY)));
+    deployment.set_network(TrafficFlow::Latency(LATENCY));
     tokio::time::sleep(params.duration).await;
     deployment.wait_until_writable(&deployment.all(), params.fault, Instant::now()).await?;
-    deployment.wait_until_all_serving().await?;
-    deployment.members().for_each(|node| node.proxy.heal());
+    deployment.wait_until_serving(&deployment.all())?;
+    deployment.heal_network();
     Ok(())
 }
 
@@ -39,11 +40,11 @@ pub(super) async fn slow_all_disks(
     for writer in deployment.all().into_iter().take(3) {
         for (index, node) in deployment.members().enumerate() {
             let millis = 500 + (params.selector >> (3 * index + writer)) % 1_001;
-            node.syncs.delay(Duration::from_millis(millis as u64))?;
+            node.faults.slow_syncs(Duration::from_millis(millis as u64));
         }
         deployment.wait_until_writable(&[writer], params.fault, Instant::now()).await?;
     }
-    deployment.members().for_each(|node| node.syncs.heal());
+    deployment.members().for_each(|node| node.faults.heal_disk());
     Ok(())
 }
 
@@ -59,32 +60,32 @@ pub(super) async fn shift_clock(
         Key::new(LEASE)?,
         PutOptions { ttl: Some(Ttl::from_seconds(LEASE_SECONDS)?), ..PutOptions::default() },
     );
-    let node = deployment.node(index)?;
+    let node = deployment.node(index);
     eventually("a lease to be written", async || {
-        Ok(node.probe.put(&key, Bytes::from_static(b"held"), &options).await?)
+        Ok(probe(node).put(&key, Bytes::from_static(b"held"), &options).await?)
     })
     .await?;
-    node.clock.shift(params.clock_offset_seconds())?;
+    node.faults.shift_clock(params.clock_offset_seconds());
     check_lease(deployment, index).await?;
-    deployment.kill_nodes(&[index]).await?;
-    deployment.start_node(index).await?;
+    deployment.crash(&[index])?;
+    deployment.start_nodes(&[index])?;
     check_lease(deployment, index).await?;
-    let node = deployment.node(index)?;
-    node.clock.shift(0)?;
-    eventually("the lease to be deleted", async || Ok(request::delete(&node.probe, LEASE).await?))
+    let node = deployment.node(index);
+    node.faults.shift_clock(0);
+    eventually("the lease to be deleted", async || Ok(request::delete(&probe(node), LEASE).await?))
         .await
         .map(drop)
 }
 
 async fn check_lease(deployment: &ClusterDeployment, index: usize) -> anyhow::Result<()> {
-    let node = deployment.node(index)?;
+    let node = deployment.node(index);
     eventually("the health endpoint to report the wrong clock", async || {
-        let health = node.probe.health().await?.document.to_string();
+        let health = probe(node).health().await?.document.to_string();
         anyhow::ensure!(health.contains("the clock of this machine"), "{health}");
         Ok(())
     })
     .await?;
     let lease =
-        eventually("a read of the lease", async || request::get(&node.probe, LEASE).await).await?;
+        eventually("a read of the lease", async || request::get(&probe(node), LEASE).await).await?;
     lease.map(drop).context("one wrong clock expired a lease early")
 }

@@ -13,15 +13,15 @@ pub(super) async fn add_and_remove(
     params: &FaultParams,
 ) -> anyhow::Result<()> {
     let spare = deployment.count();
-    deployment.start_node(spare).await?;
+    deployment.start_nodes(&[spare])?;
     complete_with_optional_crash(
         deployment,
-        &OperatorAction::Add { url: deployment.node(spare)?.url() },
+        &OperatorAction::Add { url: deployment.node(spare).url.clone() },
         via,
         params,
     )
     .await?;
-    deployment.wait_until_serving(spare).await?;
+    deployment.wait_until_serving(&[spare])?;
     operator::remove_spare(deployment, via).await
 }
 
@@ -39,9 +39,9 @@ pub(super) async fn remove_and_add(
     )
     .await?;
     operator::wait_until_healthy(deployment, via).await?;
-    deployment.node_mut(index)?.wipe().await?;
-    deployment.start_node(index).await?;
-    OperatorAction::Add { url: deployment.node(index)?.url() }.complete(deployment, via).await
+    deployment.node_mut(index).wipe()?;
+    deployment.start_nodes(&[index])?;
+    OperatorAction::Add { url: deployment.node(index).url.clone() }.complete(deployment, via).await
 }
 
 pub(super) async fn replace(
@@ -50,7 +50,7 @@ pub(super) async fn replace(
     params: &FaultParams,
 ) -> anyhow::Result<()> {
     let lost = operator::member_id(deployment, index).await?;
-    let change = operator::lose_disk(deployment, index, lost).await?;
+    let change = operator::lose_disk(deployment, index, lost)?;
     complete_with_optional_crash(deployment, &change, (index + 1) % deployment.count(), params)
         .await
 }
@@ -59,12 +59,12 @@ pub(super) async fn change_address(
     deployment: &mut ClusterDeployment,
     index: usize,
 ) -> anyhow::Result<()> {
-    deployment.kill_nodes(&[index]).await?;
-    deployment.node_mut(index)?.move_to_new_address()?;
-    deployment.start_node(index).await?;
+    deployment.crash(&[index])?;
+    deployment.node_mut(index).move_to_new_proxy()?;
+    deployment.start_nodes(&[index])?;
     let moved = async {
-        deployment.wait_until_serving(index).await?;
-        OperatorAction::Add { url: deployment.node(index)?.url() }
+        deployment.wait_until_serving(&[index])?;
+        OperatorAction::Add { url: deployment.node(index).url.clone() }
             .complete(deployment, (index + 1) % deployment.count())
             .await
     };
@@ -80,12 +80,11 @@ async fn complete_with_optional_crash(
     params: &FaultParams,
 ) -> anyhow::Result<()> {
     if params.coin_flip {
-        let (leader, command) =
-            (deployment.leader().await?.index, change.command(deployment.node(via)?));
+        let (leader, command) = (deployment.leader()?.index, change.command(deployment.node(via)));
         let crash = async {
             tokio::time::sleep(params.delay).await;
-            deployment.kill_nodes(&[leader]).await?;
-            deployment.start_node(leader).await
+            deployment.crash(&[leader])?;
+            deployment.start_nodes(&[leader])
         };
         let (_may_fail, crashed) = tokio::join!(operator::run(command), crash);
         crashed?;

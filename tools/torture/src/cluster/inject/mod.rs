@@ -10,6 +10,10 @@ mod rollbacks;
 mod snapshots;
 mod transient;
 
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
 use self::transient::FaultTargets;
 use super::deployment::ClusterDeployment;
 use super::fault::ClusterFault;
@@ -20,16 +24,18 @@ pub(super) async fn inject(
     deployment: &mut ClusterDeployment,
     step: &FaultStep,
 ) -> anyhow::Result<()> {
-    let leader = deployment.leader().await?.index;
-    let targets = FaultTargets::new(deployment, leader)?;
-    let second = async {
-        let Some(second) = &step.second else { return Ok(()) };
-        tokio::time::sleep(second.delay).await;
-        targets.inject(second).await
-    };
-    let (first, second) =
-        tokio::join!(Box::pin(inject_primary(deployment, &step.first, leader, &targets)), second);
-    first.and(second)?;
+    let leader = deployment.leader()?.index;
+    let targets = Arc::new(FaultTargets::new(deployment, leader)?);
+    // The second fault needs its own task, because the first one blocks while a node starts.
+    let overlapping = JoinSet::from_iter(step.second.map(|second| {
+        let targets = Arc::clone(&targets);
+        async move {
+            tokio::time::sleep(second.delay).await;
+            targets.inject(&second).await
+        }
+    }));
+    let first = Box::pin(inject_primary(deployment, &step.first, leader, &targets)).await;
+    first.and(overlapping.join_all().await.into_iter().collect::<anyhow::Result<()>>())?;
     deployment.check_resource_usage()
 }
 
@@ -68,7 +74,10 @@ async fn inject_primary(
             )
             .await
         }
-        ClusterFault::LeaderRestarted => crashes::restart(deployment, leader).await,
+        ClusterFault::LeaderRestarted => {
+            deployment.node_mut(leader).stop()?;
+            deployment.start_nodes(&[leader])
+        }
         ClusterFault::FailoverWithSlowDisk => {
             crashes::fail_over_with_slow_disk(deployment, leader, follower, params).await
         }

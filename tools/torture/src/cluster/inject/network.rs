@@ -17,9 +17,9 @@ pub(super) async fn write_over_slow_links(
     deployment: &mut ClusterDeployment,
     writer: usize,
 ) -> anyhow::Result<()> {
-    deployment.members().for_each(|node| node.proxy.set_both(TrafficFlow::Delay(SLOW_LINK)));
+    deployment.set_network(TrafficFlow::Delay(SLOW_LINK));
     let written = ballast::write(deployment, &[writer], 1).await;
-    deployment.members().for_each(|node| node.proxy.heal());
+    deployment.heal_network();
     written
 }
 
@@ -29,7 +29,7 @@ pub(super) async fn close_port(
     deployment: &mut ClusterDeployment,
     leader: usize,
 ) -> anyhow::Result<()> {
-    deployment.node(leader)?.proxy.refuse();
+    deployment.node(leader).proxy.refuse();
     deployment
         .wait_until_writable(
             &deployment.all_except(&[leader]),
@@ -37,6 +37,6 @@ pub(super) async fn close_port(
             Instant::now(),
         )
         .await?;
-    deployment.node(leader)?.proxy.heal();
+    deployment.node(leader).proxy.heal();
     Ok(())
 }

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::cluster::ballast;
 use crate::cluster::deployment::ClusterDeployment;
+use crate::cluster::files::NodeDataDir;
 use crate::cluster::operator::{self, OperatorAction};
 use crate::cluster::plan::FaultParams;
 
@@ -40,9 +41,9 @@ pub(super) async fn leave_behind(
     deployment: &mut ClusterDeployment,
     node: usize,
 ) -> anyhow::Result<()> {
-    deployment.kill_nodes(&[node]).await?;
+    deployment.crash(&[node])?;
     ballast::write_until_log_purged(deployment, &deployment.all_except(&[node])).await?;
-    deployment.start_node(node).await
+    deployment.start_nodes(&[node])
 }
 
 /// Makes two changes under a watched prefix: one that reaches the node only through a snapshot, and
@@ -55,15 +56,15 @@ pub(super) async fn leave_watcher_behind(
         (format!("quiet-{:08x}-", rand::random::<u32>()), deployment.all_except(&[node]));
     let (first, second, value) =
         (format!("{prefix}first"), format!("{prefix}second"), Bytes::from_static(b"changed"));
-    let port = deployment.node(node)?.launch.port();
+    let port = deployment.node(node).launch.port();
     let mut events =
         eventually("an event stream", async || open_stream(port, &prefix).await).await?;
-    deployment.node(node)?.signal(Signal::STOP);
+    deployment.node(node).signal(Signal::STOP);
     ballast::write(deployment, &others, BUFFERED_MIB).await?;
     deployment.put(&others, &first, &value).await?;
     ballast::write_until_log_purged(deployment, &others).await?;
-    deployment.node(node)?.signal(Signal::CONT);
-    deployment.wait_until_serving(node).await?;
+    deployment.node(node).signal(Signal::CONT);
+    deployment.wait_until_serving(&[node])?;
     deployment.put(&others, &second, &value).await?;
     let read = async {
         while let Ok(Some(line)) = events.next_line().await {
@@ -90,9 +91,9 @@ pub(super) async fn kill_during_snapshot(
         SnapshotTransfer::begin(deployment, params, SLOW_LINK).await?;
     tokio::time::sleep(params.duration).await;
     let victim = if params.coin_flip { sender } else { receiver };
-    deployment.kill_nodes(&[victim]).await?;
-    deployment.node(receiver)?.proxy.heal();
-    deployment.start_node(victim).await?;
+    deployment.crash(&[victim])?;
+    deployment.node(receiver).proxy.heal();
+    deployment.start_nodes(&[victim])?;
     let _may_fail = command.join_next().await;
     change.complete(deployment, sender).await?;
     ballast::check_cold_values(deployment, receiver).await
@@ -105,7 +106,7 @@ pub(super) async fn write_during_snapshot(
     let SnapshotTransfer { sender, receiver, change, mut command } =
         SnapshotTransfer::begin(deployment, params, VERY_SLOW_LINK).await?;
     let (before, aborted_before) =
-        (deployment.leader().await?, deployment.node(sender)?.times_logged(SNAPSHOT_ABORTED));
+        (deployment.leader()?, deployment.node(sender).times_logged(SNAPSHOT_ABORTED));
     // The sender retains its log during the transfer, so use a third node to see when the log would
     // normally have been purged.
     ballast::write_until_log_purged(
@@ -114,16 +115,16 @@ pub(super) async fn write_during_snapshot(
     )
     .await?;
     tokio::time::sleep(PURGE_CHECK_WAIT).await;
-    deployment.node(receiver)?.proxy.heal();
+    deployment.node(receiver).proxy.heal();
     let _may_fail = command.join_next().await;
     change.complete(deployment, sender).await?;
-    deployment.wait_until_serving(receiver).await?;
-    let snapshots = deployment.node(receiver)?.files.snapshots_installed()? as usize
-        + deployment.node(sender)?.times_logged(SNAPSHOT_ABORTED)
+    deployment.wait_until_serving(&[receiver])?;
+    let snapshots = NodeDataDir::of(deployment.node(receiver)).snapshots_installed()? as usize
+        + deployment.node(sender).times_logged(SNAPSHOT_ABORTED)
         - aborted_before;
     // A new leader does not know about the previous leader's snapshot, so it may send another.
     anyhow::ensure!(
-        snapshots == 1 || deployment.leader().await? != before,
+        snapshots == 1 || deployment.leader()? != before,
         "one leader sent {snapshots} snapshots because it purged the log after the first"
     );
     Ok(())
@@ -138,20 +139,21 @@ pub(super) async fn snapshot_from_corrupt_leader(
 ) -> anyhow::Result<()> {
     ballast::ensure_cold_values(deployment).await?;
     let spare = deployment.count();
-    deployment.start_node(spare).await?;
-    let leader = deployment.leader().await?.index;
+    deployment.start_nodes(&[spare])?;
+    let leader = deployment.leader()?.index;
     let (corrupt_id, healthy) =
         (operator::member_id(deployment, leader).await?, params.node_except(leader, spare));
     // Corrupt the value as late as possible, so that a compaction is unlikely to detect the
     // corruption before the snapshot does. Retry because a compaction may also move the value to
     // another file while the test searches for it.
-    let (files, marker) = (&deployment.node(leader)?.files, ballast::cold_marker(params.selector));
+    let (files, marker) =
+        (&NodeDataDir::of(deployment.node(leader)), ballast::cold_marker(params.selector));
     eventually("a cold value in the leader's database files", async || {
         files.flip_database_bytes(&marker, CORRUPTION_OFFSET).await
     })
     .await?;
-    let found_before = deployment.node(spare)?.times_logged(CORRUPTION_FOUND);
-    let added = OperatorAction::Add { url: deployment.node(spare)?.url() }
+    let found_before = deployment.node(spare).times_logged(CORRUPTION_FOUND);
+    let added = OperatorAction::Add { url: deployment.node(spare).url.clone() }
         .complete(deployment, healthy)
         .await;
     // If a compaction finds corruption on the new node, that node exits. The corrupt leader may
@@ -159,7 +161,7 @@ pub(super) async fn snapshot_from_corrupt_leader(
     // logged corruption before checking `added`, so that the test reports the cause of that
     // failure.
     anyhow::ensure!(
-        deployment.node(spare)?.times_logged(CORRUPTION_FOUND) == found_before,
+        deployment.node(spare).times_logged(CORRUPTION_FOUND) == found_before,
         "a new node received the leader's corrupt data"
     );
     added?;
@@ -185,19 +187,19 @@ impl SnapshotTransfer {
         delay: Duration,
     ) -> anyhow::Result<Self> {
         ballast::ensure_cold_values(deployment).await?;
-        let sender = deployment.leader().await?.index;
+        let sender = deployment.leader()?.index;
         let receiver = params.node_except(sender, deployment.count());
         let lost = operator::member_id(deployment, receiver).await?;
-        let change = operator::lose_disk(deployment, receiver, lost).await?;
-        let (node, mut command) = (deployment.node(receiver)?, tokio::task::JoinSet::new());
+        let change = operator::lose_disk(deployment, receiver, lost)?;
+        let (node, mut command) = (deployment.node(receiver), tokio::task::JoinSet::new());
         node.proxy.set(TrafficDirection::ToServer, TrafficFlow::Delay(delay));
         eventually("a snapshot transfer to begin", async || {
             let finished = command.try_join_next();
             if command.is_empty() {
-                command.spawn(operator::run(change.command(deployment.node(sender)?)));
+                command.spawn(operator::run(change.command(deployment.node(sender))));
             }
             anyhow::ensure!(
-                !node.files.snapshots().is_empty(),
+                !NodeDataDir::of(node).snapshots().is_empty(),
                 "result of the command: {finished:?}"
             );
             Ok(())

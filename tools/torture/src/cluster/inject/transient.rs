@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kvstore_testkit::{Proxy, Signal, TrafficDirection, TrafficFlow};
+use kvstore_testkit::{Faults, Node, Proxy, Signal, TrafficDirection, TrafficFlow};
 use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::fault::ClusterFault;
-use crate::cluster::node::{ClockControl, ClusterNode, SyncControl};
 use crate::cluster::plan::FaultParams;
 use crate::model::{RESET_HOLD, RESETS_PER_ROUND};
 
@@ -29,8 +28,7 @@ pub(super) struct FaultTargets {
 struct FaultTarget {
     proxy: Arc<Proxy>,
     source: IpAddr,
-    syncs: SyncControl,
-    clock: ClockControl,
+    faults: Faults,
     /// A pidfd is used because the overlapping fault may kill the process, after which its PID
     /// could be reused.
     process: OwnedFd,
@@ -38,7 +36,7 @@ struct FaultTarget {
 
 impl FaultTargets {
     pub(super) fn new(deployment: &ClusterDeployment, leader: usize) -> anyhow::Result<Self> {
-        let target = |node: &ClusterNode| {
+        let target = |node: &Node| {
             let pid = node
                 .server
                 .as_ref()
@@ -47,8 +45,7 @@ impl FaultTargets {
             anyhow::Ok(FaultTarget {
                 proxy: Arc::clone(&node.proxy),
                 source: node.source,
-                syncs: node.syncs.clone(),
-                clock: node.clock.clone(),
+                faults: node.faults.clone(),
                 process,
             })
         };
@@ -75,9 +72,9 @@ impl FaultTargets {
                 }
             }
             ClusterFault::DiskSlow => {
-                random_node.syncs.delay(SLOW_SYNC)?;
+                random_node.faults.slow_syncs(SLOW_SYNC);
                 tokio::time::sleep(params.duration).await;
-                random_node.syncs.heal();
+                random_node.faults.heal_disk();
             }
             ClusterFault::NetworkLatency => {
                 self.nodes
@@ -86,9 +83,9 @@ impl FaultTargets {
                 heal_after(params, &self.nodes.iter().collect::<Vec<_>>()).await;
             }
             ClusterFault::WrongClock => {
-                random_node.clock.shift(params.clock_offset_seconds())?;
+                random_node.faults.shift_clock(params.clock_offset_seconds());
                 tokio::time::sleep(params.duration).await;
-                random_node.clock.shift(0)?;
+                random_node.faults.shift_clock(0);
             }
             ClusterFault::PeerRequestsBlocked
             | ClusterFault::PeerRepliesBlocked

@@ -10,13 +10,15 @@ use kvstore_testkit::ChildProcess;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 
-use super::harness::{ALL, FaultHarness};
 use crate::{
     cluster::status::wait_until_healthy,
     docs::prometheus::examples,
     job_queues::packages::{PackageSet, programs_dir},
     redis_protocol::{port, wire::LISTEN},
-    support::running::{DEADLINE, eventually, free_address, text},
+    support::{
+        cluster_nodes::{ALL, TestCluster},
+        running::{DEADLINE, eventually, free_address, text},
+    },
 };
 
 /// Programs that report their progress by appending numbers to files.
@@ -71,18 +73,18 @@ impl Drop for Programs {
     }
 }
 
-fn redis_address(harness: &FaultHarness, node: usize) -> String {
+fn redis_address(harness: &TestCluster, node: usize) -> String {
     format!("127.0.0.1:{}", port(harness.server(node)))
 }
 
 /// Returns the number of a node's Redis connections, without the one that asks.
-fn client_count(harness: &FaultHarness, node: usize) -> usize {
+fn client_count(harness: &TestCluster, node: usize) -> usize {
     let info = harness.redis(node).query("INFO clients");
     let count = info.lines().find_map(|line| line.strip_prefix("connected_clients:"));
     count.and_then(|count| count.parse::<usize>().ok()).expect("a count") - 1
 }
 
-fn make_leader(harness: &FaultHarness, node: usize) {
+fn make_leader(harness: &TestCluster, node: usize) {
     wait_until_healthy(harness.server(node));
     harness.run_until_success(node, &["cluster", "lead", &harness.url(node)]);
 }
@@ -102,13 +104,13 @@ const WORKERS: [&str; 4] = [
 ];
 
 /// Starts the example in front of the first three nodes. Returns it with its HTTP and Redis addresses.
-fn start_haproxy(harness: &FaultHarness) -> (ChildProcess, String, String) {
+fn start_haproxy(harness: &TestCluster) -> (ChildProcess, String, String) {
     let (http, redis) = (free_address(), free_address());
     let mut haproxy = Command::new("haproxy");
     haproxy.args(["-db", "-f"]).arg(examples().join("haproxy/haproxy.cfg"));
     haproxy.env("FRONT", &http).env("REDIS_FRONT", &redis);
     for node in ALL {
-        haproxy.env(format!("NODE_{}", node + 1), harness.nodes.address(node));
+        haproxy.env(format!("NODE_{}", node + 1), harness.address(node));
         haproxy.env(format!("REDIS_{}", node + 1), redis_address(harness, node));
     }
     let haproxy = ChildProcess::start("HAProxy", haproxy, None).expect("HAProxy starts");
@@ -117,7 +119,7 @@ fn start_haproxy(harness: &FaultHarness) -> (ChildProcess, String, String) {
 }
 
 fn run_queues_through(failovers: usize) {
-    let mut harness = FaultHarness::with_redis();
+    let mut harness = TestCluster::with_redis_ports();
     let mut programs = Programs::start(&redis_address(&harness, 0), &[PRODUCERS, WORKERS].concat());
     for failover in 0..failovers {
         let leader = 1 + failover % 2;
@@ -130,7 +132,7 @@ fn run_queues_through(failovers: usize) {
         }
         harness.put(0, "elected");
         programs.wait_for_progress(&QUEUES);
-        if failover % 3 == 0 { harness.heal() } else { harness.start_with(leader, &LISTEN) }
+        if failover % 3 == 0 { harness.heal_network() } else { harness.start_with(leader, &LISTEN) }
     }
     assert_jobs_ran(&mut programs, &[], &format!("{failovers} failovers"));
 }
@@ -141,7 +143,7 @@ fn assert_jobs_ran(programs: &mut Programs, may_repeat: &[&str], faults: &str) {
     for (queue, last) in QUEUES.into_iter().zip(QUEUES.map(last_job)) {
         let mut repeated = 0;
         // A worker can be far behind its producer, so each part of the backlog has its own deadline.
-        for goal in (0..last).step_by(50).chain([last]) {
+        for goal in (0..last).step_by(5).chain([last]) {
             eventually(&format!("{queue} has run every job up to {goal}"), || {
                 let done = programs.numbers(queue);
                 let distinct = BTreeSet::from_iter(&done);
@@ -166,7 +168,7 @@ fn job_queues_do_not_notice_many_failovers() {
 }
 
 fn run_queues_through_rolling_restarts(restarts: usize) {
-    let mut harness = FaultHarness::with_redis();
+    let mut harness = TestCluster::with_redis_ports();
     let (_haproxy, _, front) = start_haproxy(&harness);
     let mut programs = Programs::start(&front, &[PRODUCERS, WORKERS].concat());
     for _ in 0..restarts {
@@ -197,7 +199,7 @@ fn job_queues_behind_haproxy_survive_many_rolling_restarts() {
 /// HAProxy's own timeout is longer than the deadline of this test.
 #[test]
 fn haproxy_ends_the_http_requests_of_a_frozen_node() {
-    let harness = FaultHarness::with_redis();
+    let harness = TestCluster::with_redis_ports();
     let [_, follower, _] = harness.roles();
     let (_haproxy, front, _) = start_haproxy(&harness);
     harness.server(follower).signal(Signal::STOP);
@@ -216,7 +218,7 @@ fn haproxy_ends_the_http_requests_of_a_frozen_node() {
 fn run_clients_behind_haproxy(faults: &[&str], leader: usize) {
     const CLIENTS: [&str; 2] = ["redis-py", "ioredis"];
     for fault in faults {
-        let mut harness = FaultHarness::with_redis();
+        let mut harness = TestCluster::with_redis_ports();
         make_leader(&harness, leader);
         let (_haproxy, _, front) = start_haproxy(&harness);
         let mut programs =
@@ -259,14 +261,14 @@ fn clients_behind_haproxy_survive_every_loss_of_their_node() {
 #[test]
 fn redis_py_doubles_no_push_of_a_pipeline_when_its_follower_fails() {
     for fault in ["stalled", "cut off", "stopped"] {
-        let mut harness = FaultHarness::with_redis();
+        let mut harness = TestCluster::with_redis_ports();
         make_leader(&harness, 1);
         let (_haproxy, _, front) = start_haproxy(&harness);
         let mut programs = Programs::start(&front, &["python pipelines.py"; 3]);
         eventually("the clients use the first node", || client_count(&harness, 0) == 3);
         programs.wait_for_progress(&["pipelines"]);
         match fault {
-            "stalled" => harness.stall_syncs(0),
+            "stalled" => harness.node(0).faults.break_disk("stall"),
             "cut off" => harness.isolate(0),
             _ => harness.stop(0),
         }

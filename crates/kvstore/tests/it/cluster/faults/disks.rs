@@ -2,23 +2,18 @@
 
 use std::{fs, process::Command, time::Duration};
 
-use serde_json::Value;
 use tempfile::TempDir;
 
-use super::harness::FaultHarness;
-use crate::{
-    cluster::stalls::put,
-    support::{
-        cluster_nodes::ClusterLayout,
-        running::{DEADLINE, ServerProcess, eventually},
-    },
+use crate::support::{
+    cluster_nodes::TestCluster,
+    running::{DEADLINE, ServerProcess, eventually, put},
 };
 
 /// Stalls the leader's disk and waits until another node becomes the leader. Returns the former
 /// leader.
-fn depose_stalled_leader(harness: &FaultHarness) -> usize {
+fn depose_stalled_leader(harness: &TestCluster) -> usize {
     let [leader, first, second] = harness.roles();
-    harness.stall_syncs(leader);
+    harness.node(leader).faults.break_disk("stall");
     harness.put(first, "k");
     eventually("another node becomes the leader", || {
         harness.is_leader(first) || harness.is_leader(second)
@@ -28,21 +23,21 @@ fn depose_stalled_leader(harness: &FaultHarness) -> usize {
 
 #[test]
 fn deposed_leader_with_a_stalled_disk_stops_claiming_leadership() {
-    let harness = FaultHarness::with_three_nodes();
+    let harness = TestCluster::with_three_nodes();
     let former = depose_stalled_leader(&harness);
     eventually("the former leader no longer claims leadership", || {
         !harness.is_leader(former)
             && harness.metric(former, "kvstore_cluster_is_leader") == Some(0.0)
     });
     assert_eq!(harness.request(former, "PUT", "k"), 503);
-    harness.restore_syncs(former);
+    harness.node(former).faults.heal_disk();
     harness.put(former, "k");
 }
 
 #[test]
 fn a_deposed_leader_with_a_stalled_disk_stops_archiving() {
     let archive = TempDir::new().expect("a directory");
-    let harness = FaultHarness::stopped(None).start_cluster(&[
+    let harness = TestCluster::stopped(None).start_cluster(&[
         "--archive",
         archive.path().to_str().expect("UTF-8"),
         "--archive-every",
@@ -56,7 +51,7 @@ fn a_deposed_leader_with_a_stalled_disk_stops_archiving() {
 
 #[test]
 fn puts_are_rejected_if_the_only_responding_follower_is_low_on_space() {
-    let mut harness = FaultHarness::with_three_nodes();
+    let mut harness = TestCluster::with_three_nodes();
     let [leader, low, dead] = harness.roles();
     harness.stop(low);
     harness.start_with(low, &["--free-space-floor-mb", "1000000000"]);
@@ -70,15 +65,15 @@ fn puts_are_rejected_if_the_only_responding_follower_is_low_on_space() {
 
 #[test]
 fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() {
-    let mut harness = FaultHarness::with_three_nodes();
+    let mut harness = TestCluster::with_three_nodes();
     let [leader, follower, _] = harness.roles();
     let noise = harness.corrupt_large_value(follower, &["--memory-mb", "64"]);
-    let mut server = harness.take(follower);
+    let mut server = harness.node_mut(follower).server.take().expect("a running node");
     // The compaction relocates the small blob file, so it has to read the corrupt value.
     assert!(!server.client(&["compact"], b"").status.success());
     for number in (0..400).take_while(|_| !server.log().contains("could not be applied")) {
         let key = format!("k{number}");
-        eventually("a write", || put(&harness.nodes.address(leader), &key, &noise, DEADLINE));
+        eventually("a write", || put(&harness.address(leader), &key, &noise, DEADLINE));
     }
     assert_eq!(server.wait().code(), Some(4), "{}", server.log());
     assert!(
@@ -93,7 +88,7 @@ fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() 
 /// delete old log files until it can create another one without crossing the free-space threshold.
 fn assert_log_leaves_space_for_next_file(is_cluster: bool) {
     const FREE_SPACE_THRESHOLD_MIB: u64 = 64;
-    let nodes = ClusterLayout::new(3);
+    let nodes = TestCluster::with_failovers(3);
     let script = r#"mount -t tmpfs -o size=320m tmpfs "$1" && export KVSTORE_DATA_DIR="$1/data" && { [ ! -d "$2" ] || cp -a "$2" "$1/data"; } \
         && exec "$0" serve --listen "$3" --memory-mb 64 --free-space-floor-mb "$4""#;
     let mut command = Command::new("unshare");
@@ -114,10 +109,7 @@ fn assert_log_leaves_space_for_next_file(is_cluster: bool) {
         eventually("a write", || put(&nodes.address(0), "k", &value, Duration::from_secs(10)))
     });
     eventually("the next log file fits above the threshold", || {
-        let health = server.http_get("/kv-store/v1/health/");
-        let health: Value =
-            serde_json::from_str(health.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
-        health["storage"]["disk_free_bytes"].as_u64().expect("a number") >> 20
+        server.health("/storage/disk_free_bytes").as_u64().expect("a number") >> 20
             >= FREE_SPACE_THRESHOLD_MIB + 64
     });
 }

@@ -3,10 +3,12 @@
 
 use std::{fs, path::Path, process::Command};
 
-use super::harness::{ALL, FaultHarness};
 use crate::{
     cluster::status::wait_until_healthy,
-    support::running::{eventually, expect_exit, run},
+    support::{
+        cluster_nodes::{ALL, TestCluster},
+        running::{eventually, expect_exit, run},
+    },
 };
 
 const MANUAL_PAGE: &str = include_str!("../../../../../../docs/operations/cluster.md");
@@ -16,14 +18,14 @@ const IMAGE_NODE: usize = 3;
 
 /// Returns, for each member, the index of the last committed entry that `node` knows the member has
 /// had on disk. Nodes use these indexes to detect a rolled-back disk.
-fn known_log_ends(harness: &FaultHarness, node: usize) -> Vec<u64> {
-    let ends = fs::read_to_string(harness.nodes.data(node).join("LOG_ENDS")).unwrap_or_default();
+fn known_log_ends(harness: &TestCluster, node: usize) -> Vec<u64> {
+    let ends = fs::read_to_string(harness.data(node).join("LOG_ENDS")).unwrap_or_default();
     ends.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
 }
 
 #[test]
 fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
-    let mut harness = FaultHarness::with_three_nodes();
+    let mut harness = TestCluster::with_three_nodes();
     harness.stop(1);
     harness.copy_data(1, IMAGE_NODE);
     let before = known_log_ends(&harness, IMAGE_NODE).into_iter().max().unwrap_or(0);
@@ -41,7 +43,7 @@ fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
     for _ in 0..4 {
         harness.copy_data(IMAGE_NODE, 1);
         harness.copy_data(4, 2);
-        harness.proxies.iter().for_each(|proxy| proxy.refuse());
+        harness.nodes.iter().for_each(|node| node.proxy.refuse());
         harness.start(1);
         harness.start(2);
         eventually("a poll has failed", || {
@@ -49,7 +51,7 @@ fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
                 .into_iter()
                 .all(|node| harness.metric(node, "kvstore_cluster_has_leader") == Some(0.0))
         });
-        harness.proxies.iter().for_each(|proxy| proxy.heal());
+        harness.heal_network();
         eventually("the rolled-back node raises the alarm", || {
             assert!(
                 !harness.is_leader(1) && !harness.is_leader(2),
@@ -64,8 +66,8 @@ fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
 
 /// Builds a cluster with a forked log. Only node 0 has the acknowledged key `lost`. Nodes 1 and 2
 /// have continued without that key and have written the key `instead`.
-fn forked_cluster() -> FaultHarness {
-    let mut harness = FaultHarness::with_three_nodes();
+fn forked_cluster() -> TestCluster {
+    let mut harness = TestCluster::with_three_nodes();
     harness.stop(2);
     harness.stop(1);
     harness.copy_data(1, IMAGE_NODE);
@@ -174,8 +176,8 @@ impl Drop for NumberedProcedure {
     }
 }
 
-fn directory(harness: &FaultHarness, node: usize) -> String {
-    harness.nodes.data(node).display().to_string()
+fn directory(harness: &TestCluster, node: usize) -> String {
+    harness.data(node).display().to_string()
 }
 
 #[test]

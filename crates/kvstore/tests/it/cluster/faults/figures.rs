@@ -11,20 +11,22 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::harness::{ALL, FaultHarness};
 use crate::{
-    cluster::{stalls::put, status::wait_until_healthy},
-    support::running::DEADLINE,
+    cluster::status::wait_until_healthy,
+    support::{
+        cluster_nodes::{ALL, TestCluster},
+        running::{DEADLINE, put},
+    },
 };
 
-fn terms(harness: &FaultHarness) -> [Option<f64>; 3] {
+fn terms(harness: &TestCluster) -> [Option<f64>; 3] {
     ALL.map(|node| harness.metric(node, "kvstore_cluster_term"))
 }
 
 #[test]
 #[ignore = "it takes five minutes"]
 fn round_trip_time_of_150_ms_causes_no_failures_or_elections() {
-    let harness = FaultHarness::with_three_nodes();
+    let harness = TestCluster::with_three_nodes();
     harness.set_round_trip(150);
     let (before, started) = (terms(&harness), Instant::now());
     let client = |node| {
@@ -51,7 +53,7 @@ fn round_trip_time_of_150_ms_causes_no_failures_or_elections() {
 #[test]
 #[ignore = "it takes four minutes"]
 fn writes_continue_with_sync_times_from_500_to_1500_ms() {
-    let harness = FaultHarness::with_three_nodes();
+    let harness = TestCluster::with_three_nodes();
     let (before, started, random) =
         (terms(&harness), Instant::now(), BuildHasherDefault::<DefaultHasher>::new());
     let (mut last_write, mut longest_gap, mut written) = (started, Duration::ZERO, 0);
@@ -80,18 +82,18 @@ fn cluster_with_slow_syncs_recovers_from_a_full_restart() {
     for (sync_ms, timeout_ms, limit_seconds, restarts) in
         [(500, None, 15, 10), (2_000, Some(4_000), 60, 5)]
     {
-        let mut harness = FaultHarness::with_three_nodes();
-        harness.election_timeout_ms = timeout_ms;
+        let mut harness = TestCluster::with_three_nodes();
+        harness.set_election_timeout(timeout_ms);
         let mut restart = |_| {
             ALL.into_iter().for_each(|node| harness.kill(node));
             ALL.into_iter().for_each(|node| harness.slow_syncs(node, 0));
             // Keep the nodes disconnected and their syncs fast until all of them have started. They
             // start one after another, so slow syncs during startup would stagger their election
             // timers. That would make the election easier than after a simultaneous restart.
-            harness.proxies.iter().for_each(|proxy| proxy.refuse());
+            harness.nodes.iter().for_each(|node| node.proxy.refuse());
             ALL.into_iter().for_each(|node| harness.start(node));
             ALL.into_iter().for_each(|node| harness.slow_syncs(node, sync_ms));
-            harness.proxies.iter().for_each(|proxy| proxy.heal());
+            harness.heal_network();
             let started = Instant::now();
             harness.put(0, "k");
             started.elapsed()
@@ -109,11 +111,11 @@ fn cluster_with_slow_syncs_recovers_from_a_full_restart() {
 /// leader has accepted a write. Returns the longest gap between two successful writes and the
 /// number of failed writes.
 fn outage(
-    harness: &mut FaultHarness,
-    fault: impl FnOnce(&mut FaultHarness, usize),
+    harness: &mut TestCluster,
+    fault: impl FnOnce(&mut TestCluster, usize),
 ) -> (Duration, usize) {
     let [leader, first, second] = harness.roles();
-    let (address, is_finished) = (harness.nodes.address(first), AtomicBool::new(false));
+    let (address, is_finished) = (harness.address(first), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let client = scope.spawn(|| {
             let (started, mut last_write, mut longest_gap, mut failed) =
@@ -154,13 +156,13 @@ fn outage_after_leader_failure_is_bounded() {
         );
         (median, longest, failed)
     };
-    let repeat = |timeout_ms, runs, fault: fn(&mut FaultHarness, usize)| {
-        let mut harness = FaultHarness::stopped(timeout_ms).start_cluster(&[]);
+    let repeat = |timeout_ms, runs, fault: fn(&mut TestCluster, usize)| {
+        let mut harness = TestCluster::stopped(timeout_ms).start_cluster(&[]);
         let run = |_| {
             let leader = harness.roles()[0];
             let measured = outage(&mut harness, fault);
             harness.kill(leader);
-            harness.proxies[leader].heal();
+            harness.node(leader).proxy.heal();
             harness.start(leader);
             wait_until_healthy(harness.server(leader));
             measured
@@ -168,17 +170,17 @@ fn outage_after_leader_failure_is_bounded() {
         (0..runs).map(run).collect()
     };
     let corrupt = |_| {
-        let mut harness = FaultHarness::with_three_nodes();
+        let mut harness = TestCluster::with_three_nodes();
         harness.corrupt_large_value(0, &[]);
         harness.run_until_success(1, &["cluster", "lead", &harness.url(0)]);
         outage(&mut harness, |harness, leader| {
             assert_eq!(harness.request(leader, "GET", "large"), 500)
         })
     };
-    let (_, _, failed_at_shutdown) = report("stopped", repeat(None, 15, FaultHarness::stop));
-    let (killed, ..) = report("killed", repeat(None, 15, FaultHarness::kill));
+    let (_, _, failed_at_shutdown) = report("stopped", repeat(None, 15, TestCluster::stop));
+    let (killed, ..) = report("killed", repeat(None, 15, TestCluster::kill));
     let (killed_sooner, ..) =
-        report("killed, with a timeout of 500 ms", repeat(Some(500), 15, FaultHarness::kill));
+        report("killed, with a timeout of 500 ms", repeat(Some(500), 15, TestCluster::kill));
     let others = [
         report(
             "frozen",
@@ -186,7 +188,7 @@ fn outage_after_leader_failure_is_bounded() {
         ),
         report(
             "behind a closed port",
-            repeat(None, 5, |harness, leader| harness.proxies[leader].refuse()),
+            repeat(None, 5, |harness, leader| harness.node(leader).proxy.refuse()),
         ),
         report("corrupt", (0..5).map(corrupt).collect()),
     ];

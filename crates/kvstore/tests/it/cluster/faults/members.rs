@@ -9,11 +9,13 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::harness::FaultHarness;
 use crate::{
     cluster::status::wait_until_healthy,
     redis_protocol,
-    support::running::{DEADLINE, ServerProcess, eventually, expect_exit, kvstore, text},
+    support::{
+        cluster_nodes::TestCluster,
+        running::{DEADLINE, ServerProcess, eventually, expect_exit, kvstore, text},
+    },
 };
 
 /// Sends a request, and returns the connection and the first line of the response.
@@ -37,14 +39,14 @@ fn wait_until_closed(reader: BufReader<TcpStream>) {
     closed.expect("closed");
 }
 
-fn remove(harness: &FaultHarness, node: usize, via: usize) {
+fn remove(harness: &TestCluster, node: usize, via: usize) {
     harness.run_until_success(via, &["cluster", "remove", &harness.url(node)]);
     harness.server(node).wait_for("this node was removed from its cluster");
 }
 
 #[test]
 fn removed_node_disconnects_its_watchers() {
-    let harness = FaultHarness::with_three_nodes();
+    let harness = TestCluster::with_three_nodes();
     let [leader, removed, _] = harness.roles();
     let request = "GET /kv-store/v1/changes/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
      Accept: text/event-stream\r\n\r\n";
@@ -61,7 +63,7 @@ fn removed_node_disconnects_its_watchers() {
 
 #[test]
 fn a_removed_node_disconnects_its_subscribers() {
-    let harness = FaultHarness::stopped(None).start_cluster(&["--redis-listen", "127.0.0.1:0"]);
+    let harness = TestCluster::stopped(None).start_cluster(&["--redis-listen", "127.0.0.1:0"]);
     let [leader, removed, _] = harness.roles();
     let subscribe = || {
         open(
@@ -82,21 +84,21 @@ fn a_removed_node_disconnects_its_subscribers() {
 
 #[test]
 fn growth_continues_after_a_learner_restarts_empty() {
-    let mut harness = FaultHarness::stopped(None);
-    ServerProcess::start(&harness.nodes.data(0), &[]).stop();
+    let mut harness = TestCluster::stopped(None);
+    ServerProcess::start(&harness.data(0), &[]).stop();
     let mut init = kvstore(&["cluster", "init", "--node-url", &harness.url(0), "--data-dir"]);
-    init.arg(harness.nodes.data(0));
+    init.arg(harness.data(0));
     expect_exit(&crate::support::running::run(init, b""), 0);
     harness.start(1);
     harness.start(2);
-    [1, 2].into_iter().for_each(|node| harness.stall_syncs(node));
+    [1, 2].into_iter().for_each(|node| harness.node(node).faults.break_disk("stall"));
     harness.start(0);
     harness.put(0, "first");
     eventually("a new node is a learner", || harness.status(0).contains("\tlearner\t"));
     let learner = if harness.status_of(1, 0).is_empty() { 2 } else { 1 };
     harness.kill(learner);
-    fs::remove_dir_all(harness.nodes.data(learner)).expect("removable");
-    [1, 2].into_iter().for_each(|node| harness.restore_syncs(node));
+    fs::remove_dir_all(harness.data(learner)).expect("removable");
+    [1, 2].into_iter().for_each(|node| harness.node(node).faults.heal_disk());
     harness.start(learner);
     wait_until_healthy(harness.server(0));
     assert_eq!(harness.status(0).lines().count(), 3);
@@ -105,9 +107,9 @@ fn growth_continues_after_a_learner_restarts_empty() {
 
 #[test]
 fn cluster_add_does_not_count_an_unreachable_learner_as_a_voter() {
-    let mut harness = FaultHarness::with_three_nodes();
+    let mut harness = TestCluster::with_three_nodes();
     harness.start(3);
-    harness.stall_syncs(3);
+    harness.node(3).faults.break_disk("stall");
     let mut add = kvstore(&["cluster", "add", &harness.url(3)]);
     let mut add = add
         .env("KVSTORE_URL", &harness.server(0).url)
@@ -141,8 +143,8 @@ fn cluster_add_does_not_count_an_unreachable_learner_as_a_voter() {
 /// starts the node on machine 3, writes through it, and stops it. Returns the indexes of the leader
 /// and of the original machine.
 fn move_follower(
-    harness: &mut FaultHarness,
-    retire: impl FnOnce(&mut FaultHarness, usize),
+    harness: &mut TestCluster,
+    retire: impl FnOnce(&mut TestCluster, usize),
 ) -> [usize; 2] {
     let [leader, former, _] = harness.roles();
     harness.stop(former);
@@ -158,7 +160,7 @@ fn move_follower(
 
 #[test]
 fn stale_clone_alarm_is_not_attributed_to_the_real_node() {
-    let mut harness = FaultHarness::with_three_nodes();
+    let mut harness = TestCluster::with_three_nodes();
     let [leader, former] = move_follower(&mut harness, |_, _| {});
     harness.start(former);
     eventually("the old copy raises the alarm", || {
@@ -176,12 +178,12 @@ fn stale_clone_alarm_is_not_attributed_to_the_real_node() {
 
 #[test]
 fn running_clone_is_excluded_once_the_other_clone_is_ahead() {
-    let mut harness = FaultHarness::stopped(Some(3_000)).start_cluster(&[]);
+    let mut harness = TestCluster::stopped(Some(3_000)).start_cluster(&[]);
     let [_, former] = move_follower(&mut harness, |harness, former| {
         harness.start(former);
         assert!(harness.has_key(former, "first"));
         harness.server(former).signal(Signal::STOP);
-        harness.proxies[former].refuse();
+        harness.node(former).proxy.refuse();
     });
     harness.server(former).signal(Signal::CONT);
     eventually("the old copy raises the alarm", || {
@@ -191,7 +193,7 @@ fn running_clone_is_excluded_once_the_other_clone_is_ahead() {
 
 #[test]
 fn lost_node_is_replaced_while_another_one_is_corrupt() {
-    let mut harness = FaultHarness::with_three_nodes();
+    let mut harness = TestCluster::with_three_nodes();
     let [leader, corrupt, lost] = harness.roles();
     let status = harness.status_of(lost, leader);
     harness.corrupt_large_value(corrupt, &[]);
@@ -200,7 +202,7 @@ fn lost_node_is_replaced_while_another_one_is_corrupt() {
         harness.status_of(corrupt, leader).contains("corrupt")
     });
     harness.kill(lost);
-    fs::remove_dir_all(harness.nodes.data(lost)).expect("removable");
+    fs::remove_dir_all(harness.data(lost)).expect("removable");
     harness.start(lost);
     let id = status.split('\t').next().expect("an ID");
     expect_exit(

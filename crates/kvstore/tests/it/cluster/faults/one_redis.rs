@@ -1,15 +1,17 @@
 //! Tests that the nodes of a cluster answer as one Redis.
 
-use super::harness::{ALL, FaultHarness};
 use crate::{
     cluster::status::wait_until_healthy,
     redis_protocol::wire::{LISTEN, assert_starts_with},
-    support::running::eventually,
+    support::{
+        cluster_nodes::{ALL, TestCluster},
+        running::eventually,
+    },
 };
 
 #[test]
 fn subscribers_and_clients_of_all_nodes_are_counted() {
-    let mut harness = FaultHarness::with_redis();
+    let mut harness = TestCluster::with_redis_ports();
     // The latency lets a count overtake an announcement, unless the confirmation waits for it.
     harness.set_round_trip(40);
     let mut clients = ALL.map(|node| harness.redis(node));
@@ -39,7 +41,7 @@ fn subscribers_and_clients_of_all_nodes_are_counted() {
 
 #[test]
 fn script_outlives_the_node_that_loaded_it_until_any_node_flushes_it() {
-    let mut harness = FaultHarness::with_redis();
+    let mut harness = TestCluster::with_redis_ports();
     let sha = harness.redis(0).query("SCRIPT LOAD return(redis.call('INCR',KEYS[1]))");
     let run = format!("EVALSHA {sha} 1 n");
     harness.kill(0);

@@ -2,19 +2,18 @@
 
 use kvstore_testkit::TrafficFlow;
 
-use super::harness::{ALL, FaultHarness};
 use crate::{
     redis_protocol::{
         RespClient,
         wire::{LISTEN, assert_starts_with, start},
     },
     support::{
-        cluster_nodes::{ClusterLayout, wait_for_leader},
+        cluster_nodes::{ALL, TestCluster, wait_for_leader},
         running::{eventually, text},
     },
 };
 
-fn send(harness: &FaultHarness, node: usize, command: &str) -> RespClient {
+fn send(harness: &TestCluster, node: usize, command: &str) -> RespClient {
     let mut client = harness.redis(node);
     client.send(format!("{command}\r\n").as_bytes()).expect("sent");
     client
@@ -22,7 +21,7 @@ fn send(harness: &FaultHarness, node: usize, command: &str) -> RespClient {
 
 #[test]
 fn isolated_leader_releases_its_clients_while_the_others_only_pause() {
-    let harness = FaultHarness::with_redis();
+    let harness = TestCluster::with_redis_ports();
     let [leader, follower, _] = harness.roles();
     let [mut idle, mut subscriber, mut reader] = ALL.map(|_| harness.redis(leader));
     assert_eq!(idle.query("PING"), "+PONG");
@@ -53,7 +52,7 @@ fn isolated_leader_releases_its_clients_while_the_others_only_pause() {
     assert_starts_with(&reader.query("SET k v"), "-CLUSTERDOWN");
     assert!(!harness.status(leader).contains("\tleader"), "{}", harness.status(leader));
 
-    harness.heal();
+    harness.heal_network();
     eventually("the node serves again", || {
         harness.redis(leader).try_query("GET n; LLEN jobs").is_ok_and(|replies| replies == "2; :1")
     });
@@ -75,7 +74,7 @@ fn node_that_cannot_serve_closes_connections_instead_of_rejecting_commands() {
         ("PING\r\nGET first\r\nINCR n", "+PONG\r\n"),
         ("MULTI\r\nINCR n\r\nEXEC", "+OK\r\n+QUEUED\r\n"),
     ];
-    let harness = FaultHarness::with_redis();
+    let harness = TestCluster::with_redis_ports();
     let [leader, follower, _] = harness.roles();
     let assert_closed = || {
         let clients =
@@ -93,7 +92,7 @@ fn node_that_cannot_serve_closes_connections_instead_of_rejecting_commands() {
     // An earlier batch of a flush could have been applied.
     assert_starts_with(&send(&harness, follower, "FLUSHALL").read_to_end(), "-CLUSTERDOWN");
 
-    harness.heal();
+    harness.heal_network();
     harness.run_until_success(leader, &["cluster", "remove", &harness.url(follower)]);
     eventually("the node knows that it was removed", || {
         harness.health(follower).contains("removed")
@@ -109,10 +108,10 @@ fn read_gets_its_error_if_a_write_in_its_pipeline_may_have_been_applied() {
         ("GET first\r\nINCR n", ["-CLUSTERDOWN", "-UNKNOWN"]),
         ("INCR n\r\nKEYS *", ["-UNKNOWN", "-CLUSTERDOWN"]),
     ] {
-        let harness = FaultHarness::with_redis();
+        let harness = TestCluster::with_redis_ports();
         let [leader, first, second] = harness.roles();
-        harness.stall_syncs(first);
-        harness.stall_syncs(second);
+        harness.node(first).faults.break_disk("stall");
+        harness.node(second).faults.break_disk("stall");
         let logged = || harness.metric(leader, "kvstore_engine_wal_bytes_total");
         let before = logged();
         let client = send(&harness, leader, pipeline);
@@ -127,9 +126,9 @@ fn read_gets_its_error_if_a_write_in_its_pipeline_may_have_been_applied() {
 #[test]
 fn node_that_cannot_check_tokens_closes_their_connections() {
     const ROOT: &str = "first-secret";
-    let layout = ClusterLayout::new(3);
+    let layout = TestCluster::with_failovers(3);
     let flags = [&LISTEN[..], &["--token", ROOT]].concat();
-    let mut nodes = Vec::from(ALL.map(|node| layout.start_with(node, &ALL, &flags)));
+    let mut nodes = Vec::from(layout.spawn_members(&flags));
     let mut token = String::new();
     eventually("a token", || {
         let create = ["token", "create", "app", "--rights", "read,write", "--token", ROOT];
@@ -179,7 +178,7 @@ fn stopping_node_behind_a_load_balancer_closes_connections_together_with_a_reply
 
 #[test]
 fn no_job_is_popped_for_a_client_that_left_during_an_election() {
-    let mut harness = FaultHarness::with_redis();
+    let mut harness = TestCluster::with_redis_ports();
     let [leader, follower, _] = harness.roles();
     let mut client = harness.redis(follower);
     assert_eq!(client.query("RPUSH jobs a b c d"), ":4");
@@ -195,19 +194,19 @@ fn no_job_is_popped_for_a_client_that_left_during_an_election() {
 #[test]
 fn writes_survive_the_loss_of_the_connection_to_a_healthy_leader() {
     use kvstore_testkit::TrafficDirection::{ToClient, ToServer};
-    let harness = FaultHarness::with_redis();
+    let harness = TestCluster::with_redis_ports();
     let [leader, follower, _] = harness.roles();
     for (direction, key) in [(ToClient, "reply"), (ToServer, "request")] {
-        harness.proxies[leader].heal();
+        harness.node(leader).proxy.heal();
         eventually("the follower dials the leader", || {
             !harness.status(leader).contains("cannot connect")
         });
         assert_eq!(harness.redis(follower).query(&format!("RPUSH {key} a b c")), ":3");
-        harness.proxies[leader].set(direction, TrafficFlow::Hold);
+        harness.node(leader).proxy.set(direction, TrafficFlow::Hold);
         let mut pop = send(&harness, follower, &format!("LPOP {key}"));
         assert_eq!(harness.request(follower, "PUT", &format!("http-{key}")), 201);
         assert_eq!(pop.next(), "a");
-        harness.proxies[leader].heal();
+        harness.node(leader).proxy.heal();
         assert_eq!(harness.redis(leader).query(&format!("LRANGE {key} 0 -1")), "[b c]");
     }
 }
@@ -215,9 +214,9 @@ fn writes_survive_the_loss_of_the_connection_to_a_healthy_leader() {
 #[test]
 fn tokens_stay_valid_during_a_long_election() {
     const ROOT: &str = "first-secret";
-    let layout = ClusterLayout::new(3);
+    let layout = TestCluster::with_failovers(3);
     let flags = [&LISTEN[..], &["--election-timeout-ms", "5000", "--token", ROOT]].concat();
-    let nodes = ALL.map(|node| layout.start_with(node, &ALL, &flags));
+    let nodes = layout.spawn_members(&flags);
     let run = |node: usize, line: &str| {
         let arguments: Vec<_> = line.split(' ').chain(["--token", ROOT]).collect();
         text(&nodes[node].client(&arguments, b"").stdout)
@@ -244,13 +243,13 @@ fn tokens_stay_valid_during_a_long_election() {
 
 #[test]
 fn empty_node_reports_a_token_as_unknown_only_after_it_has_joined() {
-    let layout = ClusterLayout::new(3);
+    let layout = TestCluster::with_failovers(3);
     let flags = [&LISTEN[..], &["--token", "first-secret"]].concat();
-    let node = layout.start_with(0, &ALL, &flags);
+    let node = layout.spawn(0, &ALL, &flags);
     let authenticate = || RespClient::connect(&node).try_query("AUTH kvt_0");
     let reply = authenticate().expect("replies");
     assert!(reply.contains("tokens cannot be read"), "{reply}");
-    let _others = [1, 2].map(|node| layout.start_with(node, &ALL, &flags));
+    let _others = [1, 2].map(|node| layout.spawn(node, &ALL, &flags));
     eventually("the token is rejected", || {
         authenticate().is_ok_and(|reply| reply.starts_with("-WRONGPASS"))
     });
@@ -258,7 +257,7 @@ fn empty_node_reports_a_token_as_unknown_only_after_it_has_joined() {
 
 #[test]
 fn leader_that_stops_last_exits_cleanly_despite_an_uncommitted_write() {
-    let mut harness = FaultHarness::with_redis();
+    let mut harness = TestCluster::with_redis_ports();
     let [leader, first, second] = harness.roles();
     harness.stop(first);
     harness.kill(second);

@@ -4,11 +4,13 @@ use std::net::TcpStream;
 
 use rustix::process::Signal;
 
-use super::harness::{ALL, FaultHarness};
 use crate::{
     cluster::status::wait_until_healthy,
     redis_protocol::{RespClient, port, wire::LISTEN},
-    support::running::eventually,
+    support::{
+        cluster_nodes::{ALL, TestCluster},
+        running::eventually,
+    },
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +64,7 @@ fn states() -> Vec<State> {
     states
 }
 
-fn enter(harness: &FaultHarness, node: usize, (answered, input, _): &State) -> RespClient {
+fn enter(harness: &TestCluster, node: usize, (answered, input, _): &State) -> RespClient {
     let mut client = harness.redis(node);
     answered.iter().for_each(|pipeline| drop(client.query(pipeline)));
     client.send(input.as_bytes()).expect("sent");
@@ -74,7 +76,7 @@ fn enter(harness: &FaultHarness, node: usize, (answered, input, _): &State) -> R
 
 #[test]
 fn connection_in_any_state_gets_only_replies_that_its_client_expects() {
-    let mut harness = FaultHarness::with_redis();
+    let mut harness = TestCluster::with_redis_ports();
     let [leader, node, _] = harness.roles();
     assert_eq!(harness.redis(leader).query("XGROUP CREATE s g $ MKSTREAM"), "+OK");
     let states = states();
@@ -111,10 +113,10 @@ fn connection_in_any_state_gets_only_replies_that_its_client_expects() {
         }
 
         if matches!(event, Event::Stop | Event::ProbedStop) {
-            assert!(harness.take(node).wait().success());
+            assert!(harness.node_mut(node).server.take().expect("a running node").wait().success());
         }
         harness.kill(node);
-        harness.heal();
+        harness.heal_network();
         harness.start_with(node, &LISTEN);
         harness.put(node, "restarted");
         wait_until_healthy(harness.server(node));
@@ -126,10 +128,10 @@ fn connection_in_any_state_gets_only_replies_that_its_client_expects() {
 #[test]
 fn large_pipeline_gets_all_of_its_replies_from_a_follower_whose_disk_stalls() {
     const PUSHES: usize = 1_500;
-    let harness = FaultHarness::with_redis();
+    let harness = TestCluster::with_redis_ports();
     let [leader, follower, _] = harness.roles();
     let mut client = harness.redis(follower);
-    harness.stall_syncs(follower);
+    harness.node(follower).faults.break_disk("stall");
     let push = format!("LPUSH jobs {}\r\n", "x".repeat(1_000));
     let pipeline = format!("{}PING\r\nMULTI\r\n{push}EXEC\r\n", push.repeat(PUSHES - 1));
     client.send(pipeline.as_bytes()).expect("sent");
@@ -144,7 +146,7 @@ fn large_pipeline_gets_all_of_its_replies_from_a_follower_whose_disk_stalls() {
 #[test]
 fn stopping_node_with_a_slow_disk_finishes_a_pipeline_that_it_has_received() {
     const PUSHES: usize = 2_000;
-    let harness = FaultHarness::stopped(Some(10_000))
+    let harness = TestCluster::stopped(Some(10_000))
         .start_cluster(&[LISTEN, ["--drain-ms", "50000"]].concat());
     let [_, follower, _] = harness.roles();
     ALL.into_iter().for_each(|node| harness.slow_syncs(node, 120));

@@ -4,13 +4,10 @@ use std::{fs, time::Duration};
 
 use kvstore_testkit::{TrafficDirection::ToServer, TrafficFlow};
 
-use super::harness::FaultHarness;
-use crate::{
-    cluster::stalls::put,
-    support::{
-        noise::noise,
-        running::{DEADLINE, eventually},
-    },
+use crate::support::{
+    cluster_nodes::TestCluster,
+    noise::noise,
+    running::{DEADLINE, eventually, put},
 };
 
 /// With these settings, the log is deleted as soon as its entries are in data files.
@@ -20,16 +17,16 @@ const TRANSFER_STARTS: &str = "sending a snapshot to a node";
 
 /// Returns the cluster and its roles once the leader has begun to send a snapshot to the first
 /// follower. The transfer takes several seconds.
-fn start_transfer() -> (FaultHarness, [usize; 3]) {
-    let mut harness = FaultHarness::stopped(None).start_cluster(&SHORT_LOG);
+fn start_transfer() -> (TestCluster, [usize; 3]) {
+    let mut harness = TestCluster::stopped(None).start_cluster(&SHORT_LOG);
     let roles @ [leader, receiver, other] = harness.roles();
     harness.kill(receiver);
     let write = |key: &str, value: &[u8]| {
-        eventually("a write", || put(&harness.nodes.address(leader), key, value, DEADLINE));
+        eventually("a write", || put(&harness.address(leader), key, value, DEADLINE));
     };
     (0..6).for_each(|seed| write(&format!("cold-{seed}"), &noise(seed, 1 << 20)));
     let log_files = |node| {
-        let files = fs::read_dir(harness.nodes.data(node).join("raft")).expect("a log").flatten();
+        let files = fs::read_dir(harness.data(node).join("raft")).expect("a log").flatten();
         files
             .map(|file| file.path())
             .filter(|path| path.extension().is_some_and(|end| end == "log"))
@@ -39,7 +36,7 @@ fn start_transfer() -> (FaultHarness, [usize; 3]) {
         write("ballast", &vec![b'b'; 4 << 20]);
         oldest.iter().all(|file| !file.exists())
     });
-    harness.proxies[receiver].set(ToServer, TrafficFlow::Delay(Duration::from_millis(10)));
+    harness.node(receiver).proxy.set(ToServer, TrafficFlow::Delay(Duration::from_millis(10)));
     harness.start_with(receiver, &SHORT_LOG);
     harness.server(leader).wait_for(TRANSFER_STARTS);
     (harness, roles)
@@ -48,7 +45,7 @@ fn start_transfer() -> (FaultHarness, [usize; 3]) {
 #[test]
 fn snapshot_is_sent_once_while_the_quorum_waits_for_a_slow_disk() {
     let (mut harness, [leader, receiver, other]) = start_transfer();
-    harness.slow_all_syncs(receiver, 80);
+    harness.node(receiver).faults.break_disk("slow 80 @");
     harness.kill(other);
     harness.put(leader, "resumed");
     assert!(harness.has_key(receiver, "cold-5"));
@@ -59,7 +56,7 @@ fn snapshot_is_sent_once_while_the_quorum_waits_for_a_slow_disk() {
 fn majority_recovers_from_a_failed_leadership_transfer() {
     let (mut harness, [leader, receiver, other]) = start_transfer();
     // The chosen node responds, but it cannot save its vote.
-    harness.stall_syncs(other);
+    harness.node(other).faults.break_disk("stall");
     let output = harness.server(leader).client(&["cluster", "lead", &harness.url(other)], b"");
     assert!(format!("{output:?}").contains("did not become the leader"), "{output:?}");
     harness.kill(other);

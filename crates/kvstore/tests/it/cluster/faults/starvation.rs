@@ -1,10 +1,10 @@
 //! Tests writes that a follower must compute itself, on a key that the leader's clients keep busy.
 
-use super::harness::{ALL, FaultHarness};
 use crate::redis_protocol::{
     collections::fixtures::{http, succeed, with_workers},
     wire::LISTEN,
 };
+use crate::support::cluster_nodes::{ALL, TestCluster};
 
 const SCAN_SCRIPT: &str =
     "return(redis.call('HINCRBY',redis.call('SCAN',0,'MATCH','hot')[2][1],'n',1))";
@@ -12,7 +12,7 @@ const KEYS_SCRIPT: &str = "return(redis.call('HINCRBY',redis.call('KEYS','hot')[
 
 #[test]
 fn follower_serves_every_write_that_the_leader_would_serve() {
-    let harness = FaultHarness::stopped(Some(10_000)).start_cluster(&LISTEN);
+    let harness = TestCluster::stopped(Some(10_000)).start_cluster(&LISTEN);
     let [leader, follower, _] = harness.roles();
     let fields = String::from_iter((0..400).map(|field| format!(" f{field} {}", "x".repeat(100))));
     succeed(&mut harness.redis(leader), &format!("HSET hot{fields}"));

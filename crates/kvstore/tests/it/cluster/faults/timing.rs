@@ -1,11 +1,13 @@
 //! Tests network latency, slow syncs and `--election-timeout-ms`.
 
-use super::harness::{ALL, FaultHarness};
-use crate::support::running::{eventually, expect_exit, kvstore, run, text};
+use crate::support::{
+    cluster_nodes::{ALL, TestCluster},
+    running::{eventually, expect_exit, kvstore, run, text},
+};
 
 #[test]
 fn slow_disk_is_reported_but_causes_no_leader_change() {
-    let harness = FaultHarness::stopped(Some(3_000)).start_cluster(&[]);
+    let harness = TestCluster::stopped(Some(3_000)).start_cluster(&[]);
     let [leader, first, second] = harness.roles();
     harness.slow_syncs(leader, 1_700);
     [first, second].into_iter().for_each(|follower| harness.slow_syncs(follower, 400));
@@ -27,7 +29,7 @@ fn slow_disk_is_reported_but_causes_no_leader_change() {
 
 #[test]
 fn reads_and_writes_succeed_with_a_round_trip_time_of_150_ms() {
-    let harness = FaultHarness::with_three_nodes();
+    let harness = TestCluster::with_three_nodes();
     harness.set_round_trip(150);
     for node in ALL.into_iter().cycle().take(9) {
         assert_eq!(harness.request(node, "GET", "first"), 200, "{}", harness.status(node));
@@ -37,9 +39,9 @@ fn reads_and_writes_succeed_with_a_round_trip_time_of_150_ms() {
 
 #[test]
 fn nodes_with_slow_disks_elect_a_leader_with_a_raised_timeout() {
-    let mut harness = FaultHarness::with_three_nodes();
+    let mut harness = TestCluster::with_three_nodes();
     ALL.into_iter().for_each(|node| harness.kill(node));
-    harness.election_timeout_ms = Some(2_400);
+    harness.set_election_timeout(Some(2_400));
     for node in ALL {
         harness.slow_syncs(node, 1_200);
     }
@@ -47,7 +49,7 @@ fn nodes_with_slow_disks_elect_a_leader_with_a_raised_timeout() {
     harness.put(0, "k");
 }
 
-fn wait_for_diagnosis(harness: &FaultHarness, measurement: &str) {
+fn wait_for_diagnosis(harness: &TestCluster, measurement: &str) {
     let reports_cause = |text: String| {
         text.contains(measurement) && text.contains("--election-timeout-ms (currently 200)")
     };
@@ -59,9 +61,9 @@ fn wait_for_diagnosis(harness: &FaultHarness, measurement: &str) {
 
 #[test]
 fn failing_elections_are_explained_by_the_sync_time() {
-    let mut harness = FaultHarness::with_three_nodes();
+    let mut harness = TestCluster::with_three_nodes();
     ALL.into_iter().for_each(|node| harness.kill(node));
-    harness.election_timeout_ms = Some(200);
+    harness.set_election_timeout(Some(200));
     ALL.into_iter().for_each(|node| harness.slow_syncs(node, 500));
     ALL.into_iter().for_each(|node| harness.start(node));
     wait_for_diagnosis(&harness, "the sync time of the log is");
@@ -69,9 +71,9 @@ fn failing_elections_are_explained_by_the_sync_time() {
 
 #[test]
 fn failing_elections_are_explained_by_the_round_trip_time() {
-    let mut harness = FaultHarness::with_three_nodes();
+    let mut harness = TestCluster::with_three_nodes();
     ALL.into_iter().for_each(|node| harness.kill(node));
-    harness.election_timeout_ms = Some(200);
+    harness.set_election_timeout(Some(200));
     harness.set_round_trip(240);
     ALL.into_iter().for_each(|node| harness.start(node));
     wait_for_diagnosis(&harness, "the round-trip time to another node is");

@@ -1,8 +1,7 @@
 //! Tests that the garbage collector deletes all internal entries (parts) of removed collections,
 //! and never deletes those of live collections.
 
-use std::fs;
-
+use kvstore_testkit::Faults;
 use tempfile::TempDir;
 
 use super::fixtures::{
@@ -13,7 +12,6 @@ use crate::{
     redis_protocol::wire::RespClient,
     support::{
         backend::{Backend, TestDatabase, TestStorage, test_each_backend},
-        preload::compile_preload_library,
         running::{DEADLINE, ServerProcess, eventually, expect_exit},
     },
 };
@@ -145,7 +143,7 @@ fn renamed_persisted_and_recreated_collections_survive(backend: Backend) {
 #[test]
 fn collections_that_look_expired_under_a_wrong_clock_survive() {
     let dir = TempDir::new().expect("a directory");
-    let (data, shift) = (dir.path().join("data"), dir.path().join("clock"));
+    let data = dir.path().join("data");
     let server = ServerProcess::start(&data, &flags("1"));
     let mut wire = RespClient::connect(&server);
     create_all(&mut wire, "");
@@ -154,17 +152,16 @@ fn collections_that_look_expired_under_a_wrong_clock_survive() {
     }
     server.stop();
 
-    fs::write(&shift, "86400").expect("a file");
-    let library = compile_preload_library(dir.path());
-    let environment = [
-        ("LD_PRELOAD", library.to_str().expect("UTF-8")),
-        ("TORTURE_CLOCK", shift.to_str().expect("UTF-8")),
-    ];
+    let faults = Faults::new(dir.path(), "server");
+    faults.shift_clock(86_400);
+    let environment = faults.environment().expect("a library");
+    let environment =
+        environment.each_ref().map(|(name, value)| (*name, value.to_str().expect("UTF-8")));
     let server = ServerProcess::start_with(&data, &flags("1"), &environment);
     let mut wire = RespClient::connect(&server);
     // The timeout gives the collector hundreds of opportunities to run.
     assert_eq!(wire.query("DBSIZE; BLPOP list 0.5"), ":0; nil");
-    fs::write(&shift, "0").expect("a file");
+    faults.shift_clock(0);
     eventually("the clock is corrected", || wire.query("DBSIZE") == ":5");
     assert_all_intact(&mut wire, "");
     assert_eq!(metric(&server, DELETED_PARTS), 0);

@@ -2,7 +2,6 @@
 //! entries (parts) in which paged collections are stored.
 
 use std::{
-    io::{Read, Write},
     ops::Range,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::atomic::{AtomicBool, Ordering},
@@ -13,7 +12,7 @@ use crate::{
     redis_protocol::wire::{LISTEN, RespClient, SMALL_PAGES, WireReply, encode, split_command},
     support::{
         backend::TestDatabase,
-        running::{ServerProcess, eventually},
+        running::{JSON, ServerProcess, eventually},
     },
 };
 
@@ -134,14 +133,7 @@ pub(super) fn metric(server: &ServerProcess, name: &str) -> u64 {
 /// Sends an HTTP request that must succeed.
 #[track_caller]
 pub(crate) fn http(server: &ServerProcess, method: &str, path: &str, body: &str) {
-    let (mut stream, mut response) = (server.connect(), String::new());
-    let request = format!(
-        "{method} /kv-store/v1/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).expect("sent");
-    stream.read_to_string(&mut response).expect("a response");
+    let response = server.http(&format!("{method} /kv-store/v1/{path}"), JSON, body);
     assert!(response.starts_with("HTTP/1.1 20"), "{response}");
 }
 

@@ -6,7 +6,7 @@ use super::fixtures::{
 };
 use crate::{
     redis_protocol::wire::{RespClient, assert_starts_with},
-    support::{backend::Backend, cluster_nodes::ClusterLayout, running::eventually},
+    support::{backend::Backend, cluster_nodes::TestCluster, running::eventually},
 };
 
 const FULL: [&str; 2] = ["--free-space-floor-mb", "1000000000"];
@@ -67,14 +67,14 @@ fn producers_are_rejected_and_consumers_continue() {
 
 #[test]
 fn every_node_of_a_full_cluster_accepts_pops() {
-    let (layout, all) = (ClusterLayout::new(3), [0, 1, 2]);
-    let servers = all.map(|node| layout.start_with(node, &all, &flags("200")));
+    let layout = TestCluster::new(3);
+    let servers = layout.spawn_members(&flags("200"));
     let mut wire = RespClient::connect(&servers[0]);
     eventually("collections are enabled", || wire.query("SADD probe a").starts_with(':'));
     succeed(&mut wire, "RPUSH list 0 1 2 3");
     drop(servers);
     let full = [flags("200"), FULL.to_vec()].concat();
-    let servers = all.map(|node| layout.start_with(node, &all, &full));
+    let servers = layout.spawn_members(&full);
     for (node, server) in servers.iter().enumerate() {
         let mut wire = RespClient::connect(server);
         eventually("there is a leader", || wire.query("LLEN list").starts_with(':'));

@@ -13,7 +13,7 @@ use super::fixtures::{items, with_workers};
 use crate::{
     redis_protocol::wire::{LISTEN, RespClient, WireReply, split_command},
     support::{
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::TestCluster,
         running::{ServerProcess, eventually},
     },
 };
@@ -73,10 +73,10 @@ fn work(
 }
 
 fn run(size: usize, messages: usize, faults: usize) {
-    let layout = ClusterLayout::new(size);
+    let layout = TestCluster::with_failovers(size);
     let start = |node| match size {
         1 => ServerProcess::start(&layout.data(node), &LISTEN),
-        _ => layout.start_with(node, &[0, 1, 2], &LISTEN),
+        _ => layout.spawn(node, &[0, 1, 2], &LISTEN),
     };
     let nodes: Vec<_> = (0..size).map(start).map(RwLock::new).collect();
     let mut call = patient_client(nodes.first().expect("a node"));

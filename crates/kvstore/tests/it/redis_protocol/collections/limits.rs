@@ -4,9 +4,7 @@ use super::fixtures::{
     PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element, succeed,
 };
 use crate::{
-    redis_protocol::wire::{
-        RespClient, SMALL_PAGES, TIMEOUT_ERROR, WireReply, assert_starts_with, start,
-    },
+    redis_protocol::wire::{RespClient, SMALL_PAGES, WireReply, assert_starts_with, start},
     support::running::eventually,
 };
 
@@ -137,11 +135,8 @@ fn script_drains_fifty_thousand_jobs() {
     let clean = "local deleted = 0 for id = 1, 50000 do local k = 'job:' .. id \
         deleted = deleted + redis.call('DEL', k, k..'a', k..'b', k..'c', k..'d', k..'e') end \
         return deleted";
-    // On an overloaded machine, the script cannot finish in time. It must then change nothing.
-    let reply = wire.call(&[b"EVAL", clean.as_bytes(), b"0"]).to_string();
-    let expected =
-        if reply == TIMEOUT_ERROR { (TIMEOUT_ERROR, ":50000") } else { (":50000", ":0") };
-    assert_eq!((&*reply, &*wire.query("DBSIZE")), expected);
+    assert_eq!(wire.call(&[b"EVAL", clean.as_bytes(), b"0"]).to_string(), ":50000");
+    assert_eq!(wire.query("DBSIZE"), ":0");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::{
     },
     support::{
         backend::TestDatabase,
-        cluster_nodes::ClusterLayout,
+        cluster_nodes::TestCluster,
         running::{ServerProcess, eventually},
     },
 };
@@ -23,8 +23,12 @@ use crate::{
 /// Runs each scenario on an empty cluster of three nodes. The leader is the first node in the
 /// scenario's argument.
 pub(crate) fn on_a_cluster(scenarios: &[fn(&[&ServerProcess])]) {
-    let layout = ClusterLayout::new(3);
-    let servers = layout.start_stable(&flags("200"));
+    on_a_cluster_with(&[], scenarios);
+}
+
+pub(super) fn on_a_cluster_with(arguments: &[&str], scenarios: &[fn(&[&ServerProcess])]) {
+    let layout = TestCluster::new(3);
+    let servers = layout.spawn_members(&[&flags("200"), arguments].concat());
     for scenario in scenarios {
         reset_cluster(&servers);
         eventually("a node reports that it leads", || servers.iter().any(ServerProcess::is_leader));

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     fixtures::{create_all, flags, succeed},
-    nodes::on_a_cluster,
+    nodes::{on_a_cluster, on_a_cluster_with},
 };
 use crate::{
     redis_protocol::{
@@ -16,7 +16,7 @@ use crate::{
     },
     support::{
         backend::{Backend, test_each_backend},
-        running::{ServerProcess, eventually},
+        running::{PRODUCTION_LIMITS, ServerProcess, eventually},
     },
 };
 
@@ -71,9 +71,7 @@ fn count_commits(server: &ServerProcess) {
         counts.push(commits.len());
         assert_eq!(entries.len(), 64);
     }
-    // A stall of the machine can end a group early, so one mix may need two more commits.
-    counts.sort_unstable();
-    assert!(matches!(*counts, [.., ..=2, ..=4]), "commits of each mix: {counts:?}");
+    assert_eq!(counts, [1; 8], "the commits of each mix");
 }
 
 fn follower_keeps_its_database_and_subscribers(nodes: &[&ServerProcess]) {
@@ -95,7 +93,7 @@ fn follower_keeps_its_database_and_subscribers(nodes: &[&ServerProcess]) {
 
 #[test]
 fn slow_script_does_not_hold_the_keys_of_its_group_in_a_cluster() {
-    on_a_cluster(&[slow_script_leaves_its_group]);
+    on_a_cluster_with(&PRODUCTION_LIMITS, &[slow_script_leaves_its_group]);
 }
 
 /// The first write is committed and both keys are free while the script runs into its time limit.

@@ -1,5 +1,6 @@
 //! Tests that reads of paged collections do not wait for writers, and always finish.
 
+use kvstore_testkit::Faults;
 use tempfile::TempDir;
 
 use super::fixtures::{
@@ -9,7 +10,6 @@ use crate::{
     redis_protocol::wire::{LISTEN, RespClient, start},
     support::{
         backend::TestDatabase,
-        preload::compile_preload_library,
         running::{ServerProcess, kvstore},
     },
 };
@@ -17,14 +17,14 @@ use crate::{
 #[test]
 fn reads_see_committed_data_during_a_stalled_sync() {
     let dir = TempDir::new().expect("a directory");
-    let trigger = dir.path().join("trigger");
+    let faults = Faults::new(dir.path(), "server");
     let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
     command.arg(dir.path().join("data")).args(flags("60000"));
-    command.env("LD_PRELOAD", compile_preload_library(dir.path())).env("TORTURE_TRIGGER", &trigger);
+    command.envs(faults.environment().expect("a library"));
     let server = ServerProcess::start_command(command);
     let [mut reader, mut writer] = [(); 2].map(|()| RespClient::connect(&server));
     create_all(&mut writer, "");
-    std::fs::write(&trigger, "stall").expect("a file");
+    faults.break_disk("stall");
     writer
         .send(b"CLIENT REPLY SKIP\r\nDEL list set zset hash stream\r\nEXISTS list\r\n")
         .expect("sent");
@@ -33,7 +33,7 @@ fn reads_see_committed_data_during_a_stalled_sync() {
         assert_eq!(reader.query("MULTI; ZCOUNT zset 0 9; EXEC"), "+OK; +QUEUED; [:10]");
     }
     assert!(!writer.has_reply(), "a read revealed a write that is not durable");
-    std::fs::remove_file(&trigger).expect("the file");
+    faults.heal_disk();
     assert_eq!(writer.next(), ":0");
 }
 

@@ -22,7 +22,7 @@ use crate::{
     archive::{ArchiveFixture, wait_until_archived},
     support::{
         backend::TestDatabase,
-        cluster_nodes::{ClusterLayout, wait_for_leader},
+        cluster_nodes::{TestCluster, wait_for_leader},
         noise::noise,
         running::{ServerProcess, expect_exit, kvstore},
     },
@@ -146,8 +146,8 @@ impl RoundTrip {
 
     fn check_cluster_and_postgres(&self) {
         self.check_deployment(&TestDatabase::create().start_node(&self.flags));
-        let layout = ClusterLayout::new(3);
-        let nodes = [0, 1, 2].map(|node| layout.start_with(node, &[0, 1, 2], &self.flags));
+        let layout = TestCluster::new(3);
+        let nodes = layout.spawn_members(&self.flags);
         self.check_deployment(&nodes[(wait_for_leader(|node| nodes[node].is_leader()) + 1) % 3]);
     }
 }
