@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Installs what building, testing and measuring need from Debian's archive, and only what is missing.
+# Checks the prerequisites of a Make target, and installs the missing ones from Debian's archive. It
+# accepts programs that are on the PATH, and leaves no service of a new package enabled.
 # Usage: scripts/install-deps.sh [build|package|test|lint|system|queues|generators|spreadsheet]
 #   build   compilers and libclang: enough for `make run`
 #   package the same, and what makes a Debian package
@@ -10,82 +11,136 @@
 #   generators  a JDK and the libraries of the generated clients, for `make test-generators`
 #   spreadsheet  LibreOffice, for `make test-spreadsheet`
 set -euo pipefail
-
-what=${1:-build}
-
-packages=(clang libclang-dev libzstd-dev pkg-config g++ make curl ca-certificates)
-if [ "$what" = test ] || [ "$what" = system ]; then
-    packages+=(postgresql pgbouncer redis-server redis-tools openssl python3 util-linux)
-fi
-if [ "$what" = package ] || [ "$what" = system ]; then
-    packages+=(debhelper dpkg-dev nodejs python3 python3-venv)
-fi
-if [ "$what" = lint ] || [ "$what" = system ]; then
-    packages+=(git python3 python3-venv shellcheck)
-fi
-if [ "$what" = system ]; then
-    packages+=(patroni python3-etcd haproxy nginx etcd-server etcd-client strace e2fsprogs procps
-        apt jq prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container mmdebstrap
-        dnsmasq-base iproute2)
-    packages+=(php-cli php-redis php-predis php-symfony-cache php-illuminate-cache php-illuminate-redis ruby ruby-redis ruby-activesupport ruby-sidekiq)
-fi
-
-if [ "$what" = queues ]; then
-    packages=(php-illuminate-queue php-illuminate-events php-symfony-redis-messenger)
-fi
-if [ "$what" = generators ]; then
-    packages=(default-jdk-headless libgoogle-gson-java libokhttp-java libokio-java libjsr305-java
-        libgeronimo-annotation-1.3-spec-java)
-fi
-if [ "$what" = spreadsheet ]; then
-    packages=(libreoffice-calc-nogui)
-fi
-# Some packages of Node.js bring their own npm, and conflict with Debian's.
-if [ "$what" = system ] && ! command -v npm >/dev/null; then
-    packages+=(npm)
-fi
+cd "$(dirname "$0")/.."
+export PATH=$PATH:$HOME/.cargo/bin:/usr/sbin:/sbin
 
 say() { printf '== %s\n' "$*" >&2; }
+fail() { printf '%s\n' "$*" >&2 && exit 1; }
 
-if ! command -v apt-get >/dev/null; then
-    say "this machine has no apt-get; install the equivalents of these Debian packages: ${packages[*]}"
-    command -v clang >/dev/null && command -v c++ >/dev/null && command -v curl >/dev/null
-else
-    as_root=()
-    missing=()
-    for package in "${packages[@]}"; do
-        # ${db:Status-Status} is dpkg's own field, not a variable of this shell.
-        # shellcheck disable=SC2016
-        status=$(dpkg-query -W -f='${db:Status-Status}' "$package" 2>/dev/null || true)
-        [ "$status" = installed ] || missing+=("$package")
+# Each entry is a Debian package, followed by the programs that it must provide. Only dpkg can tell
+# whether a package without programs is installed, unless `is_present` has a check for it.
+build=(clang:clang:clang++ libclang-dev libzstd-dev pkg-config:pkg-config g++:cc:c++ binutils:ar make:make
+    curl:curl util-linux:flock)
+test=(postgresql pgbouncer:pgbouncer redis-server:redis-server redis-tools:redis-cli openssl:openssl python3
+    util-linux:setpriv)
+package=(debhelper dpkg-dev nodejs:node python3 python3-venv)
+lint=(git:git nodejs:node npm:npm python3 python3-venv shellcheck:shellcheck)
+system=(patroni python3-etcd haproxy:haproxy nginx:nginx etcd-server:etcd etcd-client:etcdctl strace:strace
+    e2fsprogs:mkfs.ext4 procps:pgrep apt jq:jq prometheus:prometheus:promtool chromium:chromium
+    chromium-driver:chromedriver fonts-dejavu-core systemd systemd-container:systemd-nspawn
+    mmdebstrap:mmdebstrap dnsmasq-base:dnsmasq iproute2:ip php-cli php-redis php-predis php-symfony-cache
+    php-illuminate-cache php-illuminate-redis ruby ruby-redis ruby-activesupport ruby-sidekiq)
+
+what=${1:-build}
+case $what in
+    build) needed=("${build[@]}") ;;
+    package) needed=("${build[@]}" "${package[@]}") ;;
+    test) needed=("${build[@]}" "${test[@]}") ;;
+    lint) needed=("${build[@]}" "${lint[@]}") ;;
+    system) needed=("${build[@]}" "${test[@]}" "${package[@]}" "${lint[@]}" "${system[@]}") ;;
+    queues) needed=(php-illuminate-queue php-illuminate-events php-symfony-redis-messenger) ;;
+    generators)
+        needed=(default-jdk-headless:javac libgoogle-gson-java libokhttp-java libokio-java libjsr305-java
+            libgeronimo-annotation-1.3-spec-java)
+        ;;
+    spreadsheet) needed=(libreoffice-calc-nogui) ;;
+    *) fail "usage: $0 [build|package|test|lint|system|queues|generators|spreadsheet]" ;;
+esac
+
+has() { command -v "$1" >/dev/null; }
+exists() { compgen -G "$1" >/dev/null; }
+
+is_present() {
+    local programs=${1#*:} program
+    case $1 in
+        *:*) for program in ${programs//:/ }; do has "$program" || return 1; done ;;
+        libclang-dev)
+            exists "${LIBCLANG_PATH:-/usr/lib64}/libclang.so*" || exists '/usr/lib/libclang.so*' ||
+                exists '/usr/lib/llvm-*/lib/libclang.so'
+            ;;
+        libzstd-dev) [ -f "$(clang -print-file-name=libzstd.a)" ] && pkg-config --exists libzstd ;;
+        postgresql) exists '/usr/lib/postgresql/*/bin/initdb' || { has initdb && has postgres && has psql; } ;;
+        python3) scripts/python.sh -c '' ;;
+        python3-venv) scripts/python.sh -c 'import ensurepip' ;;
+        *) dpkg-query --status "$1" | grep -qx 'Status: .* installed' ;;
+    esac
+}
+
+list_missing() {
+    local entry
+    for entry in "${needed[@]}"; do
+        is_present "$entry" 2>/dev/null || echo "${entry%%:*}"
+    done | sort -u
+}
+
+describe() {
+    sed -e 's/^python3$/& (3.11 or later)/' -e 's/^libzstd-dev$/& (with libzstd.a)/' <<<"$1" | paste -sd ' '
+}
+
+installed_packages() { dpkg-query --show --showformat='${Package}\n' | sort -u; }
+
+# Debian enables a service when it installs it. Redis would then take port 6379 after a reboot.
+disable_services_of() {
+    local file
+    for file in $(dpkg-query --listfiles "$@" | grep -E '/systemd/system/[^/]+\.[a-z]+$|^/etc/init\.d/.'); do
+        if [[ $file == /etc/init.d/* ]]; then
+            "${as_root[@]}" update-rc.d "${file##*/}" disable >/dev/null 2>&1 || true
+        elif [ -f "$file" ] && [ -d /etc/systemd/system ]; then
+            "${as_root[@]}" find /etc/systemd/system -lname "*/systemd/system/${file##*/}" -delete
+        fi
     done
+}
 
-    # The example reads the package lists; without them apt-cache prints nothing.
-    lists_are_empty() { [ -z "$(apt-cache dumpavail 2>/dev/null | head -c 1)" ]; }
+finish_installation() {
+    local new
+    [ -z "$policy" ] || "${as_root[@]}" rm -f "$policy"
+    mapfile -t new < <(comm -13 <(echo "$before") <(installed_packages))
+    [ ${#new[@]} = 0 ] || disable_services_of "${new[@]}"
+}
 
-    if [ ${#missing[@]} -gt 0 ] || { [ "$what" = system ] && lists_are_empty; }; then
-        if [ "$(id -u)" != 0 ]; then
-            command -v sudo >/dev/null || { say "installing needs root or sudo: ${missing[*]}"; exit 1; }
-            as_root=(sudo)
-        fi
-        say "apt-get update"
-        "${as_root[@]}" apt-get update -qq
-    fi
-
-    if [ ${#missing[@]} -gt 0 ]; then
-        say "installing ${missing[*]}"
-        # Debian starts a service as it installs it; while this file is there, it does not. Nothing we install is left running.
+install() {
+    say "installing $*"
+    before=$(installed_packages) policy=
+    trap finish_installation EXIT
+    # While this file exists, Debian neither starts nor restarts a service.
+    if [ ! -e /usr/sbin/policy-rc.d ]; then
         policy=/usr/sbin/policy-rc.d
-        if [ ! -e "$policy" ]; then
-            printf '#!/bin/sh\nexit 101\n' | "${as_root[@]}" tee "$policy" >/dev/null
-            "${as_root[@]}" chmod 755 "$policy"
-            trap '"${as_root[@]}" rm -f "$policy"' EXIT
-        fi
-        "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+        printf '#!/bin/sh\nexit 101\n' | "${as_root[@]}" tee "$policy" >/dev/null
+        "${as_root[@]}" chmod 755 "$policy"
     fi
+    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \
+        apt-get install -y -qq --no-install-recommends --no-upgrade --no-remove "$@" >/dev/null
+}
+
+case $(uname -sm) in
+    'Linux x86_64' | 'Linux aarch64') ;;
+    *) fail "kvstore needs Linux on x86-64 or ARM64, but this is $(uname -sm). Use the container image (packaging/README.md)." ;;
+esac
+
+rust=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
+found=$(rustc --version 2>/dev/null | cut -d ' ' -f 2 || true)
+if ! has cargo || ! printf '%s\n' "$rust" "$found" | sort -CV; then
+    fail "kvstore needs Rust $rust or later, but found ${found:-none}. Install it from https://rustup.rs, or run: rustup update"
+fi
+if [ "$what" = lint ] && ! { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1; then
+    fail "Clippy or rustfmt is missing. Run: rustup component add clippy rustfmt"
 fi
 
-if ! command -v cargo >/dev/null && [ ! -x "$HOME/.cargo/bin/cargo" ]; then
-    say "Rust is missing: install it from https://rustup.rs, then try again"
-    exit 1
+as_root=()
+[ "$(id -u)" = 0 ] || as_root=(sudo)
+missing=$(list_missing)
+if [ -n "$missing" ] && ! { has apt-get && has "${as_root[0]:-apt-get}"; }; then
+    fail "These Debian packages or their equivalents are missing, and installing them needs apt-get and root access: $(describe "$missing")"
+fi
+
+# An example reads the package lists. Without them, apt-cache prints nothing.
+if [ -n "$missing" ] || { [ "$what" = system ] && [ -z "$(apt-cache dumpavail 2>/dev/null | head -c 1)" ]; }; then
+    say "apt-get update"
+    "${as_root[@]}" apt-get update -qq
+fi
+if [ -n "$missing" ]; then
+    mapfile -t packages <<<"$missing"
+    install "${packages[@]}"
+    missing=$(list_missing)
+    [ -z "$missing" ] || fail "This system's packages are too old or incomplete. Install these yourself: $(describe "$missing")"
 fi

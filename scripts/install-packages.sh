@@ -11,8 +11,7 @@ cd "$(dirname "$0")/.."
 root=$PWD
 tests=$root/crates/kvstore/tests
 packages=$root/target/packages
-# Debian's interpreter is used because another one on the PATH may be too new for these versions.
-python=/usr/bin/python3
+python=$root/scripts/python.sh
 pip=("$packages/pip/bin/pip" --quiet --disable-pip-version-check)
 
 # Usage: once NAME INSTALLER FILE [OPTION...]
@@ -29,6 +28,13 @@ once() {
         "${@:2}"
     )
     echo "$stamp" >"$dir/stamp"
+}
+
+# Runs `once` in the background, because an installer mostly waits for the network.
+installers=()
+start() {
+    once "$@" &
+    installers+=($!)
 }
 
 # All environments share one pip. The wheel lets it build the Python client offline.
@@ -83,45 +89,48 @@ cargo_deny() {
 
 # The type checkers share these environments with the tests, because they read the same libraries.
 clients_and_linters() {
-    once clients-python python_client "$root/clients/python/tests/requirements.txt"
+    start clients-python python_client "$root/clients/python/tests/requirements.txt"
     once generated-clients generators "$root/examples/generated-clients/package.json" \
         "$(cksum <examples/generated-clients/install.sh)"
     once clients-node next_example "$root/examples/next-todos/package.json" oxlint@1.99.0
-    once upstash-python from_pypi "$tests/upstash/requirements.txt" --no-deps
+    start upstash-python from_pypi "$tests/upstash/requirements.txt" --no-deps
 }
 
 mkdir -p "$packages"
 once pip shared_pip "$root/clients/python/pyproject.toml"
 case ${1:-system} in
     lint)
+        start cargo-deny cargo_deny "$root/scripts/lint/cargo-deny.txt"
         clients_and_linters
-        once cargo-deny cargo_deny "$root/scripts/lint/cargo-deny.txt"
         ;;
     system)
         clients_and_linters
-        once moto from_pypi "$root/tools/testkit/src/object_storage/requirements.txt" --no-deps
-        once schemathesis from_pypi "$root/scripts/schemathesis-requirements.txt" --no-deps
-        once redis-python from_pypi "$tests/redis_programs/requirements.txt" --no-deps
-        once redis-node from_npm "$tests/redis_programs/package-lock.json"
-        once upstash-node from_npm "$tests/upstash/package-lock.json"
-        once queues-python from_pypi "$tests/job_queues/requirements/basic.txt" --no-deps
-        once queues-node from_npm "$tests/job_queues/package-lock.json" --omit=dev
+        start moto from_pypi "$root/tools/testkit/src/object_storage/requirements.txt" --no-deps
+        start schemathesis from_pypi "$root/scripts/schemathesis-requirements.txt" --no-deps
+        start redis-python from_pypi "$tests/redis_programs/requirements.txt" --no-deps
+        start redis-node from_npm "$tests/redis_programs/package-lock.json"
+        start upstash-node from_npm "$tests/upstash/package-lock.json"
+        start queues-python from_pypi "$tests/job_queues/requirements/basic.txt" --no-deps
+        start queues-node from_npm "$tests/job_queues/package-lock.json" --omit=dev
         ;;
     queues)
-        once queues-python-extended from_pypi "$tests/job_queues/requirements/extended.txt" --no-deps
-        once queues-arq from_pypi "$tests/job_queues/requirements/arq.txt" --no-deps
-        once queues-node-extended from_npm "$tests/job_queues/package-lock.json" --include=dev
-        once queues-python-streams from_pypi "$tests/job_queues/requirements/streams.txt" --no-deps
-        once queues-traefik from_conda_forge "$tests/job_queues/requirements/traefik-conda.txt"
+        start queues-python-extended from_pypi "$tests/job_queues/requirements/extended.txt" --no-deps
+        start queues-arq from_pypi "$tests/job_queues/requirements/arq.txt" --no-deps
+        start queues-node-extended from_npm "$tests/job_queues/package-lock.json" --include=dev
+        start queues-python-streams from_pypi "$tests/job_queues/requirements/streams.txt" --no-deps
+        start queues-traefik from_conda_forge "$tests/job_queues/requirements/traefik-conda.txt"
         ;;
     generators)
         tools=$root/examples/generated-clients/simplified/tools
-        once dotnet from_conda_forge "$tools/conda.txt"
-        once nswag from_npm "$tools/package-lock.json"
-        once openapi-generator from_pypi "$tools/requirements.txt" --no-deps
+        start dotnet from_conda_forge "$tools/conda.txt"
+        start nswag from_npm "$tools/package-lock.json"
+        start openapi-generator from_pypi "$tools/requirements.txt" --no-deps
         ;;
     *)
         echo "usage: $0 [lint|system|queues|generators]" >&2
         exit 2
         ;;
 esac
+status=0
+for installer in "${installers[@]}"; do wait "$installer" || status=$?; done
+exit "$status"
