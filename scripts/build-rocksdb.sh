@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Compiles RocksDB once for this machine, apart from Cargo's profiles and target folders. .cargo/config.toml tells every build where
-# it lies. The sources are those of the crate librocksdb-sys, at the version that Cargo.lock names.
+# Compiles RocksDB and Luau once for this machine, apart from Cargo's profiles and target folders. .cargo/config.toml tells every build
+# where they are. The sources are those of the crates librocksdb-sys and luau0-src, at the versions that Cargo.lock names.
 #
 # Usage: scripts/build-rocksdb.sh [GLIBC]
 #   GLIBC  the version of glibc to compile for, with zig, in place of that of this machine; then the library's folder is printed
 #
 # Many files are compiled as one translation unit: each of them alone would spend most of its time on the same headers.
 set -euo pipefail
+shopt -s extglob
 cd "$(dirname "$0")/.."
 export PATH="$HOME/.cargo/bin:$PATH"
 
@@ -17,8 +18,9 @@ arch=$(uname -m)
 say() { printf '== %s\n' "$*" >&2; }
 
 version=$(grep -A1 '^name = "librocksdb-sys"$' Cargo.lock | sed -n 's/^version = ".*+\(.*\)"$/\1/p')
+luau_version=$(grep -A1 '^name = "luau0-src"$' Cargo.lock | sed -n 's/^version = ".*+\(.*\)"$/\1/p')
 # What the library is made of. Another set of features or flags is another name, so that no build links a library of before.
-name=rocksdb-$version-lz4-zstd-O2-crc-nodtors
+name=rocksdb-$version-lz4-zstd-O2-crc-nodtors-$luau_version
 named=$(sed -n 's|^ROCKSDB_LIB_DIR = .*value = "\.cargo/made-by-make-deps/\([^"]*\)".*|\1|p' .cargo/config.toml)
 if [ "$named" != "$name" ]; then
     say "Cargo.lock and scripts/build-rocksdb.sh require $name, but .cargo/config.toml has $named; update .cargo/config.toml"
@@ -45,6 +47,7 @@ manifests=$(cargo metadata --format-version 1 --locked --filter-platform "$host"
 source_of() { dirname "$(grep "/$1-[0-9][^/]*/Cargo.toml$" <<<"$manifests")"; }
 rocksdb=$(source_of librocksdb-sys)
 lz4=$(source_of lz4-sys)
+luau=$(source_of luau0-src)/luau
 
 work=$(mktemp -d "$cache/$arch/building.XXXXXX")
 trap 'rm -rf "$work"' EXIT
@@ -62,17 +65,35 @@ case $arch in
     aarch64) flags+=(-march=armv8-a+crc+crypto) ;;
 esac
 
+# Luau gets the definitions of its crate's build script.
+flags+=(-DLUAI_MAXCSTACK=1000000 -DLUA_VECTOR_SIZE=3 '-DLUA_API=extern "C"' '-DLUACODE_API=extern "C"')
+for directory in "$luau"/*/include "$luau/VM/src"; do flags+=("-I$directory"); done
+
+# The server uses none of these features. If it starts to, the linker reports an undefined symbol.
+unused='^(tools/|test_util/|db/(experimental|repair|db_impl/db_impl_follower)|env/fs_on_demand|table/(adaptive|sst_file_(dumper|reader))'
+unused+='|utilities/(agg_merge|backup|blob_db|cache_dump|cassandra|env_mirror|fault_injection|option_change|persistent_cache'
+unused+='|secondary_index|simulator_cache|sorted_run_builder|transactions/(lock|optimistic|pessimistic|transaction_|write_)))'
+
 # The crate brings a build_version.cc of its own. Units are cut by length, and the longest are begun first, so that no processor is left
 # without work at the end.
-grep -v '^util/build_version.cc$' "$rocksdb/rocksdb_lib_sources.txt" | (cd "$rocksdb/rocksdb" && xargs stat -c '%s/%n') |
+grep -Ev -e "$unused" -e '^util/build_version.cc$' "$rocksdb/rocksdb_lib_sources.txt" | (cd "$rocksdb/rocksdb" && xargs stat -c '%s/%n') |
     awk -F/ -v work="$work" -v most="$unit_bytes" \
         '{ folder = $2 ~ /^(db|table|utilities)$/ ? $2 : "others"; unit = work "/" folder "-" int(bytes[folder] / most) ".cc"
            bytes[folder] += $1; length_of[unit] += $1; sub(/^[0-9]+/, "rocksdb"); print "#include \"" $0 "\"" >unit }
          END { for (unit in length_of) print length_of[unit], unit }' | sort -rn | cut -d ' ' -f 2 >"$work/units"
 cp "$rocksdb/build_version.cc" "$work"
 printf '%s\n' "$work/build_version.cc" >>"$work/units"
+# Two files of Luau's virtual machine define the same name, so lveclib.cpp is in another unit.
+luau_unit() {
+    printf '#include "%s"\n' "${@:2}" | grep -Ev 'PrettyPrinter|BytecodeGraph|Sccp' >"$work/luau-$1.cc"
+    printf '%s\n' "$work/luau-$1.cc" >>"$work/units"
+}
+luau_unit compiler "$luau"/{Common,Ast,Bytecode,Compiler}/src/*.cpp
+luau_unit require "$luau"/{Config,Require}/src/*.cpp
+luau_unit vm "$luau"/VM/src/!(lveclib).cpp
+luau_unit extras "$luau"/{Custom/src/*,VM/src/lveclib}.cpp
 
-say "compiling RocksDB $version, once for this machine: about 3 minutes on 2 cores; this machine has $(nproc)"
+say "compiling RocksDB $version and Luau, once for this machine: about 3 minutes on 2 cores; this machine has $(nproc)"
 started=$SECONDS
 compile() {
     "${@:2}" "$1" -o "${1%.cc}.o" || exit 255
@@ -81,6 +102,8 @@ compile() {
 export -f compile
 parts=$(wc -l <"$work/units") xargs -P "$(nproc)" -I UNIT bash -c 'compile "$@"' compile UNIT "${compiler[@]}" "${flags[@]}" <"$work/units"
 
+ar crs "$work/libluau.a" "$work"/luau-*.o
+rm "$work"/luau-*.o
 ar crs "$work/librocksdb.a" "$work"/*.o
 rm "$work"/*.o "$work"/*.cc "$work/units"
 
@@ -95,4 +118,4 @@ END
 
 chmod 755 "$work"
 mv "$work" "$built"
-say "RocksDB $version is compiled, in $((SECONDS - started)) s: $built"
+say "RocksDB and Luau are compiled, in $((SECONDS - started)) s: $built"
