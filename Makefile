@@ -5,30 +5,31 @@ export PATH := $(HOME)/.cargo/bin:$(PATH)
 RELEASE := cargo build --release --locked --config .cargo/short-build.toml
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
 SHIPPED = $(dir $(BIN))$(shell PATH="$(PATH)" rustc --print host-tuple)/dist/kvstore
-# Runs the tests that scripts/tests/tiers.toml assigns to the current target. The runner needs
-# Python 3.11, so Debian's interpreter is preferred to any other on the PATH.
-RUN_TESTS = $(firstword $(wildcard /usr/bin/python3) python3) -Bu scripts/tests/run.py $@
+# Runs the tests that scripts/tests/tiers.toml and steps.toml assign to the current target.
+RUN_TESTS = scripts/python.sh -Bu scripts/tests/run.py $@
 # The seed of test-random and fuzz-api. Set it on the command line to repeat a run.
 SEED := $(shell echo $$RANDOM$$RANDOM)
 # Options for a benchmark, such as `make bench ARGS="--only traffic --seconds 2"`.
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-generators test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
 
-deps: ## Install missing build dependencies (Debian) and compile RocksDB once
+deps: ## Install missing build dependencies (Debian) and compile RocksDB and Luau once
 	@scripts/install-deps.sh build
 	@scripts/build-rocksdb.sh
 
-deps-test: deps ## Install PostgreSQL, Redis and the other dependencies of make test
+deps-test: ## Install PostgreSQL, Redis and the other dependencies of make test
 	@scripts/install-deps.sh test
+	@scripts/build-rocksdb.sh
 
-deps-system: deps ## Install the dependencies of the other tests and the benchmarks
+deps-system: ## Install the dependencies of the other tests and the benchmarks
 	@scripts/install-deps.sh system
 	@scripts/install-packages.sh system
+	@scripts/build-rocksdb.sh
 
 build: deps ## Build the server in release mode
 	$(RELEASE) -p kvstore
@@ -61,15 +62,16 @@ run: build ## Serve on http://127.0.0.1:8000 with the data in ./kvstore-data
 test: deps-test ## Run the unit tests, and the quick tests of all three deployments
 	@$(RUN_TESTS)
 
-test-system: deps-system ## Run the linters, slow tests, browser tests, client libraries and short tortures
+test-system: deps-system ## Run the slow tests, browser tests, client libraries and short tortures
 	@$(RUN_TESTS)
 
 test-release: deps-system ## Run the long and random tests, which take hours
-	@$(RUN_TESTS)
+	@$(RUN_TESTS) --jobs 1
 
-lint: deps ## Run all linters and type checkers, and check the licenses and versions of crates
+lint: ## Run all linters and type checkers, and check the licenses and versions of crates
 	@scripts/install-deps.sh lint
 	@scripts/install-packages.sh lint
+	@scripts/build-rocksdb.sh
 	@$(RUN_TESTS)
 
 fmt: ## Format the code
@@ -108,7 +110,7 @@ bench-archive: shipped ## Measure restores, and throughput with archiving enable
 
 # The tool exits with 3 where a part could not run; make says "Error 3" then, and itself always exits with 2.
 torture: tools ## Test one node with 200 kill -9 cycles, power loss, disk faults, archive faults and 100,000 jobs
-	$(BIN)/kvstore-torture model --deployments single
+	$(BIN)/kvstore-torture model --deployments single,full-disk
 	$(BIN)/kvstore-torture queues --nodes 1
 	$(BIN)/kvstore-torture full --cycles 200
 
@@ -135,7 +137,7 @@ test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes fr
 	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh $(FROM) $(EARLIER)) && \
 	KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS=$$(scripts/build-commit.sh $(WITHOUT_COLLECTIONS) $(EARLIER)) && \
 	export KVSTORE_TEST_EARLIER_BINARY KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS && \
-	$(RUN_TESTS) --nocapture --test-threads 1
+	$(RUN_TESTS) --nocapture --jobs 1
 
 torture-upgrade: tools ## Inject faults into a cluster in which some nodes run an earlier commit
 	earlier=$$(scripts/build-commit.sh $(FROM) $(EARLIER)) && \
@@ -151,15 +153,15 @@ test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of t
 test-queues: deps-system ## Run the job queue libraries and deployments that make test-system leaves out
 	scripts/install-deps.sh queues
 	scripts/install-packages.sh queues
-	$(RUN_TESTS) --test-threads 2
+	$(RUN_TESTS) --jobs 2
 
 test-generators: deps-system ## Generate C# and Java clients from the simplified OpenAPI document, and run them
 	scripts/install-deps.sh generators
 	scripts/install-packages.sh generators
-	$(RUN_TESTS) --test-threads 1
+	$(RUN_TESTS) --jobs 1
 
 test-redis: deps-test ## Compare 500,000 random commands with the redis-server on the PATH, and run the other long Redis tests
-	$(RUN_TESTS) --test-threads 2
+	$(RUN_TESTS) --jobs 2
 
 test-spreadsheet: deps-test ## Regenerate the CSV fixtures by opening and saving exports in LibreOffice
 	scripts/install-deps.sh spreadsheet
@@ -167,7 +169,10 @@ test-spreadsheet: deps-test ## Regenerate the CSV fixtures by opening and saving
 	cargo test --locked --workspace --test it transfer::spreadsheet::
 
 test-cluster: deps-system ## Test a cluster with client libraries, a slow network, slow disks and 2 GB of data, and print the figures
-	$(RUN_TESTS) --nocapture --test-threads 1
+	$(RUN_TESTS) --nocapture --jobs 1
+
+test-variations: deps-system ## Run the slow variations of the tests in the first two tiers
+	$(RUN_TESTS)
 
 test-random: deps-system ## Run the Rust tests of the first two tiers, with a new seed for the property tests
 	PROPTEST_RNG_SEED=$(SEED) EXTREMES_SEED=$(SEED) $(RUN_TESTS)
@@ -176,7 +181,7 @@ fixtures: deps-test ## Generate the missing compatibility fixtures for the curre
 	$(RUN_TESTS)
 
 models: deps-test ## Run the protocol model checks with larger bounds than make test-system uses
-	$(RUN_TESTS) --nocapture --test-threads 1
+	$(RUN_TESTS) --nocapture --jobs 1
 
 fuzz-api: deps-system ## Fuzz the API against its OpenAPI document for longer than make test-system does
 	cargo build --locked --workspace --all-targets

@@ -26,7 +26,13 @@ jobs:
         with:
           node-version: 20
       - run: rustup component add clippy rustfmt
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/kvstore/rocksdb
+          key: rocksdb-${{ hashFiles('.cargo/config.toml') }}
+      - run: make lint
       - run: make test
+        if: ${{ !cancelled() }}
       - run: make test-system
         if: ${{ !cancelled() }}
       # This check is not in `make lint`, because it downloads a database that changes daily.

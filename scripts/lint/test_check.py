@@ -63,4 +63,4 @@ class Checks(unittest.TestCase):
     def test_make_lint_runs_every_check(self) -> None:
         steps = tomllib.loads((ROOT / "scripts/tests/steps.toml").read_text())["lint"].values()
         for check in CHECKS:
-            self.assertIn(f"/usr/bin/python3 -B scripts/lint/check.py {check}", steps)
+            self.assertIn(f"scripts/python.sh -B scripts/lint/check.py {check}", steps)

@@ -4,144 +4,130 @@ from __future__ import annotations
 
 import argparse
 import os
+import signal
 import subprocess
 import sys
 import time
 import tomllib
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Generator
+from contextlib import closing
+from itertools import groupby
 from pathlib import Path
 
-from programs import ROOT, Outcome, Program, build, execute
+from jobs import Job, Result, run_queue
+from programs import ROOT, Program, build
 from tiers import Tiers
 
-CORES = len(os.sched_getaffinity(0))
-# Most tests wait more than they compute, so there are more threads than cores.
-THREADS = {"shared": CORES + 2, "elections": CORES + 1, "alone": 1}
+BUILD_DIR = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
+SEED = "PROPTEST_RNG_SEED"
 CI_TIERS = ["test", "test-system"]
-# In those tiers, a program or command that runs for longer is considered hung.
-SECONDS_MAX = 30 * 60
+# In those tiers, a test or a command that runs for longer is considered hung.
+TEST_SECONDS_MAX = 5 * 60
+COMMAND_SECONDS_MAX = 10 * 60
+BATCH_TESTS_MAX = 12
 WITHOUT_RUST_TESTS = ["lint", "test-release"]
 OTHER_TIERS = """
 These tiers did not run:
-  make test-system   linters, slow tests, the browser, client libraries and short tortures
+  make lint          linters and type checkers
+  make test-system   slow tests, the browser, client libraries and short tortures
   make test-release  long tortures, random seeds and upgrades"""
 
 
-@dataclass
-class Run:
-    target: str
-    tiers: Tiers
-    options: list[str]
-    steps: list[tuple[str, Outcome, float]] = field(default_factory=list)
+def commands(target: str) -> list[Job]:
+    steps = tomllib.loads(Path(__file__).with_name("steps.toml").read_text()).get(target, {})
+    limit = COMMAND_SECONDS_MAX if target in CI_TIERS else None
+    return [Job(name, ["bash", "-euxc", step], ROOT, [], limit) for name, step in steps.items()]
 
-    @property
-    def seconds_max(self) -> int | None:
-        return SECONDS_MAX if self.target in CI_TIERS else None
 
-    def everything(self) -> None:
-        if self.target == "test":
-            excluded = [f"--exclude=kvstore-{tool}" for tool in self.tiers.system_tools]
-            kinds = {"unit tests": ["--lib", "--bins"], "integration tests": ["--test=*"]}
-            for name, selection in kinds.items():
-                self.rust_tests(name, self.build(name, *selection, *excluded))
-        elif self.target not in WITHOUT_RUST_TESTS:
-            programs = self.build("Rust tests", "--tests")
-            self.check_tiers(programs)
-            self.rust_tests("Rust tests", programs)
-        commands = tomllib.loads(Path(__file__).with_name("steps.toml").read_text())
-        for name, command in commands.get(self.target, {}).items():
-            self.command(name, command)
+def batches(target: str, tiers: Tiers, programs: list[Program], options: list[str]) -> list[Job]:
+    """Puts neighboring tests into one job. Slow tests get their own, and start first."""
+    targets = CI_TIERS if target == "test-random" else [target]
+    limit = TEST_SECONDS_MAX if target in CI_TIERS else None
+    first, others = list[Job](), list[Job]()
+    for program in programs:
+        command = [program.executable, "--test-threads=1", "--include-ignored", *options, "--exact"]
+        ignored = set(program.tests("--ignored"))
+        own = [test for test in program.tests() if tiers.target(test, test in ignored) in targets]
+        for (is_slow, _), group in groupby(own, lambda t: (tiers.is_slow(t), t.split("::")[1])):
+            names = [test.partition("::")[2] for test in group]
+            size = 1 if is_slow or target in tiers.ignored else BATCH_TESTS_MAX
+            for at in range(0, len(names), size):
+                job = Job(program.name, command, program.directory, names[at : at + size], limit)
+                (first if is_slow else others).append(job)
+    # The unit tests are the shortest, so they fill the gaps at the end.
+    return first + sorted(
+        others, key=lambda job: (job.name.endswith("/unit"), "kvstore" not in job.name)
+    )
 
-    @contextmanager
-    def step(self, name: str) -> Iterator[Outcome]:
-        print(f"\n== {name}")
-        outcome, started = Outcome(), time.monotonic()
-        try:
-            yield outcome
-        except (subprocess.CalledProcessError, OSError) as error:
-            outcome.failures.append(str(error))
-        self.steps.append((name, outcome, time.monotonic() - started))
 
-    def build(self, name: str, *selection: str) -> list[Program]:
-        with self.step(f"build of the {name}"):
-            return build("test", "--no-run", *selection)
-        return []
+def run(
+    target: str, tiers: Tiers, count: int | None, nocapture: bool
+) -> Generator[Result, None, None]:
+    jobs = commands(target)
+    if target not in WITHOUT_RUST_TESTS:
+        started = time.monotonic()
+        tools = [f"--exclude=kvstore-{tool}" for tool in tiers.system_tools]
+        programs = build("build", "--all-targets", *(tools if target == "test" else []))
+        yield Result("build", time.monotonic() - started)
+        if target != "test":
+            tests = [test for program in programs for test in program.tests()]
+            ignored = [test for program in programs for test in program.tests("--ignored")]
+            problems = tiers.problems(tests, ignored, (ROOT / "Makefile").read_text())
+            yield Result("every test has a target", 0, "; ".join(problems))
+        own = batches(target, tiers, programs, ["--nocapture"] if nocapture else [])
+        yield Result("the target has tests", 0, "" if own else "no test ran")
+        jobs += own
+    with closing(run_queue(jobs, count, nocapture)) as results:
+        yield from results
 
-    def check_tiers(self, programs: list[Program]) -> None:
-        if programs:
-            with self.step("every test has a target") as outcome:
-                tests = [test for program in programs for test in program.tests()]
-                ignored = [test for program in programs for test in program.tests("--ignored")]
-                makefile = (ROOT / "Makefile").read_text()
-                outcome.failures += self.tiers.problems(tests, ignored, makefile)
 
-    def rust_tests(self, name: str, programs: list[Program]) -> None:
-        targets = CI_TIERS if self.target == "test-random" else [self.target]
-        with self.step(name) as total:
-            for program in programs:
-                ignored = set(program.tests("--ignored"))
-                own = [
-                    test
-                    for test in program.tests()
-                    if self.tiers.target(test, test in ignored) in targets
-                ]
-                for group, threads in THREADS.items():
-                    if tests := [test for test in own if self.tiers.group(test) == group]:
-                        options = self.options or [f"--test-threads={threads}"]
-                        outcome = program.run(
-                            tests, ["--include-ignored", *options], self.seconds_max
-                        )
-                        total.passed += outcome.passed
-                        total.failures += outcome.failures
-            if total == Outcome():
-                total.failures.append("no test ran")
+def describe(result: Result) -> str:
+    verdict, reason = ("FAILED", f": {result.failure}") if result.failure else ("ok", "")
+    return f"{verdict:6} {result.seconds:6.1f} s  {result.name}{reason}"
 
-    def command(self, name: str, command: str) -> None:
-        built = Path(os.environ.get("CARGO_TARGET_DIR") or "target") / "debug"
-        with self.step(name) as outcome:
-            shell = ["bash", "-euxc", command]
-            code, _ = execute(shell, ROOT, {"BUILT": str(built)}, self.seconds_max)
-            if code != 0:
-                outcome.failures.append(f"exit code {code}")
 
-    def summarize(self) -> bool:
-        """Prints the summary and returns whether every step passed."""
-        print("\n== summary")
-        for name, outcome, seconds in self.steps:
-            print(f"  {'FAILED' if outcome.failures else 'ok':8}{name} ({seconds:.0f} s)")
-            for failure in outcome.failures:
-                print(f"            {failure}")
-        has_passed = not any(outcome.failures for _, outcome, _ in self.steps)
-        passed = sum(outcome.passed for _, outcome, _ in self.steps)
-        seconds = sum(seconds for _, _, seconds in self.steps)
-        count = f", with {passed:,} passing tests" if passed else ""
-        verdict = "passed" if has_passed else "FAILED"
-        print(f"make {self.target} {verdict} in {seconds:.0f} s{count}")
-        if self.target == "test":
-            print(OTHER_TIERS)
-        return has_passed
+def summarize(target: str, results: list[Result], seconds: float) -> bool:
+    """Saves all durations, prints the summary, and returns whether everything has passed."""
+    results = sorted(results, key=lambda result: -result.seconds)
+    path = BUILD_DIR / f"{target}-durations.txt"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text("".join(f"{describe(result)}\n" for result in results))
+    failures = [result for result in results if result.failure]
+    print(f"\n== summary (all durations are in {path})", *map(describe, failures), sep="\n")
+    passed = sum(result.is_test and not result.failure for result in results)
+    count = f", with {passed:,} passing tests" if passed else ""
+    verdict = "FAILED" if failures else "passed"
+    print(f"make {target} {verdict} in {seconds:.0f} s{count}")
+    return not failures
 
 
 def main() -> int:
     tiers = Tiers.load()
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "target", choices=[*CI_TIERS, *WITHOUT_RUST_TESTS, "test-random", *tiers.ignored]
+        "target", choices=[*CI_TIERS, *WITHOUT_RUST_TESTS, "test-random", "test-variations", *tiers.ignored]
     )
-    parser.add_argument(
-        "options",
-        nargs=argparse.REMAINDER,
-        help="options for the test programs, instead of the default number of threads",
-    )
+    parser.add_argument("--jobs", type=int, help="run exactly this many jobs at once")
+    parser.add_argument("--nocapture", action="store_true", help="show the output of all jobs")
     arguments = parser.parse_args()
-    run = Run(arguments.target, tiers, arguments.options)
+    # Use the seed that `cargo test` would use.
+    cargo = tomllib.loads((ROOT / ".cargo/config.toml").read_text())
+    os.environ.setdefault(SEED, cargo["env"][SEED])
+    os.environ["BUILT"] = str(BUILD_DIR / "debug")
+    # The jobs have their own sessions, so only this process can end them.
+    for number in signal.SIGTERM, signal.SIGHUP:
+        signal.signal(number, signal.default_int_handler)
+    results, started = [], time.monotonic()
     try:
-        run.everything()
-    except KeyboardInterrupt:
-        run.steps.append(("the remaining steps", Outcome(failures=["interrupted"]), 0))
-    return 0 if run.summarize() else 1
+        with closing(run(arguments.target, tiers, arguments.jobs, arguments.nocapture)) as queue:
+            for result in queue:
+                print(describe(result))
+                results.append(result)
+    except (KeyboardInterrupt, subprocess.CalledProcessError) as error:
+        results.append(Result("the remaining steps", 0, str(error) or "interrupted"))
+    has_passed = summarize(arguments.target, results, time.monotonic() - started)
+    print(OTHER_TIERS if arguments.target == "test" else "")
+    return 0 if has_passed else 1
 
 
 if __name__ == "__main__":

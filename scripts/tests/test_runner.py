@@ -7,50 +7,70 @@ from contextlib import redirect_stdout
 from dataclasses import replace
 from pathlib import Path
 
-from programs import Outcome, Program
-from run import Run
+from jobs import Job, run_queue
 from tiers import Tiers
 
-TIERS = Tiers(["bench"], ["a/it::web::*"], [], [], {"long": ["a/it::long::*"]})
-TESTS = ["a/it::web::x", "a/it::long::x", "a/it::new", "bench/unit::x"]
+TIERS = Tiers(["bench"], ["a/it::web::*"], ["*::y"], [], {"long": ["a/it::long::*"]})
+TESTS = ["a/it::web::x", "a/it::long::x", "a/it::new", "bench/unit::x", "a/it::web::y"]
 MAKEFILE = "long: deps\n\t$(RUN_TESTS)\n"
+# Each test of this program behaves as its name says.
+PROGRAM = """for test; do
+    [ $test = missing ] || printf 'test %s ... ' $test
+    case $test in
+        pass*) echo ok ;;
+        noisy) printf 'a line\\nok\\n' ;;
+        fail) echo FAILED; code=101 ;;
+        crash) kill -9 $$ ;;
+        quit) exit 0 ;;
+        hang) sleep 600 ;;
+        leak) echo ok; code=1 ;;
+    esac
+done; exit $code"""
 
 
 class Runner(unittest.TestCase):
-    def setUp(self) -> None:
+    def setUp(self):
         self.output = self.enterContext(redirect_stdout(io.StringIO()))
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
-    def outcome_of(self, script: str, seconds_max: float = 60) -> Outcome:
-        path = Path(self.enterContext(tempfile.TemporaryDirectory()), "program")
-        path.write_text(f"#!/bin/sh\n{script}")
-        path.chmod(0o755)
-        return Program("a/it", str(path), path.parent).run(["a/it::x", "a/it::y"], [], seconds_max)
+    def job(self, name, script, tests=(), seconds_max=60):
+        return Job(name, ["sh", "-c", script, "sh"], self.directory, list(tests), seconds_max)
 
-    def test_unlisted_test_is_in_the_first_tier(self) -> None:
+    def failures(self, *jobs):
+        return {result.name: result.failure for result in run_queue(jobs, None, False)}
+
+    def test_unlisted_test_is_in_the_first_tier(self):
         targets = [TIERS.target(test, "long" in test) for test in TESTS]
-        self.assertEqual(targets, ["test-system", "long", "test", "test-system"])
+        self.assertEqual(targets, ["test-system", "long", "test", "test-system", "test-variations"])
 
-    def test_orphans_and_stale_patterns_are_reported(self) -> None:
+    def test_orphans_and_stale_patterns_are_reported(self):
         self.assertEqual(TIERS.problems(TESTS, ["a/it::long::x"], MAKEFILE), [])
         self.assertIn("a/it::new", TIERS.problems(TESTS, ["a/it::new"], MAKEFILE)[0])
         self.assertIn("no target long", TIERS.problems(TESTS, [], "long:\n\ttrue\n")[0])
-        self.assertIn("gone", replace(TIERS, alone=["gone"]).problems(TESTS, [], MAKEFILE)[0])
+        self.assertIn("gone", replace(TIERS, slow=["gone"]).problems(TESTS, [], MAKEFILE)[0])
 
-    def test_program_must_pass_every_selected_test(self) -> None:
-        self.assertEqual(self.outcome_of("echo test result: ok. 2 passed"), Outcome(2))
-        self.assertTrue(self.outcome_of("echo test result: ok. 1 passed").failures)
-        self.assertTrue(self.outcome_of("echo test result: ok. 2 passed; kill -9 $$").failures)
-        failed = self.outcome_of("echo 'failures:\n    y\ntest result: FAILED. 1 passed'; exit 101")
-        self.assertEqual(failed, Outcome(1, ["a/it::y"]))
+    def test_each_test_of_a_batch_gets_its_own_verdict(self):
+        for test, failure in [
+            ("noisy", ""),
+            ("fail", "failed"),
+            ("crash", "exited with -9"),
+            ("quit", "exited with 0"),
+            ("hang", "hung for 3 s"),
+        ]:
+            job = self.job("a", PROGRAM, ["pass1", test, "pass2"], 3 if test == "hang" else 60)
+            expected = {"a::pass1": "", f"a::{test}": failure, "a::pass2": ""}
+            self.assertEqual(self.failures(job), expected)
 
-    def test_hung_program_fails(self) -> None:
-        hung = self.outcome_of("exec sleep 600", 0.1)
-        self.assertEqual(hung, Outcome(0, ["a/it exited with -9"]))
+    def test_program_must_run_every_test_and_exit_cleanly(self):
+        for test, failure in ("missing", "did not run ['missing']"), ("leak", "exited with 1"):
+            self.assertEqual(self.failures(self.job("a", PROGRAM, ["pass", test]))["a"], failure)
 
-    def test_run_continues_after_a_failure(self) -> None:
-        run = Run("test-system", TIERS, [])
-        run.command("first", "false; true")
-        run.rust_tests("second", [])
-        run.command("third", "true")
-        self.assertFalse(run.summarize())
-        self.assertRegex(self.output.getvalue(), r"(?s)FAILED +first.*FAILED +second.*ok +third")
+    def test_queue_continues_after_a_failure_and_shows_only_its_output(self):
+        jobs = self.job("a", "echo cause; false"), self.job("b", "echo noise")
+        self.assertEqual(self.failures(*jobs), {"a": "exited with 1", "b": ""})
+        self.assertEqual(self.output.getvalue().split(), ["--", "a", "cause"])
+
+    def test_jobs_run_at_the_same_time(self):
+        script = "touch {}; until [ -e {} ]; do sleep 0.1; done"
+        jobs = self.job("a", script.format("a", "b")), self.job("b", script.format("b", "a"))
+        self.assertEqual(self.failures(*jobs), {"a": "", "b": ""})

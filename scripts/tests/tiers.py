@@ -13,8 +13,8 @@ from pathlib import Path
 class Tiers:
     system_tools: list[str]
     system: list[str]
-    elections: list[str]
-    alone: list[str]
+    variations: list[str]
+    slow: list[str]
     ignored: dict[str, list[str]]
 
     @staticmethod
@@ -24,14 +24,13 @@ class Tiers:
     def target(self, test: str, is_ignored: bool) -> str | None:
         if is_ignored:
             return next((name for name, own in self.ignored.items() if matches(test, own)), None)
+        if matches(test, self.variations):
+            return "test-variations"
         is_system = test.partition("/")[0] in self.system_tools or matches(test, self.system)
         return "test-system" if is_system else "test"
 
-    def group(self, test: str) -> str:
-        """Returns the group of tests that this one may run concurrently with."""
-        if matches(test, self.alone):
-            return "alone"
-        return "elections" if matches(test, self.elections) else "shared"
+    def is_slow(self, test: str) -> bool:
+        return matches(test, self.slow)
 
     def problems(self, tests: list[str], ignored: list[str], makefile: str) -> list[str]:
         """Finds tests that no target runs, and patterns that a renamed test has left behind."""
@@ -39,7 +38,7 @@ class Tiers:
         for target in self.ignored:
             if not re.search(rf"^{target}:.*\n(\t.*\n)*\t.*\$\(RUN_TESTS\)", makefile, re.M):
                 problems.append(f"the Makefile has no target {target} that calls RUN_TESTS")
-        for patterns in self.system, self.elections, self.alone, *self.ignored.values():
+        for patterns in self.system, self.variations, self.slow, *self.ignored.values():
             for pattern in patterns:
                 if not any(matches(test, [pattern]) for test in tests):
                     problems.append(f"{pattern} in tiers.toml matches no test")

@@ -1,7 +1,7 @@
 //! Runs the conformance suite against every backend of this crate.
 
 use kvstore_conformance::{
-    PERSISTENCE_CLAUSES, run_large_cases, run_suite, unproven_store_clauses,
+    PERSISTENCE_CLAUSES, run_large_cases, run_sample, run_suite, unproven_store_clauses,
 };
 
 use crate::{
@@ -50,6 +50,17 @@ fn postgres_conforms() {
         .contains(reason)),
         "skipped cases: {skipped:?}"
     );
+}
+
+#[test]
+fn sample_of_the_suite_passes_behind_a_cache() {
+    run_sample(&PostgresFixture::cached);
+}
+
+#[test]
+fn sample_of_the_suite_passes_through_a_pooler_and_on_a_distributed_table() {
+    run_sample(&PostgresFixture::pooled);
+    run_sample(&PostgresFixture::distributed);
 }
 
 #[test]
