@@ -122,7 +122,8 @@ impl<S: From<Server> + DerefMut<Target = Server>> Node<S> {
     /// acknowledged writes.
     pub fn check_serving(&self) -> Result<()> {
         let response = self.get("/kv-store/v1/kv/probe/")?;
-        ensure!(matches!(http_status(&response), 200 | 404), "{}: {response}", self.name);
+        let body = response.lines().last().unwrap_or_default();
+        ensure!(matches!(http_status(&response), 200 | 404), "{}: {body}", self.name);
         Ok(())
     }
 

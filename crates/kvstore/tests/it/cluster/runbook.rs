@@ -1,7 +1,5 @@
 //! Runs the commands of the procedures in `docs/operations/cluster.md`, unchanged and in order.
 
-#![expect(clippy::indexing_slicing, reason = "tests index only the nodes that they have started")]
-
 use std::{
     collections::VecDeque,
     fs,
