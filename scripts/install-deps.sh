@@ -23,8 +23,8 @@ build=(clang:clang:clang++ libclang-dev libzstd-dev pkg-config:pkg-config g++:cc
     curl:curl util-linux:flock)
 test=(postgresql pgbouncer:pgbouncer redis-server:redis-server redis-tools:redis-cli openssl:openssl python3
     util-linux:setpriv)
-package=(debhelper dpkg-dev nodejs:node python3 python3-venv)
-lint=(git:git nodejs:node npm:npm python3 python3-venv shellcheck:shellcheck)
+package=(debhelper dpkg-dev nodejs python3 python3-venv)
+lint=(git:git nodejs npm:npm python3 python3-venv shellcheck:shellcheck)
 system=(patroni python3-etcd haproxy:haproxy nginx:nginx etcd-server:etcd etcd-client:etcdctl strace:strace
     e2fsprogs:mkfs.ext4 procps:pgrep apt jq:jq prometheus:prometheus:promtool chromium:chromium
     chromium-driver:chromedriver fonts-dejavu-core systemd systemd-container:systemd-nspawn
@@ -60,6 +60,7 @@ is_present() {
             ;;
         libzstd-dev) [ -f "$(clang -print-file-name=libzstd.a)" ] && pkg-config --exists libzstd ;;
         postgresql) exists '/usr/lib/postgresql/*/bin/initdb' || { has initdb && has postgres && has psql; } ;;
+        nodejs) node -e 'process.exit(parseInt(process.versions.node) < 18 ? 1 : 0)' ;;
         python3) scripts/python.sh -c '' ;;
         python3-venv) scripts/python.sh -c 'import ensurepip' ;;
         *) dpkg-query --status "$1" | grep -qx 'Status: .* installed' ;;
@@ -74,10 +75,15 @@ list_missing() {
 }
 
 describe() {
-    sed -e 's/^python3$/& (3.11 or later)/' -e 's/^libzstd-dev$/& (with libzstd.a)/' <<<"$1" | paste -sd ' '
+    sed -e 's/^python3$/& (3.11 or later)/' -e 's/^nodejs$/& (18 or later)/' \
+        -e 's/^libzstd-dev$/& (with libzstd.a)/' <<<"$1" | paste -sd ' '
 }
 
-installed_packages() { dpkg-query --show --showformat='${Package}\n' | sort -u; }
+installed_packages() {
+    dpkg-query --show --showformat='${db:Status-Status} ${Package}\n' | sed -nE '/^(not-installed|config-files) /!s/.* //p' | sort -u
+}
+
+postgres_clusters() { compgen -G '/etc/postgresql/*/*/start.conf' | sort || true; }
 
 # Debian enables a service when it installs it. Redis would then take port 6379 after a reboot.
 disable_services_of() {
@@ -92,16 +98,22 @@ disable_services_of() {
 }
 
 finish_installation() {
-    local new
+    local new cluster
     [ -z "$policy" ] || "${as_root[@]}" rm -f "$policy"
     mapfile -t new < <(comm -13 <(echo "$before") <(installed_packages))
     [ ${#new[@]} = 0 ] || disable_services_of "${new[@]}"
+    # An existing PostgreSQL service would start the cluster that a new server package creates.
+    for cluster in $(comm -13 <(echo "$clusters") <(postgres_clusters)); do
+        echo manual | "${as_root[@]}" tee "$cluster" >/dev/null
+    done
 }
 
 install() {
     say "installing $*"
-    before=$(installed_packages) policy=
+    before=$(installed_packages) clusters=$(postgres_clusters) policy=
     trap finish_installation EXIT
+    # With this trap, the shell waits for apt-get before it exits.
+    trap 'exit 1' HUP INT TERM
     # While this file exists, Debian neither starts nor restarts a service.
     if [ ! -e /usr/sbin/policy-rc.d ]; then
         policy=/usr/sbin/policy-rc.d
@@ -129,9 +141,17 @@ fi
 as_root=()
 [ "$(id -u)" = 0 ] || as_root=(sudo)
 missing=$(list_missing)
-if [ -n "$missing" ] && ! { has apt-get && has "${as_root[0]:-apt-get}"; }; then
+if [ -n "$missing" ] && ! { has apt-get && "${as_root[@]}" true; }; then
     fail "These Debian packages or their equivalents are missing, and installing them needs apt-get and root access: $(describe "$missing")"
 fi
+
+# Installing a package again would not make it newer.
+for package in $missing; do
+    case $package in python3 | nodejs)
+        ! installed_packages | grep -x "$package" >/dev/null || fail "This system's version is too old. Put a newer one on the PATH: $(describe "$package")"
+        ;;
+    esac
+done
 
 # An example reads the package lists. Without them, apt-cache prints nothing.
 if [ -n "$missing" ] || { [ "$what" = system ] && [ -z "$(apt-cache dumpavail 2>/dev/null | head -c 1)" ]; }; then

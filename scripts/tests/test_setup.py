@@ -63,11 +63,19 @@ class Setup(unittest.TestCase):
         (self.bin / "redis-server").unlink()
         self.assert_fails_with("libzstd-dev (with libzstd.a) redis-server")
 
+    def test_list_is_shown_if_sudo_refuses(self):
+        for name, script in ("id", "echo 1000"), ("sudo", "exit 1"), ("apt-get", ""):
+            self.fake(name, script)
+        (self.bin / "redis-server").unlink()
+        self.assert_fails_with("root access: redis-server")
+
     def test_only_new_services_are_disabled_even_if_the_installation_fails(self):
         server, unit = self.bin / "redis-server", self.bin / "systemd/system/redis.service"
         unit.parent.mkdir(parents=True)
         unit.touch()
-        listing = f"echo own; [ ! -e {server} ] || echo redis"
+        listing = (
+            f"echo installed own; [ -e {server} ] && s=installed; echo ${{s:-config-files}} redis"
+        )
         self.fake(
             "dpkg-query",
             f'case "$*" in --show*) {listing} ;; "--listfiles redis") echo {unit} ;; esac',
