@@ -13,7 +13,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-generators test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help root-access micromamba deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -62,10 +62,16 @@ run: build ## Serve on http://127.0.0.1:8000 with the data in ./kvstore-data
 test: deps-test ## Run the unit tests, and the quick tests of all three deployments
 	@$(RUN_TESTS)
 
-test-system: deps-system ## Run the slow tests, browser tests, client libraries and short tortures
+root-access:
+	@[ $$(id -u) = 0 ] || { echo "These tests mount disks and boot systemd, so run them as root." >&2; exit 1; }
+
+micromamba:
+	@command -v micromamba >/dev/null || { echo "micromamba is missing. Install it from https://mamba.readthedocs.io, then try again." >&2; exit 1; }
+
+test-system: root-access deps-system ## Run the slow tests, browser tests, client libraries and short tortures
 	@$(RUN_TESTS)
 
-test-release: deps-system ## Run the long and random tests, which take hours
+test-release: root-access micromamba deps-system ## Run the long and random tests, which take hours
 	@$(RUN_TESTS) --jobs 1
 
 lint: ## Run all linters and type checkers, and check the licenses and versions of crates
@@ -134,13 +140,13 @@ FROM ?= 96166b99
 WITHOUT_COLLECTIONS := 3701b02
 EARLIER := $(abspath $(BIN)/../earlier)
 test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes from an earlier commit under write load
-	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh $(FROM) $(EARLIER)) && \
-	KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS=$$(scripts/build-commit.sh $(WITHOUT_COLLECTIONS) $(EARLIER)) && \
+	KVSTORE_TEST_EARLIER_BINARY=$$(scripts/build-commit.sh $(FROM) "$(EARLIER)") && \
+	KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS=$$(scripts/build-commit.sh $(WITHOUT_COLLECTIONS) "$(EARLIER)") && \
 	export KVSTORE_TEST_EARLIER_BINARY KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS && \
 	$(RUN_TESTS) --nocapture --jobs 1
 
 torture-upgrade: tools ## Inject faults into a cluster in which some nodes run an earlier commit
-	earlier=$$(scripts/build-commit.sh $(FROM) $(EARLIER)) && \
+	earlier=$$(scripts/build-commit.sh $(FROM) "$(EARLIER)") && \
 	$(BIN)/kvstore-torture cluster --earlier-binary "$$earlier" --rounds 20 --failovers 0 --handovers 0
 
 test-production: deps-system ## Follow the production guide on four Debian containers, and check the result

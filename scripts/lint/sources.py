@@ -16,7 +16,7 @@ SUFFIXES = {
 INTERPRETERS = {"javascript": rb"node(js)?", "python": rb"python[\d.]*", "shell": rb"(ba|da|k)?sh"}
 TEST = re.compile(r"(^|/)(tests?/|test_[^/]*\.py$)|\.test\.\w+$")
 # The test runner and the Python tests of Upstash's libraries are type-checked like source files.
-TYPED_TEST = re.compile(r"scripts/|crates/kvstore/tests/upstash/.*\.py$")
+TYPED_TEST = re.compile(r"scripts/tests/(?!test_)|crates/kvstore/tests/upstash/.*\.py$")
 # These import generated code, so the example's run.sh checks their types after generating it.
 TYPED_BY_EXAMPLE = [f"examples/generated-clients/{name}.ts" for name in ("functions", "types")]
 

@@ -21,8 +21,10 @@ IDLE_SHARE_MIN = 0.1
 IDLE_INTERVAL_SECONDS = 0.5
 # A torture needs this long to stop its servers and unmount its disks.
 CLEANUP_SECONDS = 10
-# With one thread, a test program prints this before a test, and the verdict after it.
-TEST_START = re.compile(r"^test (\S+)(?: - should panic)? \.\.\. ", re.M)
+# With one thread, a test program prints a test's name before it, and its verdict after it.
+TEST_START = r"^test ({})(?: - should panic)? \.\.\. "
+LAST_VERDICT = re.compile(r"(ok|FAILED)\n\n(failures:|test result:)")
+PASSED_COUNT = re.compile(r"^test result: ok\. (\d+) passed", re.M)
 
 
 @dataclass(frozen=True)
@@ -66,7 +68,7 @@ class Process:
     def has_ended(self) -> bool:
         if self.job.seconds_max and time.monotonic() - self.times[-1] > self.job.seconds_max:
             self.is_hung = True
-            self.kill()
+            stop([self])
         has_exited = self.child.poll() is not None
         if text := self.log.read():
             self.output += text
@@ -74,33 +76,57 @@ class Process:
             self.times += [time.monotonic()] * (len(self.started_tests()) - len(self.times))
         return has_exited
 
-    def kill(self) -> None:
-        for number in signal.SIGTERM, signal.SIGKILL:
-            with suppress(ProcessLookupError, subprocess.TimeoutExpired):
-                os.killpg(self.child.pid, number)
-                self.child.wait(CLEANUP_SECONDS)
+    def send(self, number: int) -> bool:
+        """Signals the job's process group, and returns whether it still exists."""
+        self.child.poll()
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(self.child.pid, number)
+            return True
+        return False
 
-    def started_tests(self) -> list[tuple[str, str]]:
+    def started_tests(self) -> dict[str, str]:
         """Returns each test with the text that follows its name."""
-        parts = TEST_START.split(self.output)[1:] if self.job.tests else []
-        return list(zip(parts[::2], parts[1::2], strict=True))
+        names = "|".join(map(re.escape, self.job.tests))
+        parts = re.split(TEST_START.format(names), self.output, flags=re.M)[1:] if names else []
+        return dict(zip(parts[::2], parts[1::2], strict=True))
 
     def finish(self) -> tuple[list[Result], list[str]]:
         """Returns the results, and the tests that a crash or a hang has kept from starting."""
+        self.send(signal.SIGKILL)
         self.log.close()
         job, code, times = self.job, self.child.returncode, [*self.times, time.monotonic()]
         ending = f"hung for {job.seconds_max} s" if self.is_hung else f"exited with {code}"
-        results, started = [], dict(self.started_tests())
+        is_complete = PASSED_COUNT.findall(self.output)[-1:] == [str(len(job.tests))]
+        has_passed = code == 0 and not self.is_hung and (is_complete or not job.tests)
+        # The output of a test's child processes can only confuse the search for what has failed.
+        results, started = [], self.started_tests()
         for index, (test, text) in enumerate(started.items()):
-            verdict = re.search(r"^(ok|FAILED)$", text, re.M)
-            failure = {"ok": "", "FAILED": "failed"}[verdict[0]] if verdict else ending
+            if index + 1 < len(started):
+                failure = "" if text.endswith("ok\n") else "failed"
+            elif verdict := LAST_VERDICT.search(text):
+                failure = "" if verdict[1] == "ok" else "failed"
+            else:
+                failure = ending
             seconds = times[index + 1] - times[index]
-            results.append(Result(f"{job.name}::{test}", seconds, failure, is_test=True))
-        left = [test for test in job.tests if test not in started]
-        if not any(result.failure for result in results) and (code or left or not job.tests):
-            failure = ending if code else f"did not run {left}" if left else ""
-            return [*results, Result(job.name, times[-1] - times[0], failure)], []
-        return results, left
+            results.append(
+                Result(f"{job.name}::{test}", seconds, "" if has_passed else failure, True)
+            )
+        left = [] if has_passed else [test for test in job.tests if test not in started]
+        if any(result.failure for result in results) or (has_passed and job.tests):
+            return results, left
+        failure = "" if has_passed else f"{ending} before {left}" if left else ending
+        return [*results, Result(job.name, times[-1] - times[0], failure)], []
+
+
+def stop(processes: list[Process]) -> None:
+    """Ends all processes of these jobs, after giving them time to clean up."""
+    deadline = time.monotonic() + CLEANUP_SECONDS
+    alive = [process for process in processes if process.send(signal.SIGTERM)]
+    while alive and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+        alive = [process for process in alive if process.send(0)]
+    for process in alive:
+        process.send(signal.SIGKILL)
 
 
 def idle_seconds() -> float:
@@ -134,5 +160,4 @@ def run_queue(
                     print(f"\n-- {process.job.name}\n{process.output}")
                 yield from results
     finally:
-        for process in running:
-            process.kill()
+        stop(running)

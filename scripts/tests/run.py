@@ -25,6 +25,7 @@ CI_TIERS = ["test", "test-system"]
 TEST_SECONDS_MAX = 5 * 60
 COMMAND_SECONDS_MAX = 10 * 60
 BATCH_TESTS_MAX = 12
+STOP_SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
 WITHOUT_RUST_TESTS = ["lint", "test-release"]
 OTHER_TIERS = """
 These tiers did not run:
@@ -36,7 +37,10 @@ These tiers did not run:
 def commands(target: str) -> list[Job]:
     steps = tomllib.loads(Path(__file__).with_name("steps.toml").read_text()).get(target, {})
     limit = COMMAND_SECONDS_MAX if target in CI_TIERS else None
-    return [Job(name, ["bash", "-euxc", step], ROOT, [], limit) for name, step in steps.items()]
+    return [
+        Job(name, ["bash", "-euxo", "pipefail", "-c", step], ROOT, [], limit)
+        for name, step in steps.items()
+    ]
 
 
 def batches(target: str, tiers: Tiers, programs: list[Program], options: list[str]) -> list[Job]:
@@ -101,11 +105,19 @@ def summarize(target: str, results: list[Result], seconds: float) -> bool:
     return not failures
 
 
+def interrupt(*_: object) -> None:
+    """Ignores further signals, which would abort the cleanup. Make forwards one, for example."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    raise KeyboardInterrupt
+
+
 def main() -> int:
     tiers = Tiers.load()
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "target", choices=[*CI_TIERS, *WITHOUT_RUST_TESTS, "test-random", "test-variations", *tiers.ignored]
+        "target",
+        choices=[*CI_TIERS, *WITHOUT_RUST_TESTS, "test-random", "test-variations", *tiers.ignored],
     )
     parser.add_argument("--jobs", type=int, help="run exactly this many jobs at once")
     parser.add_argument("--nocapture", action="store_true", help="show the output of all jobs")
@@ -115,8 +127,8 @@ def main() -> int:
     os.environ.setdefault(SEED, cargo["env"][SEED])
     os.environ["BUILT"] = str(BUILD_DIR / "debug")
     # The jobs have their own sessions, so only this process can end them.
-    for number in signal.SIGTERM, signal.SIGHUP:
-        signal.signal(number, signal.default_int_handler)
+    for number in STOP_SIGNALS:
+        signal.signal(number, interrupt)
     results, started = [], time.monotonic()
     try:
         with closing(run(arguments.target, tiers, arguments.jobs, arguments.nocapture)) as queue:

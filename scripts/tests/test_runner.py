@@ -18,14 +18,15 @@ PROGRAM = """for test; do
     [ $test = missing ] || printf 'test %s ... ' $test
     case $test in
         pass*) echo ok ;;
-        noisy) printf 'a line\\nok\\n' ;;
-        fail) echo FAILED; code=101 ;;
+        noisy) printf 'FAILED\\ntest inner ... ok\\ntextok\\n' ;;
+        fail) printf 'ok\\nFAILED\\n'; code=101 ;;
         crash) kill -9 $$ ;;
-        quit) exit 0 ;;
+        quit) echo ok; exit 0 ;;
         hang) sleep 600 ;;
         leak) echo ok; code=1 ;;
+        missing) shift ;;
     esac
-done; exit $code"""
+done; printf '\\ntest result: ok. %s passed' $#; exit $code"""
 
 
 class Runner(unittest.TestCase):
@@ -62,13 +63,22 @@ class Runner(unittest.TestCase):
             self.assertEqual(self.failures(job), expected)
 
     def test_program_must_run_every_test_and_exit_cleanly(self):
-        for test, failure in ("missing", "did not run ['missing']"), ("leak", "exited with 1"):
+        for test, failure in (
+            ("missing", "exited with 0 before ['missing']"),
+            ("leak", "exited with 1"),
+        ):
             self.assertEqual(self.failures(self.job("a", PROGRAM, ["pass", test]))["a"], failure)
 
     def test_queue_continues_after_a_failure_and_shows_only_its_output(self):
         jobs = self.job("a", "echo cause; false"), self.job("b", "echo noise")
         self.assertEqual(self.failures(*jobs), {"a": "exited with 1", "b": ""})
         self.assertEqual(self.output.getvalue().split(), ["--", "a", "cause"])
+
+    def test_hung_command_fails_and_its_children_can_clean_up(self):
+        child = "sh -c 'trap \"sleep 1; touch cleaned\" TERM; sleep 600 & wait'"
+        job = self.job("a", f"trap 'exit 0' TERM; {child} & wait", seconds_max=3)
+        self.assertEqual(self.failures(job), {"a": "hung for 3 s"})
+        self.assertTrue((self.directory / "cleaned").exists())
 
     def test_jobs_run_at_the_same_time(self):
         script = "touch {}; until [ -e {} ]; do sleep 0.1; done"
