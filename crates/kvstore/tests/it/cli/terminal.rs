@@ -228,6 +228,8 @@ fn benchmark_shows_progress_and_a_latency_histogram() {
     let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let screen = on_a_terminal(&server, "bench --seconds 1 --records 1000");
     assert!(screen.contains("operations/s now, p99 ") && screen.contains("loading"), "{screen:?}");
-    assert!(screen.contains('█') && screen.contains(" µs to "), "{screen:?}");
+    // The unit of a bucket depends on the machine's speed.
+    let is_bucket = |line: &str| [" µs to ", " ms to "].iter().any(|unit| line.contains(unit));
+    assert!(screen.lines().any(|line| is_bucket(line) && line.contains('█')), "{screen:?}");
     server.stop();
 }
