@@ -31,7 +31,7 @@ pub(super) const MIXED: &[CommandFamily] = &[
             "LPOP $key",
             "RPOP $key",
             "BLPOP @a @b 0.02",
-            "BRPOP $key 0.02",
+            "BRPOP $key 0.001",
             "LMOVE $key $key RIGHT LEFT",
             "BLMOVE @a @b RIGHT LEFT 0.02",
         ],

@@ -107,12 +107,9 @@ impl BucketFixture {
     }
 }
 
-fn health(server: &ServerProcess) -> Value {
-    json(server.http_get("/kv-store/v1/health/").split_once("\r\n\r\n").expect("a body").1)
-}
-
 pub(super) fn archive_health_field(server: &ServerProcess, field: &str) -> Value {
-    health(server)
+    server
+        .health("")
         .pointer(&format!("/archive/{field}"))
         .expect("the field exists in the health response")
         .clone()

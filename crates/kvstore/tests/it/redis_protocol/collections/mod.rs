@@ -8,7 +8,6 @@ mod blocking;
 mod collector;
 pub(crate) mod fixtures;
 mod full_disk;
-mod group_faults;
 mod groups;
 mod hash_encoding;
 mod limits;

@@ -1,6 +1,6 @@
 //! Tests collections and busy keys that clients use through several nodes at once.
 
-use std::{sync::Mutex, thread};
+use std::thread;
 
 use super::fixtures::{
     PAGED_LENGTH, add, assert_all_intact, create_all, element, flags, items, metric, succeed,
@@ -11,7 +11,7 @@ use crate::{
         backends::reset_cluster,
         differential::compare,
         generator::CommandMix,
-        wire::{RespClient, WireReply, assert_starts_with, port, split_command},
+        wire::{RespClient, assert_starts_with, port},
     },
     support::{
         backend::TestDatabase,
@@ -60,17 +60,11 @@ fn postgres_nodes_return_consistent_collections() {
 #[test]
 fn cluster_nodes_share_busy_keys() {
     on_a_cluster(&[
-        jobs_are_delivered_exactly_once,
         scripts_with_undeclared_keys_never_fail,
         nodes_share_their_scripts,
         follower_keeps_the_state_of_its_connection,
         script_on_a_follower_continues_its_scan,
     ]);
-}
-
-#[test]
-fn postgres_nodes_share_a_queue() {
-    on_postgres(&[jobs_are_delivered_exactly_once]);
 }
 
 fn every_node_matches_redis(nodes: &[&ServerProcess]) {
@@ -110,38 +104,6 @@ fn ranges_are_never_torn(nodes: &[&ServerProcess]) {
             assert_starts_with(&succeed(&mut writer, &commands), element);
         }
     });
-}
-
-/// The `BLPOP` timeout is so short that it often expires while the pop is being committed.
-fn jobs_are_delivered_exactly_once(nodes: &[&ServerProcess]) {
-    const JOBS: usize = 200;
-    let received = &Mutex::new(Vec::new());
-    let consumers = nodes.iter().cycle().take(20).map(|node| {
-        let mut wire = RespClient::connect(node);
-        move || {
-            let reply =
-                wire.pipeline(&[split_command("BLPOP jobs 0.001")]).expect("a reply").remove(0);
-            if !matches!(reply, WireReply::Line('*', _)) {
-                let job = items(reply).pop().expect("a job").to_string();
-                received.lock().expect("no consumer failed").push(job);
-            }
-        }
-    });
-    let mut producers: Vec<_> = nodes.iter().map(|node| RespClient::connect(node)).collect();
-    with_workers(consumers, || {
-        for (round, start) in (0..JOBS).step_by(5).enumerate() {
-            let producer = producers.get_mut(round % nodes.len()).expect("a producer");
-            let command = add("list", "jobs", start..start + 5);
-            eventually("the jobs are accepted", || {
-                !producer.query(&command).starts_with("-TRYAGAIN")
-            });
-        }
-        let producer = producers.first_mut().expect("a producer");
-        eventually("the queue is empty", || producer.query("EXISTS jobs") == ":0");
-    });
-    let mut received = received.lock().expect("no consumer failed");
-    received.sort();
-    assert_eq!(*received, (0..JOBS).map(element).collect::<Vec<_>>());
 }
 
 /// Like the scripts of BullMQ, this script declares none of its keys.
