@@ -132,7 +132,7 @@ impl<S: From<Server> + DerefMut<Target = Server>> Node<S> {
         Ok(http_request(&self.address(), &format!("GET {path}"), "", b"", PROBE_TIMEOUT)?)
     }
 
-    /// Counts a text in the logs of all of the node's processes.
+    /// Returns how often a string occurs in the logs of all of the node's processes.
     pub fn times_logged(&self, text: &str) -> usize {
         fs::read_to_string(&self.launch.log).map_or(0, |log| log.matches(text).count())
     }

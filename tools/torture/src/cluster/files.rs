@@ -23,7 +23,7 @@ impl NodeDataDir {
         Self(node.launch.data_dir.clone())
     }
 
-    /// Returns the place for a copy of the node's files, which is not on the node's disk.
+    /// Returns a directory outside the node's disk, in which a copy of its files can be saved.
     pub(super) fn saved_copy(node: &Node) -> Self {
         Self(node.launch.log.with_extension("copy"))
     }
