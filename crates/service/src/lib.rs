@@ -79,7 +79,7 @@ pub use kvstore_storage::{
     ArchiveHealth, Budget, ClusterStatus, CompactionProgress, DiskShortage, ForwardTopic,
     ForwardedRequest, MemberRole, MemberStatus, MembershipChange, Rejection, RejectionClass,
     RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreState, StoreStatus,
-    metrics::reclaimed_entries, mutant,
+    long_work, metrics::reclaimed_entries, mutant,
 };
 pub use limit_log::{log_limit_once, log_setting_once};
 pub use limits::{SLOW_LOG_ENTRIES_MAX, SLOW_LOG_MS_DEFAULT, USAGE_RANKED_KEYS_MAX};

@@ -18,6 +18,7 @@ mod error;
 mod forwarding;
 pub mod job_health;
 pub mod limits;
+pub mod long_work;
 pub mod metrics;
 pub mod mutant;
 pub mod permissions;
@@ -30,6 +31,7 @@ mod space_class;
 mod store;
 mod store_state;
 mod time_limits;
+mod write_size;
 
 pub use archive::{
     ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource, LogRecord, RecordId, RestorePoint,
@@ -69,3 +71,4 @@ pub use store::{
 };
 pub use store_state::StoreState;
 pub use time_limits::TimeLimits;
+pub use write_size::WriteSize;

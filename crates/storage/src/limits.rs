@@ -5,6 +5,10 @@ pub const IDEMPOTENCY_BYTES_MAX: u64 = 1 << 30;
 
 /// A commit group is closed once its keys and values reach this size. A single batch may be larger.
 pub const GROUP_BYTES_MAX: usize = 4 << 20;
+/// A write of this [cost](crate::WriteSize::cost) is bulk work. It has about 100 items or 32 KiB.
+pub(crate) const MEDIUM_WRITE_COST_MIN: usize = 32_000;
+/// A write of this cost is large. It has about 1,200 short items or 512 KiB.
+pub(crate) const LARGE_WRITE_COST_MIN: usize = 512 << 10;
 /// The maximum number of batches in a commit group.
 pub const GROUP_BATCHES_MAX: usize = 4_096;
 /// The maximum number of batches queued for the committer.

@@ -201,12 +201,16 @@ pub fn describe_metrics() {
         "Size of the write-ahead log, including the part retained for the change feed."
     );
     describe_counter!(
+        "kvstore_engine_throttled_writes_total",
+        "Bulk writes that were delayed because compaction or another background job was behind."
+    );
+    describe_counter!(
         "kvstore_engine_stall_seconds_total",
-        "Time that writes waited for compaction, in whole seconds."
+        "Time that all writes waited for compaction, in whole seconds."
     );
     describe_counter!(
         "kvstore_engine_stall_microseconds_total",
-        "Time that writes waited for compaction, in microseconds."
+        "Time that all writes waited for compaction, in microseconds."
     );
     describe_gauge!(
         "kvstore_engine_delayed_write_bytes_per_second",

@@ -94,8 +94,9 @@ reasons! {
     /// Reduce write concurrency or use batches.
     WriteQueueFull      "write_queue_full"     Overloaded  "too many writes are waiting"
     /// The write was canceled because it had waited in the queue for 5 seconds while earlier writes
-    /// were being committed. A Redis transaction or script also fails with this reason if it waits
-    /// 10 seconds for a worker thread or for other transactions to release its keys.
+    /// were being committed. A bulk write can wait for 30 seconds if earlier ones make progress. A
+    /// Redis transaction or script also fails with this reason if it waits 10 seconds for a worker
+    /// thread or for other transactions to release its keys.
     ///
     /// Check whether the disk or database is slow. `kvstore doctor` measures sync latency.
     WriteQueueTimeout   "write_queue_timeout"  Overloaded  "the write timed out in the queue"

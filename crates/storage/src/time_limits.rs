@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// One set of time limits, which a node passes to all of its tiers.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TimeLimits {
     /// The time spent examining records for one page.

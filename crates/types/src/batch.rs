@@ -2,8 +2,8 @@
 //! item.
 
 use crate::{
-    Edit, Expiry, ForwardId, Header, IdempotencyKey, Key, Patch, Receipt, RequestHash, Revision,
-    Timestamp, Ttl, Value,
+    Edit, Expiry, ForwardId, Header, IdempotencyKey, Key, Page, Patch, Receipt, RequestHash,
+    Revision, Timestamp, Ttl, Value,
     encoding::Writer,
     limits::{BATCH_ITEMS_MAX, TRANSACTION_KEYS_MAX},
 };
@@ -102,6 +102,8 @@ pub struct WriteBatch {
     idempotency: Option<(IdempotencyKey, RequestHash)>,
     frees_space: bool,
     receipts: Vec<(ForwardId, Receipt)>,
+    request_count: usize,
+    listed: Option<Box<(Revision, Vec<Header>)>>,
 }
 
 /// The reason why a list of items is not a valid batch.
@@ -281,7 +283,40 @@ impl WriteBatch {
 
     fn from_validated(items: Vec<Item>, idempotency: Option<IdempotencyKey>) -> Self {
         let idempotency = idempotency.map(|key| (key, RequestHash::of(&items)));
-        Self { items, idempotency, frees_space: false, receipts: Vec::new() }
+        let receipts = Vec::new();
+        Self { items, idempotency, frees_space: false, receipts, request_count: 1, listed: None }
+    }
+
+    /// Creates a batch that deletes the entries of a page, as a store has returned it. That store
+    /// then does not have to read their headers again.
+    ///
+    /// # Errors
+    /// Fails like [`Self::last_of_each`].
+    pub fn deleting(page: Page) -> Result<Self, BatchError> {
+        let delete = |key| Item { key, mutation: Mutation::Delete, condition: None };
+        let (items, headers): (_, Vec<_>) =
+            page.entries.into_iter().map(|entry| (delete(entry.key), entry.header)).unzip();
+        let batch = Self::last_of_each(items)?;
+        let listed = (batch.items.len() == headers.len()).then(|| (page.applied, headers).into());
+        Ok(Self { listed, ..batch })
+    }
+
+    /// For a batch from [`Self::deleting`], returns the page's revision and the header of each item.
+    #[must_use]
+    pub fn listed_headers(&self) -> Option<(Revision, &[Header])> {
+        self.listed.as_deref().map(|(revision, headers)| (*revision, &headers[..]))
+    }
+
+    /// Records that the batch combines the writes of this many independent requests.
+    #[must_use]
+    pub fn with_request_count(self, count: usize) -> Self {
+        Self { request_count: count.max(1), ..self }
+    }
+
+    /// Returns the number of requests whose writes the batch contains, which is at least one.
+    #[must_use]
+    pub const fn request_count(&self) -> usize {
+        self.request_count
     }
 
     /// Identifies retries of this batch by `hash`, the hash of the request that produced it,

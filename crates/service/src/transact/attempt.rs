@@ -179,7 +179,7 @@ impl TransactionGroup {
             self.kind != GroupKind::Single || jobs.iter().any(|job| job.spec.is_divisible);
         let claim = SpaceClaim { class: space_class(jobs, &batch), is_divisible };
         let receipts = jobs.iter().filter_map(|job| job.usage.receipt.clone()).collect();
-        let batch = Arc::new(batch.with_receipts(receipts));
+        let batch = Arc::new(batch.with_receipts(receipts).with_request_count(jobs.len()));
         let outcome = self.service.write_ignoring_locks(&batch, claim).await?;
         if let BatchWriteOutcome::Applied(applied) = &outcome {
             for audit in jobs.iter().flat_map(|job| &job.usage.audits) {
