@@ -21,8 +21,8 @@ use kvstore_types::{
     Revision, Timestamp, Value, WriteBatch,
 };
 
-use crate::log::change_feed::ChangeFeed;
 pub use crate::read_tier::ReadTier;
+use crate::{log::change_feed::ChangeFeed, write_pressure::WritePressure};
 
 /// A write batch that is submitted to an engine.
 #[derive(Debug, Clone)]
@@ -295,6 +295,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns which writes the engine can currently accept. This call is cheap.
     fn write_availability(&self) -> WriteAvailability {
         WriteAvailability::Available
+    }
+
+    /// Returns how a bulk write that needs `bytes` of memory should be delayed. This call is cheap.
+    fn write_pressure(&self, _bytes: u64) -> WritePressure {
+        WritePressure::None
     }
 
     /// Returns the reason if the last write failed for lack of disk space.

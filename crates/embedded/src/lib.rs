@@ -36,6 +36,7 @@ mod store;
 mod store_clock;
 mod watchdog;
 mod write_back;
+mod write_pressure;
 mod write_state;
 mod writer;
 
@@ -57,3 +58,4 @@ pub use open::{
 };
 pub use storage_engine::{ReadMode, ScanRange, StorageEngine, Table};
 pub use write_back::write_set::WriteSet;
+pub use write_pressure::WritePressure;

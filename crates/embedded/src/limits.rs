@@ -4,6 +4,11 @@
 /// usually part of a full scan, so its remaining records bypass the cache. Such a page is never
 /// read on an async worker, because it would delay other requests.
 pub(crate) const SCAN_CACHED_RECORDS_MAX: usize = 1_000;
+/// An async worker does not search more dirty changes than this for a scan. If the scanned range has
+/// more of them, the scan writes them back instead of sorting them.
+pub(crate) const SCAN_DIRTY_CHANGES_MAX: usize = 1_000;
+/// A scan wakes the write-back thread if it had to search this many dirty changes.
+pub(crate) const SCAN_WRITE_BACK_CHANGES_MIN: usize = 64;
 /// The memory for inspecting a database that is not being served, in MiB.
 pub const CHECK_MEMORY_MB: u64 = 256;
 /// The amount of log that startup is expected to replay at most, which determines the size of the
@@ -21,8 +26,12 @@ pub(crate) const BULK_RECORD_KEYS_MIN: usize = 64;
 pub(crate) const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
 /// The number of large values whose first read is remembered.
 pub(crate) const LARGE_VALUE_CANDIDATES_MAX: usize = 1_024;
-/// A large value leaves the entry cache after one to two of these periods without a read.
-pub(crate) const LARGE_VALUE_IDLE_SECONDS: u64 = 60;
+/// A bulk write waits for its turn at most this many times as long as a write may stay queued.
+pub(crate) const BULK_QUEUE_WAITS_MAX: u32 = 6;
+/// Large batches are prefetched one at a time, so each divides its lookups among this many threads.
+pub(crate) const PREFETCH_THREADS_MAX: usize = 8;
+/// Each of those threads looks up at least this many keys.
+pub(crate) const PREFETCH_THREAD_KEYS_MIN: usize = 1_000;
 /// How long a commit group may run before the node reports that writes are stalled.
 pub(crate) const WRITE_STALL_SECONDS: u64 = 30;
 /// How long shutdown waits for a running commit group once no client is waiting for its outcome.
@@ -58,10 +67,10 @@ pub(crate) const INLINE_LOOKUP_KEYS_MAX: usize = 16;
 /// The maximum number of keys in one batched lookup, which holds a block in memory for each key.
 /// RocksDB would split a larger batch into groups of this size.
 pub(crate) const LOOKUP_KEYS_MAX: usize = 32;
-/// The number of threads that read single keys from disk.
+/// The number of threads that read single keys from disk. As many prefetch for bulk writes.
 pub(crate) const READ_THREADS: usize = 16;
-/// The number of threads that read pages or multiple keys from disk. Each may hold one page in
-/// memory.
+/// The number of threads that read short pages or multiple keys from disk. As many read long pages.
+/// Each may hold one page in memory.
 pub(crate) const SCAN_THREADS: usize = 8;
 /// The number of threads that read changes from the log. They form a separate pool because all
 /// watchers must catch up at once after a restart, and that must not delay list requests.
@@ -123,9 +132,5 @@ pub(crate) const KEY_FILTER_TABLE_BYTES_MIN: u64 = 4 << 20;
 pub(crate) const KEY_FILTER_MISSES_MIN: u64 = 250_000;
 /// The initial size of the key filter, if the memory budget allows it.
 pub(crate) const KEY_FILTER_BYTES_MIN: u64 = 24 << 20;
-/// The number of SST files that are held open so that their deletion can be paced.
-pub(crate) const HELD_FILES_MAX: usize = 128;
-/// Deletions are paced only with this much free space beyond twice the threshold.
-pub(crate) const PACED_DELETION_SPARE_BYTES_MIN: u64 = 4 << 30;
 /// The maximum number of compaction threads.
 pub(crate) const COMPACTION_THREADS_MAX: u64 = 4;

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use futures_util::future::Either;
 use kvstore_storage::{
     Checkpoint, CompactionReporter, EngineError, NO_CHANGE_FEED, ReservedRead, StartedRead,
-    StoreError, StoreSnapshot,
+    StoreError, StoreSnapshot, WriteSize,
 };
 use kvstore_types::{
     Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp,
@@ -27,7 +27,7 @@ use crate::{
     engine::{Engine, EngineSnapshot, PrefetchedHeaders, ReadTier},
     limits::{
         CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_LOOKUP_KEYS_MAX, INLINE_READ_ENTRIES_MAX,
-        LOOKUP_KEYS_MAX, READ_THREADS, SCAN_THREADS,
+        LOOKUP_KEYS_MAX, READ_THREADS, SCAN_CACHED_RECORDS_MAX, SCAN_THREADS,
     },
     log::change_feed::{MatchingRecords, WatcherWakeup},
     memory_hit_rate::MemoryHitRate,
@@ -39,6 +39,9 @@ pub struct EngineReader<E: Engine> {
     /// Single-key reads and scans use separate pools, because each scan holds more memory.
     reads: ReaderThreads,
     scans: Arc<ReaderThreads>,
+    /// The pools for bulk writes and for long pages, so that small requests never queue behind them.
+    prefetches: ReaderThreads,
+    pages: ReaderThreads,
     /// The pool for watchers that have fallen behind.
     changes: ReaderThreads,
     /// The pool for reading the access document, which holds the API tokens. If that read had to
@@ -55,10 +58,23 @@ impl<E: Engine> EngineReader<E> {
             ReaderThreads::start("reader", READ_THREADS)?,
             Arc::new(ReaderThreads::start("scanner", SCAN_THREADS)?),
         );
+        let prefetches = ReaderThreads::start("prefetcher", READ_THREADS)?;
+        let pages = ReaderThreads::start("pager", SCAN_THREADS)?;
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
         let tokens = ReaderThreads::start("tokens", 1)?;
         let (read_hits, many_hits, scan_hits) = Default::default();
-        Ok(Self { engine, reads, scans, changes, tokens, read_hits, many_hits, scan_hits })
+        Ok(Self {
+            engine,
+            reads,
+            scans,
+            prefetches,
+            pages,
+            changes,
+            tokens,
+            read_hits,
+            many_hits,
+            scan_hits,
+        })
     }
 
     /// Attempts a single-key read without blocking.
@@ -97,8 +113,10 @@ impl<E: Engine> EngineReader<E> {
         };
         match from_memory {
             Err(EngineError::WouldBlock) => {
+                let is_small = WriteSize::of(batch, batch.weight()) == WriteSize::Small;
+                let readers = if is_small { &self.reads } else { &self.prefetches };
                 let batch = Arc::clone(batch);
-                self.read_from_disk(&self.reads, prefetched_bytes, move |engine| {
+                self.read_from_disk(readers, prefetched_bytes, move |engine| {
                     engine.prefetch(&batch, ReadTier::Disk)
                 })
                 .await
@@ -220,8 +238,10 @@ impl<E: Engine> EngineReader<E> {
         };
         match from_memory {
             Err(EngineError::WouldBlock) => {
+                let is_short = scan.limit <= SCAN_CACHED_RECORDS_MAX && scan.filter.is_none();
+                let readers = if is_short { &*self.scans } else { &self.pages };
                 let scan = scan.clone();
-                self.read_from_disk(&self.scans, reserved_bytes, move |engine| {
+                self.read_from_disk(readers, reserved_bytes, move |engine| {
                     engine.read_range(&scan, now, ReadTier::Disk)
                 })
                 .await

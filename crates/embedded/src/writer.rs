@@ -9,18 +9,20 @@ use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 
 use crate::{
     clock_discipline::ClockDiscipline,
-    commit::committer::Committer,
+    commit::{bulk_gate::BulkGate, committer::Committer},
     engine::{Engine, WriteAvailability, WriteProposal},
     expiry_sweeper::ExpirySweeper,
     reads::EngineReader,
     store_clock::StoreClock,
     watchdog::Watchdog,
+    write_pressure::WritePressure,
 };
 
 pub struct EngineWriter<E: Engine> {
     engine: Arc<E>,
     pub committer: Arc<Committer>,
     pub time: Arc<StoreClock>,
+    bulk_gate: BulkGate,
     expiry_sweeper: ExpirySweeper,
     watchdog: Watchdog,
 }
@@ -39,7 +41,15 @@ impl<E: Engine> EngineWriter<E> {
         let expiry_sweeper =
             ExpirySweeper::start(engine, &committer, &time, discipline, reclaim_interval)?;
         let watchdog = Watchdog::start(engine, &committer)?;
-        Ok(Self { engine: Arc::clone(engine), committer, time, expiry_sweeper, watchdog })
+        let bulk_gate = BulkGate::new(engine.time_limits().queue_wait);
+        Ok(Self {
+            engine: Arc::clone(engine),
+            committer,
+            time,
+            bulk_gate,
+            expiry_sweeper,
+            watchdog,
+        })
     }
 
     pub async fn write(
@@ -49,8 +59,28 @@ impl<E: Engine> EngineWriter<E> {
         reads: &EngineReader<E>,
     ) -> Result<Outcome, StoreError> {
         self.check_writable(class)?;
-        let headers = Some(reads.prefetch(&batch).await?);
-        self.committer.submit(WriteProposal { batch, headers, class }).await
+        // The size of a patch is unknown until the stored value has been read.
+        let has_patches = batch.patches().next().is_some();
+        let mut permit = None;
+        if !has_patches {
+            permit = self.bulk_gate.enter(&batch, batch.weight()).await?;
+        }
+        let headers = match &permit {
+            Some(permit) => Box::pin(permit.during(reads.prefetch(&batch))).await?,
+            None => reads.prefetch(&batch).await?,
+        };
+        let proposal = WriteProposal { batch, headers: Some(headers), class };
+        if has_patches {
+            permit = self.bulk_gate.enter(&proposal.batch, proposal.weight()).await?;
+        }
+        if let Some(permit) = &permit {
+            let pressure = |bytes| match self.committer.is_stopping() {
+                true => WritePressure::None,
+                false => self.engine.write_pressure(bytes),
+            };
+            Box::pin(permit.throttle(pressure)).await;
+        }
+        self.committer.submit(proposal, permit).await
     }
 
     pub async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

@@ -16,7 +16,7 @@ use std::{
 };
 
 use kvstore_storage::{
-    EngineError, RejectionReason, StoreError,
+    EngineError, RejectionReason, StoreError, WriteSize,
     limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX},
     metrics::CommitterMetrics,
 };
@@ -28,6 +28,7 @@ use tokio::{
 };
 
 use super::{
+    bulk_gate::BulkPermit,
     delivery::{GroupWaiters, OutcomeDelivery},
     progress::CommitterProgress,
     queue::{EnqueueError, JobQueue},
@@ -64,6 +65,7 @@ pub(crate) type CommitterTask = Box<dyn FnOnce() -> Result<(), EngineError> + Se
 struct PendingWrite {
     proposal: WriteProposal,
     weight: usize,
+    permit: Option<Box<BulkPermit>>,
     reply: oneshot::Sender<OutcomeDelivery>,
 }
 
@@ -106,16 +108,17 @@ impl Committer {
         })
     }
 
-    /// Queues a batch and waits for its outcome.
-    pub(crate) async fn submit(&self, proposal: WriteProposal) -> Result<Outcome, StoreError> {
+    /// Queues a batch and waits for its outcome. A bulk write keeps its permit during the commit.
+    pub(crate) async fn submit(
+        &self,
+        proposal: WriteProposal,
+        permit: Option<Box<BulkPermit>>,
+    ) -> Result<Outcome, StoreError> {
         let (reply, response) = oneshot::channel();
         let weight = proposal.weight();
-        self.enqueue_and_wait(
-            CommitterJob::Write(PendingWrite { proposal, weight, reply }),
-            response,
-        )
-        .await?
-        .outcome
+        let queue_wait = permit.as_ref().map_or(self.queue_wait, |permit| permit.queue_wait);
+        let job = CommitterJob::Write(PendingWrite { proposal, weight, permit, reply });
+        self.enqueue_and_wait(job, response, queue_wait).await?.outcome
     }
 
     /// Queues entries to restore and waits for the outcome.
@@ -124,14 +127,15 @@ impl Committer {
         batch: Arc<RestoreBatch>,
     ) -> Result<RestoreOutcome, StoreError> {
         let (reply, response) = oneshot::channel();
-        self.enqueue_and_wait(CommitterJob::Restore(PendingRestore { batch, reply }), response)
-            .await?
+        let job = CommitterJob::Restore(PendingRestore { batch, reply });
+        self.enqueue_and_wait(job, response, self.queue_wait).await?
     }
 
     async fn enqueue_and_wait<A>(
         &self,
         job: CommitterJob,
         mut response: oneshot::Receiver<A>,
+        queue_wait: Duration,
     ) -> Result<A, StoreError> {
         self.check_open()?;
         let mut slot = self.queue.push(job).map_err(|error| match error {
@@ -143,7 +147,7 @@ impl Committer {
         // without a reply, the committer had already started the job.
         let committer_stopped =
             |_| RejectionReason::StoreFailed.outcome_unknown("the committer stopped");
-        match timeout(self.queue_wait, &mut response).await {
+        match timeout(queue_wait, &mut response).await {
             Ok(received) => {
                 slot.detach();
                 return received.map_err(committer_stopped);
@@ -283,15 +287,19 @@ impl<E: Engine> CommitWorker<E> {
         Ok(())
     }
 
-    /// Collects queued writes into a group, up to the group size limits.
+    /// Collects queued writes into a group, up to the group size limits. A large write does not join
+    /// smaller ones, because they may already have waited for the previous large write.
     fn gather(&self, first: PendingWrite) -> Vec<PendingWrite> {
         let mut bytes = first.weight;
+        let admits_large = first.is_large();
         let mut group = Vec::with_capacity(64);
         group.push(first);
         while group.len() < GROUP_BATCHES_MAX {
-            let next = self.queue.next_if(
-                |job| matches!(job, CommitterJob::Write(next) if bytes + next.weight <= GROUP_BYTES_MAX),
-            );
+            let fits = |next: &PendingWrite| {
+                bytes + next.weight <= GROUP_BYTES_MAX && (admits_large || !next.is_large())
+            };
+            let next =
+                self.queue.next_if(|job| matches!(job, CommitterJob::Write(next) if fits(next)));
             let Some(CommitterJob::Write(next)) = next else { break };
             bytes += next.weight;
             group.push(next);
@@ -299,7 +307,8 @@ impl<E: Engine> CommitWorker<E> {
         group
     }
 
-    fn commit(&self, group: Vec<PendingWrite>) -> Result<(), String> {
+    fn commit(&self, mut group: Vec<PendingWrite>) -> Result<(), String> {
+        let permits = Vec::from_iter(group.iter_mut().filter_map(|pending| pending.permit.take()));
         self.metrics.record_group(group.len());
         self.written.fetch_add(
             group.iter().map(|pending| pending.proposal.batch.items().len()).sum(),
@@ -309,6 +318,7 @@ impl<E: Engine> CommitWorker<E> {
             group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
         let waiters = GroupWaiters { proposals, replies };
         let applied = self.engine.apply(&waiters.proposals, self.time.begin_group());
+        permits.into_iter().for_each(|permit| permit.finish());
         // `begin_group` froze the store clock. After a failed write it stays frozen, because the
         // next startup may find that the group was applied after all.
         if !matches!(applied, Err(EngineError::Write(_))) {
@@ -346,6 +356,12 @@ fn stop_if_fatal(error: &EngineError) -> Result<(), String> {
         Err(error.to_string())
     } else {
         Ok(())
+    }
+}
+
+impl PendingWrite {
+    fn is_large(&self) -> bool {
+        self.permit.as_ref().is_some_and(|permit| permit.size == WriteSize::Large)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Group commit. Batches are queued for a single thread (`committer.rs`), which evaluates them in
 //! groups against the current state. Each group produces one record in the commit log.
 
+pub(crate) mod bulk_gate;
 pub(crate) mod committer;
 pub(crate) mod delivery;
 pub(crate) mod evaluate_group;

@@ -33,8 +33,8 @@ pub(crate) fn supports_hard_links(dir: &Path) -> bool {
     is_linked
 }
 
-/// Returns whether the file system discards freed blocks synchronously, which delays writers. This
-/// is true of ext4 mounted with `discard`. Other file systems trim in the background.
+/// Returns whether the file system is ext4 mounted with `discard`. Syncs can then wait while the disk
+/// trims freed blocks, especially without a journal. Other file systems trim in the background.
 pub fn trims_synchronously(dir: &Path) -> bool {
     let Ok(metadata) = fs::metadata(dir) else { return false };
     let (major, minor) = (rustix::fs::major(metadata.dev()), rustix::fs::minor(metadata.dev()));

@@ -4,6 +4,8 @@
 //! replaces stays on the disk until a compaction, so its logical effect does not matter here. The
 //! check runs on the committer, so concurrent writes cannot count on the same free bytes.
 
+use std::sync::atomic::Ordering;
+
 use kvstore_storage::{DiskShortage, EngineError, SpaceClass, limits::RESERVE_FREE_BYTES_MIN};
 
 use super::database::DatabaseGeneration;
@@ -62,8 +64,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        let dirty_bytes = self.dirty.lock().bytes() as u64;
-        dirty_bytes + self.storage.unflushed_bytes()
+        self.dirty_bytes.load(Ordering::Relaxed) + self.storage.unflushed_bytes()
     }
 }
 

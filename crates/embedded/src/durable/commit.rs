@@ -1,6 +1,8 @@
 //! Commits records to a `DatabaseGeneration`. The commit log makes each record durable and then
 //! applies it through the `AppliedState` trait.
 
+use std::sync::atomic::Ordering;
+
 use kvstore_storage::{EngineError, Position, mutant};
 use kvstore_types::{
     Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Revision, Timestamp, Value,
@@ -129,11 +131,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             };
             dirty.next.add_key(change, write.put(&change.key, entry));
         }
-        drop(dirty);
+        self.dirty_bytes.store(dirty.bytes() as u64, Ordering::Relaxed);
         self.record_recent_changes(record);
-        // Publish the new applied position before the keys become visible in the cache, which
-        // happens when `write` is dropped. This guarantees that once a client has read one of the
-        // keys, a later range read finds all of them.
+        // Publish the new applied position before the keys become visible, which happens when `dirty`
+        // and `write` are dropped. A read that finds one of the keys therefore has their position.
         self.publish(tip, record);
     }
 
@@ -195,9 +196,6 @@ impl<T: StorageEngine> AppliedState for DatabaseGeneration<T> {
     fn apply(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
         self.full_disk.record_success();
         self.apply_logged(id, record);
-        if self.expects_scans() && self.try_write_back() {
-            return Ok(());
-        }
         // Data that cannot be written back yet is served from memory, up to the limit for dirty
         // data.
         self.write_back_later().map_err(|error| {

@@ -10,11 +10,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
-    time::Instant,
 };
 
 use bytes::Bytes;
 use kvstore_storage::{EngineError, Position};
+use kvstore_types::Revision;
 use parking_lot::{Mutex, RwLock};
 
 use super::shared_reservations::SharedReservations;
@@ -67,6 +67,8 @@ pub(crate) struct EngineContext {
 
 pub(crate) struct DatabaseGeneration<T> {
     pub(crate) generation: u64,
+    /// The highest revision that an earlier generation may have had.
+    pub(crate) inherited_revision: Revision,
     pub(crate) storage: T,
     pub(crate) log: Arc<dyn CommitLog>,
     root: PathBuf,
@@ -76,11 +78,11 @@ pub(crate) struct DatabaseGeneration<T> {
     /// The number of the last record that was written back to the storage engine.
     pub(crate) written_back: AtomicU64,
     pub(crate) dirty: Mutex<DirtyQueue>,
+    /// The size of `dirty`, for readers that must not wait for its lock.
+    pub(crate) dirty_bytes: AtomicU64,
     /// Held during write-back.
     pub(crate) write_back_lock: Mutex<ReplayWindow>,
     pub(crate) signal: Arc<WriteBackSignal>,
-    /// When the last range scan happened.
-    pub(crate) last_scan_at: Mutex<Option<Instant>>,
     /// The amount of dirty data that triggers an immediate write-back.
     pub(crate) dirty_bytes_max: usize,
     pub(crate) recent: Mutex<RecentChanges>,
@@ -115,6 +117,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let dirty_bytes_max = (context.config.memory.entry_cache / 8).min(DIRTY_BYTES_MAX);
         Self {
             generation: NEXT_GENERATION.fetch_add(1, Ordering::Relaxed),
+            inherited_revision: tip.position.revision,
             storage,
             log,
             root: context.directory.root().to_owned(),
@@ -123,9 +126,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             written_back: AtomicU64::new(tip.record.number),
             reservations: SharedReservations::default(),
             dirty: Mutex::default(),
+            dirty_bytes: AtomicU64::new(0),
             write_back_lock: Mutex::default(),
             signal: Arc::clone(&context.signal),
-            last_scan_at: Mutex::default(),
             dirty_bytes_max: usize::try_from(dirty_bytes_max).unwrap_or(usize::MAX),
             recent: Mutex::new(RecentChanges::new()),
             tip: RwLock::new(tip),

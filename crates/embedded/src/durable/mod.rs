@@ -11,6 +11,8 @@ pub(crate) mod database;
 mod delete_expired;
 mod flush;
 mod idempotency;
+mod page;
+mod prefetch;
 mod read;
 mod read_many;
 pub(crate) mod read_only;
@@ -31,7 +33,6 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Instant,
 };
 
 use arc_swap::ArcSwap;
@@ -73,6 +74,7 @@ use crate::{
         wal::RecordId,
     },
     storage_engine::StorageEngine,
+    write_pressure::WritePressure,
 };
 
 /// The information needed to open the Raft log in a cluster node's data directory.
@@ -332,11 +334,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         now: Timestamp,
         tier: ReadTier,
     ) -> Result<ReservedRead<Page>, EngineError> {
-        let database = self.database.load();
-        database.record_scan();
-        database
-            .view(now, tier, &self.context.config.budget, self.time_limits().scan)?
-            .read_range(scan)
+        let (budget, time_max) = (&self.context.config.budget, self.time_limits().scan);
+        self.database.load().view(Some(scan), now, tier, budget, time_max)?.read_range(scan)
     }
 
     fn change_feed(&self) -> Option<Arc<ChangeFeed>> {
@@ -389,13 +388,16 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         }
     }
 
+    fn write_pressure(&self, bytes: u64) -> WritePressure {
+        self.database.load().write_pressure(bytes)
+    }
+
     fn last_write_shortage(&self) -> Option<DiskShortage> {
         self.context.full_disk.rejection_reason().map(DiskShortage::WriteDenied)
     }
 
     fn maintain_disk(&self) -> Result<(), EngineError> {
         self.used_bytes.store(used_bytes_at(self.context.directory.root()), Ordering::Relaxed);
-        self.database.load().cache.evict_idle(Instant::now());
         // A write that is in progress detects disk problems on its own.
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();

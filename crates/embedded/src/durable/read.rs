@@ -1,12 +1,9 @@
-//! The reads that go through the entry cache: single keys, and the headers that are prefetched for
-//! a write batch.
+//! Reads single keys through the entry cache.
 
 use bytes::Bytes;
-use foldhash::HashMap;
-use kvstore_storage::{Budget, EngineError, ValueReservation, reserve_for_patch};
+use kvstore_storage::{Budget, EngineError, ValueReservation};
 use kvstore_types::{
-    Entry, Header, Item, Key, Projection, Timestamp, Value, WriteBatch,
-    limits::INLINE_VALUE_BYTES_MAX,
+    Entry, Header, Key, Projection, Timestamp, Value, limits::INLINE_VALUE_BYTES_MAX,
 };
 
 use super::{
@@ -14,7 +11,7 @@ use super::{
     read_view::{ReadView, decode_live_record, decode_record, entry, for_each_record},
 };
 use crate::{
-    engine::{PrefetchedHeaders, ReadTier},
+    engine::ReadTier,
     log::commit_record::is_out_of_line,
     storage_engine::{ReadMode, StorageEngine, Table, layout::EntryRecord},
     write_back::dirty_index::{EntryCacheLookup, FillTicket},
@@ -201,36 +198,6 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Ok(decode_record(key, stored.as_deref())?.map(|record| record.header))
     }
 
-    /// Like [`Self::stored_header`] for each item, with batched lookups for the uncached keys.
-    fn stored_headers(
-        &self,
-        items: &[Item],
-        tier: ReadTier,
-    ) -> Result<Vec<Option<Header>>, EngineError> {
-        let (mut headers, mut missing) = (Vec::with_capacity(items.len()), Vec::new());
-        for Item { key, .. } in items {
-            let cached = self.cache.peek_header(key);
-            if cached.is_none() && !self.storage.lacks_entry(key.as_bytes()) {
-                if tier == ReadTier::Cache {
-                    return Err(EngineError::WouldBlock);
-                }
-                missing.push((key, headers.len()));
-            }
-            headers.push(cached.flatten());
-        }
-        // Neighboring keys share blocks, so they should be in the same lookup.
-        missing.sort_unstable();
-        let (keys, indexes): (Vec<&Key>, Vec<usize>) = missing.into_iter().unzip();
-        let mut indexes = indexes.into_iter();
-        for_each_record(&self.storage, &keys, None, read_mode(tier), |_, record| {
-            if let Some(header) = indexes.next().and_then(|index| headers.get_mut(index)) {
-                *header = record.map(|record| record.header);
-            }
-            Ok(())
-        })?;
-        Ok(headers)
-    }
-
     /// Returns the value of an existing key, even if it has expired. The caller must account for
     /// its memory.
     pub(super) fn stored_value(&self, key: &Key) -> Result<Value, EngineError> {
@@ -238,7 +205,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         value.ok_or_else(|| EngineError::Corrupt(format!("the value of key {key} is missing")))
     }
 
-    fn stored_value_if_present(
+    pub(super) fn stored_value_if_present(
         &self,
         key: &Key,
         tier: ReadTier,
@@ -249,24 +216,5 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Ok(entry.and_then(|Entry { value, media_type, .. }| {
             Some(Value::from_stored(value?, media_type))
         }))
-    }
-
-    pub(super) fn prefetch(
-        &self,
-        batch: &WriteBatch,
-        tier: ReadTier,
-        budget: &Budget,
-    ) -> Result<PrefetchedHeaders, EngineError> {
-        // Read the position first. The headers may or may not reflect later changes, and the
-        // committer checks for those.
-        let as_of = self.position().revision;
-        let headers = self.stored_headers(batch.items(), tier)?;
-        let mut values = HashMap::default();
-        for (key, patch) in batch.patches() {
-            if let Some(value) = self.stored_value_if_present(key, tier, budget)? {
-                values.insert(key.clone(), reserve_for_patch(budget, patch, value)?);
-            }
-        }
-        Ok(PrefetchedHeaders { generation: self.generation, as_of, headers, values })
     }
 }

@@ -1,30 +1,21 @@
 //! Reads and decodes the records in the storage engine. The callers are responsible for the entry
 //! cache and for changes that have not been written back.
 
-use std::{
-    ops::ControlFlow,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
-use kvstore_types::{
-    Entry, Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX,
-};
+use kvstore_types::{Entry, Key, Projection, Timestamp};
 
 use crate::{
-    limits::{LOOKUP_KEYS_MAX, SCAN_CACHED_RECORDS_MAX},
+    limits::LOOKUP_KEYS_MAX,
     mapped,
     storage_engine::{
-        ReadMode, ScanRange, StorageEngine, Table,
-        layout::{EntryRecord, key_after, value_key},
+        ReadMode, StorageEngine, Table,
+        layout::{EntryRecord, value_key},
     },
     write_back::key_state::CachedKeyState,
 };
-
-/// How many records a scan examines between deadline checks.
-const RECORDS_PER_DEADLINE_CHECK: usize = 256;
 
 /// Larger values bypass the block cache. One such value would evict hundreds of small ones, and the
 /// allocator would keep its memory tied to the thread that read it.
@@ -32,14 +23,6 @@ const CACHED_VALUE_BYTES_MAX: u64 = 256 << 10;
 
 pub(super) fn entry(key: &Key, record: &EntryRecord<'_>, value: Option<Bytes>) -> Entry {
     Entry { key: key.clone(), header: record.header, media_type: record.media_type(), value }
-}
-
-/// Why a scan stopped before the end of its range.
-enum ScanStop {
-    PageFull,
-    /// The scan continues without the block cache, so that an export does not evict frequently read
-    /// data.
-    CacheLimit,
 }
 
 /// A storage snapshot and the mode in which to read it.
@@ -121,111 +104,6 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         })?;
         Ok(reservation.attach(entries))
     }
-
-    /// Reads a page from the storage snapshot, without the changes that have not been written back.
-    pub(super) fn page(
-        &self,
-        scan: &RangeQuery,
-        now: Timestamp,
-        budget: &Budget,
-        time_max: Duration,
-    ) -> Result<ReservedRead<Page>, EngineError> {
-        let (mut page, mut reservation) = (Page::default(), ResponseReservation::new(budget));
-        let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
-        let deadline = Instant::now() + time_max;
-        let (mut examined, mut last) = (0, Vec::new());
-        let (mut span, mut mode) =
-            (remaining_span(scan, scan.after.as_ref().map(Key::as_bytes)), self.mode);
-        loop {
-            let stop = self.storage.scan(
-                Table::Entries,
-                span,
-                Some(&self.snapshot),
-                mode,
-                |stored_key, stored| {
-                    let scan_limit_reached = examined >= scan.records_max()
-                        || (examined % RECORDS_PER_DEADLINE_CHECK
-                            == RECORDS_PER_DEADLINE_CHECK - 1
-                            && Instant::now() >= deadline);
-                    if page.entries.len() >= limit || scan_limit_reached {
-                        return Ok(ControlFlow::Break(ScanStop::PageFull));
-                    }
-                    examined += 1;
-                    // Records of keys that the filter excludes are not decoded.
-                    if scan.filter.is_none()
-                        || std::str::from_utf8(stored_key).is_ok_and(|key| scan.selects(key))
-                    {
-                        let key = decode_stored_key(stored_key)?;
-                        if let Some(record) = decode_live_record(&key, Some(stored), now)? {
-                            let includes_values = scan.projection == Projection::Full;
-                            if !reservation.reserve_for_page(
-                                &key,
-                                if includes_values { record.header.value_len } else { 0 },
-                            )? {
-                                return Ok(ControlFlow::Break(ScanStop::PageFull));
-                            }
-                            let value = if includes_values {
-                                Some(self.value(&key, &record)?)
-                            } else {
-                                None
-                            };
-                            page.entries.push(entry(&key, &record, value));
-                        }
-                    }
-                    last.clear();
-                    last.extend_from_slice(stored_key);
-                    Ok(if examined == SCAN_CACHED_RECORDS_MAX {
-                        ControlFlow::Break(ScanStop::CacheLimit)
-                    } else {
-                        ControlFlow::Continue(())
-                    })
-                },
-            );
-            let stop = match stop {
-                // The scan looks at one more record than it returns. If that record is corrupt, only
-                // the next page fails, so that every intact record can be listed.
-                Err(EngineError::Corrupt(_)) if page.entries.len() >= limit => {
-                    Some(ScanStop::PageFull)
-                }
-                stop => stop?,
-            };
-            match stop {
-                Some(ScanStop::CacheLimit) if mode == ReadMode::MemoryOnly => {
-                    return Err(EngineError::WouldBlock);
-                }
-                Some(ScanStop::CacheLimit) => {
-                    (span, mode) = (remaining_span(scan, Some(&last)), ReadMode::Uncached)
-                }
-                Some(ScanStop::PageFull) => {
-                    page.next = resume_key(&last)?;
-                    return Ok(reservation.attach(page));
-                }
-                None => return Ok(reservation.attach(page)),
-            }
-        }
-    }
-}
-
-/// Returns the part of a query's range that remains after the key `after`.
-fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> ScanRange {
-    let (mut lower, mut upper) = (scan.range.lower().to_vec(), scan.range.upper());
-    match (after, scan.reverse) {
-        (Some(after), false) => lower = lower.max(key_after(after)),
-        (Some(after), true) => {
-            upper = Some(upper.map_or_else(|| after.to_vec(), |upper| upper.min(after.to_vec())))
-        }
-        (None, _) => {}
-    }
-    ScanRange { lower, upper, reverse: scan.reverse }
-}
-
-fn decode_stored_key(bytes: &[u8]) -> Result<Key, EngineError> {
-    Key::from_stored(bytes).map_err(|error| EngineError::Corrupt(format!("a stored key: {error}")))
-}
-
-/// Returns the key after which the next page starts, or `None` if no key was examined.
-fn resume_key(last: &[u8]) -> Result<Option<Key>, EngineError> {
-    (!last.is_empty()).then(|| decode_stored_key(last)).transpose()
 }
 
 /// Decodes a key's record. Returns `None` if the record is missing or has expired.

@@ -126,13 +126,9 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
             .and_then(|storage| Ok((stored_tip(&storage)?, storage)))
             .inspect_err(|_| directory.discard(&next))?;
         directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
-        self.database.store(Arc::new(DatabaseGeneration::new(
-            storage,
-            next,
-            tip,
-            Arc::clone(&old.log),
-            context,
-        )));
+        let mut new = DatabaseGeneration::new(storage, next, tip, Arc::clone(&old.log), context);
+        new.inherited_revision = new.inherited_revision.max(old.position().revision);
+        self.database.store(Arc::new(new));
         old.remove_when_dropped();
         Ok(())
     }

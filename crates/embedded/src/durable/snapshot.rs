@@ -1,20 +1,28 @@
-//! Reads from a consistent view of all applied writes.
+//! Reads from a consistent view of all applied writes. A view combines a storage snapshot with the
+//! dirty keys that it needs, so a small read neither waits for the write-back of other keys nor makes
+//! the committer do it.
 
 use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{Budget, EngineError, ReservedRead};
 use kvstore_types::{Entry, Key, Page, RangeQuery, Revision, Timestamp};
+use parking_lot::MutexGuard;
 
 use super::{
-    database::{DatabaseGeneration, decode_tip},
+    database::DatabaseGeneration,
+    page::{DirtyKeyOverlay, PageBuilder, covers},
     read::read_mode,
     read_view::ReadView,
 };
 use crate::{
     engine::{EngineSnapshot, ReadTier},
-    storage_engine::{StorageEngine, Table, layout::POSITION_KEY},
-    write_back::{overlay, write_set::DirtyKeyOverlay},
+    limits::{SCAN_DIRTY_CHANGES_MAX, SCAN_WRITE_BACK_CHANGES_MIN},
+    storage_engine::StorageEngine,
+    write_back::write_set::DirtyKey,
 };
+
+/// An async worker waits this long for the dirty data, which is enough for a small commit.
+const LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 
 /// A storage snapshot with the changes that have not been written back yet.
 pub(super) struct AppliedView<'a, T: StorageEngine> {
@@ -40,24 +48,45 @@ pub(super) fn owned<T: StorageEngine>(
 }
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Returns a view for one scan, or for any read if `scan` is `None`.
     pub(super) fn view<'a>(
         &'a self,
+        scan: Option<&RangeQuery>,
         now: Timestamp,
         tier: ReadTier,
         budget: &'a Budget,
         scan_time: Duration,
     ) -> Result<AppliedView<'a, T>, EngineError> {
-        let applied = self.position().revision;
-        let (snapshot, dirty) = self.snapshot(tier)?;
-        let view = ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) };
-        let position = if dirty.is_empty() {
-            let tip =
-                self.storage.get(Table::Meta, POSITION_KEY, Some(&view.snapshot), view.mode)?;
-            decode_tip(tip.as_deref())?.position
-        } else {
-            self.position()
+        let is_needed = |change: &&DirtyKey| scan.is_none_or(|scan| covers(scan, &change.key));
+        let mut queue = match tier {
+            ReadTier::Disk => self.dirty.lock(),
+            _ => self.dirty.try_lock_for(LOCK_TIMEOUT).ok_or(EngineError::WouldBlock)?,
         };
-        Ok(AppliedView { view, dirty, now: now.max(position.stamp), applied, budget, scan_time })
+        let count = queue.change_count();
+        let has_many = count > SCAN_DIRTY_CHANGES_MAX;
+        if has_many && tier != ReadTier::Disk {
+            return Err(EngineError::WouldBlock);
+        }
+        // A view for any read can live for seconds, so it should not keep dirty values in memory.
+        if scan.is_none()
+            || has_many && queue.changes().filter(is_needed).nth(SCAN_DIRTY_CHANGES_MAX).is_some()
+        {
+            // If the storage engine rejects writes, the overlay has to hold all of these keys.
+            MutexGuard::unlocked(&mut queue, || self.try_write_back());
+        }
+        // While the lock is held, no record is applied and none leaves the queue.
+        let (snapshot, position) = (self.storage.snapshot(), self.position());
+        let needed = queue.changes().filter(is_needed);
+        let changes = Vec::from_iter(needed.map(|it| (it.key.clone(), Arc::clone(&it.state))));
+        drop(queue);
+        if count >= SCAN_WRITE_BACK_CHANGES_MIN {
+            self.signal.notify(true);
+        }
+        let mut dirty = DirtyKeyOverlay::new();
+        dirty.extend(changes);
+        let view = ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) };
+        let (now, applied) = (now.max(position.stamp), position.revision);
+        Ok(AppliedView { view, dirty, now, applied, budget, scan_time })
     }
 }
 
@@ -68,9 +97,9 @@ impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
     }
 
     fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
-        let mut page = self.view.page(scan, self.now, self.budget, self.scan_time)?;
+        let builder = PageBuilder::new(scan, self.now, self.budget, self.scan_time);
+        let mut page = builder.read(&self.view, &self.dirty)?;
         page.value.applied = self.applied;
-        overlay::merge_into_page(&mut page.value, &self.dirty, scan, self.now);
         Ok(page)
     }
 }
@@ -84,7 +113,7 @@ trait SnapshotOwner: Send + Sync {
 
 impl<T: StorageEngine> SnapshotOwner for SnapshotSource<T> {
     fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError> {
-        Ok(Box::new(self.0.view(now, ReadTier::Disk, &self.1, self.2)?))
+        Ok(Box::new(self.0.view(None, now, ReadTier::Disk, &self.1, self.2)?))
     }
 }
 

@@ -3,6 +3,8 @@
 mod blocked_write_back;
 mod caching;
 mod install;
+mod pages;
+mod prefetch;
 mod queued_groups;
 
 use std::{

@@ -1,16 +1,13 @@
 //! Write-back. Once a write is durable in the log, it is served from the entry cache. Shortly
 //! afterward it is written to the storage engine, together with many other records.
 //!
-//! A snapshot for arbitrary reads needs all data to be in the storage engine, so it triggers a
-//! write-back first. For a short time after a range scan, each record is written through
-//! immediately, which keeps scans as fast as they would be without write-back. If the storage
-//! engine rejects writes, for example because of a full disk or corruption, readers get an overlay
-//! of the dirty data instead.
+//! If write-back falls behind, bulk writes wait first (`commit/bulk_gate.rs`). The committer waits
+//! only if the dirty data still reaches its hard limit.
 
 use std::{
     sync::{Arc, atomic::Ordering},
     thread::JoinHandle,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -18,17 +15,14 @@ use kvstore_storage::EngineError;
 
 use super::database::DatabaseGeneration;
 use crate::{
-    engine::ReadTier,
     limits::UNFLUSHED_LOG_BYTES_MAX,
     storage_engine::{StorageEngine, layout::AppliedLogTip},
     write_back::{
         signal::WriteBackSignal,
-        write_set::{DirtyKeyOverlay, DirtyQueue, FillLevel, WriteSet},
+        write_set::{DirtyQueue, FillLevel, WriteSet},
     },
+    write_pressure::WritePressure,
 };
-
-/// How long after a scan further scans are expected.
-const SCAN_WINDOW: Duration = Duration::from_millis(500);
 
 /// How long a reader waits for a write-back that is in progress.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -73,6 +67,17 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Ok(())
     }
 
+    /// Returns whether there is room for a bulk write of `bytes`. It must leave a sixth of the hard
+    /// limit to small writes, unless there is too little dirty data to start a write-back.
+    pub(crate) fn write_pressure(&self, bytes: u64) -> WritePressure {
+        let (dirty, limit) =
+            (self.dirty_bytes.load(Ordering::Relaxed), self.dirty_bytes_max as u64);
+        if dirty >= limit && dirty + bytes > limit * 5 / 2 {
+            return WritePressure::Full;
+        }
+        self.storage.write_pressure(dirty + bytes)
+    }
+
     fn write_next(
         &self,
         when_full: WhenFull,
@@ -92,7 +97,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let logged_bytes = self.log.stats().written_bytes();
         self.put_dirty(&dirty, when_full)?;
         self.written_back.store(record.number, Ordering::Release);
-        self.dirty.lock().mark_written();
+        let mut queue = self.dirty.lock();
+        queue.mark_written();
+        self.dirty_bytes.store(queue.bytes() as u64, Ordering::Relaxed);
+        drop(queue);
         for change in dirty.changes() {
             self.cache.mark_written(&change.key, &change.state);
         }
@@ -133,35 +141,6 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                 )));
             }
         }
-    }
-
-    /// Returns a snapshot of all applied writes. If the storage engine rejects writes, the overlay
-    /// contains the dirty data that the snapshot lacks.
-    pub(crate) fn snapshot(
-        &self,
-        tier: ReadTier,
-    ) -> Result<(T::Snapshot<'_>, DirtyKeyOverlay), EngineError> {
-        if self.written_back.load(Ordering::Acquire) >= self.tip().record.number {
-            return Ok((self.storage.snapshot(), DirtyKeyOverlay::new()));
-        }
-        if tier != ReadTier::Disk {
-            return Err(EngineError::WouldBlock);
-        }
-        if self.try_write_back() {
-            return Ok((self.storage.snapshot(), DirtyKeyOverlay::new()));
-        }
-        // Holding the lock prevents data from leaving the dirty queue between taking the snapshot
-        // and building the overlay.
-        let dirty = self.dirty.lock();
-        Ok((self.storage.snapshot(), dirty.overlay()))
-    }
-
-    pub(super) fn record_scan(&self) {
-        *self.last_scan_at.lock() = Some(Instant::now());
-    }
-
-    pub(crate) fn expects_scans(&self) -> bool {
-        self.last_scan_at.lock().is_some_and(|at| at.elapsed() < SCAN_WINDOW)
     }
 }
 

@@ -45,7 +45,7 @@ impl<E: Engine> SweeperHarness<E> {
         };
         let batch = Arc::new(WriteBatch::new(keys.map(item).collect(), None).expect("a batch"));
         let outcome =
-            self.committer.submit(WriteProposal::new(batch, None)).await.expect("a write");
+            self.committer.submit(WriteProposal::new(batch, None), None).await.expect("a write");
         assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
     }
 

@@ -1,5 +1,6 @@
-//! Backpressure for RocksDB. A write waits while the write buffers exceed their memory budget, and
-//! is delayed briefly if compaction has fallen behind.
+//! Backpressure for RocksDB, in two stages. If flushes or compactions fall behind, bulk writes are
+//! delayed before they reach the committer. If that is not enough, the committer itself waits, which
+//! bounds memory and disk use. Only the second stage applies to a cluster follower.
 //!
 //! RocksDB's built-in mechanisms are unsuitable. With `allow_stall`, it waits for memory without
 //! triggering a flush, so it can hang if several column families each stay below their own limit
@@ -9,9 +10,10 @@
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use rocksdb::{DB, WriteBatch, WriteBufferManager};
 
 use super::{column_families::COLUMN_FAMILIES, options::without_wal};
@@ -21,6 +23,12 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// After this many pauses the write proceeds anyway. RocksDB still limits each column family, and
 /// exceeding the budget briefly is better than blocking all writes.
 const PAUSES_MAX: u32 = 1_000;
+
+/// Returns whether `bytes` more would exceed the write buffers' budget before the current flush ends.
+pub(crate) fn awaits_flush(buffers: &WriteBufferManager, db: &DB, bytes: u64) -> bool {
+    buffers.get_usage() as u64 + bytes > buffers.get_buffer_size() as u64
+        && is_running(db, "rocksdb.num-running-flushes")
+}
 
 /// Waits until the write buffers have free capacity, a write fails, or the wait times out.
 #[expect(
@@ -47,59 +55,112 @@ const FILES_PER_HALVING: u64 = 4;
 /// The allowed write rate when throttling starts.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 const DELAY_MAX: Duration = Duration::from_millis(600);
-/// The number of level 0 files is checked each time this many bytes have been written.
-const CHECK_INTERVAL_BYTES: u64 = 256 << 10;
+/// The committer waits only for the debt beyond this amount. The rate of bulk writes halves for each
+/// third of it.
+const DEBT_BYTES_MAX: u64 = 3 * DIRTY_BYTES_MAX;
 /// Write-back adds the bytes of many commits at once, so their delay is spread over later commits.
 const INSTALLMENT_BYTES: u64 = 64 << 10;
 
 /// Throttles writes to the rate at which compaction drains level 0.
 #[derive(Default)]
-pub(crate) struct CompactionDebt {
-    /// The bytes that were written and have not been paid for with a delay.
-    bytes: AtomicU64,
+pub(crate) struct CompactionThrottle {
+    /// `None` while compaction keeps up.
+    debt: Mutex<Option<CompactionDebt>>,
     waited_us: AtomicU64,
 }
 
-impl CompactionDebt {
-    pub(crate) fn add(&self, bytes: u64) {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+/// The bytes that were written faster than the allowed rate.
+#[derive(Debug, Clone, Copy)]
+struct CompactionDebt {
+    bytes_per_second: u64,
+    /// The time at which the allowed rate has caught up with the writes.
+    paid_at: Instant,
+}
+
+impl CompactionThrottle {
+    /// Sets the allowed rate. A `backlog_percent` of 100 counts like the maximum number of level 0
+    /// files.
+    pub(crate) fn measure(&self, db: &DB, backlog_percent: u64) {
+        let files = level_0_file_count(db).max(LEVEL_0_FILES_MAX * backlog_percent / 100);
+        // While compactions are paused for lack of space, waiting would only delay deletes.
+        let rate =
+            allowed_rate(files).filter(|_| is_running(db, "rocksdb.num-running-compactions"));
+        self.set_rate(rate, Instant::now());
     }
 
-    /// If compaction is behind, sleeps for roughly the time that it needs to process the recent
-    /// writes. A `backlog_percent` of 100 counts like the maximum number of level 0 files.
-    #[expect(clippy::disallowed_methods, reason = "throttling requires sleeping")]
-    pub(crate) fn wait(&self, db: &DB, backlog_percent: u64) {
-        let bytes = self.bytes.load(Ordering::Relaxed);
-        if bytes >= CHECK_INTERVAL_BYTES {
-            let files = level_0_file_count(db).max(LEVEL_0_FILES_MAX * backlog_percent / 100);
-            // While compactions are paused for lack of space, waiting would only delay deletes.
-            let running = db.property_int_value("rocksdb.num-running-compactions");
-            if files <= LEVEL_0_FILES_MAX || running == Ok(Some(0)) {
-                self.bytes.store(0, Ordering::Relaxed);
-                return;
-            }
-            let paid = bytes.saturating_sub(DIRTY_BYTES_MAX).max(INSTALLMENT_BYTES);
-            self.bytes.update(Ordering::Relaxed, Ordering::Relaxed, |all| all.saturating_sub(paid));
-            let delay = delay(paid, files);
-            self.waited_us
-                .fetch_add(u64::try_from(delay.as_micros()).unwrap_or(0), Ordering::Relaxed);
-            std::thread::sleep(delay);
+    pub(crate) fn add(&self, bytes: u64) {
+        if let Some(debt) = &mut *self.debt.lock() {
+            debt.add(bytes, Instant::now());
         }
     }
 
-    /// Returns the total time that writes were throttled, in microseconds.
+    /// Returns the bytes per second that bulk writes may use, if they are limited.
+    pub(crate) fn bulk_rate(&self) -> Option<u64> {
+        self.debt.lock().map(|debt| debt.bulk_rate(Instant::now()))
+    }
+
+    /// Sleeps if the debt is above its limit.
+    #[expect(clippy::disallowed_methods, reason = "throttling requires sleeping")]
+    pub(crate) fn wait(&self) {
+        let Some(debt) = *self.debt.lock() else { return };
+        let delay = debt.commit_delay(Instant::now());
+        self.waited_us.fetch_add(u64::try_from(delay.as_micros()).unwrap_or(0), Ordering::Relaxed);
+        std::thread::sleep(delay);
+    }
+
+    /// Returns the total time that the committer has slept, in microseconds.
     pub(crate) fn waited_us(&self) -> u64 {
         self.waited_us.load(Ordering::Relaxed)
     }
+
+    fn set_rate(&self, rate: Option<u64>, now: Instant) {
+        let mut debt = self.debt.lock();
+        let bytes = debt.map_or(0, |debt| debt.bytes(now));
+        *debt = rate.map(|bytes_per_second| {
+            let mut debt = CompactionDebt { bytes_per_second, paid_at: now };
+            debt.add(bytes, now);
+            debt
+        });
+    }
 }
 
-fn delay(bytes: u64, files: u64) -> Duration {
-    let Some(excess_files) = files.checked_sub(LEVEL_0_FILES_MAX + 1) else {
-        return Duration::ZERO;
-    };
-    let halvings = u32::try_from(excess_files / FILES_PER_HALVING).unwrap_or(u32::MAX);
-    let rate = BYTES_PER_SECOND.checked_shr(halvings).unwrap_or(0).max(1);
-    Duration::from_micros(bytes.saturating_mul(1_000_000) / rate).min(DELAY_MAX)
+impl CompactionDebt {
+    fn add(&mut self, bytes: u64, now: Instant) {
+        self.paid_at = self.paid_at.max(now) + self.time_for(bytes);
+    }
+
+    fn bytes(self, now: Instant) -> u64 {
+        let micros = self.paid_at.saturating_duration_since(now).as_micros();
+        u64::try_from(micros * u128::from(self.bytes_per_second) / 1_000_000).unwrap_or(u64::MAX)
+    }
+
+    fn time_for(self, bytes: u64) -> Duration {
+        Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_second)
+    }
+
+    /// The rate shrinks as the debt grows, which leaves room for the writes that are not throttled.
+    fn bulk_rate(self, now: Instant) -> u64 {
+        halved(self.bytes_per_second, self.bytes(now) / DIRTY_BYTES_MAX)
+    }
+
+    fn commit_delay(self, now: Instant) -> Duration {
+        let excess = self.bytes(now).saturating_sub(DEBT_BYTES_MAX);
+        let due = excess.saturating_sub(DIRTY_BYTES_MAX).max(INSTALLMENT_BYTES).min(excess);
+        self.time_for(due).min(DELAY_MAX)
+    }
+}
+
+fn allowed_rate(files: u64) -> Option<u64> {
+    let excess_files = files.checked_sub(LEVEL_0_FILES_MAX + 1)?;
+    Some(halved(BYTES_PER_SECOND, excess_files / FILES_PER_HALVING))
+}
+
+fn halved(rate: u64, times: u64) -> u64 {
+    (rate >> times.min(u64::BITS as u64 - 1)).max(1)
+}
+
+fn is_running(db: &DB, property: &str) -> bool {
+    db.property_int_value(property).is_ok_and(|jobs| jobs > Some(0))
 }
 
 fn level_0_file_count(db: &DB) -> u64 {
@@ -113,21 +174,55 @@ fn level_0_file_count(db: &DB) -> u64 {
 mod tests {
     use super::*;
 
+    const MIB: u64 = 1 << 20;
+
     #[test]
-    fn delay_grows_with_level_0_files_and_is_capped() {
-        let delays = [
-            0,
-            LEVEL_0_FILES_MAX,
-            LEVEL_0_FILES_MAX + 1,
-            LEVEL_0_FILES_MAX + 9,
-            LEVEL_0_FILES_MAX + 17,
-        ]
-        .map(|files| delay(1 << 20, files).as_millis());
-        assert_eq!(delays, [0, 0, 15, 62, 250]);
-        assert_eq!(delay(8 << 20, 1_000_000), DELAY_MAX);
-        assert!(
-            delay(1_000, LEVEL_0_FILES_MAX + 17) < Duration::from_millis(1),
-            "small writes should barely be delayed"
-        );
+    fn rate_halves_as_level_0_grows() {
+        let rates = [0, 32, 33, 41, 49, 1_000_000].map(allowed_rate);
+        assert_eq!(rates, [None, None, Some(64 * MIB), Some(16 * MIB), Some(4 * MIB), Some(1)]);
+    }
+
+    /// Simulates a minute at an allowed rate of 8 MiB per second, with bulk writers that use all of
+    /// their rate. Returns the MiB that were written, and the time that the committer slept.
+    fn simulate(small_mib_per_second: u64, bulk_classes: u64) -> (u64, Duration) {
+        let start = Instant::now();
+        let mut debt = CompactionDebt { bytes_per_second: 8 * MIB, paid_at: start };
+        let (mut now, mut slept) = (start, Duration::ZERO);
+        let (mut dirty, mut written) = (0, 0);
+        while now < start + Duration::from_secs(60) {
+            let delay = debt.commit_delay(now);
+            slept += delay;
+            now += delay + Duration::from_millis(1);
+            dirty += (small_mib_per_second * MIB + bulk_classes * debt.bulk_rate(now)) / 1_000;
+            if dirty >= DIRTY_BYTES_MAX {
+                written += dirty;
+                debt.add(std::mem::take(&mut dirty), now);
+            }
+        }
+        (written / MIB, slept)
+    }
+
+    #[test]
+    fn committer_sleeps_only_if_small_writes_exceed_the_rate() {
+        for (small, bulk_classes) in [(0, 1), (0, 2), (1, 1), (5, 1), (20, 0), (20, 2), (200, 0)] {
+            let (written, slept) = simulate(small, bulk_classes);
+            let case =
+                format!("{small} MiB/s and {bulk_classes} classes: {written} MiB, {slept:?}");
+            assert!((440..540).contains(&written), "{case}");
+            assert_eq!(slept.is_zero(), small < 8, "{case}");
+        }
+    }
+
+    #[test]
+    fn debt_survives_a_change_of_rate_but_not_the_end_of_the_backlog() {
+        let (throttle, now) = (CompactionThrottle::default(), Instant::now());
+        throttle.set_rate(Some(1), now);
+        throttle.debt.lock().as_mut().unwrap().add(1_000 * MIB, now);
+        throttle.set_rate(Some(MIB), now);
+        let debt = throttle.debt.lock().unwrap();
+        assert_eq!((debt.bytes(now), debt.commit_delay(now)), (1_000 * MIB, DELAY_MAX));
+        throttle.set_rate(None, now);
+        throttle.add(1_000 * MIB);
+        assert_eq!(throttle.bulk_rate(), None);
     }
 }

@@ -16,21 +16,20 @@ use kvstore_storage::{CompactionError, CompactionReporter};
 use rocksdb::{DB, Error};
 
 use super::{
+    backpressure::CompactionThrottle,
     column_families::{BLOB_BYTES, VALUES, property},
     corruption::CorruptionState,
     damage::KnownDamage,
     file_set::FileSet,
     key_filter::KeyFilter,
     options::BLOB_BYTES_MIN,
-    paced_deletion::HeldFiles,
     reclaim::{Reclaimer, Urgency},
     working_space::WorkingSpace,
 };
 use crate::{
     data_dir::data_directory::DataDirectory,
     limits::{
-        DELETED_VALUE_SAMPLES_MAX, IDLE_WRITE_BYTES_PER_SECOND_MAX, PACED_DELETION_SPARE_BYTES_MIN,
-        RESERVE_GROWTH_FREE_BYTES_MIN,
+        DELETED_VALUE_SAMPLES_MAX, IDLE_WRITE_BYTES_PER_SECOND_MAX, RESERVE_GROWTH_FREE_BYTES_MIN,
     },
     storage_engine::layout::EntryRecord,
     write_back::write_set::WriteSet,
@@ -45,6 +44,7 @@ pub(super) struct Maintenance {
     reclaimer: Arc<Reclaimer>,
     /// The bytes written since the last round.
     written_bytes: Arc<AtomicU64>,
+    throttle: Arc<CompactionThrottle>,
     requests: mpsc::Sender<CompactionReporter>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -76,10 +76,15 @@ impl Maintenance {
             stop: Default::default(),
         });
         let (requests, received) = mpsc::channel();
-        let mut this =
-            Self { reclaimer, written_bytes: Arc::default(), requests, threads: Vec::new() };
-        let written_bytes = Arc::clone(&this.written_bytes);
-        this.spawn("working-space", measure)?;
+        let (written_bytes, throttle) = <(Arc<AtomicU64>, Arc<CompactionThrottle>)>::default();
+        let mut this = Self {
+            reclaimer,
+            written_bytes: Arc::clone(&written_bytes),
+            throttle: Arc::clone(&throttle),
+            requests,
+            threads: Vec::new(),
+        };
+        this.spawn("working-space", move |reclaimer| measure(reclaimer, &throttle))?;
         this.spawn("reclaimer", move |reclaimer| reclaim(reclaimer, &written_bytes, &received))?;
         let key_filter = Arc::clone(key_filter);
         this.spawn("key-filter", move |reclaimer| {
@@ -105,6 +110,10 @@ impl Maintenance {
 
     pub(super) fn space(&self) -> &WorkingSpace {
         &self.reclaimer.space
+    }
+
+    pub(super) fn throttle(&self) -> &CompactionThrottle {
+        &self.throttle
     }
 
     pub(super) fn damage(&self) -> Option<String> {
@@ -138,6 +147,7 @@ impl Maintenance {
 
     pub(super) fn record_write(&self, bytes: u64, deleted_blob_bytes: u64) {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.throttle.add(bytes);
         self.reclaimer.deleted_blob_bytes.fetch_add(deleted_blob_bytes, Ordering::Relaxed);
     }
 }
@@ -153,20 +163,14 @@ impl Drop for Maintenance {
     }
 }
 
-fn measure(Reclaimer { db, space, damage, stop, .. }: &Reclaimer) {
+fn measure(Reclaimer { db, space, damage, stop, .. }: &Reclaimer, throttle: &CompactionThrottle) {
     let mut pause = TICK;
-    let mut held = HeldFiles::default();
     while stop.wait(pause) {
         let started = Instant::now();
-        let files = space.update(db, damage);
+        space.update(db, damage);
+        throttle.measure(db, space.backlog_percent());
         // Listing the files of a large database takes a while.
         pause = (started.elapsed() * 20).clamp(TICK, 8 * TICK);
-        let spare = space.free_bytes().saturating_sub(space.threshold_bytes().saturating_mul(2));
-        if spare >= PACED_DELETION_SPARE_BYTES_MIN {
-            held.update(db.path(), &files, stop);
-        } else {
-            held.close_all();
-        }
     }
 }
 

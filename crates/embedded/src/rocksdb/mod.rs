@@ -14,7 +14,6 @@ mod format_1;
 mod key_filter;
 mod maintenance;
 mod options;
-mod paced_deletion;
 mod reclaim;
 mod stats;
 mod storage;

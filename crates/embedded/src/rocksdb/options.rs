@@ -41,7 +41,7 @@ const COMPACTION_NICENESS: i32 = 3;
 /// Each concurrent compaction needs working space, which must stay a small share of the disk.
 const FREE_BYTES_PER_COMPACTION: u64 = 32 << 30;
 /// The file size in the upper levels. Their files are deleted often, and freeing a larger file can
-/// delay log syncs (see `paced_deletion.rs`).
+/// delay log syncs.
 const UPPER_FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Makes the memtable start each insert search at the previous key with the same first byte. This

@@ -10,7 +10,7 @@ use rocksdb::{
 };
 
 use super::{
-    backpressure::{self, CompactionDebt},
+    backpressure,
     column_families::{
         self, BLOB_BYTES, COLUMN_FAMILIES, ENTRIES, MEMTABLE_BYTES, VALUES, column_families,
         column_family, property, property_sum, select_for_table,
@@ -34,6 +34,7 @@ use crate::{
     limits::SCAN_CACHED_RECORDS_MAX,
     storage_engine::{ReadMode, ScanRange, StorageEngine, Table},
     write_back::write_set::WriteSet,
+    write_pressure::WritePressure,
 };
 
 /// The production engine.
@@ -45,7 +46,6 @@ pub struct RocksStorage {
     pub(super) db: Arc<DB>,
     resources: Arc<SharedResources>,
     corruption: Arc<CorruptionState>,
-    compaction_debt: CompactionDebt,
     pub(super) key_filter: Arc<KeyFilter>,
 }
 
@@ -130,14 +130,7 @@ impl StorageEngine for RocksStorage {
             .then(|| Maintenance::start(&db, space, damage, &corruption, directory, &key_filter))
             .transpose()
             .map_err(|error| OpenError::Other(error.to_string()))?;
-        Ok(Self {
-            maintenance,
-            key_filter,
-            db,
-            resources,
-            corruption,
-            compaction_debt: CompactionDebt::default(),
-        })
+        Ok(Self { maintenance, key_filter, db, resources, corruption })
     }
 
     fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError> {
@@ -159,7 +152,6 @@ impl StorageEngine for RocksStorage {
             db: Arc::new(db),
             resources,
             corruption: Arc::default(),
-            compaction_debt: CompactionDebt::default(),
         })
     }
 
@@ -262,7 +254,6 @@ impl StorageEngine for RocksStorage {
         let (bytes, maintenance) = (batch.size_in_bytes() as u64, self.maintenance.as_ref());
         let deleted =
             maintenance.map_or(0, |maintenance| maintenance.blob_bytes_deleted_by(changes));
-        self.compaction_debt.add(bytes);
         self.db.write_opt(batch, &without_wal()).map_err(|error| self.write_error(&error))?;
         self.key_filter.add(changes);
         if let Some(maintenance) = maintenance {
@@ -317,10 +308,18 @@ impl StorageEngine for RocksStorage {
         }
     }
 
+    fn write_pressure(&self, bytes: u64) -> WritePressure {
+        let Some(maintenance) = self.healthy_maintenance() else { return WritePressure::None };
+        if backpressure::awaits_flush(&self.resources.write_buffers, &self.db, bytes) {
+            return WritePressure::Full;
+        }
+        maintenance.throttle().bulk_rate().map_or(WritePressure::None, WritePressure::Limited)
+    }
+
     fn wait_for_capacity(&self) {
         if let Some(maintenance) = self.healthy_maintenance() {
             backpressure::wait_for_capacity(&self.resources.write_buffers, &self.db);
-            self.compaction_debt.wait(&self.db, maintenance.space().backlog_percent());
+            maintenance.throttle().wait();
         }
     }
 
@@ -337,7 +336,8 @@ impl StorageEngine for RocksStorage {
     }
 
     fn stats(&self) -> EngineStats {
-        let mut stats = stats::collect(&self.db, &self.resources, self.compaction_debt.waited_us());
+        let waited_us = self.maintenance.as_ref().map_or(0, |it| it.throttle().waited_us());
+        let mut stats = stats::collect(&self.db, &self.resources, waited_us);
         stats.extend([("engine_key_filter_bytes", self.key_filter.bytes() as f64)]);
         stats
     }

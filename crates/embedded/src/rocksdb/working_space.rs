@@ -58,12 +58,10 @@ impl WorkingSpace {
     }
 
     /// Measures the working space, and pauses or resumes the compactions of each column family.
-    /// Returns the files that it measured.
-    pub(super) fn update(&self, db: &DB, damage: &KnownDamage) -> [FileSet; 5] {
+    pub(super) fn update(&self, db: &DB, damage: &KnownDamage) {
         let mut paused = self.paused.lock();
         let (free, mut largest, mut backlog) = (self.free_bytes(), 0, 0);
-        let all = FileSet::read_all(db);
-        for files in &all {
+        for files in &FileSet::read_all(db) {
             // A blob file is freed only after all of its live values have been copied.
             let blob_bytes = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
             largest = largest.max(self.input_bytes(files) + blob_bytes);
@@ -79,7 +77,6 @@ impl WorkingSpace {
         let backlog_max = (free / 4).max(2 * self.sizes.base_level_bytes);
         self.backlog_percent.store(100 * backlog / backlog_max, Ordering::Relaxed);
         self.compaction_bytes.store(largest, Ordering::Relaxed);
-        all
     }
 
     /// Returns how much of `free` the next compaction of these SST files would leave for blobs, or

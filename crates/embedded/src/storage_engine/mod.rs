@@ -24,7 +24,7 @@ use kvstore_storage::{CompactionReporter, EngineError, OpenError};
 pub use self::layout::Table;
 use crate::{
     config::EmbeddedConfig, data_dir::data_directory::DataDirectory, engine::EngineStats,
-    write_back::write_set::WriteSet,
+    write_back::write_set::WriteSet, write_pressure::WritePressure,
 };
 
 /// How a read uses the disk and the engine's cache.
@@ -165,8 +165,13 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
         reporter.finish(Ok(()));
     }
 
-    /// Applies backpressure by delaying the next commit, for a second or two at most, while
-    /// background work is behind.
+    /// Returns how a bulk write should be delayed if `bytes` are about to be written. Must not block.
+    fn write_pressure(&self, _bytes: u64) -> WritePressure {
+        WritePressure::None
+    }
+
+    /// Delays the next commit, for a second or two at most, if background work is behind although
+    /// bulk writes were delayed.
     fn wait_for_capacity(&self) {}
 
     /// Returns a short description of any corruption that background work found. The store is then

@@ -156,3 +156,38 @@ async fn canceled_write_is_freed_during_a_disk_stall() {
     };
     assert_eq!(header.version, 1, "the canceled write should not be applied");
 }
+
+#[tokio::test]
+async fn smaller_write_waits_for_only_one_large_batch() {
+    let batch = |name: &str, items: usize, bytes: usize, requests: usize| {
+        let mutation = Mutation::Put { value: vec![7; bytes].into(), ttl: None };
+        let item = |number| Item {
+            key: Key::new(&format!("{name}/{number}")).expect("a key"),
+            mutation: mutation.clone(),
+            condition: None,
+        };
+        let batch = WriteBatch::new((0..items).map(item).collect(), None).expect("a batch");
+        Arc::new(batch.with_request_count(requests))
+    };
+    // The last of the smaller writes combines 16 small requests.
+    let smaller = [(1, 10, 1), (1, 100_000, 1), (16, 20_000, 16)];
+    for (items, bytes) in [(1, 4_000_000), (16, 200_000), (10_000, 100)] {
+        for (small_items, small_bytes, requests) in smaller {
+            let harness = StalledStore::new();
+            let disk = harness.disk.lock().await;
+            let first = harness.start_write(&batch("first", items, bytes, 1)).await;
+            let batches = ["a", "b", "c"].map(|name| batch(name, items, bytes, 1));
+            let small = batch("small", small_items, small_bytes, requests);
+            let writes = batches.into_iter().chain([small]).map(|it| harness.store.write(it));
+            let mut writes = futures_util::future::join_all(writes);
+            assert!(futures_util::poll!(&mut writes).is_pending());
+            drop(disk);
+            let revisions = writes.await.into_iter().map(|outcome| match outcome {
+                Ok(Outcome::Applied(applied)) => applied.revision.0,
+                other => panic!("{other:?}"),
+            });
+            assert_eq!(Vec::from_iter(revisions), [3, 4, 5, 2], "{items} × {bytes} bytes");
+            first.await.expect("no panic").expect("applied");
+        }
+    }
+}

@@ -14,7 +14,6 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Instant,
 };
 
 use foldhash::fast::FixedState;
@@ -159,11 +158,6 @@ impl EntryCache {
     /// See [`DirtyIndex::mark_written`].
     pub(crate) fn mark_written(&self, key: &Key, state: &Arc<CachedKeyState>) {
         self.dirty.mark_written(key, state);
-    }
-
-    /// See [`HotEntries::evict_idle`].
-    pub(crate) fn evict_idle(&self, now: Instant) {
-        self.hot.evict_idle(now);
     }
 
     /// Returns the approximate size of the hot entries in bytes.

@@ -5,7 +5,6 @@ pub(crate) mod dirty_index;
 pub(crate) mod entry_cache;
 mod hot_entries;
 pub(crate) mod key_state;
-pub(crate) mod overlay;
 pub(crate) mod replay_window;
 mod rows;
 pub(crate) mod signal;

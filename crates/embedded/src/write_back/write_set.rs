@@ -1,7 +1,7 @@
 //! Changes that are logged but not yet written to the storage engine, and the queue that holds
 //! them. A key that changes several times within one `WriteSet` is written only once.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use foldhash::HashMap;
 use kvstore_types::{IdempotencyKey, Key};
@@ -16,9 +16,6 @@ use crate::{
 
 /// The approximate memory overhead of a change, excluding its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 200;
-
-/// The latest state of each dirty key, in key order.
-pub(crate) type DirtyKeyOverlay = BTreeMap<Key, Arc<CachedKeyState>>;
 
 /// The changes of a sequence of log records.
 #[derive(Default)]
@@ -164,15 +161,13 @@ impl DirtyQueue {
         self.in_flight = None;
     }
 
-    /// Returns the latest state of all dirty keys.
-    pub(crate) fn overlay(&self) -> DirtyKeyOverlay {
-        let mut overlay = DirtyKeyOverlay::new();
-        overlay.extend(
-            self.sets()
-                .flat_map(|set| &set.keys)
-                .map(|change| (change.key.clone(), Arc::clone(&change.state))),
-        );
-        overlay
+    /// Returns the key changes of all sets, oldest first.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = &DirtyKey> {
+        self.sets().flat_map(|set| &set.keys)
+    }
+
+    pub(crate) fn change_count(&self) -> usize {
+        self.sets().map(|set| set.keys.len()).sum()
     }
 
     /// Returns the latest dirty metadata value with this name.

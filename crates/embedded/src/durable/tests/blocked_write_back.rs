@@ -10,7 +10,7 @@ use super::{
     queued_groups::{START, TestRng, open, test_key},
     *,
 };
-use crate::memory::MemoryEngine;
+use crate::{limits::SCAN_DIRTY_CHANGES_MAX, memory::MemoryEngine};
 
 #[test]
 fn scans_and_multi_key_reads_include_dirty_data() {
@@ -30,7 +30,9 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     engine.flush().expect("the flush should succeed");
     let database = engine.database.load_full();
     let write_back_guard = database.write_back_lock.lock();
-    write(20);
+    while database.dirty.lock().change_count() <= SCAN_DIRTY_CHANGES_MAX {
+        write(20);
+    }
     let now = model.position().stamp;
     engine.set_stamp(now, &[("name", b"value")]).expect("the write should be logged");
     let all = RangeQuery { limit: 2, ..RangeQuery::of(KeyRange::all()) };
@@ -56,7 +58,7 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     assert_eq!(engine.meta("name").expect("readable").as_deref(), Some(&b"value"[..]));
     drop(write_back_guard);
     engine.flush().expect("the flush should succeed now");
-    assert!(database.dirty.lock().overlay().is_empty());
+    assert_eq!(database.dirty.lock().change_count(), 0);
 }
 
 fn put(value: Value, request: Option<&str>) -> WriteProposal {
@@ -110,13 +112,24 @@ fn large_dirty_value_does_not_hold_request_budget() {
 }
 
 #[test]
-fn committer_does_not_wait_for_write_back_during_scans() {
-    let dir = tempfile::TempDir::new().expect("a directory");
-    let engine = open(dir.path());
-    // Simulate continuous range scans, however slow this machine is.
-    *engine.database.load().last_scan_at.lock() =
-        Some(std::time::Instant::now() + Duration::from_secs(3_600));
-    assert_eq!(apply_with_blocked_write_back(&engine, vec![put("1".into(), None)]), [false]);
+fn bulk_writes_are_held_back_before_the_committer_waits() {
+    for size in [100 << 10, 1 << 20, 4 << 20, 12 << 20] {
+        let dir = tempfile::TempDir::new().expect("a directory");
+        let engine = open(dir.path());
+        engine.context.signal.stop();
+        let database = engine.database.load_full();
+        let mut count = 0;
+        while engine.write_pressure(size) == WritePressure::None {
+            apply_with_blocked_write_back(&engine, vec![put(vec![0; size as usize].into(), None)]);
+            // Write-back takes the first set, and does not finish it.
+            database.dirty.lock().next_to_write();
+            count += 1;
+        }
+        assert!(count > 0 && engine.write_pressure(size) == WritePressure::Full);
+        apply_with_blocked_write_back(&engine, vec![put("small".into(), None); 100]);
+        engine.flush().expect("a flush");
+        assert_eq!(engine.write_pressure(size), WritePressure::None);
+    }
 }
 
 #[test]

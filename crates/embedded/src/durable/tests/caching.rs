@@ -10,7 +10,7 @@ use super::{
 };
 use crate::limits::LOG_BYTES_MAX;
 
-fn put_all(engine: &RocksEngine, keys: &[Key], value: Vec<u8>) {
+pub(super) fn put_all(engine: &RocksEngine, keys: &[Key], value: Vec<u8>) {
     let mutation = Mutation::Put { value: value.into(), ttl: None };
     let item = |key: &Key| Item { key: key.clone(), mutation: mutation.clone(), condition: None };
     let batch = WriteBatch::new(keys.iter().map(item).collect(), None).expect("a batch");
@@ -18,7 +18,7 @@ fn put_all(engine: &RocksEngine, keys: &[Key], value: Vec<u8>) {
     assert!(matches!(outcomes.as_deref(), Ok([Ok(Outcome::Applied(_))])), "{outcomes:?}");
 }
 
-fn test_keys(numbers: std::ops::Range<u64>) -> Vec<Key> {
+pub(super) fn test_keys(numbers: std::ops::Range<u64>) -> Vec<Key> {
     numbers.map(test_key).collect()
 }
 
@@ -43,8 +43,6 @@ fn reads_of_several_keys_do_not_cause_write_back() {
         }
         assert_eq!(database.written_back.load(Ordering::Acquire), written_back, "{count} keys");
     }
-    engine.snapshot(START).expect("a snapshot");
-    assert!(!database.expects_scans(), "only a range scan starts write-through");
 }
 
 #[test]

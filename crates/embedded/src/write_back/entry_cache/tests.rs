@@ -1,12 +1,12 @@
 //! Tests that the cache returns only current states, and which entries it keeps.
 
-use std::{collections::HashMap, time::Duration};
+use std::collections::HashMap;
 
 use kvstore_types::{Revision, Timestamp};
 use proptest::prelude::*;
 
 use super::*;
-use crate::limits::{LARGE_VALUE_IDLE_SECONDS, SMALL_VALUE_BYTES_MAX};
+use crate::limits::SMALL_VALUE_BYTES_MAX;
 
 const CAPACITY: u64 = 4 << 20;
 
@@ -99,7 +99,7 @@ proptest! {
     fn reads_are_current_and_memory_is_bounded(
         steps in prop::collection::vec((0..10, 0..4_usize, 0..7_usize), 150)
     ) {
-        let lengths = [0, 100, SMALL_VALUE_BYTES_MAX, SMALL_VALUE_BYTES_MAX + 1, 900 << 10, 2 << 20];
+        let lengths = [0, 100, SMALL_VALUE_BYTES_MAX, SMALL_VALUE_BYTES_MAX + 1, 500 << 10, 2 << 20];
         let mut map = CachedMap::new();
         let keys = keys("key", BULK_RECORD_KEYS_MIN);
         for (action, key, choice) in steps {
@@ -151,7 +151,7 @@ fn bulk_load_leaves_the_cache_unchanged() {
 
 #[test]
 fn reads_before_write_back_make_a_key_hot() {
-    for (count, length) in [(BULK_RECORD_KEYS_MIN, 100), (1, 1 << 20)] {
+    for (count, length) in [(BULK_RECORD_KEYS_MIN, 100), (1, 512 << 10)] {
         let mut map = CachedMap::new();
         let keys = keys("key", count);
         map.write(&keys, Some(length));
@@ -173,23 +173,21 @@ fn keys_that_batches_keep_updating_enter_a_full_cache() {
 }
 
 #[test]
-fn large_value_is_cached_while_it_is_read() {
-    let mut map = CachedMap::new();
-    let large = keys("large", 1);
-    map.store(&large, 1_900 << 10);
-    assert_eq!([(); 3].map(|()| map.read(&large[0])), [false, false, true]);
-    map.store(&large, 1_800 << 10);
-    map.fill_with_other_keys();
-    assert!(map.cache.weight() <= CAPACITY);
-    let period = Duration::from_secs(LARGE_VALUE_IDLE_SECONDS);
-    for periods in 1..=3 {
-        assert!(map.read(&large[0]));
-        map.cache.evict_idle(Instant::now() + period * periods);
+fn large_values_are_cached_without_evicting_small_entries() {
+    for length in [SMALL_VALUE_BYTES_MAX + 1, 300 << 10, 700 << 10] {
+        let mut map = CachedMap::new();
+        map.fill_with_other_keys();
+        let small = keys("other", 40_000);
+        let uncached = map.uncached_count(&small);
+        for large in keys("large", 20).chunks(1) {
+            map.store(large, length);
+            assert_eq!([(); 3].map(|()| map.read(&large[0])), [false, false, true]);
+            map.store(large, length + 1);
+            assert!(map.read(&large[0]), "an update keeps the value in the cache");
+        }
+        assert_eq!(map.uncached_count(&small), uncached, "values of {length} bytes");
+        assert!(map.cache.weight() <= CAPACITY);
     }
-    map.cache.evict_idle(Instant::now() + period * 4);
-    assert!(!map.read(&large[0]));
-    map.fill_with_other_keys();
-    assert!(map.cache.weight() > CAPACITY / 4 * 3, "small entries get their memory back");
 }
 
 #[test]

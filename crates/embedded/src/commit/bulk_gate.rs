@@ -1,0 +1,173 @@
+//! Bounds the bulk work in progress, so that a small write waits for about one large batch at most.
+//! Small writes skip the gate.
+//!
+//! A bulk write takes one permit, in arrival order and weighted by its cost, and keeps it until its
+//! commit has ended. It has its body and its key locks by then. A holder therefore waits only for
+//! reads and for the committer, which rules out a deadlock. Applying a Raft entry needs no permit.
+//!
+//! While background work is behind, a holder also waits for the engine. That keeps the engine below
+//! the limits at which the committer sleeps, which would delay all writes.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use kvstore_storage::{
+    RejectionReason, StoreError, WriteSize, limits::GROUP_BYTES_MAX, metrics::CommitterMetrics,
+};
+use kvstore_types::WriteBatch;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
+};
+
+use crate::{limits::BULK_QUEUE_WAITS_MAX, write_pressure::WritePressure};
+
+/// How often a write checks a full buffer, because RocksDB provides no notification.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// A prefetch counts as progress each time that it has run for this long.
+const SLOW_READ_TIME: Duration = Duration::from_millis(500);
+
+pub(crate) struct BulkGate {
+    medium: Arc<BulkLane>,
+    large: Arc<BulkLane>,
+    queue_wait: Duration,
+    metrics: CommitterMetrics,
+}
+
+/// The permits for one size class.
+struct BulkLane {
+    permits: Arc<Semaphore>,
+    last_progress: Mutex<Instant>,
+    /// While the write rate is limited, the time at which the earlier writes have been paid for.
+    next_start: Mutex<Instant>,
+    throttled: metrics::Counter,
+}
+
+/// The right of one bulk write to proceed.
+pub(crate) struct BulkPermit {
+    lane: Arc<BulkLane>,
+    _permit: OwnedSemaphorePermit,
+    pub(super) size: WriteSize,
+    cost: u64,
+    bytes: u64,
+    /// Throttling ends at this time, so that it cannot make the writes behind this one time out.
+    throttled_until: Instant,
+    /// How long the write may still wait for the committer.
+    pub(super) queue_wait: Duration,
+}
+
+impl BulkGate {
+    pub(crate) fn new(queue_wait: Duration) -> Self {
+        let lane = || BulkLane {
+            permits: Arc::new(Semaphore::new(GROUP_BYTES_MAX)),
+            last_progress: Mutex::new(Instant::now()),
+            next_start: Mutex::new(Instant::now()),
+            throttled: metrics::counter!("kvstore_engine_throttled_writes_total"),
+        };
+        Self {
+            medium: Arc::new(lane()),
+            large: Arc::new(lane()),
+            queue_wait,
+            metrics: CommitterMetrics::default(),
+        }
+    }
+
+    /// Waits for the permit of a batch that weighs `bytes`. A small write needs none.
+    #[inline]
+    pub(crate) async fn enter(
+        &self,
+        batch: &WriteBatch,
+        bytes: usize,
+    ) -> Result<Option<Box<BulkPermit>>, StoreError> {
+        match WriteSize::of(batch, bytes) {
+            WriteSize::Small => Ok(None),
+            size => {
+                Box::pin(self.acquire(size, WriteSize::cost(batch, bytes), bytes)).await.map(Some)
+            }
+        }
+    }
+
+    /// The time limit starts again whenever an earlier write of the lane makes progress, so that
+    /// waiting for a turn fails quickly only if the committer is stalled.
+    fn deadline(&self, arrival: Instant, last_progress: Instant) -> Instant {
+        let latest = arrival + self.queue_wait * BULK_QUEUE_WAITS_MAX;
+        latest.min(arrival.max(last_progress) + self.queue_wait)
+    }
+
+    async fn acquire(
+        &self,
+        size: WriteSize,
+        cost: usize,
+        bytes: usize,
+    ) -> Result<Box<BulkPermit>, StoreError> {
+        let lane = if size == WriteSize::Large { &self.large } else { &self.medium };
+        let (arrival, _waiting) = (Instant::now(), self.metrics.track_queued());
+        let deadline = || self.deadline(arrival, *lane.last_progress.lock());
+        let weight = u32::try_from(cost.min(GROUP_BYTES_MAX)).unwrap_or(u32::MAX);
+        let mut acquiring = pin!(Arc::clone(&lane.permits).acquire_many_owned(weight));
+        let permit = loop {
+            match timeout_at(deadline(), &mut acquiring).await {
+                Ok(Ok(permit)) => break permit,
+                Err(_) if Instant::now() < deadline() => {}
+                _ => return Err(RejectionReason::WriteQueueTimeout.into()),
+            }
+        };
+        Ok(Box::new(BulkPermit {
+            lane: Arc::clone(lane),
+            _permit: permit,
+            size,
+            cost: cost as u64,
+            bytes: bytes as u64,
+            throttled_until: arrival + self.queue_wait / 2,
+            queue_wait: deadline().saturating_duration_since(Instant::now()),
+        }))
+    }
+}
+
+impl BulkPermit {
+    /// Waits until the engine can absorb the write. `pressure` gets the memory that it needs.
+    pub(crate) async fn throttle(&self, pressure: impl Fn(u64) -> WritePressure) {
+        let mut is_throttled = false;
+        let mut current = pressure(self.cost);
+        while current == WritePressure::Full && Instant::now() < self.throttled_until {
+            is_throttled = true;
+            sleep(POLL_INTERVAL).await;
+            current = pressure(self.cost);
+        }
+        if let WritePressure::Limited(rate) = current {
+            let start = self.reserve(Duration::from_micros(self.bytes * 1_000_000 / rate.max(1)));
+            if start > Instant::now() {
+                is_throttled = true;
+                sleep_until(start).await;
+            }
+        }
+        self.lane.throttled.increment(is_throttled.into());
+    }
+
+    /// Waits for the write's prefetch. Slow reads count as progress, because they have their own limit.
+    pub(crate) async fn during<T>(&self, prefetch: impl Future<Output = T>) -> T {
+        let mut prefetch = pin!(prefetch);
+        loop {
+            match timeout(SLOW_READ_TIME, &mut prefetch).await {
+                Ok(result) => return result,
+                Err(_) => *self.lane.last_progress.lock() = Instant::now(),
+            }
+        }
+    }
+
+    /// Releases the permit after its write has been committed.
+    pub(super) fn finish(self) {
+        *self.lane.last_progress.lock() = Instant::now();
+    }
+
+    /// Returns when this write may start, and makes the next one wait for `time` after that.
+    fn reserve(&self, time: Duration) -> Instant {
+        let mut next_start = self.lane.next_start.lock();
+        let start = (*next_start).min(self.throttled_until).max(Instant::now());
+        *next_start = start + time;
+        start
+    }
+}
+
+#[cfg(test)]
+mod tests;
