@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{ReservedRead, SpaceClass};
+use kvstore_storage::{ReservedRead, SpaceClass, long_work};
 use kvstore_types::{
     Consistency, Item, Key, KeyRange, Mutation, Projection, RangeQuery, WriteBatch,
 };
@@ -33,16 +33,27 @@ impl Session<'_> {
     ) -> Result<DeletedRange, ServiceError> {
         self.caller.check_range(Permission::Write, &range)?;
         let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
-        let ReservedRead { value: page, reservation: _reservation } =
-            read_page(&*self.store, &query, Consistency::Linearizable).await?;
         let audit =
             DeletionAudit::new(self.caller, self.client, "delete_range", Some(&query.range));
-        let keys = page.entries.into_iter().map(|entry| entry.key).collect();
-        let deleted = self.delete_keys(keys, &audit).await?;
-        if deleted == 0 {
+        let result = self.delete_page(&query, |_| true, &audit).await?;
+        if result.deleted == 0 {
             audit.log_without_keys();
         }
-        Ok(DeletedRange { deleted, next: page.next })
+        Ok(result)
+    }
+
+    /// Lists one page, and atomically deletes those of its keys that `includes` accepts.
+    ///
+    /// # Errors
+    /// Fails if a permission is missing or the store fails.
+    pub async fn delete_listed(
+        &self,
+        query: &RangeQuery,
+        includes: impl Fn(&Key) -> bool,
+        audit: &DeletionAudit,
+    ) -> Result<DeletedRange, ServiceError> {
+        self.caller.check_range(Permission::Read, &query.range)?;
+        self.delete_page(query, includes, audit).await
     }
 
     /// Deletes at most one batch of keys, logs those that existed, and returns their number.
@@ -54,12 +65,39 @@ impl Session<'_> {
         keys: Vec<Key>,
         audit: &DeletionAudit,
     ) -> Result<usize, ServiceError> {
-        keys.iter().try_for_each(|key| self.caller.check_key(Permission::Write, key))?;
         let items =
             keys.into_iter().map(|key| Item { key, mutation: Mutation::Delete, condition: None });
-        let Ok(batch) = WriteBatch::last_of_each(items.collect()).map(Arc::new) else {
-            return Ok(0);
+        let Ok(batch) = WriteBatch::last_of_each(items.collect()) else { return Ok(0) };
+        self.write_deletes(batch, audit).await
+    }
+
+    async fn delete_page(
+        &self,
+        query: &RangeQuery,
+        includes: impl Fn(&Key) -> bool,
+        audit: &DeletionAudit,
+    ) -> Result<DeletedRange, ServiceError> {
+        let ReservedRead { value: mut page, reservation: _reservation } =
+            read_page(&*self.store, query, Consistency::Linearizable).await?;
+        page.entries.retain(|entry| includes(&entry.key));
+        let next = page.next.take();
+        let is_long = page.entries.len() >= long_work::ITEMS_MIN;
+        let delete = async {
+            let Ok(batch) = WriteBatch::deleting(page) else { return Ok(0) };
+            self.write_deletes(batch, audit).await
         };
+        Ok(DeletedRange { deleted: long_work::run(|| is_long, Box::pin(delete)).await?, next })
+    }
+
+    async fn write_deletes(
+        &self,
+        batch: WriteBatch,
+        audit: &DeletionAudit,
+    ) -> Result<usize, ServiceError> {
+        for item in batch.items() {
+            self.caller.check_key(Permission::Write, &item.key)?;
+        }
+        let batch = Arc::new(batch);
         let outcome = self.write(&batch, SpaceClass::Removal).await;
         match outcome.inspect_err(|_| audit.log_without_keys())? {
             BatchWriteOutcome::Applied(applied) => Ok(audit.log_commit(&batch, &applied)),

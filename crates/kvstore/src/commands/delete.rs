@@ -3,7 +3,6 @@
 use std::{
     collections::HashSet,
     io::{self, Write},
-    time::Instant,
 };
 
 use anyhow::ensure;
@@ -123,14 +122,9 @@ impl DeleteCommand {
             ProgressAmount::default(),
         );
         let (mut keys, mut done) = (client.prefix(prefix), ProgressAmount::default());
-        let mut started = Instant::now();
         while let Some(count) = keys.delete_next().await.map_err(explain_write)? {
             done.entries += count;
             progress.update(done);
-            // Sleep for as long as the batch took, so that other writers get at least half of the
-            // server's time.
-            tokio::time::sleep(started.elapsed()).await;
-            started = Instant::now();
         }
         progress.end(done);
         if self.output_args.is_json() {

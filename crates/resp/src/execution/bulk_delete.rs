@@ -3,7 +3,7 @@
 //! in unconditional batches, so keys that expire concurrently do not cause conflicts.
 
 use kvstore_service::{Caller, DeletionAudit, Permission, Session};
-use kvstore_types::{Consistency, KeyRange, Projection, limits::BATCH_ITEMS_MAX};
+use kvstore_types::{KeyRange, Projection, limits::BATCH_ITEMS_MAX};
 
 use crate::{
     commands::flushed_databases,
@@ -33,11 +33,9 @@ pub(crate) async fn flush(
     for database in databases {
         let mut listing = KeyListing::for_flush(caller, database)?;
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
-            let read = session.read_range(&query, Consistency::Linearizable).await?;
-            let keys = read.page.entries.into_iter().map(|entry| entry.key);
-            let included = keys.filter(|key| listing.includes(key)).collect();
-            deleted += session.delete_keys(included, &audit).await?;
-            listing.advance(read.page.next)?;
+            let page = session.delete_listed(&query, |key| listing.includes(key), &audit).await?;
+            deleted += page.deleted;
+            listing.advance(page.next)?;
         }
     }
     if deleted == 0 {
