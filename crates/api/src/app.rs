@@ -5,7 +5,12 @@
 //! on error paths.
 
 use std::{
-    any::Any, convert::Infallible, net::SocketAddr, panic::AssertUnwindSafe, sync::Arc,
+    any::Any,
+    convert::Infallible,
+    net::SocketAddr,
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
     time::Instant,
 };
 
@@ -13,7 +18,9 @@ use axum_core::extract::Request;
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body::Body as _;
-use kvstore_service::{Budget, Caller, RejectionReason, ResourceDemand, Service, Session};
+use kvstore_service::{
+    Budget, Caller, RejectionReason, ResourceDemand, Service, Session, long_work,
+};
 use kvstore_types::{Key, limits::HEADERS_MAX};
 use tower::{Layer, ServiceExt};
 use tower_http::cors::CorsLayer;
@@ -238,7 +245,8 @@ async fn check_and_dispatch(
     let operation = route.map_err(|no_route| no_route_problem(no_route, &request))?;
     let (context, uri) =
         (api.with_session(session.with_client(peer), &caller, peer), request.uri().clone());
-    let result = views::call(&context, operation, request).await;
+    let is_long = || context.has_large_body.load(Ordering::Relaxed);
+    let result = long_work::run(is_long, pin!(views::call(&context, operation, request))).await;
     // Redis commands are logged under their own names. Usage scans are slow by design, and would
     // displace the requests of applications.
     if operation.can_be_shed()

@@ -4,7 +4,7 @@
 use std::{
     net::SocketAddr,
     ops::Deref,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
 use kvstore_service::{Caller, Service, Session};
@@ -22,6 +22,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) peer: Option<SocketAddr>,
     /// The first key in the request's body, for the slow log.
     pub(crate) body_key: OnceLock<Key>,
+    /// Set once a large body has arrived. The rest of the request then counts as long work.
+    pub(crate) has_large_body: AtomicBool,
     shared: &'a ApiState,
 }
 
@@ -56,13 +58,14 @@ pub(crate) struct ApiState {
 
 impl ApiState {
     /// Creates the context for an admitted request.
-    pub(crate) const fn with_session<'a>(
+    pub(crate) fn with_session<'a>(
         &'a self,
         session: Session<'a>,
         caller: &'a Arc<Caller>,
         peer: Option<SocketAddr>,
     ) -> RequestContext<'a> {
-        RequestContext { session, caller, peer, body_key: OnceLock::new(), shared: self }
+        let (body_key, has_large_body) = (OnceLock::new(), AtomicBool::new(false));
+        RequestContext { session, caller, peer, body_key, has_large_body, shared: self }
     }
 
     pub(crate) fn new(service: Service, options: ApiOptions) -> Self {

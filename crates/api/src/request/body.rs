@@ -4,6 +4,7 @@
 use std::{
     future::{Future, poll_fn},
     pin::{Pin, pin},
+    sync::atomic::Ordering,
     task::{Context, Poll},
     time::Duration,
 };
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use http::{HeaderMap, header};
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt;
-use kvstore_service::{RejectionReason, Reservation, Upload, log_setting_once};
+use kvstore_service::{RejectionReason, Reservation, Upload, log_setting_once, long_work};
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 use tokio::time::Instant;
 
@@ -138,6 +139,15 @@ pub(super) async fn receive_with_allowance<'a>(
         received.bytes.try_reserve(additional).map_err(|_| memory_exhausted())?;
         received.bytes.extend_from_slice(&data);
         deadlines.record_progress(data.len());
+        if length / long_work::BYTES_MIN > (length - data.len()) / long_work::BYTES_MIN {
+            // The socket of a fast client never blocks, so this is the only pause.
+            tokio::task::yield_now().await;
+        }
+    }
+    if received.bytes.len() >= long_work::BYTES_MIN {
+        // The flag takes effect when the request is polled again.
+        api.has_large_body.store(true, Ordering::Relaxed);
+        tokio::task::yield_now().await;
     }
     Ok(received)
 }

@@ -60,9 +60,34 @@ struct BatchItemInput<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct BatchInput<'a> {
-    #[serde(borrow, deserialize_with = "deserialize_items")]
-    items: Vec<DraftItem<'a>>,
+struct BatchInput {
+    #[serde(deserialize_with = "deserialize_items")]
+    items: CheckedItems,
+}
+
+/// The items so far. Each is validated as soon as it is parsed, because a draft is large.
+#[derive(Default)]
+struct CheckedItems {
+    valid: Vec<Item>,
+    /// The index in the request of each valid item.
+    positions: Vec<usize>,
+    names: Vec<LongName>,
+    count: usize,
+    errors: ValidationErrors,
+}
+
+impl CheckedItems {
+    fn add(&mut self, draft: DraftItem<'_>) {
+        let (index, redis_name) = (self.count, draft.redis_name);
+        self.count += 1;
+        let Some(item) = validate_item(draft, index, &mut self.errors) else { return };
+        if let Some(raw) = redis_name {
+            let at = format!("/items/{index}");
+            self.names.extend(read_redis_name(raw, &item.key, &at, &mut self.errors));
+        }
+        self.positions.push(index);
+        self.valid.push(item);
+    }
 }
 
 /// An item's `if_match` field, which is either a revision number or an ETag.
@@ -92,12 +117,10 @@ impl<'de> Deserialize<'de> for IfMatch {
 
 /// Deserializes the items and stops at the batch limit, so that a body with millions of empty
 /// objects cannot allocate millions of structs.
-fn deserialize_items<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Vec<DraftItem<'de>>, D::Error> {
+fn deserialize_items<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CheckedItems, D::Error> {
     struct ItemsVisitor;
     impl<'de> Visitor<'de> for ItemsVisitor {
-        type Value = Vec<DraftItem<'de>>;
+        type Value = CheckedItems;
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("an array of items")
         }
@@ -105,12 +128,12 @@ fn deserialize_items<'de, D: Deserializer<'de>>(
             self,
             mut sequence: A,
         ) -> Result<Self::Value, A::Error> {
-            let mut items = Vec::new();
+            let mut items = CheckedItems::default();
             while let Some(item) = sequence.next_element::<BatchItemInput<'_>>()? {
-                if items.len() == BATCH_ITEMS_MAX {
+                if items.count == BATCH_ITEMS_MAX {
                     return Err(serde::de::Error::custom("too many items"));
                 }
-                items.push(DraftItem::from(item));
+                items.add(DraftItem::from(item));
             }
             Ok(items)
         }
@@ -144,31 +167,22 @@ pub(crate) fn parse_batch(
     value_bytes_max: usize,
 ) -> Result<(WriteBatch, Vec<LongName>), ApiProblem> {
     let text = json::text(body)?;
-    let mut errors = ValidationErrors::default();
-    let drafts = match serde_json::from_str::<BatchInput<'_>>(text) {
+    let checked = match serde_json::from_str::<BatchInput>(text) {
         Ok(batch) => batch.items,
         Err(error) if json::is_syntax_error(&error) => return Err(json::syntax_problem(&error)),
         Err(_) => {
             json::check_syntax(text)?;
-            parse_batch_by_field(text, &mut errors)
+            let mut checked = CheckedItems::default();
+            for draft in parse_batch_by_field(text, &mut checked.errors) {
+                checked.add(draft);
+            }
+            checked
         }
     };
-    let mut positions = Vec::with_capacity(drafts.len());
-    let mut items = Vec::with_capacity(drafts.len());
-    let mut names = Vec::new();
-    for (index, draft) in drafts.into_iter().enumerate() {
-        let redis_name = draft.redis_name;
-        if let Some(item) = validate_item(draft, index, value_bytes_max, &mut errors) {
-            if let Some(raw) = redis_name {
-                names.extend(read_redis_name(
-                    raw,
-                    &item.key,
-                    &format!("/items/{index}"),
-                    &mut errors,
-                ));
-            }
-            positions.push(index);
-            items.push(item);
+    let CheckedItems { valid: mut items, positions, names, mut errors, .. } = checked;
+    for item in &mut items {
+        if let Mutation::Patch(patch) = &mut item.mutation {
+            patch.value_bytes_max = value_bytes_max;
         }
     }
     if items.is_empty() && errors.count() > 0 {
@@ -297,10 +311,10 @@ impl<'a> From<BatchItemInput<'a>> for DraftItem<'a> {
 }
 
 /// Validates an item and returns it if it has no errors. Missing fields have already been reported.
+/// The caller must set the size limit of a patch.
 fn validate_item(
     draft: DraftItem<'_>,
     index: usize,
-    value_bytes_max: usize,
     errors: &mut ValidationErrors,
 ) -> Option<Item> {
     let DraftItem {
@@ -370,7 +384,7 @@ fn validate_item(
         (false, true, (None, None)) => {
             allow_only(&["ttl", "initial_ttl"]);
             let patch = PatchInput { ttl: value.ttl, ..patch }.validate(&at(), errors);
-            patch.map(|(edit, expiry)| Mutation::Patch(Patch { edit, expiry, value_bytes_max }))
+            patch.map(|(edit, expiry)| Mutation::Patch(Patch { edit, expiry, value_bytes_max: 0 }))
         }
         (false, false, (Some(_), None)) => {
             allow_only(&[]);

@@ -4,9 +4,9 @@
 use std::{
     convert::Infallible,
     io::Write,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use axum_core::body::Body;
@@ -296,6 +296,8 @@ struct ChunkedArrayBody<S> {
     current: Option<(Entry, JsonValueEncoding, usize)>,
     after: Option<Vec<u8>>,
     is_first: bool,
+    /// Whether other tasks must get a turn before the next chunk.
+    must_yield: bool,
     reservation: S,
 }
 
@@ -307,6 +309,7 @@ impl<S> ChunkedArrayBody<S> {
             current: None,
             after: Some(after),
             is_first: true,
+            must_yield: false,
             reservation,
         }
     }
@@ -352,11 +355,17 @@ impl<S: Clone + Send + Unpin + 'static> HttpBody for ChunkedArrayBody<S> {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        // The socket of a fast client never blocks, so this is the only pause. Unlike a plain wakeup,
+        // `yield_now` lets the worker look for new requests first.
+        if std::mem::take(&mut self.must_yield) {
+            ready!(pin!(tokio::task::yield_now()).poll(context));
+        }
         let mut out = std::mem::take(&mut self.before);
         out.reserve(CHUNK_BYTES + CHUNK_BYTES / 4);
         while out.len() < CHUNK_BYTES && self.step(&mut out) {}
+        self.must_yield = self.after.is_some();
         Poll::Ready(
             (!out.is_empty()).then(|| Ok(Frame::data(into_bytes(out, self.reservation.clone())))),
         )

@@ -15,29 +15,21 @@ fn to_jiff(time: Timestamp) -> jiff::Timestamp {
 /// Appends a timestamp in the format `2026-11-22T21:00:00.000000Z`.
 pub(crate) fn write_time(out: &mut Vec<u8>, time: Timestamp) {
     let at = Offset::UTC.to_datetime(to_jiff(time));
-    write_digits(out, at.year().unsigned_abs().into(), 4);
-    out.push(b'-');
-    write_digits(out, at.month().unsigned_abs().into(), 2);
-    out.push(b'-');
-    write_digits(out, at.day().unsigned_abs().into(), 2);
-    out.push(b'T');
-    write_digits(out, at.hour().unsigned_abs().into(), 2);
-    out.push(b':');
-    write_digits(out, at.minute().unsigned_abs().into(), 2);
-    out.push(b':');
-    write_digits(out, at.second().unsigned_abs().into(), 2);
-    out.push(b'.');
-    write_digits(out, at.subsec_nanosecond().unsigned_abs() / 1_000, 6);
-    out.push(b'Z');
-}
-
-fn write_digits(out: &mut Vec<u8>, mut number: u32, width: usize) {
-    let start = out.len();
-    out.resize(start + width, b'0');
-    for digit in out.iter_mut().skip(start).rev() {
-        *digit = b'0' + (number % 10) as u8;
-        number /= 10;
-    }
+    let mut text = *b"0000-00-00T00:00:00.000000Z";
+    let mut write_digits = |position: std::ops::Range<usize>, mut number: u32| {
+        for digit in text.get_mut(position).unwrap_or_default().iter_mut().rev() {
+            *digit = b'0' + (number % 10) as u8;
+            number /= 10;
+        }
+    };
+    write_digits(0..4, at.year().unsigned_abs().into());
+    write_digits(5..7, at.month().unsigned_abs().into());
+    write_digits(8..10, at.day().unsigned_abs().into());
+    write_digits(11..13, at.hour().unsigned_abs().into());
+    write_digits(14..16, at.minute().unsigned_abs().into());
+    write_digits(17..19, at.second().unsigned_abs().into());
+    write_digits(20..26, at.subsec_nanosecond().unsigned_abs() / 1_000);
+    out.extend_from_slice(&text);
 }
 
 /// Parses a timestamp in the format of [`write_time`]. Precision finer than a microsecond is

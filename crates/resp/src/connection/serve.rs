@@ -17,7 +17,7 @@ use kvstore_net::{
     AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit,
     ListenerOptions, ListenerProtocol, RequestTracker, accept, close_when_silent,
 };
-use kvstore_service::{CallerCache, RejectionReason};
+use kvstore_service::{CallerCache, RejectionReason, long_work};
 use smallvec::SmallVec;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -315,7 +315,11 @@ impl RespConnection<'_> {
         if parsed > 0 {
             self.pipeline.start(requests.len() == 1 && self.socket.input.is_empty());
         }
-        self.execute_pipeline(&requests).await?;
+        if argument_ranges.len() < 2 * long_work::ITEMS_MIN || parsed <= ITERATION_BYTES_MAX {
+            self.execute_pipeline(&requests).await?;
+        } else {
+            Box::pin(long_work::run(|| true, self.execute_pipeline(&requests))).await?;
+        }
         if has_backlog || requests.len() == ITERATION_COMMANDS_MAX {
             self.extend_release();
         }

@@ -242,6 +242,8 @@ impl RespSocket {
             }
             if self.is_full() {
                 self.flush().await?;
+                // The socket of a fast client never blocks, so this is the only pause.
+                tokio::task::yield_now().await;
             }
             let Some(innermost) = open_aggregates.last_mut() else { return Ok(()) };
             self.output_for(SEND_BYTES);

@@ -104,3 +104,15 @@ fn chunked_body_preserves_every_value() {
     );
     assert!(parsed[5].is_null() && parsed[6].is_object());
 }
+
+#[test]
+fn chunked_body_yields_between_chunks() {
+    let page = (0..2_000).map(|_| entry("short")).collect();
+    for entries in [page, vec![entry("long".repeat(100_000))]] {
+        let elements = Vec::into_iter(entries).map(ArrayElement::Entry).collect();
+        let mut body = array_body(Vec::new(), elements, Vec::new(), ());
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        let is_ready = [(); 4].map(|()| Pin::new(&mut body).poll_frame(&mut context).is_ready());
+        assert_eq!(is_ready, [true, false, true, false]);
+    }
+}
