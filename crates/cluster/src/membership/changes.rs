@@ -95,7 +95,7 @@ impl<E: Replica> LocalMember<E> {
     ) -> Option<Result<(), String>> {
         match self
             .peers
-            .call(id, url, ConnectionPurpose::Snapshots, CHANGE_MEMBERS, encode_change(change))
+            .call(id, url, ConnectionPurpose::Bulk, CHANGE_MEMBERS, encode_change(change))
             .await
         {
             Ok(_) => Some(Ok(())),

@@ -40,7 +40,7 @@ impl SnapshotRecipient<'_> {
         let limit = CHUNK_TIMEOUT + Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
         tokio::time::timeout(
             limit,
-            self.peers.call(self.id, self.url, ConnectionPurpose::Snapshots, kind, body),
+            self.peers.call(self.id, self.url, ConnectionPurpose::Bulk, kind, body),
         )
         .await?
         .map_err(io::Error::other)

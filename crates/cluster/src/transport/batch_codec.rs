@@ -75,12 +75,13 @@ pub(crate) fn encode_batch(batch: &WriteBatch, class: SpaceClass) -> Bytes {
             }
         }
     }
-    match class {
-        SpaceClass::Reserve => out.extend([FREES_SPACE, RESERVE]),
-        SpaceClass::Essential => out.extend([FREES_SPACE, ESSENTIAL]),
-        SpaceClass::Removal if !batch.only_deletes() => out.push(FREES_SPACE),
-        _ => {}
-    }
+    out.extend(match class {
+        SpaceClass::Reserve => [FREES_SPACE, RESERVE],
+        SpaceClass::Essential => [FREES_SPACE, ESSENTIAL],
+        SpaceClass::Removal if !batch.only_deletes() => [FREES_SPACE, 0],
+        _ => [0, 0],
+    });
+    out.put_varint(batch.request_count() as u64);
     out.into()
 }
 
@@ -126,7 +127,10 @@ pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<(WriteBatch, SpaceClass
         [FREES_SPACE, ..] => SpaceClass::Removal,
         _ => SpaceClass::of(&batch),
     };
-    Ok((batch, class))
+    // Earlier versions omit the count, and the zeros before it.
+    body.rest = body.rest.get(2..).unwrap_or_default();
+    let request_count = if body.rest.is_empty() { 1 } else { body.size()? };
+    Ok((batch.with_request_count(request_count), class))
 }
 
 pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {

@@ -57,6 +57,11 @@ pub(crate) const REVOKE: u8 = 25;
 /// The kind of a forwarded request is this number plus its topic, so that the body needs no header.
 pub(crate) const FORWARD: u8 = 128;
 
+/// Returns whether a request of this kind comes from a client of the sender.
+pub(crate) const fn is_forwarded(kind: u8) -> bool {
+    matches!(kind, WRITE | TIMED_WRITE | RESTORE | TRACKED | FORWARD..)
+}
+
 /// Encodes an append request. `known_end` is the last committed entry that the recipient is known
 /// to have had on disk (see `log_ends.rs`). It comes last because version 2 does not send it.
 pub(crate) fn encode_append(

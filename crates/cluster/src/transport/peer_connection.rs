@@ -24,7 +24,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::{Buf as _, Bytes};
-use kvstore_storage::Reservation;
+use kvstore_storage::{Reservation, long_work};
 use parking_lot::Mutex;
 use tokio::{
     io::{
@@ -37,7 +37,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::messages::{COLLECTIONS_VERSION, FAILED};
+use super::messages::{COLLECTIONS_VERSION, FAILED, is_forwarded};
 
 /// A byte stream over any transport.
 pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -264,7 +264,8 @@ impl PeerConnectionState {
                 calls.spawn(async move {
                     let _reservation = reservation;
                     let reply = if let Some(handler) = handler {
-                        handler.handle(kind, body).await
+                        let is_long = length >= long_work::BYTES_MIN && is_forwarded(kind);
+                        long_work::run(|| is_long, handler.handle(kind, body)).await
                     } else {
                         Err("the node is starting".into())
                     };

@@ -35,8 +35,9 @@ pub(crate) enum ConnectionPurpose {
     /// Votes, heartbeats and queries.
     Control = 0,
     Entries = 1,
-    Snapshots = 2,
-    /// Forwarded client writes.
+    /// Snapshots, membership changes and large forwarded writes.
+    Bulk = 2,
+    /// All other forwarded writes.
     Writes = 3,
 }
 
@@ -154,7 +155,7 @@ impl Peers {
     pub(crate) async fn offer_connections(&self, id: u64, url: &str) {
         let url = self.address(id, url);
         join_all(
-            [ConnectionPurpose::Entries, ConnectionPurpose::Snapshots, ConnectionPurpose::Writes]
+            [ConnectionPurpose::Entries, ConnectionPurpose::Bulk, ConnectionPurpose::Writes]
                 .map(|purpose| self.dial(&url, purpose)),
         )
         .await;

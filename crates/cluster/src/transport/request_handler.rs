@@ -5,7 +5,7 @@ use std::{fmt::Display, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_embedded::replication::Replica;
-use kvstore_storage::Reservation;
+use kvstore_storage::{Reservation, long_work};
 use kvstore_types::{DecodeError, Receipt, encoding::Writer as _};
 use tokio::time::Instant;
 
@@ -81,9 +81,7 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
     /// memory may be held by writes that are waiting for those messages.
     async fn reserve_memory(&self, kind: u8, bytes: u64) -> Option<Reservation> {
         let deadline = Instant::now() + MEMORY_WAIT_MAX;
-        while matches!(kind, WRITE | TIMED_WRITE | RESTORE | TRACKED | FORWARD..)
-            && Instant::now() < deadline
-        {
+        while messages::is_forwarded(kind) && Instant::now() < deadline {
             if let Some(reservation) = self.budget.reserve(bytes) {
                 return Some(reservation);
             }
@@ -98,8 +96,11 @@ impl<E: Replica> LocalMember<E> {
         let inbox = &self.snapshots.inbox;
         match kind {
             APPEND => {
+                // Raft must not wait for a turn of long work, which clients can use up.
+                let decode = || messages::decode_append(&body).map_err(malformed_request);
+                let is_long = body.len() >= long_work::BYTES_MIN;
                 let (request, known_end) =
-                    messages::decode_append(&body).map_err(malformed_request)?;
+                    if is_long { tokio::task::block_in_place(decode)? } else { decode()? };
                 self.check_log_end(known_end)?;
                 self.check_leader(request.vote).await?;
                 self.check_entries(&request)?;

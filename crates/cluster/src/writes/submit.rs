@@ -28,6 +28,8 @@ use crate::{
 
 /// How long this node waits to apply a forwarded write locally before it responds anyway.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// A request of this size uses a separate connection, so that smaller ones do not wait behind it.
+const BULK_REQUEST_BYTES_MIN: usize = 64 << 10;
 
 /// A request for the leader.
 pub(super) struct Submission<'a> {
@@ -145,7 +147,13 @@ impl<E: Replica> LocalMember<E> {
         let Some(_reservation) = self.budget.reserve(bytes) else {
             return WriteReply::Done(Err(RejectionReason::MemoryFull.into()));
         };
-        let Ok(connection) = self.peers.route(id, url, ConnectionPurpose::Writes).await else {
+        // The leader reads nothing more from a connection while a request waits for memory.
+        let purpose = if request.bytes < BULK_REQUEST_BYTES_MIN {
+            ConnectionPurpose::Writes
+        } else {
+            ConnectionPurpose::Bulk
+        };
+        let Ok(connection) = self.peers.route(id, url, purpose).await else {
             return WriteReply::NotLeader;
         };
         let (kind, body) = (request.kind, (request.encode)());

@@ -1,7 +1,13 @@
-//! Tests for peer connections with closed ports, changed addresses, and rotation of the cluster
-//! secret.
+//! Tests for peer connections with closed ports, changed addresses, large messages, and rotation of
+//! the cluster secret.
 
-use crate::cluster_harness::{ClusterHarness, url};
+use std::sync::Arc;
+
+use crate::{
+    cluster::put,
+    cluster_harness::{ClusterHarness, NodeOptions, url},
+    valve::{Valve, ValveFlow},
+};
 
 /// The leader must send entries over the connections that this node dialed. Otherwise every read on
 /// the node would fail.
@@ -55,4 +61,25 @@ async fn every_node_serves_throughout_secret_rotation() {
             assert_eq!(harness.read(node, "secret").await.as_deref(), Some(secret));
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_forwarded_writes_pass_a_large_one_on_a_slow_network() {
+    let mut harness = ClusterHarness::with_three_nodes().await;
+    let follower = (harness.leader().await + 1) % 3;
+    let valve = Valve::new(ValveFlow::SlowAfter(128 << 10));
+    harness.stop(follower).await;
+    let slow_down = |launch: &mut NodeOptions| {
+        launch.membership.connect = valve.wrap(&launch.membership.connect, |_| true);
+    };
+    harness.start_with(follower, slow_down).await;
+    harness.write(follower, "small", "first").await;
+    let node = Arc::clone(harness.node(follower));
+    let large = tokio::spawn(async move { node.write(put("large", &"x".repeat(4 << 20))).await });
+    for number in 0..20 {
+        harness.write(follower, "small", &number.to_string()).await;
+    }
+    assert!(!large.is_finished(), "the small writes should not wait for the large one");
+    valve.set(ValveFlow::Open);
+    large.await.expect("no panic").expect("the large write should succeed");
 }

@@ -1,4 +1,4 @@
-//! Tests for the encoding of errors between nodes.
+//! Tests for the encoding of batches and errors between nodes.
 
 use super::*;
 
@@ -10,6 +10,26 @@ fn encoded(error: &StoreError) -> Vec<u8> {
 
 fn decoded(bytes: &[u8]) -> StoreError {
     take_error(&mut BodyReader::new(&Bytes::copy_from_slice(bytes))).unwrap()
+}
+
+#[test]
+fn request_count_follows_the_class_and_may_be_absent() {
+    let mutation = Mutation::Put { value: "v".into(), ttl: None };
+    let item = Item { key: kvstore_types::Key::new("k").unwrap(), mutation, condition: None };
+    let batch = WriteBatch::one(item, None);
+    // Earlier versions end the message after this many bytes of the class.
+    for (class, class_bytes) in [
+        (SpaceClass::Ordinary, 0),
+        (SpaceClass::Removal, 1),
+        (SpaceClass::Reserve, 2),
+        (SpaceClass::Essential, 2),
+    ] {
+        let merged = batch.clone().with_request_count(100);
+        let body = encode_batch(&merged, class);
+        assert_eq!(decode_batch(&body), Ok((merged, class)));
+        let earlier = body.slice(..body.len() - 3 + class_bytes);
+        assert_eq!(decode_batch(&earlier), Ok((batch.clone(), class)));
+    }
 }
 
 #[test]
