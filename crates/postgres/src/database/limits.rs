@@ -40,13 +40,10 @@ pub(crate) const DATABASE_MIGRATION_PAUSE_MS: u64 = 1_500;
 /// How long a node waits for a response before it closes the connection. If no commit was sent, the
 /// write was certainly not applied.
 pub(crate) const DATABASE_RESPONSE_MS_MAX: u64 = 15_000;
-/// The maximum number of commit groups in flight. Concurrent groups never share a key.
+/// The maximum number of commit groups in flight for each size class of bulk writes.
 pub(crate) const DATABASE_GROUPS_MAX: usize = 4;
-/// The maximum number of in-flight groups that contain only small batches. This is lower than
-/// `DATABASE_GROUPS_MAX`, so that more writes share a commit.
+/// The same limit for small writes. It is lower, so that more of them share a commit.
 pub(crate) const DATABASE_SMALL_BATCH_GROUPS_MAX: usize = 2;
-/// The maximum number of items in a batch that counts as small.
-pub(crate) const DATABASE_SMALL_BATCH_ITEMS_MAX: usize = 100;
 /// The maximum number of queued batches examined when forming a group, including those that are
 /// skipped because a key is in use.
 pub(crate) const DATABASE_QUEUE_SCAN_MAX: usize = 4_096;
@@ -76,17 +73,13 @@ pub(crate) const DATABASE_ARRIVAL_MS_MAX: u64 = DATABASE_RESPONSE_MS_MAX;
 /// How long a node that is shutting down waits for in-flight writes whose callers have stopped
 /// waiting.
 pub(crate) const DATABASE_CLOSE_MS_MAX: u64 = 5_000;
-/// How long the row of a deleted key is kept. This is longer than any transaction that read the key
-/// before the delete can last.
-pub(crate) const TOMBSTONE_SECONDS: u64 = 600;
-/// How long the row of an expired entry is kept after it was swept. This is shorter than
-/// `TOMBSTONE_SECONDS`, because a workload in which all keys expire leaves such a row for every
-/// key. The row must not be removed between the time when a write reads it and the time when that
-/// write locks it. That interval is at most the sum of `DATABASE_RESPONSE_MS_MAX`,
+/// How long the row of a deleted key or a swept entry is kept. Listings must skip these rows, so the
+/// time is short. A row must not be removed between the time when a write reads its key and the time
+/// when that write locks it. That interval is at most the sum of `DATABASE_RESPONSE_MS_MAX`,
 /// `DATABASE_ARRIVAL_MS_MAX` and `DATABASE_STATEMENT_MS_MAX`, and this constant is twice that sum.
-pub(crate) const EXPIRED_TOMBSTONE_SECONDS: u64 = 120;
-/// The maximum number of connections that a lagging sweeper uses. This is twice as many as the
-/// writers use, because the sweeper changes each expired row twice. It first turns the row into a
+pub(crate) const TOMBSTONE_SECONDS: u64 = 120;
+/// The maximum number of connections that a lagging sweeper uses. This is twice as many as a bulk
+/// load uses, because the sweeper changes each expired row twice. It first turns the row into a
 /// tombstone and later deletes it.
 pub(crate) const RECLAIM_CONNECTIONS_MAX: usize = 2 * DATABASE_GROUPS_MAX;
 /// How many sweep intervals pass between two samples of the database's statistics.

@@ -17,8 +17,8 @@
 //! # Writes
 //!
 //! Each write is a *batch* of items that are applied atomically. Concurrent batches are combined
-//! into a *group* and committed together (`write_queue.rs`, `write_group.rs`). A group uses
-//! optimistic concurrency control:
+//! into a *group* and committed together (`write_scheduler.rs`, `write_group.rs`). A group
+//! uses optimistic concurrency control:
 //!
 //! 1. The group reads its rows without locking them. The result is the group's snapshot.
 //! 2. `kvstore_types::evaluate` evaluates the batches in order, and each sees the changes of the
@@ -117,6 +117,7 @@ mod feed;
 mod feed_switch;
 mod fence;
 mod limits;
+mod page_builder;
 mod parameters;
 mod patched_values;
 mod plan;
@@ -147,6 +148,7 @@ mod upsert;
 mod visibility;
 mod write_group;
 mod write_queue;
+mod write_scheduler;
 
 pub use self::{
     config::{DatabaseParts, MigrationPolicy, PostgresConfig},

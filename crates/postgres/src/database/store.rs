@@ -13,7 +13,7 @@ use deadpool::managed::PoolError;
 use kvstore_storage::{
     BackingStore, CacheWriteGuard, Checkpoint, Fence, FenceOperation, NodeId, OpenError,
     RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState,
-    StoreStatus,
+    StoreStatus, long_work,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -153,7 +153,9 @@ impl PostgresStore {
         let (shared, until) =
             (Arc::clone(&self.shared), BootInstant::now().after(self.queue.write_max()));
         let restoring = tokio::spawn(async move {
-            let restored = shared.restore(&batch, until, guard.as_deref()).await;
+            let is_long = batch.weight() >= long_work::BYTES_MIN;
+            let restore = Box::pin(shared.restore(&batch, until, guard.as_deref()));
+            let restored = long_work::run(|| is_long, restore).await;
             if let Some(guard) = guard {
                 guard.conclude(&restored);
             }

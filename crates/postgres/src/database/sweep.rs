@@ -22,7 +22,7 @@ use tokio_postgres::types::ToSql;
 use super::{
     background::PeriodicJob,
     clock_watch::ClockMonitor,
-    limits::{EXPIRED_TOMBSTONE_SECONDS, RECLAIM_CONNECTIONS_MAX},
+    limits::{RECLAIM_CONNECTIONS_MAX, TOMBSTONE_SECONDS},
     pool::retried,
     pooling::TransactionKind,
     rows::{self, bigint},
@@ -225,5 +225,5 @@ impl PostgresState {
 }
 
 fn tombstone_expiry(now: Timestamp) -> i64 {
-    now.plus_seconds(EXPIRED_TOMBSTONE_SECONDS).as_micros()
+    now.plus_seconds(TOMBSTONE_SECONDS).as_micros()
 }

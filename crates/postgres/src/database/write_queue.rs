@@ -1,13 +1,10 @@
 //! Group commit for PostgreSQL. Queued batches are combined into groups, and a few groups are in
 //! flight at a time.
 //!
-//! Concurrent groups never share a key. A batch that needs a key of an in-flight group waits for
-//! that group, and later batches that need one of its keys wait behind it. Writes to one key
-//! therefore keep their order, and many of them end up in the same group. This module contains no
-//! SQL.
+//! `write_scheduler.rs` decides which batches form a group. This module contains no SQL.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::HashMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -15,13 +12,13 @@ use std::{
     time::Duration,
 };
 
-use foldhash::{HashSet, HashSetExt};
 use kvstore_storage::{
-    CacheWriteGuard, RejectionReason, StoreError,
-    limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_BATCHES_MAX},
+    CacheWriteGuard, RejectionReason, StoreError, WriteSize,
+    limits::{COMMIT_WAIT_MS_MAX, QUEUE_BATCHES_MAX},
+    long_work,
     metrics::CommitterMetrics,
 };
-use kvstore_types::{IdempotencyKey, Key, WriteBatch};
+use kvstore_types::WriteBatch;
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
@@ -30,12 +27,10 @@ use tokio::{
 };
 
 use super::{
-    limits::{
-        DATABASE_CLOSE_MS_MAX, DATABASE_GROUPS_MAX, DATABASE_QUEUE_SCAN_MAX,
-        DATABASE_SMALL_BATCH_GROUPS_MAX, DATABASE_SMALL_BATCH_ITEMS_MAX,
-    },
+    limits::DATABASE_CLOSE_MS_MAX,
     shared::PostgresState,
     write_group::{self, BatchResult, GroupedBatch},
+    write_scheduler::{QueuedWrite, RunningGroup, WriteScheduler},
 };
 use crate::{
     boot_instant::BootInstant,
@@ -47,9 +42,18 @@ const WITHDRAWN_SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 struct QueuedBatch {
     write: GroupedBatch,
-    weight: usize,
     claim: Arc<WriteClaim>,
     _permit: OwnedSemaphorePermit,
+}
+
+impl QueuedWrite for QueuedBatch {
+    fn batch(&self) -> &Arc<WriteBatch> {
+        &self.write.batch
+    }
+
+    fn claim(&self) -> &WriteClaim {
+        &self.claim
+    }
 }
 
 pub(super) struct WriteQueue {
@@ -71,10 +75,9 @@ impl WriteQueue {
         let metrics = CommitterMetrics::default();
         let queue_wait = shared.pool.time_limits.queue_wait;
         let worker = WriteQueueWorker {
+            scheduler: WriteScheduler::new(shared.pool.capacity()),
             shared,
             jobs: received,
-            waiting: VecDeque::new(),
-            busy_keys: KeySet::default(),
             running: JoinSet::new(),
             in_flight: HashMap::new(),
             metrics: metrics.clone(),
@@ -105,7 +108,6 @@ impl WriteQueue {
             .map_err(|_| RejectionReason::WriteQueueFull)?;
         let claim = Arc::new(WriteClaim::default());
         let (reply, receiver) = oneshot::channel();
-        let weight = batch.weight();
         let pending = QueuedBatch {
             write: GroupedBatch {
                 batch,
@@ -113,7 +115,6 @@ impl WriteQueue {
                 deadline: BootInstant::now().after(self.write_max),
                 guard,
             },
-            weight,
             claim: Arc::clone(&claim),
             _permit: permit,
         };
@@ -173,43 +174,13 @@ fn channel_closed_error(claim: &WriteClaim) -> StoreError {
     }
 }
 
-/// A set of keys and idempotency keys, which is used to detect overlapping batches.
-#[derive(Default)]
-struct KeySet {
-    keys: HashSet<Key>,
-    idempotency_keys: HashSet<IdempotencyKey>,
-}
-
-impl KeySet {
-    fn has_any_of(&self, batch: &WriteBatch) -> bool {
-        batch.items().iter().any(|item| self.keys.contains(&item.key))
-            || batch.idempotency().is_some_and(|(key, _)| self.idempotency_keys.contains(key))
-    }
-
-    fn add(&mut self, batch: &WriteBatch) {
-        self.keys.extend(batch.items().iter().map(|item| item.key.clone()));
-        self.idempotency_keys.extend(batch.idempotency().map(|(key, _)| key.clone()));
-    }
-
-    fn remove(&mut self, batch: &WriteBatch) {
-        for item in batch.items() {
-            self.keys.remove(&item.key);
-        }
-        if let Some((key, _)) = batch.idempotency() {
-            self.idempotency_keys.remove(key);
-        }
-    }
-}
-
 /// The state of the task that forms and starts groups.
 struct WriteQueueWorker {
     shared: Arc<PostgresState>,
     jobs: mpsc::UnboundedReceiver<QueuedBatch>,
-    waiting: VecDeque<QueuedBatch>,
-    busy_keys: KeySet,
+    scheduler: WriteScheduler<QueuedBatch>,
     running: JoinSet<()>,
-    /// The batches of each in-flight group.
-    in_flight: HashMap<Id, Vec<Arc<WriteBatch>>>,
+    in_flight: HashMap<Id, RunningGroup>,
     metrics: CommitterMetrics,
 }
 
@@ -221,7 +192,7 @@ impl WriteQueueWorker {
         loop {
             self.start_groups();
             if is_stopped
-                && self.waiting.is_empty()
+                && self.scheduler.is_empty()
                 && self.running.is_empty()
                 && self.jobs.is_empty()
             {
@@ -235,19 +206,19 @@ impl WriteQueueWorker {
                         // unknown outcome.
                         Err(error) => { tracing::error!("a commit group task panicked"); error.id() }
                     };
-                    for batch in self.in_flight.remove(&id).unwrap_or_default() {
-                        self.busy_keys.remove(&batch);
+                    if let Some(group) = self.in_flight.remove(&id) {
+                        self.scheduler.finish(&group);
                     }
                 }
                 received = self.jobs.recv(), if !self.jobs.is_closed() || !self.jobs.is_empty() => {
-                    self.waiting.extend(received);
+                    received.into_iter().for_each(|next| self.scheduler.push(next));
                     while let Ok(next) = self.jobs.try_recv() {
-                        self.waiting.push_back(next);
+                        self.scheduler.push(next);
                     }
                 }
                 // Remove withdrawn batches periodically. If the database stalls, they would
                 // otherwise stay queued and hold memory that no longer counts against any budget.
-                _ = sweep_timer.tick(), if !self.waiting.is_empty() => self.waiting.retain(|pending| !pending.claim.is_withdrawn()),
+                _ = sweep_timer.tick(), if !self.scheduler.is_empty() => self.scheduler.remove_withdrawn(),
                 _ = &mut stopped, if !is_stopped => {
                     is_stopped = true;
                     self.jobs.close();
@@ -257,91 +228,15 @@ impl WriteQueueWorker {
     }
 
     fn start_groups(&mut self) {
-        while can_start_group(self.in_flight.values()) {
-            let group = self.next_group();
-            if group.is_empty() {
-                return;
-            }
+        while let Some((running, group)) = self.scheduler.next_group() {
             self.metrics.record_group(group.len());
-            let batches: Vec<_> = group.iter().map(|write| Arc::clone(&write.batch)).collect();
-            for batch in &batches {
-                self.busy_keys.add(batch);
-            }
+            let is_long = running.size == WriteSize::Large;
+            let group = group.into_iter().map(|queued| queued.write).collect();
             let shared = Arc::clone(&self.shared);
-            let id =
-                self.running.spawn(async move { write_group::write(&shared, group).await }).id();
-            self.in_flight.insert(id, batches);
+            let write = async move {
+                long_work::run(|| is_long, Box::pin(write_group::write(&shared, group))).await;
+            };
+            self.in_flight.insert(self.running.spawn(write).id(), running);
         }
-    }
-
-    /// Removes the batches that can be written now from the queue, in arrival order.
-    fn next_group(&mut self) -> Vec<GroupedBatch> {
-        let (mut group, mut bytes, mut skipped) = (Vec::new(), 0, VecDeque::new());
-        let mut skipped_keys = KeySet { keys: HashSet::new(), idempotency_keys: HashSet::new() };
-        while group.len() < GROUP_BATCHES_MAX && skipped.len() < DATABASE_QUEUE_SCAN_MAX {
-            let Some(next) = self.waiting.pop_front() else { break };
-            if next.claim.is_withdrawn() {
-                continue;
-            }
-            let batch = &next.write.batch;
-            if self.busy_keys.has_any_of(batch) || skipped_keys.has_any_of(batch) {
-                skipped_keys.add(batch);
-                skipped.push_back(next);
-            } else if !group.is_empty() && bytes + next.weight > GROUP_BYTES_MAX {
-                skipped.push_back(next);
-                break;
-            } else if next.claim.take() {
-                bytes += next.weight;
-                group.push(next.write);
-            }
-        }
-        skipped.append(&mut self.waiting);
-        self.waiting = skipped;
-        group
-    }
-}
-
-/// Returns whether another group may start. A few groups of small batches are enough to keep the
-/// database busy while the next group accumulates. Groups with a large batch take a long time, so
-/// they do not count toward that lower limit.
-fn can_start_group<'a>(in_flight: impl ExactSizeIterator<Item = &'a Vec<Arc<WriteBatch>>>) -> bool {
-    let all = in_flight.len();
-    let has_only_small_batches = |batches: &&Vec<Arc<WriteBatch>>| {
-        batches.iter().all(|batch| batch.items().len() <= DATABASE_SMALL_BATCH_ITEMS_MAX)
-    };
-    all < DATABASE_GROUPS_MAX
-        && in_flight.filter(has_only_small_batches).count() < DATABASE_SMALL_BATCH_GROUPS_MAX
-}
-
-#[cfg(test)]
-mod tests {
-    use kvstore_types::{Item, Mutation};
-
-    use super::*;
-
-    /// Returns a group with one batch of `items` items.
-    fn group(items: usize) -> Vec<Arc<WriteBatch>> {
-        let item = |number| Item {
-            key: Key::new(&format!("key-{number}")).unwrap(),
-            mutation: Mutation::Delete,
-            condition: None,
-        };
-        vec![Arc::new(WriteBatch::new((0..items).map(item).collect(), None).unwrap())]
-    }
-
-    #[test]
-    fn small_groups_are_limited_and_not_blocked_by_large_groups() {
-        let (small, large) = (group(1), group(DATABASE_SMALL_BATCH_ITEMS_MAX + 1));
-        let can_start = |groups: &[&Vec<Arc<WriteBatch>>]| can_start_group(groups.iter().copied());
-        assert!(can_start(&[]) && can_start(&[&small]), "two groups of small batches are allowed");
-        assert!(!can_start(&[&small, &small]), "a third group of small batches must wait");
-        assert!(
-            can_start(&[&large, &large]) && can_start(&[&large, &large, &large]),
-            "groups with large batches do not count toward the lower limit"
-        );
-        assert!(
-            !can_start(&[&large, &large, &large, &large]),
-            "a fifth group of any kind must wait"
-        );
     }
 }

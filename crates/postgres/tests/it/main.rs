@@ -19,4 +19,5 @@ mod postgres_requests;
 mod postgres_revisions;
 mod postgres_sweeper;
 mod postgres_tls;
+mod postgres_tombstones;
 mod postgres_upgrade;

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_storage::{RejectionReason, StoreError, long_work};
 use kvstore_types::{ChangeEvent, Entry, FeedCursor, FeedQuery, Revision};
 use tokio::time::timeout;
 use tokio_postgres::{Row, types::ToSql};
@@ -110,21 +110,25 @@ impl PostgresState {
             let (commits, changes) = tokio::join!(biased; commits, changes);
             Ok((commits?, changes?))
         }))?;
-        let mut segment = empty_segment(&commit_rows, record)?;
-        let mut used = 0;
-        for row in &change_rows {
-            let index = rows::number(row, POSITION)?.saturating_sub(record + 1);
-            used = usize::try_from(index).unwrap_or(usize::MAX);
-            let commit = segment.commits.get_mut(used).ok_or(StoreError::Purged)?;
-            commit.changes.push(logged_change(row)?);
-        }
-        if change_rows.len() >= query.limit {
-            segment.commits.truncate(used + 1);
-        }
-        for commit in &mut segment.commits {
-            commit.changes.sort_unstable_by(|left, right| left.order().cmp(&right.order()));
-        }
-        Ok(segment)
+        let is_long = change_rows.len() >= long_work::ITEMS_MIN;
+        long_work::run(|| is_long, async {
+            let mut segment = empty_segment(&commit_rows, record)?;
+            let mut used = 0;
+            for row in &change_rows {
+                let index = rows::number(row, POSITION)?.saturating_sub(record + 1);
+                used = usize::try_from(index).unwrap_or(usize::MAX);
+                let commit = segment.commits.get_mut(used).ok_or(StoreError::Purged)?;
+                commit.changes.push(logged_change(row)?);
+            }
+            if change_rows.len() >= query.limit {
+                segment.commits.truncate(used + 1);
+            }
+            for commit in &mut segment.commits {
+                commit.changes.sort_unstable_by(|left, right| left.order().cmp(&right.order()));
+            }
+            Ok(segment)
+        })
+        .await
     }
 
     /// Reads the values of puts, which must be in commit order.

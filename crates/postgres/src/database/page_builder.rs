@@ -1,0 +1,317 @@
+//! Assembles one page of a key range from the rows that the database returns.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use kvstore_storage::{ReservedRead, ResponseReservation, StoreError, long_work};
+use kvstore_types::{
+    Entry, Key, KeyFilter, Page, Projection, RangeQuery, Revision, limits::PAGE_ENTRIES_MAX,
+};
+use tokio_postgres::Row;
+
+use super::{
+    connection::with_response_timeout,
+    error::QueryError,
+    pool::PooledConnection,
+    read::JustExpired,
+    rows::{self, AFTER_HEADER},
+    scan_bounds::ScanBounds,
+    shared::PostgresState,
+    time::{ClockReading, PostgresStoreClock},
+    visibility::{RowVisibility, visibility_of},
+};
+
+/// Selects which values are returned with their rows.
+#[derive(Clone, Copy)]
+pub(super) enum InlineValues {
+    None,
+    /// Values up to this size in bytes.
+    UpTo(u64),
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum NeedsMoreRows {
+    Yes,
+    No,
+}
+
+/// A page that is being assembled.
+pub(super) struct PageBuilder {
+    pub(super) filter: Option<KeyFilter>,
+    reverse: bool,
+    records_max: usize,
+    /// The time against which the page is checked for expiry. It is taken from the first query that
+    /// returns a row that can expire.
+    now: Option<ClockReading>,
+    pub(super) limit: usize,
+    projection: Projection,
+    time_max: Duration,
+    deadline: Instant,
+    entries: Vec<Entry>,
+    pub(super) just_expired: JustExpired,
+    /// For each key in `just_expired`, the last key examined before it.
+    before_expired: Vec<Option<Key>>,
+    /// The memory for recently expired keys until they are confirmed.
+    expired_reservation: ResponseReservation,
+    /// The memory for the entries. Large values are read only after memory has been reserved for
+    /// them.
+    pub(super) reservation: ResponseReservation,
+    pub(super) examined: usize,
+    pub(super) last: Option<Key>,
+    pub(super) next: Option<Key>,
+}
+
+impl PageBuilder {
+    pub(super) fn new(
+        scan: &RangeQuery,
+        PostgresState { budget, pool, .. }: &PostgresState,
+    ) -> Self {
+        Self {
+            filter: scan.filter.clone(),
+            reverse: scan.reverse,
+            records_max: scan.records_max(),
+            now: None,
+            limit: scan.limit.clamp(1, PAGE_ENTRIES_MAX),
+            projection: scan.projection,
+            time_max: pool.time_limits.scan,
+            deadline: Instant::now() + pool.time_limits.scan,
+            entries: Vec::new(),
+            just_expired: JustExpired::default(),
+            before_expired: Vec::new(),
+            expired_reservation: ResponseReservation::new(budget),
+            reservation: ResponseReservation::new(budget),
+            examined: 0,
+            last: None,
+            next: None,
+        }
+    }
+
+    /// Queries up to `limit` rows.
+    pub(super) async fn query(
+        &self,
+        pooled: &PooledConnection,
+        bounds: &ScanBounds<'_>,
+        limit: usize,
+        values: InlineValues,
+    ) -> Result<Vec<Row>, tokio_postgres::Error> {
+        let statements = &pooled.statements;
+        let statement =
+            if self.reverse { &statements.page_descending } else { &statements.page_ascending };
+        let value_max = match values {
+            InlineValues::None => -1,
+            InlineValues::UpTo(bytes) => rows::bigint(bytes),
+        };
+        let (limit, time) = (rows::bigint(limit as u64), rows::micros(self.time_max));
+        pooled.query(statement, &[&&*bounds.from, &&*bounds.below, &limit, &value_max, &time]).await
+    }
+
+    pub(super) fn is_over_time(&self) -> bool {
+        Instant::now() >= self.deadline
+    }
+
+    /// Returns whether all required values have been read.
+    pub(super) fn has_values(&self) -> bool {
+        self.projection == Projection::Header
+            || self.entries.iter().all(|entry| entry.value.is_some())
+    }
+
+    /// Returns the single time against which all rows of the page are checked for expiry. The first
+    /// query that returns a row with an expiry time determines this time, which is the latest clock
+    /// reading in that result.
+    fn now(&mut self, rows: &[Row], time: &PostgresStoreClock) -> Result<ClockReading, StoreError> {
+        if let Some(now) = self.now {
+            return Ok(now);
+        }
+        let mut latest_micros = 0;
+        for row in rows {
+            latest_micros = latest_micros.max(rows::column(row, AFTER_HEADER)?);
+        }
+        if latest_micros == 0 {
+            return Ok(time.at(0));
+        }
+        Ok(*self.now.insert(time.at(latest_micros)))
+    }
+
+    /// Adds the result of a query for `requested` rows, up to the first row that does not fit.
+    pub(super) async fn add(
+        &mut self,
+        rows: Vec<Row>,
+        requested: usize,
+        time: &PostgresStoreClock,
+    ) -> Result<NeedsMoreRows, StoreError> {
+        let is_long = rows.len() >= long_work::ITEMS_MIN;
+        long_work::run(|| is_long, async { self.add_rows(rows, requested, time) }).await
+    }
+
+    fn add_rows(
+        &mut self,
+        rows: Vec<Row>,
+        requested: usize,
+        time: &PostgresStoreClock,
+    ) -> Result<NeedsMoreRows, StoreError> {
+        let now = self.now(&rows, time)?;
+        let is_end = rows.len() < requested;
+        let mut has_tombstone = false;
+        for row in rows {
+            let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
+            has_tombstone |= stored.is_tombstone;
+            let is_selected =
+                self.filter.as_ref().is_none_or(|filter| filter.matches(key.as_str()));
+            let visibility =
+                if is_selected { visibility_of(&stored, now) } else { RowVisibility::Missing };
+            let value_len =
+                if self.projection == Projection::Full { stored.header.value_len } else { 0 };
+            let is_full = self.entries.len() >= self.limit || self.examined >= self.records_max;
+            let fits = !is_full
+                && match visibility {
+                    RowVisibility::Live => self.reservation.reserve_for_page(&key, value_len)?,
+                    // Always examine at least one row, so that pagination makes progress.
+                    RowVisibility::JustExpired => {
+                        self.last.is_none() || self.expired_reservation.reserve(&key, 0).is_ok()
+                    }
+                    RowVisibility::Missing => true,
+                };
+            if !fits {
+                self.next = self.last.take();
+                return Ok(NeedsMoreRows::No);
+            }
+            self.examined += 1;
+            match visibility {
+                RowVisibility::Live => {
+                    let value = rows::value_if_read(&row, AFTER_HEADER + 1, &stored.header)?;
+                    self.entries.push(rows::entry(&row, key.clone(), stored.header, value)?);
+                }
+                RowVisibility::Missing => {}
+                RowVisibility::JustExpired => {
+                    self.just_expired.add(key.clone(), &stored.header);
+                    self.before_expired.push(self.last.take());
+                }
+            }
+            self.last = Some(key);
+        }
+        if has_tombstone && !is_end {
+            self.next.clone_from(&self.last);
+        }
+        Ok(if is_end || has_tombstone { NeedsMoreRows::No } else { NeedsMoreRows::Yes })
+    }
+
+    /// Reads the values and commits the transaction, if there is one.
+    pub(super) async fn read_values_and_commit(
+        &mut self,
+        mut pooled: PooledConnection,
+    ) -> Result<(), QueryError> {
+        let needs_values = self.projection == Projection::Full && !self.entries.is_empty();
+        let names: Vec<_> = self.entries.iter().map(|entry| entry.key.as_str()).collect();
+        let revisions: Vec<_> =
+            self.entries.iter().map(|entry| rows::bigint(entry.header.revision.0)).collect();
+        let result = with_response_timeout(async {
+            let values = async {
+                match (needs_values, pooled.is_distributed) {
+                    (false, _) => Ok(Vec::new()),
+                    (true, false) => pooled.query(&pooled.statements.page_values, &[&names]).await,
+                    (true, true) => {
+                        pooled.query(&pooled.statements.page_values_at, &[&names, &revisions]).await
+                    }
+                }
+            };
+            let end = async {
+                if pooled.is_distributed {
+                    Ok(())
+                } else {
+                    pooled.client.batch_execute("COMMIT").await
+                }
+            };
+            let (values, commit_result) = tokio::join!(biased; values, end);
+            commit_result?;
+            values
+        });
+        let result = result.await;
+        let rows = pooled.check_result(result)?;
+        pooled.mark_finished();
+        let is_distributed = pooled.is_distributed;
+        if !needs_values {
+            return Ok(());
+        }
+        let is_long = rows.len() >= long_work::ITEMS_MIN;
+        drop(pooled);
+        long_work::run(|| is_long, async { self.add_values(&rows, is_distributed) }).await
+    }
+
+    fn add_values(&mut self, rows: &[Row], is_distributed: bool) -> Result<(), QueryError> {
+        let mut values = HashMap::with_capacity(rows.len());
+        for row in rows {
+            values.insert(rows::column::<&str>(row, 0)?, row);
+        }
+        for entry in &mut self.entries {
+            match values.get(entry.key.as_str()) {
+                Some(row) => rows::add_value(entry, row)?,
+                None if is_distributed => {}
+                None => {
+                    return Err(
+                        StoreError::Corrupt(format!("key {} has no value", entry.key)).into()
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Rereads the entries that changed between reading their headers and their values, which can
+    /// happen without a shared snapshot. If the page runs out of memory or time, it ends after the
+    /// last complete entry.
+    pub(super) async fn reread_changed(
+        &mut self,
+        shared: &PostgresState,
+    ) -> Result<(), StoreError> {
+        if self.projection == Projection::Header {
+            return Ok(());
+        }
+        let bytes_max = self.reservation.values_max();
+        let (mut kept, mut bytes, mut last_examined) =
+            (Vec::with_capacity(self.entries.len()), 0, None);
+        for entry in std::mem::take(&mut self.entries) {
+            let key = entry.key.clone();
+            let entry = match entry.value {
+                Some(_) => Some(entry),
+                None if last_examined.is_some() && self.is_over_time() => {
+                    self.next = last_examined;
+                    break;
+                }
+                None => shared.read(&key, Projection::Full).await?,
+            };
+            bytes += entry.as_ref().map_or(0, |entry| entry.header.value_len);
+            if last_examined.is_some() && bytes > bytes_max {
+                self.next = last_examined;
+                break;
+            }
+            kept.extend(entry);
+            last_examined = Some(key);
+        }
+        self.entries = kept;
+        Ok(())
+    }
+
+    /// Ends the page before the recently expired key with index `expired`. Returns `false` if no
+    /// key was examined before it.
+    pub(super) fn end_before(&mut self, expired: usize) -> bool {
+        let (Some(end), Some(before)) =
+            (self.just_expired.key(expired), self.before_expired.get(expired))
+        else {
+            return false;
+        };
+        let is_before = |key: &Key| if self.reverse { key > end } else { key < end };
+        // The page may already end before that key.
+        if self.next.as_ref().is_some_and(is_before) {
+            return true;
+        }
+        self.entries.retain(|entry| is_before(&entry.key));
+        self.next.clone_from(before);
+        self.next.is_some()
+    }
+
+    pub(super) fn into_page(self, applied: Revision) -> ReservedRead<Page> {
+        self.reservation.attach(Page { entries: self.entries, next: self.next, applied })
+    }
+}
