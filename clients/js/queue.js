@@ -8,6 +8,8 @@ import { randomId } from "./transport.js";
 import { wireTtl, wireValue } from "./values.js";
 
 const FIRST_SCAN_KEYS = 32;
+/** A scan has to skip the recently deleted jobs, so a lone worker runs jobs from one scan for this long. */
+const SCAN_REUSE_MS = 100;
 /** An idle worker's backoff ends at this step, below a second. */
 const IDLE_STEPS_MAX = 3;
 const BACKOFF_MS_MAX = 3_600_000;
@@ -64,9 +66,9 @@ export class Queue {
     for (let idle = 0; !signal?.aborted; idle++) {
       let failure;
       try {
-        const { free, isEmpty } = await this.#scan(signal);
-        if (isEmpty && untilEmpty) return;
-        if (await this.#takeOne(free, handle, onError)) idle = -1;
+        const scan = await this.#scan(signal);
+        if (scan.isEmpty && untilEmpty) return;
+        if (await this.#takeFrom(scan, handle, onError, signal)) idle = -1;
       } catch (error) {
         if (error === signal?.reason) return;
         if (untilEmpty && error?.isRetryable === false) throw error;
@@ -88,14 +90,24 @@ export class Queue {
       for await (const { key } of this.#kv.list({ start, end, limit, keysOnly: true, signal })) keys.push(key);
       const active = new Set(keys.filter((key) => key.startsWith(start)).map(idOf));
       const free = keys.filter((key) => key <= now && !active.has(idOf(key)));
-      if (free.length || keys.length < limit || keys.at(-1) > now) return { free, isEmpty: keys.length === active.size };
+      if (free.length || keys.length < limit || keys.at(-1) > now) {
+        return { free, isEmpty: keys.length === active.size, expires: performance.now() + (active.size ? 0 : SCAN_REUSE_MS) };
+      }
     }
   }
 
-  /** Tries the oldest job, then others at random, so that workers do not follow each other. */
+  /** Runs the oldest jobs. If another worker has the first, tries the rest at random, so that workers do not follow each other. */
+  async #takeFrom({ free, expires }, handle, onError, signal) {
+    for (const [index, key] of free.entries()) {
+      if (!(await this.#takeOne([key], handle, onError))) return index > 0 || this.#takeOne(free.slice(1), handle, onError);
+      if (signal?.aborted || performance.now() >= expires) break;
+    }
+    return free.length > 0;
+  }
+
   async #takeOne(free, handle, onError) {
-    for (let at = 0; free.length; at = Math.floor(Math.random() * free.length)) {
-      const [key] = free.splice(at, 1);
+    while (free.length) {
+      const [key] = free.splice(Math.floor(Math.random() * free.length), 1);
       try {
         const options = { ttl: this.#options.leaseTtl };
         await this.#kv.lease(`${this.#prefix}active:${idOf(key)}`, options, (lease) => this.#run(key, handle, lease.signal, onError));

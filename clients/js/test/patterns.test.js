@@ -35,6 +35,22 @@ describe("patterns", () => {
     assert.equal(await kv.count({ prefix: "queue:order:" }), 0);
   });
 
+  test("a lone worker runs several jobs from one recent scan, until it is stopped", async (t) => {
+    let now = performance.now();
+    t.mock.method(performance, "now", () => now);
+    for (const [jobMs, expected] of [[0, [0, 1]], [101, [0, "urgent"]]]) {
+      const [queue, ran, stop] = [kv.queue(`reuse-${jobMs}`), [], new AbortController()];
+      await kv.batch(times(3, (number) => queue.item(number, { delayMs: -1000 })));
+      const handle = async (task) => {
+        if (ran.push(task) === 2) stop.abort();
+        else await queue.add("urgent", { delayMs: -60_000 });
+        now += jobMs;
+      };
+      await queue.work(handle, { signal: stop.signal });
+      assert.deepEqual(ran, expected);
+    }
+  });
+
   test("a job that throws is retried, and then kept as failed", async () => {
     const queue = kv.queue("failing", { attempts: 3, backoffMs: 10 });
     const id = await queue.add("never");

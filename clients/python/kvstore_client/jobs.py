@@ -10,6 +10,7 @@ import math
 import random
 import secrets
 import threading
+import time
 from collections.abc import Awaitable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -25,6 +26,8 @@ from .lease_calls import DEFAULT_TTL
 from .values import Duration, Entry, Value, check_count, duration_of, namespace, wire_ttl
 
 FIRST_SCAN_KEYS = 32
+#: A scan has to skip the recently deleted jobs, so a lone worker runs jobs from one scan for this long.
+SCAN_REUSE_SECONDS = 0.1
 #: An idle worker's backoff ends at this step, below a second.
 IDLE_STEPS_MAX = 3
 BACKOFF_MAX = 3600
@@ -42,6 +45,15 @@ class _Attempt:
     revision: int
     task: Value
     number: int
+
+
+@dataclass(frozen=True)
+class _Scan:
+    #: The first due jobs without a lease, oldest first.
+    free: list[str]
+    is_empty: bool
+    #: The monotonic time at which the worker must scan again after a job.
+    expires: float
 
 
 class _Queue:
@@ -81,8 +93,8 @@ class _Queue:
     def _lease_key(self, key: str) -> str:
         return f"{self._prefix}active:{_id_of(key)}"
 
-    def _scan(self) -> Flow[list[str] | None]:
-        """Returns the first due jobs without a lease, or None if the queue is empty. Leases sort first, so one range covers both."""
+    def _scan(self) -> Flow[_Scan]:
+        """Finds the next jobs. Leases sort first, so one range covers both."""
         start, now = f"{self._prefix}active:", self._due_key("~", 0)
         query = {"start": start, "end": f"{self._prefix}due:~", "keys_only": True}
         limit = FIRST_SCAN_KEYS
@@ -91,8 +103,7 @@ class _Queue:
             active = {_id_of(key) for key in keys if key.startswith(start)}
             free = [key for key in keys if key <= now and _id_of(key) not in active]
             if free or len(keys) < limit or keys[-1] > now:
-                # The oldest job, then others at random, so that workers do not follow each other.
-                return None if len(keys) == len(active) else free[:1] + random.sample(free[1:], len(free[1:]))
+                return _Scan(free, len(keys) == len(active), time.monotonic() + (0 if active else SCAN_REUSE_SECONDS))
             limit *= 4
 
     def _begin(self, key: str) -> Flow[_Attempt | None]:
@@ -149,10 +160,10 @@ class Queue(_Queue):
         idle = 0
         while not stop.is_set():
             try:
-                free = self._run(self._scan())
-                if free is None and until_empty:
+                scan = self._run(self._scan())
+                if scan.is_empty and until_empty:
                     return
-                if any(self._take(key, handle) for key in free or []):
+                if self._take_from(scan, handle, stop):
                     idle = 0
                     continue
                 pause = backoff(min(idle, IDLE_STEPS_MAX))
@@ -160,6 +171,15 @@ class Queue(_Queue):
                 pause = self._pause_after(error, idle, until_empty)
             idle += 1
             stop.wait(pause)
+
+    def _take_from(self, scan: _Scan, handle: Callable[[Any], object], stop: threading.Event) -> bool:
+        """Runs the oldest jobs. If another worker has the first, tries the rest at random, so that workers do not follow each other."""
+        for index, key in enumerate(scan.free):
+            if not self._take(key, handle):
+                return index > 0 or any(self._take(other, handle) for other in _shuffled(scan.free[1:]))
+            if stop.is_set() or time.monotonic() >= scan.expires:
+                break
+        return bool(scan.free)
 
     def _take(self, key: str, handle: Callable[[Any], object]) -> bool:
         with suppress(ConditionFailed), Lease(self._run, self._options, self._lease_key(key), self._lease_ttl, 0, "held") as lease:
@@ -200,10 +220,10 @@ class AsyncQueue(_Queue):
         idle = 0
         while not stop.is_set():
             try:
-                free = await self._run(self._scan())
-                if free is None and until_empty:
+                scan = await self._run(self._scan())
+                if scan.is_empty and until_empty:
                     return
-                if await self._take_one(free or [], handle):
+                if await self._take_from(scan, handle, stop):
                     idle = 0
                     continue
                 pause = backoff(min(idle, IDLE_STEPS_MAX))
@@ -212,6 +232,14 @@ class AsyncQueue(_Queue):
             idle += 1
             with suppress(asyncio.TimeoutError):
                 await asyncio.wait_for(stop.wait(), pause)
+
+    async def _take_from(self, scan: _Scan, handle: Callable[[Any], Awaitable[object]], stop: asyncio.Event) -> bool:
+        for index, key in enumerate(scan.free):
+            if not await self._take_one([key], handle):
+                return index > 0 or await self._take_one(_shuffled(scan.free[1:]), handle)
+            if stop.is_set() or time.monotonic() >= scan.expires:
+                break
+        return bool(scan.free)
 
     async def _take_one(self, free: list[str], handle: Callable[[Any], Awaitable[object]]) -> bool:
         for key in free:
@@ -229,6 +257,10 @@ class AsyncQueue(_Queue):
                         await self._run(self._finish(attempt, failure))
                 return True
         return False
+
+
+def _shuffled(keys: list[str]) -> list[str]:
+    return random.sample(keys, len(keys))
 
 
 def _id_of(key: str) -> str:

@@ -28,6 +28,32 @@ class Queues(WithServer):
         self.assertGreaterEqual(ran["late"] - begun, 0.999)
         self.assertEqual(self.kv.count(prefix="queue:order:"), 0)
 
+    def test_a_lone_worker_runs_several_jobs_from_one_recent_scan(self) -> None:
+        for seconds, expected in [(3600, [0, 1, 2, "urgent"]), (0, [0, "urgent", 1, 2])]:
+            queue, ran = self.kv.queue(f"reuse-{seconds}"), list[Any]()
+            self.kv.batch(queue.item(number, delay=-1) for number in range(3))
+
+            def handle(task: Any, queue: Any = queue, ran: list[Any] = ran) -> None:
+                ran.append(task)
+                if task == 0:
+                    queue.add("urgent", delay=-60)
+
+            with patch("kvstore_client.jobs.SCAN_REUSE_SECONDS", seconds):
+                queue.work(handle, until_empty=True)
+            self.assertEqual(ran, expected)
+
+    async def test_a_stopped_worker_leaves_the_rest_of_its_scan(self) -> None:
+        queue, stop, async_stop = self.kv.queue("stopped"), threading.Event(), asyncio.Event()
+        self.kv.batch(queue.item(number, delay=-1) for number in range(5))
+
+        async def handle(task: Any) -> None:
+            async_stop.set()
+
+        with patch("kvstore_client.jobs.SCAN_REUSE_SECONDS", 3600):
+            queue.work(lambda task: stop.set(), stop=stop)
+            await self.async_kv.queue("stopped").work(handle, stop=async_stop)
+        self.assertEqual(queue.length(), 3)
+
     async def test_a_job_that_raises_is_retried_and_then_kept_as_failed(self) -> None:
         queue = self.async_kv.queue("failing", attempts=3, backoff=0.01)
         job = await queue.add("never")
