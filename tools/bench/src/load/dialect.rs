@@ -56,6 +56,11 @@ impl Dialect {
         LoadSpec::new(protocol, &templates)
     }
 
+    /// Returns the templates of a read and a write of one key.
+    pub(crate) fn small_requests(self, key: &str) -> [String; 2] {
+        [self.get(key), self.put(key, &self.value(100))]
+    }
+
     /// Returns a key of 16 bytes. etcd expects base64, and letters and digits are valid base64, so
     /// its keys and values need no encoding step.
     fn key(self, placeholder: &str, keys: u64) -> String {

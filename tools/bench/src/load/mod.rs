@@ -2,6 +2,7 @@
 
 mod dialect;
 mod generator;
+mod probes;
 mod replies;
 mod spec;
 mod template;
@@ -12,6 +13,7 @@ mod timer;
 pub(crate) use self::{
     dialect::{BASE, Dialect, KeyWorkload},
     generator::{LoadSample, RunLimit, connect, run},
+    probes::with_probes,
     replies::WireProtocol,
     spec::LoadSpec,
     template::now_micros,

@@ -32,7 +32,7 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
     Ok(())
 }
 
-fn find_port(cluster: &BenchServer, of_leader: bool) -> Result<u16> {
+pub(super) fn find_port(cluster: &BenchServer, of_leader: bool) -> Result<u16> {
     for port in cluster.ports(WireProtocol::Http)? {
         let is_leader = if cluster.dialect == Dialect::Etcd {
             let status = http::post(port, "/v3/maintenance/status", "{}")?;

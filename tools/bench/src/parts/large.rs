@@ -1,8 +1,6 @@
 //! Loads more data than fits into the caches of kvstore and Kvrocks, and then reads and writes it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 
 use crate::{
     bench::Bench,
@@ -104,23 +102,12 @@ impl BulkLoad<'_> {
     /// Writes the next keys, and returns their rate.
     fn step(&mut self, keys: u64) -> Result<f64> {
         let port = self.server.port(WireProtocol::Redis)?;
-        let is_done = &AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            let threads = PROBES.map(|command| {
-                scope.spawn(move || {
-                    let mut probe = LoadSpec::redis(command)?.connections(1).fixed_rate(PROBE_RATE);
-                    load::run(&mut probe, &[port], RunLimit::Flag(is_done))
-                })
-            });
-            let loaded = self.server.run(&mut self.load, RunLimit::Count(keys));
-            is_done.store(true, Ordering::Relaxed);
-            let rate = loaded?.rate;
-            for (thread, total) in threads.into_iter().zip(&mut self.probes) {
-                let sample = thread.join().map_err(|_| anyhow!("a probe panicked"))??;
-                total.latencies_us.add(sample.latencies_us)?;
-            }
-            self.rates.push(rate);
-            Ok(rate)
-        })
+        let [get, set] = PROBES.map(|command| -> Result<LoadSpec> {
+            Ok(LoadSpec::redis(command)?.connections(1).fixed_rate(PROBE_RATE))
+        });
+        let work = || self.server.run(&mut self.load, RunLimit::Count(keys));
+        let rate = load::with_probes(port, [get?, set?], &mut self.probes, work)?.rate;
+        self.rates.push(rate);
+        Ok(rate)
     }
 }

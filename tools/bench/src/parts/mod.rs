@@ -9,6 +9,7 @@ mod commands;
 mod feed;
 mod http;
 mod large;
+mod neighbors;
 mod postgres;
 mod queues;
 mod traffic;
@@ -20,7 +21,7 @@ use crate::bench::Bench;
 
 /// The parts that need no large data set.
 pub(crate) const DEFAULT: &str =
-    "traffic,commands,http,clients,latency,cluster,postgres,feed,queues";
+    "traffic,commands,http,clients,latency,neighbors,cluster,postgres,feed,queues";
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum BenchPart {
@@ -34,6 +35,8 @@ pub(crate) enum BenchPart {
     Clients,
     /// Latency at fixed rates, memory use and restarts
     Latency,
+    /// The latency of small requests beside bulk jobs
+    Neighbors,
     /// Three nodes, compared with etcd
     Cluster,
     /// A PostgreSQL node with and without its cache
@@ -60,6 +63,7 @@ impl BenchPart {
             Self::Http => http::throughput(bench),
             Self::Clients => clients::measure(bench),
             Self::Latency => http::latency(bench),
+            Self::Neighbors => neighbors::measure(bench),
             Self::Cluster => cluster::measure(bench),
             Self::Postgres => postgres::measure(bench),
             Self::Feed => feed::measure(bench),
