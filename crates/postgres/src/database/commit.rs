@@ -9,7 +9,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
-use kvstore_storage::{RejectionReason, StoreError, limits::COMMIT_WAIT_MS_MAX};
+use kvstore_storage::{RejectionReason, StoreError, limits::COMMIT_WAIT_MS_MAX, long_work};
 use kvstore_types::{IdempotencyRecord, Revision, WriteBatch};
 use tokio::time::{error::Elapsed, timeout};
 use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
@@ -93,8 +93,10 @@ impl PostgresState {
             Ok(results) => results,
             Err(error) => return Err(roll_back_after_error(pooled, error).await),
         };
+        let build = async { self.build_snapshot(&rows, &records, &allocation) };
+        let is_long = rows.len() >= long_work::ITEMS_MIN;
         let mut snapshot =
-            self.build_snapshot(&rows, &records, &allocation).map_err(AttemptFailure::Final)?;
+            long_work::run(|| is_long, build).await.map_err(AttemptFailure::Final)?;
         let greatest = snapshot.rows.values().map(|stored| stored.header.revision).max();
         let is_behind = snapshot.revisions.iter().min().copied() <= greatest;
         if is_behind

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{CacheWriteGuard, RejectionReason, StoreError};
+use kvstore_storage::{CacheWriteGuard, RejectionReason, StoreError, long_work};
 use kvstore_types::{Outcome, WriteBatch};
 use tokio::sync::oneshot;
 
@@ -163,7 +163,10 @@ async fn attempt(
         }
         return Err(AttemptFailure::Retryable(too_late()));
     }
-    let plan = CommitPlan::new(batches.into_iter(), &snapshot);
+    let is_long =
+        batches.iter().map(|batch| batch.items().len()).sum::<usize>() >= long_work::ITEMS_MIN;
+    let plan =
+        long_work::run(|| is_long, async { CommitPlan::new(batches.into_iter(), &snapshot) }).await;
     if !plan.is_empty() {
         group.iter().filter_map(|pending| pending.guard.as_ref()).for_each(|guard| guard.begin());
         shared.commit(pooled, &plan, &snapshot).await?;

@@ -13,9 +13,8 @@ use std::{
 };
 
 use kvstore_storage::{
-    CacheWriteGuard, RejectionReason, StoreError, WriteSize,
+    CacheWriteGuard, RejectionReason, StoreError,
     limits::{COMMIT_WAIT_MS_MAX, QUEUE_BATCHES_MAX},
-    long_work,
     metrics::CommitterMetrics,
 };
 use kvstore_types::WriteBatch;
@@ -230,12 +229,9 @@ impl WriteQueueWorker {
     fn start_groups(&mut self) {
         while let Some((running, group)) = self.scheduler.next_group() {
             self.metrics.record_group(group.len());
-            let is_long = running.size == WriteSize::Large;
             let group = group.into_iter().map(|queued| queued.write).collect();
             let shared = Arc::clone(&self.shared);
-            let write = async move {
-                long_work::run(|| is_long, Box::pin(write_group::write(&shared, group))).await;
-            };
+            let write = async move { write_group::write(&shared, group).await };
             self.in_flight.insert(self.running.spawn(write).id(), running);
         }
     }

@@ -38,7 +38,7 @@ pub(super) struct WriteScheduler<W> {
 
 /// A group in flight, which must be passed to [`WriteScheduler::finish`].
 pub(super) struct RunningGroup {
-    pub(super) size: WriteSize,
+    size: WriteSize,
     batches: Vec<Arc<WriteBatch>>,
 }
 
