@@ -9,7 +9,7 @@ const IMPORT = /^import (\{[\w, ]+\}) from "(.+)";\n/gm;
 const DECLARATION = /^(export )?((?:async function|function|class|const|let) (\w+))/gm;
 /** Only comments that fill their lines are removed, which needs no parser. */
 const COMMENT = /^ *(\/\/.*|\/\*\*([^*]|\*(?!\/))*\*\/)\n/gm;
-const INDENTATION = /^ +/gm;
+const LEADING_SPACE = /^\s+/gm;
 const at = (path) => new URL(path, import.meta.url);
 
 /** The text of a module after that of the modules it imports, each once, and the names that it exports. */
@@ -44,7 +44,7 @@ mkdirSync(at("dist/cjs"), { recursive: true });
 writeFileSync(at("dist/cjs/package.json"), '{ "type": "commonjs" }\n');
 for (const name of ["kvstore", "node", "react"]) {
   const { text, exports } = join(`./${name}.js`);
-  if (name === "kvstore") writeFileSync(at("dist/kvstore.js"), `${text.replace(COMMENT, "").replace(INDENTATION, "")}\nexport ${exports};\n`);
+  if (name === "kvstore") writeFileSync(at("dist/kvstore.js"), `${text.replace(COMMENT, "").replace(LEADING_SPACE, "")}\nexport ${exports};\n`);
   writeFileSync(at(`dist/cjs/${name}.js`), `"use strict";\n${text}\nmodule.exports = ${exports};\n`);
   copyFileSync(at(`${name}.d.ts`), at(`dist/cjs/${name}.d.ts`));
 }

@@ -66,9 +66,9 @@ export class Queue {
     for (let idle = 0; !signal?.aborted; idle++) {
       let failure;
       try {
-        const scan = await this.#scan(signal);
-        if (scan.isEmpty && untilEmpty) return;
-        if (await this.#takeFrom(scan, handle, onError, signal)) idle = -1;
+        const { free, isEmpty, deadline } = await this.#scan(signal);
+        if (isEmpty && untilEmpty) return;
+        if (await this.#take(free, deadline, handle, onError, signal)) idle = -1;
       } catch (error) {
         if (error === signal?.reason) return;
         if (untilEmpty && error?.isRetryable === false) throw error;
@@ -91,31 +91,27 @@ export class Queue {
       const active = new Set(keys.filter((key) => key.startsWith(start)).map(idOf));
       const free = keys.filter((key) => key <= now && !active.has(idOf(key)));
       if (free.length || keys.length < limit || keys.at(-1) > now) {
-        return { free, isEmpty: keys.length === active.size, expires: performance.now() + (active.size ? 0 : SCAN_REUSE_MS) };
+        return { free, isEmpty: keys.length === active.size, deadline: performance.now() + (active.size ? 0 : SCAN_REUSE_MS) };
       }
     }
   }
 
   /** Runs the oldest jobs. If another worker has the first, tries the rest at random, so that workers do not follow each other. */
-  async #takeFrom({ free, expires }, handle, onError, signal) {
-    for (const [index, key] of free.entries()) {
-      if (!(await this.#takeOne([key], handle, onError))) return index > 0 || this.#takeOne(free.slice(1), handle, onError);
-      if (signal?.aborted || performance.now() >= expires) break;
-    }
-    return free.length > 0;
-  }
-
-  async #takeOne(free, handle, onError) {
+  async #take(free, deadline, handle, onError, signal) {
+    let taken, failed;
     while (free.length) {
-      const [key] = free.splice(Math.floor(Math.random() * free.length), 1);
+      const [key] = free.splice(failed ? Math.random() * free.length : 0, 1);
       try {
         const options = { ttl: this.#options.leaseTtl };
         await this.#kv.lease(`${this.#prefix}active:${idOf(key)}`, options, (lease) => this.#run(key, handle, lease.signal, onError));
-        return true;
+        taken = true;
       } catch (error) {
         if (!(error instanceof ConditionFailed)) throw error;
+        failed = true;
       }
+      if (taken && (failed || signal?.aborted || performance.now() >= deadline)) break;
     }
+    return taken;
   }
 
   async #run(key, handle, signal, onError) {
