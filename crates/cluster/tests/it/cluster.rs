@@ -339,6 +339,12 @@ impl ClusterFixture {
             .map(Arc::clone)
             .expect("it was just opened"))
     }
+
+    async fn committed_end(&self) -> Result<u64, CaseError> {
+        let (node, key) = (self.node(0).await?, Key::new("none").expect("a key"));
+        node.read(&key, Projection::Header, Consistency::Linearizable).await?;
+        Ok(node.changes_end().await?.record)
+    }
 }
 
 #[async_trait]
@@ -369,7 +375,16 @@ impl Fixture for ClusterFixture {
     async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         let copy =
             self.dir.path().join(format!("crash-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
-        copy_dir(&self.root(), &copy)?;
+        // If an entry, such as a clock tick, is committed between the copies of two nodes, only a
+        // minority may have it. The cluster would rightly report that as a divergence.
+        for _ in 0..3 {
+            let _ = fs::remove_dir_all(&copy);
+            let before = self.committed_end().await?;
+            copy_dir(&self.root(), &copy)?;
+            if self.committed_end().await? == before {
+                break;
+            }
+        }
         // The directories are not copied atomically, so one node's `LOG_ENDS` may refer to entries
         // that are missing from another node's copy. Delete these files, because that would look
         // like a rollback.
