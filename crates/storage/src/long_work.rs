@@ -17,7 +17,7 @@ pub const BYTES_MIN: usize = 256 << 10;
 /// So does processing this many items, rows or arguments.
 pub const ITEMS_MIN: usize = 2_000;
 
-/// Nobody queues for these permits, because a future that is no longer polled would then keep one.
+/// Callers use only `try_acquire`, because a queued future that is no longer polled keeps a permit.
 static TURNS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
 static TURN_ENDED: Notify = Notify::const_new();

@@ -35,7 +35,7 @@ pub(crate) enum BenchPart {
     Clients,
     /// Latency at fixed rates, memory use and restarts
     Latency,
-    /// The latency of small requests beside bulk jobs
+    /// The latency of small requests while a bulk job runs
     Neighbors,
     /// Three nodes, compared with etcd
     Cluster,

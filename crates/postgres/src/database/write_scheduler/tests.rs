@@ -56,7 +56,7 @@ fn each_class_has_its_own_groups() {
             let bulk = (0..6).flat_map(|number| start(&format!("bulk-{number}"), shape));
             assert_eq!(bulk.count(), expected, "{shape:?} with {connections} connections");
             let small = Vec::from_iter(["a", "b", "c"].iter().flat_map(|name| start(name, SMALL)));
-            assert_eq!(first_keys(&small), [["a"], ["b"]], "beside {shape:?}");
+            assert_eq!(first_keys(&small), [["a"], ["b"]], "during {shape:?}");
         }
     }
 }
@@ -86,6 +86,6 @@ fn stream_of_writes_to_a_key_starves_no_other_class() {
         assert!(start_all(&mut scheduler).is_empty(), "groups must not share a key");
         scheduler.finish(&running[0]);
         let [next] = &start_all(&mut scheduler)[..] else { panic!("one group should start") };
-        assert!(Arc::ptr_eq(&next.batches[0], &batch), "{other:?} beside {stream:?}");
+        assert!(Arc::ptr_eq(&next.batches[0], &batch), "{other:?} during {stream:?}");
     }
 }
