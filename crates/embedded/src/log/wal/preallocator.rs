@@ -23,7 +23,10 @@ use crate::{disk::usage::free_bytes_at, limits::ZERO_FILL_FREE_BYTES_MIN};
 
 /// Zeros are written and synced in chunks of this size. A log sync may have to wait for one chunk.
 const CHUNK_BYTES: u64 = 1 << 20;
-static ZEROS: [u8; CHUNK_BYTES as usize] = [0; CHUNK_BYTES as usize];
+/// The size of each write. Linux may cache a larger write as one unit (a folio), all of which every
+/// later append and sync would have to process.
+const WRITE_BYTES: usize = 16 << 10;
+static ZEROS: [u8; WRITE_BYTES] = [0; WRITE_BYTES];
 /// The minimum pause between chunks. Each pause also lasts at least as long as the previous chunk
 /// took, so zero-filling uses the disk at most half of the time.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
@@ -180,12 +183,11 @@ impl PreparedSegment {
     /// Extends the zero-filled region to the next chunk boundary.
     pub(super) fn add_zeros(&mut self) -> io::Result<()> {
         let until = (self.zeros_until + CHUNK_BYTES) / CHUNK_BYTES * CHUNK_BYTES;
-        let zeros = usize::try_from(until - self.zeros_until)
-            .ok()
-            .and_then(|count| ZEROS.get(..count))
-            .unwrap_or(&ZEROS);
-        self.file.write_all_at(zeros, self.zeros_until)?;
-        self.zeros_until = until;
+        while self.zeros_until < until {
+            let zeros = ZEROS.get(self.zeros_until as usize % WRITE_BYTES..).unwrap_or(&ZEROS);
+            self.file.write_all_at(zeros, self.zeros_until)?;
+            self.zeros_until += zeros.len() as u64;
+        }
         Ok(())
     }
 }
