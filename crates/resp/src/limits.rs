@@ -58,8 +58,6 @@ pub(crate) const RETRIES_MAX: u32 = u32::MAX;
 /// commands is to split it. The fallback for an increment or a TTL change is to let the store apply
 /// it directly.
 pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
-/// How often a cluster node chooses the node for a transaction that keeps conflicting.
-pub(crate) const PLACEMENT_ATTEMPTS_MAX: u32 = 3;
 /// How far `TIME` may run ahead of the store clock in order to keep increasing.
 pub(crate) const TIME_LEAD_MICROS_MAX: i64 = 5_000_000;
 /// The time limit for `KEYS` or `DBSIZE` outside a transaction.
@@ -69,8 +67,11 @@ pub(crate) const REPLIES_BYTES_MAX: usize = 64 << 20;
 
 /// For each write in a forwarded transaction, the leader logs up to this much of the replies to reads.
 pub(crate) const LOGGED_READ_BYTES_PER_WRITE: usize = 4 << 10;
-/// The limit on the total of those replies, which keeps them well within the size of a receipt.
+/// The limit on the total of those replies.
 pub(crate) const LOGGED_READ_BYTES_MAX: usize = 256 << 10;
+/// The limit for a pipeline that has conflicted on its follower. The rest of a receipt is left for
+/// the replies to writes.
+pub(crate) const CONTENDED_READ_BYTES_MAX: usize = kvstore_types::Receipt::BYTES_MAX / 4 * 3;
 
 /// The number of keys that one `SCAN` examines, unless `COUNT` asks for more.
 pub(crate) const SCAN_KEYS_MIN: usize = 1_000;

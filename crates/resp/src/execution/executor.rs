@@ -33,8 +33,6 @@ pub(crate) struct Executor<'a> {
     pub(crate) may_have_written: bool,
     /// Canceling this prevents the writes that have not been submitted yet.
     pub(crate) withdrawn: Option<CancellationToken>,
-    /// Whether a transaction has conflicted on this follower, so that the rest go to the leader.
-    pub(super) has_conflicted: bool,
     /// The remaining work, which runs from the last element to the first.
     pub(super) pending: SmallVec<[(Operations, ExecutionMode); 1]>,
     /// The view of the last read, which keeps its values reserved while they are sent.
@@ -75,7 +73,6 @@ impl<'a> Executor<'a> {
             is_abandoned: false,
             may_have_written: false,
             withdrawn: None,
-            has_conflicted: false,
             pending: SmallVec::new(),
             view: None,
         }

@@ -1,13 +1,10 @@
-//! Chooses the node that runs a transaction, and runs the transactions of other nodes.
-//!
-//! A follower hands its write transactions to the leader. There they wait for the same key locks as
-//! the leader's own clients and share their commits. A transaction that ran on the follower would
-//! nearly always conflict if other nodes write its keys frequently.
+//! Runs a transaction on the node that `placement.rs` chooses, and runs the transactions of other
+//! nodes.
 //!
 //! The leader logs the replies of a forwarded transaction, so that they survive a lost connection.
-//! It therefore declines a transaction with large reads, which the follower then runs itself. If
-//! that conflicts, the leader runs the operations up to the first large read, and the follower
-//! continues from there.
+//! It therefore declines a transaction with large reads, unless that has already conflicted on the
+//! follower. A pipeline then ends before its replies outgrow a receipt, and the follower sends the
+//! rest again.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -30,66 +27,65 @@ use crate::{
         },
         forwarding_codec::{ForwardedPlan, encode_plan},
         operation::{Operation, Operations},
+        placement::{Affinity, PlacementStep, next_placement},
         transaction::TransactionPlan,
     },
     handler::{
         command::{CommandCall, CommandOrigin},
         properties::{CommandFlag, CommandKind},
     },
-    limits::{PLACEMENT_ATTEMPTS_MAX, RETRIES_BEFORE_FALLBACK, SCRIPT_BYTES_MAX},
+    limits::SCRIPT_BYTES_MAX,
     lua::sha1_hex,
     node::{client::ClientSettings, script_cache::CompiledScript, state::RespNode},
 };
-
-/// The node on which a follower runs a transaction. If its commands have different placements, the
-/// variant that is declared last takes precedence.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Placement {
-    Leader,
-    /// On this node, and on the leader only after a conflict.
-    LocalFirst,
-    /// On this node, because the command depends on this node's state.
-    Local,
-}
 
 impl Executor<'_> {
     /// Runs a transaction on the appropriate node.
     pub(super) async fn transact(&mut self, mut plan: TransactionPlan) -> TransactionOutcome {
         plan.withdrawn.clone_from(&self.withdrawn);
-        if self.session.is_replicated()
-            && let Some(result) = Box::pin(self.transact_in_cluster(&plan)).await
+        if self.session.is_follower()
+            && let Some(outcome) = Box::pin(self.transact_as_follower(&mut plan)).await
         {
-            return result;
+            return outcome;
         }
         self.node.transact(self.session, self.caller, &mut self.client, plan).await
     }
 
-    /// Returns `None` if nothing was applied and the transaction must run on this node. The node is
-    /// chosen again after a conflict, because the leader may have changed.
-    async fn transact_in_cluster(&mut self, plan: &TransactionPlan) -> Option<TransactionOutcome> {
-        for _ in 0..PLACEMENT_ATTEMPTS_MAX {
-            let (origin, forwarded_up_to) = match self.has_conflicted {
-                false => (CommandOrigin::Follower, Placement::Leader),
-                true => (CommandOrigin::FollowerAfterConflict, Placement::LocalFirst),
-            };
-            if self.session.is_follower()
-                && self.node.placement(&plan.operations, &self.client) <= forwarded_up_to
-                && let Some(result) = Box::pin(self.forward(plan, origin)).await
-            {
-                return Some(result);
-            }
-            let can_move = self.session.is_follower() && !self.has_conflicted;
-            let retries = if can_move { 0 } else { RETRIES_BEFORE_FALLBACK };
-            let local = TransactionPlan { retries, ..plan.clone() };
-            match self.node.transact(self.session, self.caller, &mut self.client, local).await {
-                NotApplied(Obstacle::Conflict) => {
-                    self.has_conflicted = true;
-                    Arc::make_mut(&mut self.client).has_large_reads = false;
+    /// Takes the placement steps before [`PlacementStep::Local`]. Returns `None` if that one remains.
+    async fn transact_as_follower(
+        &mut self,
+        plan: &mut TransactionPlan,
+    ) -> Option<TransactionOutcome> {
+        plan.deadline = Some(Instant::now() + self.session.limits().time.lock_wait);
+        let affinity = self.node.affinity(&plan.operations, &self.client);
+        let mut previous = None;
+        loop {
+            let step = next_placement(self.session.is_follower(), affinity, previous);
+            let outcome = match step {
+                PlacementStep::Leader => self.forward(plan, CommandOrigin::Follower).await,
+                PlacementStep::LocalOnce => self.try_locally(plan).await,
+                PlacementStep::LeaderAfterConflict => {
+                    self.forward(plan, CommandOrigin::FollowerAfterConflict).await
                 }
-                result => return Some(result),
+                PlacementStep::Local => return None,
+            };
+            if outcome.is_some() {
+                return outcome;
             }
+            previous = Some(step);
         }
-        None
+    }
+
+    /// Returns `None` after a conflict.
+    async fn try_locally(&mut self, plan: &TransactionPlan) -> Option<TransactionOutcome> {
+        let plan = TransactionPlan { retries: 0, ..plan.clone() };
+        let outcome = self.node.transact(self.session, self.caller, &mut self.client, plan).await;
+        if matches!(outcome, NotApplied(Obstacle::Conflict)) {
+            // Only a commit on this node updates the hint, so it could otherwise stay set forever.
+            Arc::make_mut(&mut self.client).has_large_reads = false;
+            return None;
+        }
+        Some(outcome)
     }
 
     /// Returns `None` if the leader has not applied anything.
@@ -195,31 +191,31 @@ impl RespNode {
         })
     }
 
-    fn placement(&self, operations: &[Operation], client: &ClientSettings) -> Placement {
+    fn affinity(&self, operations: &[Operation], client: &ClientSettings) -> Affinity {
         let of_call = |operation: &Operation, call: &CommandCall| match call.spec.kind {
-            _ if call.spec.has(CommandFlag::Publishes) => Placement::LocalFirst,
-            _ if call.spec.has(CommandFlag::NodeLocal) => Placement::Local,
+            _ if call.spec.has(CommandFlag::Publishes) => Affinity::LocalFirst,
+            _ if call.spec.has(CommandFlag::NodeLocal) => Affinity::Local,
             // Its effect depends on whether the `EXEC` succeeds.
-            _ if call.spec.has(CommandFlag::Selects) && operation.is_exec() => Placement::Local,
-            CommandKind::Session | CommandKind::Listing => Placement::Local,
+            _ if call.spec.has(CommandFlag::Selects) && operation.is_exec() => Affinity::Local,
+            CommandKind::Session | CommandKind::Listing => Affinity::Local,
             CommandKind::Script => match self.script_of(call) {
-                Some(script) if !script.uses_node.load(Ordering::Relaxed) => Placement::Leader,
+                Some(script) if !script.uses_node.load(Ordering::Relaxed) => Affinity::Leader,
                 // The command must also add the script to this node's cache.
-                _ => Placement::LocalFirst,
+                _ => Affinity::LocalFirst,
             },
-            _ => Placement::Leader,
+            _ => Affinity::Leader,
         };
         let expects_large_reads = client.has_large_reads
             && operations.iter().flat_map(Operation::calls).any(|call| !call.spec.writes());
         let least = if operations.iter().any(Operation::may_write) && !expects_large_reads {
-            Placement::Leader
+            Affinity::Leader
         } else {
-            Placement::LocalFirst
+            Affinity::LocalFirst
         };
-        let placements = operations
+        let affinities = operations
             .iter()
             .flat_map(|operation| operation.calls().iter().map(|call| of_call(operation, call)));
-        placements.fold(least, Placement::max)
+        affinities.fold(least, Affinity::max)
     }
 
     /// Returns the cached script of an `EVAL` or `EVALSHA`.

@@ -1,6 +1,8 @@
 //! The encoding of a forwarded transaction. A request starts with a format number, and a leader
 //! declines a format or a command that it does not know.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use kvstore_service::Caller;
 use kvstore_types::{
@@ -57,8 +59,11 @@ pub(crate) fn encode_plan(
     } else {
         put_operations(&mut out, &plan.operations);
     }
-    // Earlier versions neither send nor read this byte.
+    // An earlier version may neither send nor read the remaining fields.
     out.push((plan.origin == CommandOrigin::Follower).into());
+    if let Some(deadline) = plan.deadline {
+        out.put_varint(deadline.saturating_duration_since(Instant::now()).as_millis() as u64);
+    }
     out.into()
 }
 
@@ -76,14 +81,17 @@ impl ForwardedPlan {
                 .collect(),
             _ => take_operations(body, layout, rest)?,
         };
-        let origin = if rest.starts_with(&[1]) {
+        let is_first_attempt = rest.take_u8().ok();
+        let time_left = rest.take_varint().ok().map(Duration::from_millis);
+        let origin = if is_first_attempt == Some(1) {
             CommandOrigin::Follower
         } else {
             CommandOrigin::FollowerAfterConflict
         };
         let plan = TransactionPlan {
             // An earlier version expects all results.
-            may_end_early: operations.len() > 1 && !rest.is_empty(),
+            may_end_early: operations.len() > 1 && is_first_attempt.is_some(),
+            deadline: time_left.and_then(|time| Instant::now().checked_add(time)),
             is_removal_batch: layout == REMOVAL_BATCH,
             origin,
             ..TransactionPlan::new(Operations::new(operations), retries)
@@ -123,5 +131,40 @@ fn take_operations(
         COMMANDS | REMOVAL_BATCH => Ok(calls.into_iter().map(Operation::Command).collect()),
         EXEC => Ok(vec![Operation::Exec(calls, watched)]),
         _ => Err(INVALID),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_gets_the_rest_of_the_deadline_unless_the_follower_is_older() {
+        let (_, spec) = COMMAND_TABLE.find(b"incr").unwrap();
+        let call = CommandCall { spec, arguments: [Bytes::from("n")].into_iter().collect() };
+        let operations = Operations::new(vec![Operation::Command(call); 2]);
+        let plan = TransactionPlan {
+            origin: CommandOrigin::Follower,
+            ..TransactionPlan::new(operations, 1)
+        };
+        let encode = |deadline| {
+            let database = DatabaseNumber::all().next().unwrap();
+            encode_plan(
+                Caller::anonymous(),
+                database,
+                &TransactionPlan { deadline, ..plan.clone() },
+            )
+        };
+        let decode = |body: &Bytes| ForwardedPlan::decode(body).unwrap().plan;
+        let (older, hour) = (encode(None), Duration::from_secs(3_600));
+        let current = encode(Some(Instant::now() + hour));
+        assert!(current.starts_with(&older), "a release may only append fields");
+        assert_eq!(decode(&older).deadline, None);
+        let left = decode(&current).deadline.unwrap() - Instant::now();
+        assert!((hour / 2..=hour).contains(&left), "{left:?}");
+        for body in [&older, &current] {
+            assert_eq!((decode(body).origin, decode(body).may_end_early), (plan.origin, true));
+        }
+        assert!(!decode(&older.slice(..older.len() - 1)).may_end_early);
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod forwarding;
 pub(crate) mod forwarding_codec;
 pub(crate) mod operation;
 mod peer_requests;
+mod placement;
 pub(crate) mod reads;
 mod response_codec;
 pub(crate) mod transaction;

@@ -22,8 +22,8 @@ use crate::{
         deadline::Deadline,
     },
     limits::{
-        LOGGED_READ_BYTES_MAX, LOGGED_READ_BYTES_PER_WRITE, PREFETCHED_COMMANDS_MAX,
-        REMOVAL_BATCH_ELEMENTS,
+        CONTENDED_READ_BYTES_MAX, LOGGED_READ_BYTES_MAX, LOGGED_READ_BYTES_PER_WRITE,
+        PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS,
     },
     node::{client::ClientSettings, state::RespNode},
 };
@@ -38,6 +38,8 @@ pub(crate) struct TransactionPlan {
     pub(crate) may_end_early: bool,
     pub(crate) origin: CommandOrigin,
     pub(crate) retries: u32,
+    /// The deadline for waiting and retrying, if it has started on a follower.
+    pub(crate) deadline: Option<Instant>,
     /// The ID under which a follower expects the results in the log.
     pub(crate) forward_id: Option<ForwardId>,
     /// Once this is canceled, no further attempt starts.
@@ -52,6 +54,7 @@ impl TransactionPlan {
             is_removal_batch: false,
             origin: CommandOrigin::Client,
             retries,
+            deadline: None,
             forward_id: None,
             withdrawn: None,
         }
@@ -79,7 +82,7 @@ impl TransactionPlan {
         });
         let mut results = SmallVec::with_capacity(self.operations.len());
         let mut wire_bytes = 0;
-        let ends_at_large_reads =
+        let must_fit_receipt =
             self.may_end_early && self.origin == CommandOrigin::FollowerAfterConflict;
         'all: for operations in self.operations.chunks(PREFETCHED_COMMANDS_MAX) {
             prefetch_members(context, operations.iter().flat_map(Operation::calls));
@@ -99,7 +102,10 @@ impl TransactionPlan {
                     {
                         return Err(error.into());
                     }
-                    result if ends_at_large_reads && has_large_reads(context.state) => {
+                    result
+                        if must_fit_receipt
+                            && context.state.read_reply_bytes > CONTENDED_READ_BYTES_MAX =>
+                    {
                         // The follower runs every operation that has no result, so only a read may
                         // be left out. Without an earlier write, nothing is logged anyway.
                         if writes == 0 || context.state.writes > writes {
@@ -165,6 +171,7 @@ impl RespNode {
             retries: plan.retries,
             is_divisible: plan.is_divisible(),
             is_pipeline: plan.operations.len() > 1,
+            deadline: plan.deadline,
         };
         let replies_early = mutant::is_enabled("read-before-sync")
             && !plan.operations.iter().all(Operation::may_write);

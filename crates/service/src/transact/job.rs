@@ -49,6 +49,9 @@ pub struct TransactionSpec {
     /// Whether the transaction consists of independent operations. It then fails instead of reading
     /// many large values, so that the caller can split it.
     pub is_pipeline: bool,
+    /// The deadline for waiting for locks, threads and retries. By default it is set on first use,
+    /// so that a group reads the clock once for all of its jobs.
+    pub deadline: Option<Instant>,
 }
 
 impl TransactionSpec {
@@ -62,6 +65,7 @@ impl TransactionSpec {
             retries: u32::MAX,
             is_divisible: false,
             is_pipeline: false,
+            deadline: None,
         }
     }
 }
@@ -103,8 +107,6 @@ pub(super) struct Job<W: ?Sized> {
     pub(super) id: u64,
     pub(super) spec: TransactionSpec,
     pub(super) state: JobState,
-    /// Set on first use, so that a group reads the clock once for all of its jobs.
-    pub(super) deadline: Option<Instant>,
     /// The keys that the latest attempt used.
     pub(super) usage: KeyUsage,
     /// Set if the attempt has ended earlier for this job than for its group.
@@ -115,9 +117,8 @@ pub(super) struct Job<W: ?Sized> {
 }
 
 impl Job<dyn TransactionWork> {
-    /// Returns the deadline for waiting for locks, threads and retries.
     pub(super) fn deadline(&mut self, now: Instant, limits: &TimeLimits) -> Instant {
-        *self.deadline.get_or_insert_with(|| now + limits.lock_wait)
+        *self.spec.deadline.get_or_insert_with(|| now + limits.lock_wait)
     }
 
     /// Returns `None` if the job's outcome depends on the commit.

@@ -77,7 +77,6 @@ impl TransactionManager {
             id: self.service.transactions.locks.next_id(),
             state: JobState { mode, conflicts: 0, conflicts_max: spec.retries, has_written: false },
             spec,
-            deadline: None,
             usage: KeyUsage::default(),
             outcome: None,
             lock_owner: None,

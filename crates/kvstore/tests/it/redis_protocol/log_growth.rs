@@ -1,5 +1,7 @@
 //! The log grows with writes, and not with the reads next to them.
 
+use std::collections::HashSet;
+
 use super::{
     collections::{
         fixtures::{succeed, with_workers},
@@ -11,7 +13,7 @@ use crate::support::running::{ServerProcess, eventually};
 
 #[test]
 fn reads_on_a_cluster_follower_are_not_logged() {
-    on_a_cluster(&[reads_of_every_kind_are_not_logged, conflicting_pipeline_is_split_in_order]);
+    on_a_cluster(&[reads_of_every_kind_are_not_logged, conflicting_pipeline_takes_few_commits]);
 }
 
 const PADDING_BYTES: f64 = 500_000.0;
@@ -75,27 +77,38 @@ fn reads_of_every_kind_are_not_logged(nodes: &[&ServerProcess]) {
     }
 }
 
-/// The leader's clients keep writing one of the keys, so the follower cannot run the pipeline itself.
-fn conflicting_pipeline_is_split_in_order(nodes: &[&ServerProcess]) {
+/// Other clients keep writing one of the keys, so the follower cannot run the pipeline itself. The
+/// leader then logs its reads, and ends a commit only before they outgrow a receipt.
+fn conflicting_pipeline_takes_few_commits(nodes: &[&ServerProcess]) {
     let (leader, follower) = (nodes.first().expect("a node"), nodes.last().expect("a node"));
     let mut wire = RespClient::connect(follower);
-    let value = "v".repeat(100_000);
-    succeed(&mut wire, &format!("SET s {value}; SET hot 1"));
-    let mut mark = padded_log_bytes(follower);
-    let writers = [(); 3].map(|()| {
-        let mut wire = RespClient::connect(leader);
-        move || drop(succeed(&mut wire, "SET hot 1; INCR writes"))
-    });
-    with_workers(writers, || {
-        for round in 0..10 {
-            let step = |n| format!(":{n}; [{value} {n}]; :1; :{n}; {value}");
-            let commands = ["INCR n; MGET s n; INCRBY hot 0; HINCRBY h f 1; GET s"; 3].join("; ");
-            assert!(wire.query(&commands) == [1, 2, 3].map(|n| step(round * 3 + n)).join("; "));
+    for (value_bytes, steps, commits_max) in [(100, 60, 1), (5_000, 60, 1), (100_000, 10, 5)] {
+        for contended_node in [leader, follower] {
+            let value = "v".repeat(value_bytes);
+            succeed(&mut wire, &format!("SET s {value}; SET hot 1"));
+            let writers = [(); 3].map(|()| {
+                let mut wire = RespClient::connect(contended_node);
+                move || drop(succeed(&mut wire, "SET hot 1; INCR writes"))
+            });
+            with_workers(writers, || {
+                for _ in 0..3 {
+                    succeed(&mut wire, "DEL n");
+                    let step = |n| format!("INCR n; MGET s n; INCRBY hot 0; SET step:{n} 1; GET s");
+                    let reply = |n| format!(":{n}; [{value} {n}]; :1; +OK; {value}");
+                    let [commands, replies] = [&step as &dyn Fn(usize) -> String, &reply]
+                        .map(|text| Vec::from_iter((1..=steps).map(text)).join("; "));
+                    assert!(wire.query(&commands) == replies, "{value_bytes} bytes");
+                    let revision = |n| {
+                        let response = follower.http_get(&format!("/kv-store/v1/kv/step:{n}/"));
+                        let etag = response.lines().find(|line| line.starts_with("etag"));
+                        etag.expect("a revision").to_owned()
+                    };
+                    let commits = HashSet::<String>::from_iter((1..=steps).map(revision)).len();
+                    assert!(commits <= commits_max, "{commits} commits for {value_bytes} bytes");
+                }
+            });
         }
-    });
-    let writes: f64 = wire.query("GET writes").parse().expect("a number");
-    let logged = logged_since(follower, &mut mark);
-    assert!(logged < 100_000.0 + writes * 400.0, "{logged} bytes next to {writes} other writes");
+    }
 }
 
 #[test]
