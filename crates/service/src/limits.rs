@@ -57,6 +57,8 @@ pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
 pub(crate) const INLINE_TIME_STEPS: usize = 64;
 /// The maximum number of value bytes that commands may parse on an async worker thread.
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
+/// The higher limit for values that commands only return or store again, as `EXPIRE` does.
+pub(crate) const INLINE_COPIED_BYTES_MAX: usize = 1 << 20;
 /// A group of transactions runs on an async worker thread only if it processes at most this many
 /// bytes in the worst case.
 pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;
@@ -93,6 +95,10 @@ pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
 pub(crate) const PART_CACHE_BYTES_MAX: usize = 4 << 20;
 /// The number of checked tree pages that a view keeps.
 pub(crate) const CHECKED_PAGES_MAX: usize = 112;
+/// The number of inline heads whose elements a view remembers.
+pub(crate) const SPLIT_HEADS_MAX: usize = 16;
+/// An inline head with fewer elements is cheaper to split again than to remember.
+pub(crate) const SPLIT_HEAD_ELEMENTS_MIN: usize = 8;
 /// A page of elements ends once its JSON has this size.
 pub(crate) const ELEMENTS_PAGE_BYTES_MAX: usize = 1 << 20;
 /// The number of members that a page of a scan has at most, unless many of them share a score.

@@ -82,24 +82,24 @@ macro_rules! commands {
 
 /// `GET` and `SET` must come first, because `CommandTable::find` hard-codes their indexes.
 const SPECS: &[CommandSpec] = commands! {
-    "get"           2 Get      First    Value   [Opaque Lookup] strings::get;
-    "set"          -3 Write    First    Value   [] strings::set,
+    "get"           2 Get      First    Bytes   [Lookup] strings::get;
+    "set"          -3 Write    First    Bytes   [] strings::set,
         needs: strings::set_needs, puts: strings::set_puts;
     "setex"         4 Write    First    Nothing [] strings::setex,
         puts: |arguments, now, put| strings::expiring_put(expiry::EX, arguments, now, put);
     "psetex"        4 Write    First    Nothing [] strings::psetex,
         puts: |arguments, now, put| strings::expiring_put(expiry::PX, arguments, now, put);
     "setnx"         3 Write    First    Header  [] strings::setnx;
-    "getset"        3 Write    First    Value   [] strings::getset;
-    "getdel"        2 Write    First    Value   [OnlyRemoves] strings::getdel;
-    "getex"        -2 Write    First    Value   [] strings::getex;
-    "mget"         -2 Read     All      Value   [Opaque Lookup] strings::mget;
+    "getset"        3 Write    First    Bytes   [] strings::getset;
+    "getdel"        2 Write    First    Bytes   [OnlyRemoves] strings::getdel;
+    "getex"        -2 Write    First    Bytes   [] strings::getex;
+    "mget"         -2 Read     All      Bytes   [Lookup] strings::mget;
     "mset"         -3 Write    Pairs    Nothing [] strings::mset, puts: strings::mset_puts;
     "msetnx"       -3 Write    Pairs    Header  [] strings::msetnx;
     "append"        3 Write    First    Value   [] strings::append;
-    "strlen"        2 Read     First    Value   [Opaque] strings::strlen;
-    "getrange"      4 Read     First    Value   [Opaque] strings::getrange;
-    "substr"        4 Read     First    Value   [Opaque] strings::getrange;
+    "strlen"        2 Read     First    Bytes   [] strings::strlen;
+    "getrange"      4 Read     First    Bytes   [] strings::getrange;
+    "substr"        4 Read     First    Bytes   [] strings::getrange;
     "setrange"      4 Write    First    Value   [] strings::setrange, steps: strings::setrange_steps;
     "incr"          2 Write    First    Value   [] |context, arguments| counters::increment(context, 1, arguments),
         patch: |arguments, _| counters::patch(1, arguments);
@@ -113,7 +113,7 @@ const SPECS: &[CommandSpec] = commands! {
     "bitfield"     -2 Write    First    Value   [] bitfield::bitfield;
     "bitfield_ro"  -2 Read     First    Value   [] bitfield::bitfield_ro;
     "setbit"        4 Write    First    Value   [] bitfield::single_bit;
-    "getbit"        3 Read     First    Value   [Opaque] bitfield::single_bit;
+    "getbit"        3 Read     First    Bytes   [] bitfield::single_bit;
     "bitcount"     -2 Read     First    Value   [] bitmaps::bitcount;
     "bitpos"       -3 Read     First    Value   [] bitmaps::bitpos;
     "bitop"        -4 Write    AllButFirst Value [] bitmaps::bitop;
@@ -125,8 +125,8 @@ const SPECS: &[CommandSpec] = commands! {
     "unlink"       -2 Write    All      Header  [Deletes OnlyRemoves] keys::del;
     "exists"       -2 Read     All      Header  [IgnoresValue] keys::exists;
     "touch"        -2 Read     All      Header  [IgnoresValue] keys::exists;
-    "type"          2 Read     First    Value   [IgnoresValue Opaque] keys::type_of;
-    "object"       -2 Read     Second   Value   [IgnoresValue Opaque] keys::object, subcommands: &keys::OBJECT;
+    "type"          2 Read     First    Bytes   [IgnoresValue] keys::type_of;
+    "object"       -2 Read     Second   Bytes   [IgnoresValue] keys::object, subcommands: &keys::OBJECT;
     "rename"        3 Write    FirstTwo Value   [] keys::rename;
     "renamenx"      3 Write    FirstTwo Value   [] keys::renamenx;
     "copy"         -3 CrossDb  FirstTwo Header  [] keys::copy;
@@ -138,17 +138,17 @@ const SPECS: &[CommandSpec] = commands! {
     "flushdb"      -1 Flush    None     Nothing [NodeLocal OnlyRemoves] |context, arguments| scan::flush(context, false, arguments);
     "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] |context, arguments| scan::flush(context, true, arguments);
 
-    "expire"       -3 Write    First    Value   [IgnoresValue] |context, arguments| expiry::expire(context, "expire", expiry::EX, arguments),
+    "expire"       -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "expire", expiry::EX, arguments),
         patch: |arguments, now| expiry::patch(expiry::EX, arguments, now);
-    "pexpire"      -3 Write    First    Value   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpire", expiry::PX, arguments),
+    "pexpire"      -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpire", expiry::PX, arguments),
         patch: |arguments, now| expiry::patch(expiry::PX, arguments, now);
-    "expireat"     -3 Write    First    Value   [IgnoresValue] |context, arguments| expiry::expire(context, "expireat", expiry::EXAT, arguments);
-    "pexpireat"    -3 Write    First    Value   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpireat", expiry::PXAT, arguments);
+    "expireat"     -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "expireat", expiry::EXAT, arguments);
+    "pexpireat"    -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpireat", expiry::PXAT, arguments);
     "ttl"           2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::EX, arguments);
     "pttl"          2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::PX, arguments);
     "expiretime"    2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::EXAT, arguments);
     "pexpiretime"   2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::PXAT, arguments);
-    "persist"       2 Write    First    Value   [IgnoresValue] expiry::persist;
+    "persist"       2 Write    First    Bytes   [IgnoresValue] expiry::persist;
 
     "hset"         -4 Write    First    Value   [Hash] |context, arguments| hashes::hset(context, "hset", arguments),
         member: (1, MemberUse::Edit);

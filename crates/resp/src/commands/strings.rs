@@ -80,7 +80,7 @@ pub(super) fn set_needs(arguments: &[Bytes]) -> ReadRequirement {
     let has =
         |name: &[u8]| arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(name));
     if has(b"get") {
-        ReadRequirement::Value
+        ReadRequirement::Bytes
     } else if has(b"nx") || has(b"xx") || has(b"keepttl") {
         ReadRequirement::Header
     } else {

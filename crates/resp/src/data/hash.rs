@@ -260,3 +260,49 @@ impl<'de> Visitor<'de> for HashParser<'_> {
         Ok(fields)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kvstore_types::Value;
+
+    use super::*;
+    use crate::protocol::numbers::Float;
+
+    /// The commit relies on this instead of validating the document.
+    #[test]
+    fn every_pair_of_edits_keeps_a_document_valid() {
+        let texts: [&[u8]; 8] = [
+            b"",
+            b"a",
+            b"n",
+            b"\"\\",
+            b"\0\n",
+            "\u{e9}\u{10ffff}".as_bytes(),
+            b"\xff",
+            b"\xed\xa0\x80",
+        ];
+        let sums = ["0", "-0", "-7", ".5", "1e-17", "1e99", "-1.7e308"]
+            .map(|text| Float::parse(text.as_bytes()).unwrap().plus(Float::ZERO).unwrap());
+        let edits = Vec::from_iter(
+            texts
+                .iter()
+                .flat_map(|field| (0..=texts.len() + sums.len()).map(move |kind| (field, kind))),
+        );
+        for document in [r#"{"a":"1"}"#, r#" {"\u0061": "1", "n": 1, "\u00e9": {"a": [null]}}"#] {
+            let (bytes, media_type) = (document.into(), Some(MediaType::json()));
+            let stored = TransactionValue { bytes, media_type, ttl: None };
+            for pair in edits.iter().flat_map(|first| edits.iter().map(move |next| [first, next])) {
+                let mut hash = RedisHash::parse(&stored, &mut |_| Ok(())).unwrap();
+                for (field, kind) in pair {
+                    match texts.get(*kind).ok_or_else(|| sums.get(kind - texts.len())) {
+                        Ok(value) => _ = hash.set(field, value),
+                        Err(Some(sum)) => hash.set_number(field, sum),
+                        Err(None) => _ = hash.remove(field),
+                    }
+                }
+                let checked = Value::new(hash.to_json(), Some(MediaType::json()));
+                assert!(hash.len() == 0 || checked.is_ok(), "{document}, {pair:?}: {checked:?}");
+            }
+        }
+    }
+}

@@ -13,9 +13,7 @@ use kvstore_service::{
     Budget, Collection, Permission, RejectionReason, Reservation, TransactionValue,
     TransactionView, ViewError,
 };
-use kvstore_types::{
-    CollectionKind, Key, MediaType, Projection, limits::HASH_CONVERTED_FIELDS_MAX,
-};
+use kvstore_types::{CollectionKind, Key, Projection, limits::HASH_CONVERTED_FIELDS_MAX};
 
 use crate::{data::hash::RedisHash, error::CommandError, limits::DEFERRED_FIELDS_MAX};
 
@@ -171,8 +169,7 @@ impl OpenHash {
             if is_large(view, length) && self.write_paged(view, key, |_, _| Ok(()))?.is_some() {
                 0
             } else {
-                let media_type = Some(MediaType::json());
-                view.put(key, TransactionValue { bytes, media_type, ttl }).map(|()| length)?
+                view.put_edited_json(key, bytes, ttl).map(|()| length)?
             }
         };
         (self.hash.is_changed, self.growth_bytes) = (false, 0);

@@ -184,7 +184,7 @@ fn pool_for<'a>(
         if spec.options.is_slow.map_or(is_listing, |is_slow| is_slow(arguments)) {
             return Some(ReadPool::Listing);
         }
-        if spec.read_requirement == ReadRequirement::Value && !spec.has(CommandFlag::Opaque) {
+        if spec.read_requirement == ReadRequirement::Value {
             steps += call.steps();
         }
     }

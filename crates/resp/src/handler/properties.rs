@@ -71,8 +71,6 @@ pub(crate) enum CommandFlag {
     Hash,
     /// Depends only on the existence, type or TTL of its keys.
     IgnoresValue,
-    /// Does not parse its values, so it is fast even if they are large.
-    Opaque,
     /// Counts toward the keyspace hits and misses of `INFO`.
     Lookup,
     /// Removes a range of elements, in batches if it is large.

@@ -48,9 +48,21 @@ impl Collection {
         if CollectionKind::of(value.media_type.as_ref()) != Some(kind) {
             return Err(ViewError::WrongType);
         }
-        let head = CollectionHead::decode(kind, &value.bytes).map_err(|problem| {
-            ServiceError::from(StoreError::Corrupt(format!("the head of {key:?}: {problem}")))
-        })?;
+        let known = view.parts.split_heads.get(&value.bytes);
+        let head = match known.and_then(|it| CollectionHead::split(kind, &value.bytes, Some(it))) {
+            Some(head) => head,
+            None => {
+                let head = CollectionHead::decode(kind, &value.bytes).map_err(|problem| {
+                    ServiceError::from(StoreError::Corrupt(format!(
+                        "the head of {key:?}: {problem}"
+                    )))
+                })?;
+                if view.is_transaction() {
+                    view.parts.split_heads.insert(&value.bytes, &head);
+                }
+                head
+            }
+        };
         Ok(Self { key, kind, head, ttl: value.ttl, exists: true, is_changed: false })
     }
 
@@ -331,6 +343,7 @@ impl Collection {
             self.make_paged(view)?;
             bytes = self.head.encode(self.kind);
         }
+        view.parts.split_heads.insert(&bytes, &self.head);
         let media_type = Some(self.kind.media_type());
         view.put(&self.key, TransactionValue { bytes, media_type, ttl: self.ttl })
     }

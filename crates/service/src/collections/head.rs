@@ -154,7 +154,7 @@ impl CollectionHead {
         if let Some(rest) = bytes.strip_prefix(PAGED_START.as_bytes()) {
             return Self::decode_paged(kind, rest).ok_or_else(|| "it is malformed".into());
         }
-        if let Some(head) = Self::split(kind, bytes) {
+        if let Some(head) = Self::split(kind, bytes, None) {
             return Ok(head);
         }
         let (elements, last_key) = parse_inline(kind, bytes)?;
@@ -191,11 +191,22 @@ impl CollectionHead {
     }
 
     /// Opens an inline head without decoding its elements, if it has the layout of [`Self::encode`].
-    fn split(kind: CollectionKind, bytes: &Bytes) -> Option<Self> {
+    /// `known` must be the elements of this head.
+    pub(super) fn split(
+        kind: CollectionKind,
+        bytes: &Bytes,
+        known: Option<InlineElements>,
+    ) -> Option<Self> {
         let mut rest = &bytes[..];
         let length = usize::from(u8::try_from(take_number(&mut rest, b"{\"length\":")?).ok()?);
         let array = bytes.slice_ref(rest.strip_prefix(b",\"elements\":[")?);
-        let (elements, rest) = InlineElements::split(&array, length)?;
+        let (elements, rest) = match known {
+            Some(known) => {
+                let rest = array.strip_prefix(known.text())?.strip_prefix(b"]")?;
+                (known, rest)
+            }
+            None => InlineElements::split(&array, length)?,
+        };
         let last_key = match (kind, rest) {
             (CollectionKind::Stream, _) => {
                 parse_stream_id(rest.strip_prefix(b",\"last_id\":\"")?.strip_suffix(b"\"}")?, 0)?

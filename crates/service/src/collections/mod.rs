@@ -39,6 +39,7 @@ mod prefetch;
 mod requests;
 mod scan;
 mod settings;
+mod split_heads;
 mod staging;
 #[cfg(test)]
 mod tests;
@@ -66,5 +67,6 @@ pub(crate) use self::{
         AFTER_PARTS, BEFORE_PARTS, TreeId, is_part, is_staged_head, name_record_key,
         name_record_keys,
     },
+    split_heads::SplitHeads,
     watched::{AssembledPage, WatchedDocuments},
 };

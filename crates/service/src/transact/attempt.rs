@@ -238,7 +238,9 @@ fn pool_for<'a>(
     view: &TransactionView,
     jobs: &[TransactionJob],
 ) -> Option<&'a ThreadPool> {
-    let is_heavy = view.is_heavy(jobs.iter().map(|job| job.spec.steps).sum());
+    let declared = jobs.iter().flat_map(|job| &job.spec.keys);
+    let parsed = declared.filter(|(_, need)| *need == ReadRequirement::Value).map(|(key, _)| key);
+    let is_heavy = view.is_heavy_write(jobs.iter().map(|job| job.spec.steps).sum(), parsed);
     match jobs.iter().map(|job| job.state.mode).max()? {
         _ if view.snapshot.is_some() => Some(&threads.blocking),
         JobMode::Quick => is_heavy.then_some(&threads.heavy_writes),
@@ -267,10 +269,10 @@ fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)> {
     let mut reads = Vec::with_capacity(count);
     let declared = || jobs.iter().flat_map(|job| &job.spec.keys);
     let mut seen = HashSet::with_capacity(count);
-    for (requirement, projection) in
-        [(ReadRequirement::Value, Projection::Full), (ReadRequirement::Header, Projection::Header)]
+    for (least, projection) in
+        [(ReadRequirement::Bytes, Projection::Full), (ReadRequirement::Header, Projection::Header)]
     {
-        for (key, _) in declared().filter(|(_, need)| *need == requirement) {
+        for (key, _) in declared().filter(|(_, need)| *need >= least) {
             if seen.insert(key) {
                 reads.push((key, projection));
             }

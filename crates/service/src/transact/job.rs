@@ -25,7 +25,9 @@ pub enum ReadRequirement {
     Nothing,
     /// The transaction needs the key's existence, media type or expiry.
     Header,
-    /// The transaction needs the value.
+    /// The transaction returns or stores the value without parsing it.
+    Bytes,
+    /// The transaction may parse the value.
     Value,
 }
 

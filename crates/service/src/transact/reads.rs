@@ -129,7 +129,7 @@ impl Session<'_> {
         may_split: bool,
     ) -> Result<(), ServiceError> {
         assert!(std::ptr::eq(self.caller, &*view.caller), "the view has another caller");
-        let needs_values = keys.iter().any(|(_, need)| *need == ReadRequirement::Value);
+        let needs_values = keys.iter().any(|(_, need)| *need >= ReadRequirement::Bytes);
         let projection = if needs_values { Projection::Full } else { Projection::Header };
         let mut distinct = SmallVec::<[Key; 1]>::with_capacity(keys.len());
         for (key, _) in keys {

@@ -44,6 +44,8 @@ pub(super) struct KeySlot {
     pub(super) stored: Option<Option<Entry>>,
     pub(super) dependency: ReadDependency,
     pub(super) change: Option<BufferedWrite>,
+    /// The latest pending value that is known to be valid JSON.
+    valid_json: Option<Bytes>,
     /// The number of the last job that used the key.
     pub(super) last_job: usize,
     /// The nesting depth of the innermost savepoint whose undo log covers the slot, or 0 for none.
@@ -57,6 +59,7 @@ impl KeySlot {
             stored,
             dependency: ReadDependency::Nothing,
             change: None,
+            valid_json: None,
             last_job: 0,
             saved_at_depth: 0,
         }
@@ -66,7 +69,29 @@ impl KeySlot {
         self.stored.as_ref()?.as_ref()
     }
 
+    /// Returns whether the transaction sees no value, or JSON that needs no validation.
+    pub(super) fn is_missing_or_valid_json(&self) -> bool {
+        let is_json = |it: &Option<MediaType>| it.as_ref().is_some_and(MediaType::is_json);
+        let stored_json = self.entry().filter(|entry| is_json(&entry.media_type));
+        match &self.change {
+            None => self.entry().is_none() || stored_json.is_some(),
+            Some(None) => true,
+            // These buffers are kept alive, so no other value can have their address.
+            Some(Some(value)) => {
+                let mut valid =
+                    self.valid_json.iter().chain(stored_json.and_then(|it| it.value.as_ref()));
+                is_json(&value.media_type)
+                    && valid.any(|bytes| std::ptr::eq(&**bytes, &*value.bytes))
+            }
+        }
+    }
+
+    pub(super) fn mark_as_valid_json(&mut self) {
+        self.valid_json = self.change.iter().flatten().next().map(|value| value.bytes.clone());
+    }
+
     pub(super) fn into_item(self) -> Option<Item> {
+        let is_valid = self.is_missing_or_valid_json();
         let header = self.stored.flatten().map(|entry| entry.header);
         let condition = match (self.dependency, header) {
             (ReadDependency::Nothing, _) => None,
@@ -80,6 +105,7 @@ impl KeySlot {
             Some(Some(TransactionValue { bytes, media_type, ttl })) => {
                 let value = match media_type {
                     None => bytes.into(),
+                    _ if is_valid => Value::from_stored(bytes, media_type),
                     _ => Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into()),
                 };
                 let depends_on_revision = self.dependency == ReadDependency::Revision;

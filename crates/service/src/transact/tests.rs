@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt;
 use kvstore_storage::{Budget, Store, SystemClock, TimeLimits};
-use kvstore_types::{Consistency, Entry, KeyRange, Projection, RangeQuery, Revision};
+use kvstore_types::{Consistency, Entry, KeyRange, MediaType, Projection, RangeQuery, Revision};
 
 use super::*;
 use crate::{ResourceDemand, Service, ServiceLimits};
@@ -214,4 +214,69 @@ async fn snapshot_begins_only_when_its_thread_is_free() {
     };
     let (found, ()) = tokio::join!(biased; read, write);
     assert!(found.unwrap());
+}
+
+#[tokio::test]
+async fn only_values_that_are_parsed_keep_transactions_from_sharing_a_commit() {
+    for (need, bytes, is_shared) in [
+        (ReadRequirement::Value, 4 << 10, true),
+        (ReadRequirement::Value, 40 << 10, false),
+        (ReadRequirement::Bytes, 40 << 10, true),
+        (ReadRequirement::Bytes, 600 << 10, false),
+    ] {
+        let fixture = TransactionFixture::new();
+        let rewrite = |name| {
+            let keys = [(key(name), need)].into_iter().collect();
+            let spec = TransactionSpec {
+                keys,
+                ..TransactionSpec::new(Arc::clone(Caller::unrestricted()), [])
+            };
+            let value = TransactionValue { bytes: vec![0; bytes].into(), ..Default::default() };
+            fixture
+                .transactions
+                .run(spec, JobMode::Quick, move |view| view.put(&key(name), value.clone()))
+        };
+        for _ in 0..2 {
+            assert!(matches!(
+                tokio::join!(rewrite("a"), rewrite("b")),
+                (Ok(Some(Ok(()))), Ok(Some(Ok(()))))
+            ));
+        }
+        let (a, b) = (fixture.entry("a").await.unwrap(), fixture.entry("b").await.unwrap());
+        assert_eq!(a.header.revision == b.header.revision, is_shared, "{need:?}, {bytes}");
+    }
+}
+
+/// Each step stores `{`, which shows whether the commit has validated it.
+#[tokio::test]
+async fn json_skips_validation_only_if_it_was_edited_from_a_valid_document() {
+    fn put(view: &mut TransactionView) -> Result<(), ViewError> {
+        let (bytes, media_type) = (b"{".to_vec().into(), Some(MediaType::json()));
+        view.put(&key("a"), TransactionValue { bytes, media_type, ttl: None })
+    }
+    fn edit(view: &mut TransactionView) -> Result<(), ViewError> {
+        view.put_edited_json(&key("a"), b"{".to_vec().into(), None)
+    }
+    type Steps = fn(&mut TransactionView) -> Result<(), ViewError>;
+    let cases: [(Steps, bool); 6] = [
+        (put, false),
+        (edit, true),
+        (|view| edit(view).and(view.set_ttl(&key("a"), None)).and(edit(view)), true),
+        (|view| put(view).and(edit(view)).and(edit(view)), false),
+        (|view| edit(view).and(put(view)), false),
+        (
+            |view| {
+                put(view)?;
+                let replace = |view: &mut TransactionView| view.delete(&key("a")).and(edit(view));
+                view.atomically(|view| replace(view).and(Err::<(), _>(ViewError::WrongType)))
+                    .or(Ok(()))
+            },
+            false,
+        ),
+    ];
+    for (index, (steps, is_trusted)) in cases.into_iter().enumerate() {
+        let fixture = TransactionFixture::new();
+        fixture.run("a", false, steps).await.unwrap().unwrap();
+        assert_eq!(fixture.entry("a").await.unwrap().media_type.is_some(), is_trusted, "{index}");
+    }
 }

@@ -3,6 +3,7 @@
 //! commits the transaction.
 
 mod clock;
+mod cost;
 mod names;
 mod part_state;
 mod parts;
@@ -19,7 +20,8 @@ use kvstore_storage::{
     TimeLimits,
 };
 use kvstore_types::{
-    Consistency, Entry, ForwardId, Key, Projection, Receipt, Revision, Timestamp, Ttl, WriteBatch,
+    Consistency, Entry, ForwardId, Key, MediaType, Projection, Receipt, Revision, Timestamp, Ttl,
+    WriteBatch,
     limits::{
         BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX, ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX,
         TRANSACTION_KEYS_MAX,
@@ -38,7 +40,7 @@ use super::{
 use crate::{
     Caller, CollectionSettings, DeletionAudit, LongName, Permission, ServiceError,
     collections::{is_paged_head, is_part},
-    limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX, UNRESERVED_BYTES_MAX},
+    limits::UNRESERVED_BYTES_MAX,
     messages,
 };
 
@@ -200,16 +202,6 @@ impl TransactionView {
         self.runtime.is_some()
     }
 
-    /// Returns whether `steps` operations on the values that were read could occupy an async worker
-    /// for too long.
-    #[must_use]
-    pub fn is_heavy(&self, steps: usize) -> bool {
-        let bytes = self.bytes_read();
-        bytes > INLINE_READ_BYTES_MAX
-            || steps.saturating_mul(bytes.saturating_add(steps.saturating_mul(64)))
-                > INLINE_WORK_BYTES_MAX
-    }
-
     /// Returns a declared key with these bytes if it is next in order, which saves building it again.
     pub fn next_key(&self, bytes: &[u8]) -> Option<Key> {
         let has_bytes =
@@ -266,6 +258,22 @@ impl TransactionView {
         self.caller.check_key(Permission::Write, key)?;
         let bytes = self.admit(content.bytes)?;
         self.store_key(key, TransactionValue { bytes, ..content })
+    }
+
+    /// Stores a JSON document that is valid if the key's current value is, or if the key is missing.
+    /// The commit then does not have to parse it again.
+    pub fn put_edited_json(
+        &mut self,
+        key: &Key,
+        bytes: Bytes,
+        ttl: Option<Ttl>,
+    ) -> Result<(), ViewError> {
+        let is_valid = self.find_slot(key).is_some_and(KeySlot::is_missing_or_valid_json);
+        self.put(key, TransactionValue { bytes, media_type: Some(MediaType::json()), ttl })?;
+        if is_valid {
+            self.slot(key)?.1.mark_as_valid_json();
+        }
+        Ok(())
     }
 
     /// Changes the expiry of a key if it exists.
@@ -366,11 +374,6 @@ impl TransactionView {
         self.started = Some(now);
         self.time_limit = time_limit;
         self.parts.slow_reads = 0;
-    }
-
-    /// Returns the total size of the values that were read.
-    fn bytes_read(&self) -> usize {
-        self.slots.iter().filter_map(|slot| slot.entry()?.value.as_ref()).map(Bytes::len).sum()
     }
 
     fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {

@@ -107,6 +107,8 @@ fn only_backends_create_values_without_validation() {
         "crates/embedded/",
         "crates/cluster/",
         "crates/postgres/",
+        // It writes stored documents back, either unchanged or after an edit that keeps them valid.
+        "crates/service/src/transact/slot.rs",
         "tools/conformance/",
     ];
     let mut violations = Vec::new();

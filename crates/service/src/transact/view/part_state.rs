@@ -6,7 +6,7 @@ use bytes::Bytes;
 use foldhash::{HashMap, HashSet};
 use kvstore_types::Key;
 
-use crate::collections::{TreeId, TreePage};
+use crate::collections::{SplitHeads, TreeId, TreePage};
 
 #[derive(Default)]
 pub(crate) struct PartState {
@@ -22,6 +22,7 @@ pub(crate) struct PartState {
     pub(super) fetched: (HashMap<Key, Option<Bytes>>, usize),
     /// Checked pages by their tree and number, including pending writes. A rollback clears them.
     pub(crate) pages: HashMap<(TreeId, u64), (Key, TreePage)>,
+    pub(crate) split_heads: SplitHeads,
     /// The trees that were created in this view, so the store has none of their parts.
     pub(crate) new_trees: HashSet<TreeId>,
     /// A collection of which the view has seen an incomplete commit.

@@ -73,6 +73,11 @@ impl TransactionView {
         self.find_slot(key).and_then(KeySlot::entry).is_some_and(is_paged_entry)
     }
 
+    /// Returns `false` for a read that takes no locks.
+    pub(crate) const fn is_transaction(&self) -> bool {
+        self.job > 0
+    }
+
     #[must_use]
     pub fn has_one_key(&self) -> bool {
         self.slots.len() == 1
