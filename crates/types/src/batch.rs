@@ -4,6 +4,7 @@
 use crate::{
     Edit, Expiry, ForwardId, Header, IdempotencyKey, Key, Page, Patch, Receipt, RequestHash,
     Revision, Timestamp, Ttl, Value,
+    commit_hold::{CommitHold, HoldSlot},
     encoding::Writer,
     limits::{BATCH_ITEMS_MAX, TRANSACTION_KEYS_MAX},
 };
@@ -104,6 +105,7 @@ pub struct WriteBatch {
     receipts: Vec<(ForwardId, Receipt)>,
     request_count: usize,
     listed: Option<Box<(Revision, Vec<Header>)>>,
+    hold: HoldSlot,
 }
 
 /// The reason why a list of items is not a valid batch.
@@ -283,8 +285,15 @@ impl WriteBatch {
 
     fn from_validated(items: Vec<Item>, idempotency: Option<IdempotencyKey>) -> Self {
         let idempotency = idempotency.map(|key| (key, RequestHash::of(&items)));
-        let receipts = Vec::new();
-        Self { items, idempotency, frees_space: false, receipts, request_count: 1, listed: None }
+        Self {
+            items,
+            idempotency,
+            frees_space: false,
+            receipts: Vec::new(),
+            request_count: 1,
+            listed: None,
+            hold: HoldSlot::default(),
+        }
     }
 
     /// Creates a batch that deletes the entries of a page, as a store has returned it. That store
@@ -317,6 +326,29 @@ impl WriteBatch {
     #[must_use]
     pub const fn request_count(&self) -> usize {
         self.request_count
+    }
+
+    /// Announces that another batch is likely to follow as soon as this one has its outcome. `hold`
+    /// is the hold that this batch's predecessor received.
+    #[must_use]
+    pub fn with_successor(self, hold: Option<CommitHold>) -> Self {
+        Self { hold: HoldSlot::new(hold), ..self }
+    }
+
+    /// Returns whether [`Self::with_successor`] was called.
+    #[must_use]
+    pub const fn has_successor(&self) -> bool {
+        self.hold.exists()
+    }
+
+    /// Removes the batch's hold and returns it.
+    pub fn take_hold(&self) -> Option<CommitHold> {
+        self.hold.replace(None)
+    }
+
+    /// Stores a hold for the batch's successor, if it has one.
+    pub fn set_hold(&self, hold: &CommitHold) {
+        self.hold.replace(Some(hold.clone()));
     }
 
     /// Identifies retries of this batch by `hash`, the hash of the request that produced it,

@@ -10,6 +10,7 @@
 pub mod backup;
 mod batch;
 mod collection;
+mod commit_hold;
 mod deprecated;
 pub mod encoding;
 mod entry;
@@ -37,6 +38,7 @@ mod wire_entry;
 
 pub use batch::{BatchError, Condition, Item, Mutation, WriteBatch};
 pub use collection::CollectionKind;
+pub use commit_hold::CommitHold;
 #[expect(deprecated, reason = "the former names must stay available")]
 pub use deprecated::{MemberForm, Unfit, UnfitItem, WireMember, json_fault};
 pub use encoding::DecodeError;

@@ -5,6 +5,9 @@
 //! to every waiter. A batch leaves the queue exactly once: either the committer dequeues it, or it
 //! is withdrawn after a timeout or cancellation. The committer must not depend on engine internals,
 //! and it never reads from disk for a batch whose headers were prefetched.
+//!
+//! After a batch that has a successor, the committer briefly waits for it ([`CommitHold`]). A busy key
+//! would otherwise take part in only every second sync.
 
 use std::{
     sync::{
@@ -12,15 +15,15 @@ use std::{
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::JoinHandle,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use kvstore_storage::{
-    EngineError, RejectionReason, StoreError, WriteSize,
+    EngineError, RejectionReason, StoreError, WriteSize, hold_time,
     limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX},
     metrics::CommitterMetrics,
 };
-use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome};
+use kvstore_types::{CommitHold, Outcome, RestoreBatch, RestoreOutcome};
 use parking_lot::Mutex;
 use tokio::{
     sync::{oneshot, watch},
@@ -117,8 +120,9 @@ impl Committer {
         let (reply, response) = oneshot::channel();
         let weight = proposal.weight();
         let queue_wait = permit.as_ref().map_or(self.queue_wait, |permit| permit.queue_wait);
+        let hold = proposal.batch.take_hold();
         let job = CommitterJob::Write(PendingWrite { proposal, weight, permit, reply });
-        self.enqueue_and_wait(job, response, queue_wait).await?.outcome
+        self.enqueue_and_wait(job, hold, response, queue_wait).await?.outcome
     }
 
     /// Queues entries to restore and waits for the outcome.
@@ -128,12 +132,13 @@ impl Committer {
     ) -> Result<RestoreOutcome, StoreError> {
         let (reply, response) = oneshot::channel();
         let job = CommitterJob::Restore(PendingRestore { batch, reply });
-        self.enqueue_and_wait(job, response, self.queue_wait).await?
+        self.enqueue_and_wait(job, None, response, self.queue_wait).await?
     }
 
     async fn enqueue_and_wait<A>(
         &self,
         job: CommitterJob,
+        hold: Option<CommitHold>,
         mut response: oneshot::Receiver<A>,
         queue_wait: Duration,
     ) -> Result<A, StoreError> {
@@ -142,6 +147,7 @@ impl Committer {
             EnqueueError::Full => StoreError::from(RejectionReason::WriteQueueFull),
             EnqueueError::Closed => self.rejection(),
         })?;
+        drop(hold);
         let _waiting = self.metrics.track_queued();
         // A job that is rejected while queued receives an explicit error. If the channel closes
         // without a reply, the committer had already started the job.
@@ -181,7 +187,10 @@ impl Committer {
 
     /// Queues a task to run on the committer thread, in order with the writes.
     pub fn submit_task(&self, task: CommitterTask) -> Result<(), EnqueueError> {
-        self.queue.push(CommitterJob::Task(task)).map(|mut slot| slot.detach())
+        self.queue.push(CommitterJob::Task(task))?.detach();
+        // The successor may be waiting for this task, as a cluster's read barrier does.
+        self.queue.release();
+        Ok(())
     }
 
     /// Returns the number of items written since the previous call.
@@ -317,6 +326,8 @@ impl<E: Engine> CommitWorker<E> {
         let (proposals, replies) =
             group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
         let waiters = GroupWaiters { proposals, replies };
+        let batches = || waiters.proposals.iter().map(|proposal| &proposal.batch);
+        let started = batches().any(|batch| batch.has_successor()).then(Instant::now);
         let applied = self.engine.apply(&waiters.proposals, self.time.begin_group());
         permits.into_iter().for_each(|permit| permit.finish());
         // `begin_group` froze the store clock. After a failed write it stays frozen, because the
@@ -326,6 +337,10 @@ impl<E: Engine> CommitWorker<E> {
         }
         match applied {
             Ok(outcomes) => {
+                if let Some(started) = started {
+                    let hold = self.queue.hold(Instant::now() + hold_time(started.elapsed()));
+                    batches().for_each(|batch| batch.set_hold(&hold));
+                }
                 waiters.send_outcomes(
                     outcomes.into_iter().map(|outcome| outcome.map_err(StoreError::from)),
                 );

@@ -4,7 +4,13 @@
 //! Each job is removed exactly once, either by the committer or by its caller. This guarantees that
 //! a batch reported as *not applied* is never applied later.
 
+use std::{
+    sync::{Arc, Weak},
+    time::Instant,
+};
+
 use kvstore_storage::limits::QUEUE_BATCHES_MAX;
+use kvstore_types::CommitHold;
 use parking_lot::{Condvar, Mutex};
 
 use crate::fifo::Fifo;
@@ -18,12 +24,18 @@ pub(crate) struct JobQueue<J> {
 struct QueueState<J> {
     jobs: Fifo<J>,
     is_closed: bool,
+    /// The time until which the committer takes no job, unless the queue is released earlier.
+    held_until: Option<Instant>,
 }
 
 impl<J> Default for JobQueue<J> {
     fn default() -> Self {
         Self {
-            state: Mutex::new(QueueState { jobs: Fifo::default(), is_closed: false }),
+            state: Mutex::new(QueueState {
+                jobs: Fifo::default(),
+                is_closed: false,
+                held_until: None,
+            }),
             not_empty: Condvar::new(),
         }
     }
@@ -45,14 +57,22 @@ impl<J> JobQueue<J> {
             return Err(EnqueueError::Full);
         }
         let number = state.jobs.push(job);
+        let is_held = state.held_until.is_some();
         drop(state);
-        self.not_empty.notify_one();
+        if !is_held {
+            self.not_empty.notify_one();
+        }
         Ok(QueuedJobHandle { queue: self, number: Some(number) })
     }
 
     /// Waits for the next job. Returns `None` once the queue is closed and empty.
     pub(crate) fn next(&self) -> Option<J> {
         let mut state = self.state.lock();
+        while let Some(until) = state.held_until {
+            if self.not_empty.wait_until(&mut state, until).timed_out() {
+                state.held_until = None;
+            }
+        }
         loop {
             let job = state.jobs.pop_if(|_| true);
             if job.is_some() || state.is_closed {
@@ -67,10 +87,44 @@ impl<J> JobQueue<J> {
         self.state.lock().jobs.pop_if(fits)
     }
 
+    /// Delays the next call of [`Self::next`] until the hold is dropped, but not beyond `until`.
+    pub(crate) fn hold(self: &Arc<Self>, until: Instant) -> CommitHold
+    where
+        J: Send + 'static,
+    {
+        self.state.lock().held_until = Some(until);
+        CommitHold::new(QueueHold { queue: Arc::downgrade(self), until })
+    }
+
+    /// Ends the current hold, if there is one.
+    pub(crate) fn release(&self) {
+        self.release_if(|_| true);
+    }
+
+    fn release_if(&self, matches: impl FnOnce(&mut Instant) -> bool) {
+        if self.state.lock().held_until.take_if(matches).is_some() {
+            self.not_empty.notify_one();
+        }
+    }
+
     /// Stops accepting jobs. Jobs that are already queued can still be dequeued.
     pub(crate) fn close(&self) {
         self.state.lock().is_closed = true;
         self.not_empty.notify_all();
+    }
+}
+
+struct QueueHold<J> {
+    queue: Weak<JobQueue<J>>,
+    /// Identifies the hold, so that one that has expired does not end a later one.
+    until: Instant,
+}
+
+impl<J> Drop for QueueHold<J> {
+    fn drop(&mut self) {
+        if let Some(queue) = self.queue.upgrade() {
+            queue.release_if(|until| *until == self.until);
+        }
     }
 }
 
@@ -104,8 +158,6 @@ impl<J> Drop for QueuedJobHandle<'_, J> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     /// If abandoned writes stayed queued during a disk stall, memory use would exceed the budget.
@@ -127,6 +179,32 @@ mod tests {
         slots.push(queue.push(Arc::clone(&body)).expect("the queue should have capacity again"));
         assert!(queue.next().is_some());
         assert!(!slots[0].withdraw(), "the job was already dequeued");
+    }
+
+    #[test]
+    fn hold_ends_with_its_last_clone_or_its_time() {
+        let queue = Arc::new(JobQueue::default());
+        let is_held = || queue.state.lock().held_until.is_some();
+        let later = Instant::now() + std::time::Duration::from_secs(3_600);
+        let expired = queue.hold(Instant::now());
+        queue.push(1).expect("a queue slot").detach();
+        assert_eq!(queue.next(), Some(1));
+
+        let first = queue.hold(later);
+        let second = first.clone();
+        queue.push(2).expect("a queue slot").detach();
+        std::thread::scope(|scope| {
+            let committer = scope.spawn(|| (queue.next(), queue.next_if(|_| true)));
+            drop((expired, first));
+            assert!(is_held());
+            queue.push(3).expect("a queue slot").detach();
+            drop(second);
+            assert_eq!(committer.join().expect("no panic"), (Some(2), Some(3)));
+        });
+
+        let _hold = queue.hold(later);
+        queue.release();
+        assert!(!is_held());
     }
 
     #[test]

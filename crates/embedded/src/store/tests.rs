@@ -73,6 +73,18 @@ async fn expired_entries_are_retained_while_the_clock_is_on_probation() {
     }
 }
 
+/// A successor that never comes must not keep other writes waiting.
+#[tokio::test]
+async fn batch_with_a_successor_gets_a_hold_that_expires() {
+    let StalledStore { store, .. } = StalledStore::new();
+    let busy = Arc::new(WriteBatch::clone(&put()).with_successor(None));
+    store.write(Arc::clone(&busy)).await.expect("a write");
+    let _hold = busy.take_hold().expect("a hold");
+    let plain = put();
+    store.write(Arc::clone(&plain)).await.expect("a write");
+    assert!(plain.take_hold().is_none());
+}
+
 /// The node must not report that it is ready while all writes hang.
 #[tokio::test]
 async fn stalled_write_is_reported_and_store_recovers_when_it_finishes() {

@@ -13,16 +13,16 @@ use std::{
 };
 
 use kvstore_storage::{
-    CacheWriteGuard, RejectionReason, StoreError,
+    CacheWriteGuard, RejectionReason, StoreError, hold_time,
     limits::{COMMIT_WAIT_MS_MAX, QUEUE_BATCHES_MAX},
     metrics::CommitterMetrics,
 };
-use kvstore_types::WriteBatch;
+use kvstore_types::{CommitHold, WriteBatch};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     task::{Id, JoinHandle, JoinSet},
-    time::{MissedTickBehavior, interval, timeout},
+    time::{Instant, MissedTickBehavior, interval, timeout},
 };
 
 use super::{
@@ -79,6 +79,8 @@ impl WriteQueue {
             jobs: received,
             running: JoinSet::new(),
             in_flight: HashMap::new(),
+            holds: JoinSet::new(),
+            postponed: Vec::new(),
             metrics: metrics.clone(),
         };
         Self {
@@ -178,8 +180,14 @@ struct WriteQueueWorker {
     shared: Arc<PostgresState>,
     jobs: mpsc::UnboundedReceiver<QueuedBatch>,
     scheduler: WriteScheduler<QueuedBatch>,
-    running: JoinSet<()>,
+    /// Each task returns how long its commit took, and a channel that closes with its hold.
+    running: JoinSet<Option<(Duration, oneshot::Receiver<()>)>>,
     in_flight: HashMap<Id, RunningGroup>,
+    /// One task for each hold, which ends with it.
+    holds: JoinSet<()>,
+    /// The batches of busy keys that wait for the holds, so that they share one commit. Other batches
+    /// do not wait, because the database can commit them at the same time.
+    postponed: Vec<QueuedBatch>,
     metrics: CommitterMetrics,
 }
 
@@ -193,6 +201,7 @@ impl WriteQueueWorker {
             if is_stopped
                 && self.scheduler.is_empty()
                 && self.running.is_empty()
+                && self.postponed.is_empty()
                 && self.jobs.is_empty()
             {
                 return;
@@ -200,7 +209,12 @@ impl WriteQueueWorker {
             tokio::select! {
                 Some(finished) = self.running.join_next_with_id() => {
                     let id = match finished {
-                        Ok((id, ())) => id,
+                        Ok((id, None)) => id,
+                        Ok((id, Some((commit_time, released)))) => {
+                            let released = timeout(hold_time(commit_time), released);
+                            self.holds.spawn(async { drop(released.await) });
+                            id
+                        }
                         // The task has dropped the result channels, so the callers receive an
                         // unknown outcome.
                         Err(error) => { tracing::error!("a commit group task panicked"); error.id() }
@@ -209,10 +223,11 @@ impl WriteQueueWorker {
                         self.scheduler.finish(&group);
                     }
                 }
+                Some(_) = self.holds.join_next() => {}
                 received = self.jobs.recv(), if !self.jobs.is_closed() || !self.jobs.is_empty() => {
-                    received.into_iter().for_each(|next| self.scheduler.push(next));
+                    received.into_iter().for_each(|next| self.receive(next));
                     while let Ok(next) = self.jobs.try_recv() {
-                        self.scheduler.push(next);
+                        self.receive(next);
                     }
                 }
                 // Remove withdrawn batches periodically. If the database stalls, they would
@@ -226,12 +241,34 @@ impl WriteQueueWorker {
         }
     }
 
+    fn receive(&mut self, queued: QueuedBatch) {
+        if queued.batch().has_successor() {
+            drop(queued.batch().take_hold());
+            self.postponed.push(queued);
+        } else {
+            self.scheduler.push(queued);
+        }
+    }
+
     fn start_groups(&mut self) {
+        if self.holds.is_empty() {
+            self.postponed.drain(..).for_each(|queued| self.scheduler.push(queued));
+        }
         while let Some((running, group)) = self.scheduler.next_group() {
             self.metrics.record_group(group.len());
+            let released = group.iter().any(|queued| queued.batch().has_successor()).then(|| {
+                let (guard, released) = oneshot::channel();
+                let hold = CommitHold::new(guard);
+                group.iter().for_each(|queued| queued.batch().set_hold(&hold));
+                released
+            });
             let group = group.into_iter().map(|queued| queued.write).collect();
             let shared = Arc::clone(&self.shared);
-            let write = async move { write_group::write(&shared, group).await };
+            let write = async move {
+                let started = Instant::now();
+                write_group::write(&shared, group).await;
+                released.map(|released| (started.elapsed(), released))
+            };
             self.in_flight.insert(self.running.spawn(write).id(), running);
         }
     }
