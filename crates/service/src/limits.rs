@@ -37,7 +37,7 @@ pub(crate) const LENT_LOCKS_MS_MAX: u64 = 2_000;
 /// The maximum number of declared keys in a group of transactions that commit together. A single
 /// transaction may exceed it.
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
-/// The maximum total cost of a group of transactions that share no keys. The cost of a transaction
+/// The maximum total cost of a group that combines unrelated transactions. The cost of a transaction
 /// is its estimated work (`TransactionSpec::steps`) or its number of keys, whichever is greater.
 /// Such a group is small enough to run on an async worker if its values are small.
 pub(crate) const COMBINED_STEPS_MAX: usize = 128;
@@ -67,6 +67,11 @@ pub(crate) const MESSAGES_MAX: usize = 10_000;
 /// A transaction reserves memory for undeclared keys and for the parts of collections each time
 /// their unreserved total reaches this size.
 pub(crate) const UNRESERVED_BYTES_MAX: usize = 1 << 20;
+/// A group on busy keys waits for its clients to return only if its commit took at least this long.
+/// Timers cannot end a shorter wait in time.
+pub(crate) const SLOW_COMMIT_MS_MIN: u64 = 1;
+/// If those clients do not return in time, no group waits for about this many commits.
+pub(crate) const RETURN_PAUSE_COMMITS: u32 = 32;
 /// The maximum delay before a transaction that keeps conflicting is retried.
 pub(crate) const RETRY_DELAY_MS_MAX: u32 = 32;
 

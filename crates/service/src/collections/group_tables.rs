@@ -213,7 +213,7 @@ impl PageStore for OpenTable<'_, '_> {
 
     fn prefetch(&mut self, pages: impl Iterator<Item = u64>) {
         if let Some(head) = self.groups.stream.head.groups {
-            self.groups.view.prefetch_parts(pages.map(|page| head.tree.part_key(page)));
+            self.groups.view.prefetch_parts(head.tree, pages);
         }
     }
 

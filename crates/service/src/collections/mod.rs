@@ -18,6 +18,7 @@
 
 mod collection;
 mod collector;
+mod committed_pages;
 mod copy;
 mod documents;
 mod element;
@@ -60,9 +61,9 @@ pub use self::{
     staging::AppendStage,
 };
 pub(crate) use self::{
+    committed_pages::{CheckedPages, CommittedPages},
     documents::is_hash_head,
     head::{CollectionSize, check_inline_head, is_paged_head},
-    page::TreePage,
     part_keys::{
         AFTER_PARTS, BEFORE_PARTS, TreeId, is_part, is_staged_head, name_record_key,
         name_record_keys,

@@ -1,10 +1,30 @@
 //! Keeps the tree pages that a view has read or written. All commands that share the view then
 //! check a page and build its key only once.
 
-use super::{page::TreePage, part_keys::TreeId};
+use kvstore_types::CollectionKind;
+
+use super::{
+    committed_pages::CommittedPages, head::CollectionHead, page::TreePage, part_keys::TreeId,
+};
 use crate::{TransactionView, ViewError, limits::CHECKED_PAGES_MAX};
 
 impl TransactionView {
+    /// Takes over the pages of those collections that are unchanged since an earlier commit.
+    pub(crate) fn adopt_pages(&mut self, committed: &CommittedPages) {
+        for (key, revision) in &committed.heads {
+            let entry = self.stored_entry(key).filter(|entry| entry.header.revision == *revision);
+            let head = entry.and_then(|entry| {
+                let kind = CollectionKind::of(entry.media_type.as_ref())?;
+                CollectionHead::decode(kind, entry.value.as_ref()?).ok()
+            });
+            for tree in head.iter().flat_map(CollectionHead::trees) {
+                let pages = committed.pages.iter().filter(|((owner, _), _)| *owner == tree);
+                self.parts.pages.extend(pages.map(|(id, page)| (*id, page.clone())));
+                self.parts.needs_validation = true;
+            }
+        }
+    }
+
     /// Returns `None` if the page is missing or malformed.
     pub(super) fn read_page(
         &mut self,

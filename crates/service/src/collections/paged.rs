@@ -325,7 +325,7 @@ impl PageStore for PagedElements<'_> {
     }
 
     fn prefetch(&mut self, pages: impl Iterator<Item = u64>) {
-        self.view.prefetch_parts(pages.map(|page| self.head.tree.part_key(page)));
+        self.view.prefetch_parts(self.head.tree, pages);
     }
 
     fn inconsistency(&self) -> ViewError {

@@ -73,7 +73,7 @@ impl TreeId {
         key(&[PREFIX, "o", self.as_str()].concat())
     }
 
-    pub(super) fn part_key(&self, number: u64) -> Key {
+    pub(crate) fn part_key(&self, number: u64) -> Key {
         self.key_with('.', number.into(), number.checked_ilog2().unwrap_or(0) as usize / 4 + 1)
     }
 

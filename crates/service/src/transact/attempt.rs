@@ -1,5 +1,7 @@
-//! One attempt of a group: it reads the declared keys, runs the jobs and commits one batch. An
-//! attempt only reports how it ended, and never decides what happens next.
+//! One attempt of a group: it reads the declared keys, runs the jobs and commits one batch.
+//!
+//! An attempt reports outcomes, and `next_step.rs` decides what follows from them. The attempt itself
+//! chooses only where the jobs run, and where the next attempt gets its entries after a conflict.
 
 use std::{sync::Arc, time::Instant};
 
@@ -17,7 +19,12 @@ use super::{
     threads::{ThreadPool, ThreadPools},
     view::{PendingCommit, TransactionView},
 };
-use crate::{Caller, ServiceError, low_space::SpaceClaim, service::BatchWriteOutcome};
+use crate::{
+    Caller, ServiceError,
+    collections::{CheckedPages, CommittedPages},
+    low_space::SpaceClaim,
+    service::BatchWriteOutcome,
+};
 
 impl TransactionGroup {
     /// Returns the outcome for the jobs that have no separate outcome.
@@ -38,6 +45,9 @@ impl TransactionGroup {
         let thread = thread.filter(|_| view.snapshot.is_some());
         // The batch can contain values that were read, and it outlives the view.
         let _memory = std::mem::take(&mut view.reservations);
+        if let Some(pages) = self.handover.as_mut().and_then(|handover| handover.pages.take()) {
+            view.adopt_pages(&pages);
+        }
         if view.has_paged_heads() {
             let mode = if view.reads_locally() { JobMode::Trial } else { JobMode::Thread };
             for job in &mut self.jobs {
@@ -89,12 +99,18 @@ impl TransactionGroup {
             }
         }
         let mut view = Box::new(service.view(Caller::anonymous(), keys.len()));
+        // A cluster's read barrier would keep the store waiting, and the commit validates the reads.
+        view.may_be_stale = service.is_replicated()
+            && self.handover.as_ref().is_some_and(|handover| handover.hold.is_some());
+        let consistency =
+            if view.may_be_stale { Consistency::Stale } else { Consistency::Linearizable };
         let insert = |key: &Key, entry| view.insert(key, entry);
         let result = if self.jobs.iter().any(|job| job.spec.is_pipeline) {
-            let read = read_limited(&*service.store, &keys, insert, service.budget().limit());
+            let read =
+                read_limited(&*service.store, &keys, consistency, insert, service.budget().limit());
             Box::pin(read).await.map(|reservations| view.reservations = reservations)
         } else {
-            read_concurrently(&*service.store, &keys, Consistency::Linearizable, insert).await
+            read_concurrently(&*service.store, &keys, consistency, insert).await
         };
         let Err(error) = result else {
             view.allow_undeclared_reads(!keys.is_empty());
@@ -110,9 +126,15 @@ impl TransactionGroup {
     }
 
     async fn commit(&mut self, changes: PendingCommit) -> Result<AttemptOutcome, ServiceError> {
-        let PendingCommit { batch, torn: mut changed, has_read_parts, .. } = changes;
+        let PendingCommit { batch, torn: mut changed, has_read_parts, may_be_stale, pages, .. } =
+            changes;
         let is_read_only =
             batch.iter().flat_map(WriteBatch::items).all(|item| item.mutation == Mutation::Check);
+        if is_read_only && may_be_stale {
+            // Without a write, only a read barrier shows that this node is still the leader.
+            self.handover = None;
+            return Ok(AttemptOutcome::Invalidated);
+        }
         if !is_read_only && !self.lock_undeclared_keys() {
             return Ok(AttemptOutcome::Invalidated);
         }
@@ -121,7 +143,7 @@ impl TransactionGroup {
                 changed.extend(view.failed_conditions(&batch));
                 self.source = ReadSource::Validation(view);
             } else {
-                changed = match self.write(batch).await {
+                changed = match self.write(batch, pages).await {
                     Err(error) if self.fail_forwarded_jobs(&error) => {
                         return Ok(AttemptOutcome::Invalidated);
                     }
@@ -173,17 +195,32 @@ impl TransactionGroup {
     }
 
     /// Writes the batch and returns the keys whose conditions failed.
-    async fn write(&mut self, batch: WriteBatch) -> Result<HashSet<Key>, ServiceError> {
+    async fn write(
+        &mut self,
+        mut batch: WriteBatch,
+        pages: CheckedPages,
+    ) -> Result<HashSet<Key>, ServiceError> {
         let jobs = &mut self.jobs;
         let is_divisible =
             self.kind != GroupKind::Single || jobs.iter().any(|job| job.spec.is_divisible);
         let claim = SpaceClaim { class: space_class(jobs, &batch), is_divisible };
         let receipts = jobs.iter().filter_map(|job| job.usage.receipt.clone()).collect();
+        if let Some(handover) = &mut self.handover {
+            batch = batch.with_successor(handover.hold.take());
+        }
         let batch = Arc::new(batch.with_receipts(receipts).with_request_count(jobs.len()));
-        let outcome = self.service.write_ignoring_locks(&batch, claim).await?;
+        let started = batch.has_successor().then(Instant::now);
+        let outcome = self.service.write_ignoring_locks(&batch, claim).await;
+        if let Some((handover, started)) = self.handover.as_mut().zip(started) {
+            (handover.hold, self.commit_time) = (batch.take_hold(), started.elapsed());
+        }
+        let outcome = outcome?;
         if let BatchWriteOutcome::Applied(applied) = &outcome {
             for audit in jobs.iter().flat_map(|job| &job.usage.audits) {
                 audit.log_commit(&batch, applied);
+            }
+            if let Some(handover) = &mut self.handover {
+                handover.pages = CommittedPages::new(pages, &batch, applied).map(Arc::new);
             }
         }
         let BatchWriteOutcome::ConditionFailed(failed) = outcome else {

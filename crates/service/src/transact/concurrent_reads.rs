@@ -51,12 +51,12 @@ pub(super) async fn read_concurrently(
 pub(super) async fn read_limited(
     store: &dyn Store,
     keys: &[(&Key, Projection)],
+    mut consistency: Consistency,
     mut found: impl FnMut(&Key, Option<Entry>),
     budget_bytes: u64,
 ) -> Result<Vec<Reservation>, StoreError> {
     let (mut values, headers) =
         keys.split_at(keys.partition_point(|(_, projection)| *projection == Projection::Full));
-    let mut consistency = Consistency::Linearizable;
     if values.len() < 2 {
         return read_concurrently(store, keys, consistency, found).await.map(|()| Vec::new());
     }

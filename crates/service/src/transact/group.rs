@@ -8,18 +8,20 @@ use std::{
 };
 
 use foldhash::HashSet;
-use kvstore_types::Key;
+use kvstore_types::{CommitHold, Key};
 use tokio::runtime::Handle;
 
 use super::{
+    grouping::{group_released, split_by_keys},
     job::TransactionJob,
     key_locks::LockRequest,
     leader_locks::LeaderLocks,
-    next_step::{AttemptOutcome, GroupKind, NextStep, next_step},
+    next_step::{AttemptOutcome, GroupKind, JobMode, NextStep, next_step},
     view::TransactionView,
 };
 use crate::{
     Service,
+    collections::CommittedPages,
     limits::{OVERDUE_CHECK_MS, RETRY_DELAY_MS_MAX},
 };
 
@@ -32,8 +34,19 @@ pub(super) struct TransactionGroup {
     /// The jobs of the current attempt.
     pub(super) jobs: Vec<TransactionJob>,
     pub(super) source: ReadSource,
+    /// Set if the jobs have waited for their keys, so that more are likely to follow.
+    pub(super) handover: Option<Handover>,
+    /// How long the latest commit took. It is only measured if there is a handover.
+    pub(super) commit_time: Duration,
     /// The jobs that will run afterward, one at a time.
     in_turn: VecDeque<TransactionJob>,
+}
+
+/// What a group on busy keys passes on to the groups that it releases.
+#[derive(Default, Clone)]
+pub(super) struct Handover {
+    pub(super) hold: Option<CommitHold>,
+    pub(super) pages: Option<Arc<CommittedPages>>,
 }
 
 /// Where the next attempt gets its entries.
@@ -53,10 +66,26 @@ impl TransactionGroup {
         keys.extend(jobs.iter().flat_map(LockRequest::keys).cloned());
         let kind = if jobs.len() == 1 { GroupKind::Single } else { kind };
         let service = Arc::clone(service);
-        Self { service, kind, keys, jobs, source: ReadSource::Store, in_turn: VecDeque::new() }
+        Self {
+            service,
+            kind,
+            keys,
+            jobs,
+            source: ReadSource::Store,
+            handover: None,
+            commit_time: Duration::ZERO,
+            in_turn: VecDeque::new(),
+        }
     }
 
-    pub(super) async fn run(mut self) {
+    /// Each group is a separate task, so a client that disconnects does not stop the other jobs.
+    pub(super) fn spawn(self) {
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(self.run());
+        }
+    }
+
+    async fn run(mut self) {
         if let Some(owner) = self.jobs.first_mut().and_then(|job| job.lock_owner.take()) {
             return drop(owner.send(Box::new(self)));
         }
@@ -73,8 +102,8 @@ impl TransactionGroup {
             }
             let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::GroupFailed);
             if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
-                // A client's next command should find its keys free.
-                self.unlock();
+                drop(leader_locks);
+                return self.finish().await;
             }
             self.take_next_steps(Some(&outcome));
             if self.jobs.is_empty() {
@@ -85,6 +114,22 @@ impl TransactionGroup {
                 conflicts += 1;
                 back_off(conflicts).await;
             }
+        }
+    }
+
+    /// Replies to the jobs after their commit, and passes the locks on.
+    async fn finish(&mut self) {
+        let service = Arc::clone(&self.service);
+        let handover = self.handover.as_ref().filter(|handover| handover.hold.is_some());
+        let returning = &service.transactions.returning;
+        let wait = handover.and_then(|_| returning.expect(self.jobs.len(), self.commit_time));
+        if wait.is_none() {
+            // A client's next command should find its keys free.
+            self.unlock();
+        }
+        self.take_next_steps(Some(&AttemptOutcome::Committed));
+        if let Some(wait) = wait {
+            Box::pin(wait).await;
         }
     }
 
@@ -124,18 +169,25 @@ impl TransactionGroup {
         if !split.is_empty() {
             let moved: HashSet<&Key> = split.iter().flat_map(LockRequest::keys).collect();
             self.keys.retain(|key| !moved.contains(key));
-            start_groups(&self.service, split.into_iter().map(|job| vec![job]));
+            for jobs in split_by_keys(split) {
+                let mut group = Self::new(&self.service, jobs, GroupKind::Queued);
+                group.handover.clone_from(&self.handover);
+                group.spawn();
+            }
         }
         if !requeued.is_empty() {
-            start_groups(&self.service, self.service.transactions.locks.requeue(requeued));
+            let ready = self.service.transactions.locks.requeue(requeued);
+            start_released(&self.service, ready, &Handover::default());
             watch_lock_queue(&self.service);
         }
     }
 
     fn unlock(&mut self) {
         let keys = std::mem::take(&mut self.keys);
+        let handover = self.handover.take().unwrap_or_default();
         if !keys.is_empty() {
-            start_groups(&self.service, self.service.transactions.locks.unlock(&keys));
+            let ready = self.service.transactions.locks.unlock(&keys);
+            start_released(&self.service, ready, &handover);
         }
     }
 }
@@ -146,16 +198,17 @@ impl Drop for TransactionGroup {
     }
 }
 
-/// Each group is a separate task, so a client that disconnects does not stop the other jobs.
-pub(super) fn start_groups(
-    service: &Arc<Service>,
-    groups: impl IntoIterator<Item = Vec<TransactionJob>>,
-) {
-    for jobs in groups {
-        let group = TransactionGroup::new(service, jobs, GroupKind::Queued);
-        if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(group.run());
-        }
+/// Starts jobs that have left the lock queue.
+fn start_released(service: &Arc<Service>, ready: Vec<Vec<TransactionJob>>, handover: &Handover) {
+    // Pages of a remote store are read on a thread, which a combined group cannot use.
+    let may_combine = handover.pages.is_none();
+    for (kind, jobs) in ready.into_iter().flat_map(|jobs| group_released(jobs, may_combine)) {
+        // The store must not wait for a job that may be slow.
+        let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);
+        let hold = handover.hold.clone().filter(|_| is_short);
+        let mut group = TransactionGroup::new(service, jobs, kind);
+        group.handover = Some(Handover { hold, ..handover.clone() });
+        group.spawn();
     }
 }
 
@@ -174,7 +227,7 @@ pub(super) fn watch_lock_queue(service: &Arc<Service>) {
             let is_overdue =
                 |job: &mut TransactionJob| now > job.deadline(now, service.limits().time);
             let Some(ready) = locks.withdraw(is_overdue, &mut overdue.jobs) else { return };
-            start_groups(&service, ready);
+            start_released(&service, ready, &Handover::default());
             overdue.take_next_steps(Some(&AttemptOutcome::Overdue));
         }
     });

@@ -1,6 +1,6 @@
-//! Key locks with group commit. Transactions on the same node that share a key wait for each other
-//! instead of conflicting. When locks are released, the transactions that become ready run as one
-//! group.
+//! Key locks. Transactions on the same node that share a key wait for each other instead of
+//! conflicting. When a key is released, all transactions that have waited for it leave the queue
+//! together.
 //!
 //! Queues chosen by a key's hash would not be enough, because transactions with several keys must
 //! wait for each other if they share any one of them.
@@ -94,11 +94,11 @@ impl<J: LockRequest> KeyLocks<J> {
         is_free
     }
 
-    /// Puts jobs back at their original position in the queue. Returns the groups that can start.
+    /// Puts jobs back at their original position in the queue. Returns the jobs that can start.
     pub(super) fn requeue(&self, jobs: Vec<J>) -> Vec<Vec<J>> {
         let mut table = self.table();
         jobs.into_iter().for_each(|job| table.enqueue(job));
-        self.ready_groups(&mut table)
+        self.ready_lists(&mut table)
     }
 
     /// Call this after queuing a job. If it returns `true`, the caller must call [`Self::withdraw`]
@@ -107,7 +107,7 @@ impl<J: LockRequest> KeyLocks<J> {
         !self.is_watched.swap(true, Ordering::Relaxed)
     }
 
-    /// Moves the overdue jobs to `withdrawn`, and returns the groups that can start without them.
+    /// Moves the overdue jobs to `withdrawn`, and returns the jobs that can start without them.
     pub(super) fn withdraw(
         &self,
         mut is_overdue: impl FnMut(&mut J) -> bool,
@@ -127,10 +127,11 @@ impl<J: LockRequest> KeyLocks<J> {
                 table.waiting.push_back(job);
             }
         }
-        Some(if withdrawn.is_empty() { Vec::new() } else { self.ready_groups(&mut table) })
+        Some(if withdrawn.is_empty() { Vec::new() } else { self.ready_lists(&mut table) })
     }
 
-    /// Unlocks keys and returns the groups that have acquired their locks as a result.
+    /// Unlocks keys and returns the jobs that have acquired their locks as a result. The lists
+    /// share no keys.
     pub(super) fn unlock(&self, keys: &[Key]) -> Vec<Vec<J>> {
         let mut table = self.table();
         keys.iter().for_each(|key| drop(table.held.take(key)));
@@ -140,7 +141,7 @@ impl<J: LockRequest> KeyLocks<J> {
                 .for_each(|release| release.cancel());
         }
         if keys.iter().any(|key| table.awaited.contains_key(key)) {
-            return self.ready_groups(&mut table);
+            return self.ready_lists(&mut table);
         }
         self.is_in_use.store(!table.held.is_empty(), Ordering::Relaxed);
         Vec::new()
@@ -169,12 +170,11 @@ impl<J: LockRequest> KeyLocks<J> {
         locked.map(|key| releases.entry(key.clone()).or_default().clone()).collect()
     }
 
-    fn ready_groups(&self, table: &mut LockTable<J>) -> Vec<Vec<J>> {
-        let groups =
-            std::iter::from_fn(|| Some(table.next_group()).filter(|group| !group.is_empty()))
-                .collect();
+    fn ready_lists(&self, table: &mut LockTable<J>) -> Vec<Vec<J>> {
+        let lists = std::iter::from_fn(|| Some(table.take_ready()).filter(|list| !list.is_empty()))
+            .collect();
         self.is_in_use.store(!table.held.is_empty(), Ordering::Relaxed);
-        groups
+        lists
     }
 
     fn table(&self) -> MutexGuard<'_, LockTable<J>> {
@@ -199,40 +199,33 @@ impl<J: LockRequest> LockTable<J> {
         }
     }
 
-    /// Dequeues and locks the next group of waiting jobs whose keys are free. A job never overtakes
+    /// Dequeues and locks the next list of waiting jobs whose keys are free. A job never overtakes
     /// an earlier job that shares a key with it.
-    fn next_group(&mut self) -> Vec<J> {
-        let mut group = Vec::new();
+    fn take_ready(&mut self) -> Vec<J> {
+        let mut ready = Vec::new();
         let mut size = 0;
         let mut mode = JobMode::Quick;
-        let mut group_keys = HashSet::new();
         let mut blocked = HashSet::new();
         for job in std::mem::take(&mut self.waiting) {
             let keys = job.keys().count();
-            let shared = job.keys().filter(|key| group_keys.contains(*key)).count();
-            let is_compatible = match mode.max(job.mode()) {
-                JobMode::Quick => true,
-                JobMode::Trial | JobMode::Thread => shared > 0,
-                JobMode::Alone => false,
-            };
-            let fits = group.is_empty() || (is_compatible && size + keys <= GROUP_KEYS_MAX);
-            let is_taken =
-                |key| (shared < keys && self.held.contains(key)) || blocked.contains(key);
-            if fits && !job.keys().any(is_taken) {
+            let is_compatible = mode.max(job.mode()) != JobMode::Alone;
+            let fits = ready.is_empty() || (is_compatible && size + keys <= GROUP_KEYS_MAX);
+            if fits && !job.keys().any(|key| self.held.contains(key) || blocked.contains(key)) {
                 size += keys;
                 mode = mode.max(job.mode());
-                if shared < keys {
-                    group_keys.extend(job.keys().cloned());
-                }
-                group.push(job);
+                ready.push(job);
             } else {
                 blocked.extend(job.keys().cloned());
                 self.waiting.push_back(job);
             }
         }
-        group.iter().flat_map(LockRequest::keys).for_each(|key| self.stop_awaiting(key));
-        self.held.extend(group_keys);
-        group
+        for key in ready.iter().flat_map(LockRequest::keys) {
+            self.stop_awaiting(key);
+            if !self.held.contains(key) {
+                self.held.insert(key.clone());
+            }
+        }
+        ready
     }
 }
 
@@ -279,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_that_share_a_key_keep_their_order_and_run_as_one_group() {
+    fn jobs_that_share_a_key_keep_their_order_and_leave_the_queue_together() {
         let locks =
             locks("a b", &["a", "a", "a b", "a c", "c"].map(|names| (names, JobMode::Quick)));
         assert_eq!(
@@ -295,18 +288,15 @@ mod tests {
     }
 
     #[test]
-    fn possibly_slow_job_is_grouped_only_with_jobs_sharing_a_key() {
+    fn job_that_must_run_singly_leaves_the_queue_in_its_own_list() {
         let waiting = [
             ("a", JobMode::Trial),
             ("b", JobMode::Quick),
-            ("a", JobMode::Quick),
+            ("a", JobMode::Thread),
             ("c", JobMode::Alone),
             ("c", JobMode::Quick),
         ];
-        assert_eq!(
-            ids(&locks("a b c", &waiting).unlock(&keys("a b c"))),
-            [vec![0, 2], vec![1], vec![3]]
-        );
+        assert_eq!(ids(&locks("a b c", &waiting).unlock(&keys("a b c"))), [vec![0, 1, 2], vec![3]]);
     }
 
     #[test]

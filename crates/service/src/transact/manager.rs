@@ -1,9 +1,7 @@
-//! Decides which transactions run together, and starts them.
+//! Turns a transaction into a job, and starts it.
 //!
-//! Reading, committing and waiting for the store cost much more than a typical transaction itself.
-//! Small transactions that arrive at the same time therefore run as one group, even if they share
-//! no keys. No timer is involved: the group starts as soon as its async worker has no other ready
-//! task, so a single client does not wait.
+//! Jobs that arrive at the same time start together (`grouping.rs`). No timer is involved: they start
+//! as soon as their async worker has no other ready task, so a single client does not wait.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 
@@ -12,12 +10,13 @@ use kvstore_types::Key;
 use tokio::sync::oneshot;
 
 use super::{
-    group::{TransactionGroup, start_groups, watch_lock_queue},
+    group::{TransactionGroup, watch_lock_queue},
+    grouping::take_combined,
     job::{Job, LockGuard, TransactionJob, TransactionSpec, TransactionWork},
     next_step::{GroupKind, JobMode, JobState},
     view::{KeyUsage, TransactionView},
 };
-use crate::{Caller, Service, ServiceError, limits::COMBINED_STEPS_MAX};
+use crate::{Caller, Service, ServiceError};
 
 /// The result of a job's closure, or `None` if every attempt conflicted.
 type JobResult<T> = Result<Option<T>, ServiceError>;
@@ -87,10 +86,11 @@ impl TransactionManager {
     /// Starts a job, or queues it if another job holds one of its keys.
     fn submit(&self, job: TransactionJob) {
         let Some(job) = self.service.transactions.locks.lock(job) else {
+            self.service.transactions.returning.record_arrival();
             return watch_lock_queue(&self.service);
         };
         if job.state.mode == JobMode::Alone {
-            return start_groups(&self.service, [vec![job]]);
+            return TransactionGroup::new(&self.service, vec![job], GroupKind::Single).spawn();
         }
         let mut arrivals = self.arrivals();
         arrivals.push(job);
@@ -105,14 +105,8 @@ impl TransactionManager {
         tokio::task::yield_now().await;
         let mut jobs = self.arrivals().split_off(0);
         while !jobs.is_empty() {
-            let mut steps = 0;
-            let fits = |job: &&TransactionJob| {
-                steps += job.spec.steps.max(job.spec.keys.len());
-                steps <= COMBINED_STEPS_MAX
-            };
-            let count = jobs.iter().rev().take_while(fits).count().max(1);
-            let group = jobs.split_off(jobs.len() - count);
-            tokio::spawn(TransactionGroup::new(&self.service, group, GroupKind::Combined).run());
+            TransactionGroup::new(&self.service, take_combined(&mut jobs), GroupKind::Combined)
+                .spawn();
         }
     }
 

@@ -6,14 +6,19 @@
 //! and the keys that it declares.
 //!
 //! 1. **Lock.** The job locks its keys on this node, or waits for them in arrival order.
-//! 2. **Group.** Jobs that arrive together and share no keys form a *combined* group. Jobs that leave
-//!    the lock queue together form a *queued* group. A group of one job is *single*.
+//! 2. **Group.** Jobs that leave the lock queue together and share keys form a *queued* group, and a
+//!    group of one job is *single*. Short groups that are ready at the same time are merged into one
+//!    *combined* group (`grouping.rs`).
 //! 3. **Read.** The group reads the declared keys into a view. This may wait for the disk, so a cache
 //!    miss on a declared key repeats nothing.
-//! 4. **Run.** The closures run in order on an async worker, or on a blocking thread if the values are
-//!    large or a job needs one. A closure that fails or is interrupted is rolled back.
+//! 4. **Run.** The closures run in order, and one that fails or is interrupted is rolled back. A job's
+//!    `JobMode` says where. A `Quick` job runs on an async worker unless its values are large, and a
+//!    `Trial` job tries that under a time limit. A `Thread` job needs a blocking thread, and an `Alone`
+//!    job also needs a single group.
 //! 5. **Commit.** All writes form one batch, on the condition that the keys that were read are
-//!    unchanged. Only writes that bypass the locks, such as those of other nodes, can change them.
+//!    unchanged. Writes outside transactions, including the batches that followers forward, first wait
+//!    for the locks at the write gate (`state.rs`). A conflict therefore needs a write that has passed
+//!    that gate already, or one that another node commits itself.
 //!
 //! Steps 3 to 5 are one *attempt*. It gives each job one outcome, from which `next_step.rs` chooses
 //! the next step. A job that runs again starts from the beginning of its closure.
@@ -25,7 +30,7 @@
 //! | `NeedsThread` | On an async worker, the job needs a listing, or an undeclared key or a collection's page that is not in memory. Or it has a time limit, and its group used up its own before the job began. | Requeue for a thread, where reads may block. |
 //! | `TooSlow` | A script or a command on a paged collection passed its time limit: 1 ms on an async worker, or 100 ms for a group of several jobs on a thread. | Requeue for a thread. If it was on one, requeue as a single job, where only the 5 s limit of `resp` can fail it. |
 //! | `MissingLocks` | The job used an undeclared key that is locked. | Declare that key, and requeue. |
-//! | `Invalidated` | Another job's writes were dropped from the batch. | Retry. |
+//! | `Invalidated` | Another job's writes were dropped from the batch, or the group skipped its read barrier and has nothing to commit. | Retry. |
 //! | `CannotShare` | The group reached a size limit or has a bulk delete, or a combined group needs a thread. | Separate. |
 //! | `Overdue` | The job has waited or retried for 10 s. | Fail, or give up if it has conflicted. |
 //! | `Failed` | The job's own read failed on a thread. | Fail. |
@@ -33,22 +38,41 @@
 //!
 //! A *requeued* job returns to its old place in the lock queue. The rest of its group commits first,
 //! which is safe because a connection has only one job at a time.
-//! *Separated* jobs keep their locks and become single: all at once from a combined group, and one
-//! after another from a queued one. A full disk accepts a batch that only deletes, pops or trims
-//! (`low_space.rs`), so after the separation only the jobs that add data fail.
+//! *Separated* jobs keep their locks and their order. A combined group becomes its original groups
+//! (`Split`), and the jobs of a queued group run one after another (`RunInTurn`). A full disk accepts a
+//! batch that only deletes, pops or trims (`low_space.rs`), so in the end only the jobs that add data
+//! fail.
 //!
 //! If a job gives up or fails, `resp` chooses a fallback (`execution/fallback.rs`). A pipeline allows
 //! one retry after a conflict, and is then halved. After a full disk or a limit, its writes run one
 //! by one. An `INCR` or `EXPIRE` outside a pipeline also allows one retry. It then becomes a patch,
-//! which the store computes while it commits. Other commands retry until they are overdue.
+//! which the store computes while it commits. Other commands retry until they are overdue. A pipeline
+//! that has run for 250 ms commits its finished commands, and the rest become new jobs.
 //!
 //! A script or `MULTI` block is never split, and a write that may have been applied is never
-//! repeated. A cluster follower normally sends the job to the leader (`execution/forwarding.rs`). A job
-//! that must stay on the follower borrows the leader's locks after a conflict (`leader_locks.rs`).
+//! repeated. In a cluster, one table decides on which node a job runs (`execution/placement.rs`). A job
+//! that must stay on a follower borrows the leader's locks after a conflict (`leader_locks.rs`).
+//!
+//! # Busy keys
+//!
+//! A key stays locked until its batch is durable, so its next group would miss the store's next
+//! commit. A group that has waited for its locks therefore passes a `Handover` to the groups that it
+//! releases:
+//!
+//! - The store postpones its next commit until those groups have submitted their batches, unless they
+//!   may be slow ([`kvstore_types::CommitHold`]). In a cluster they skip the read barrier, because their
+//!   commit validates their reads.
+//! - If the store is remote, they reuse the pages of collections (`collections/committed_pages.rs`).
+//!
+//! After a slow commit, the group may also wait for its clients' next commands
+//! (`returning_clients.rs`).
 
 mod attempt;
+#[cfg(test)]
+mod busy_key_tests;
 mod concurrent_reads;
 mod group;
+mod grouping;
 mod job;
 mod key_locks;
 pub(crate) mod leader_locks;
@@ -56,8 +80,11 @@ mod lending;
 mod manager;
 mod next_step;
 mod reads;
+mod returning_clients;
 mod slot;
 pub(crate) mod state;
+#[cfg(test)]
+mod stepped_store;
 #[cfg(test)]
 mod tests;
 mod threads;

@@ -30,9 +30,9 @@ pub(super) struct JobState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GroupKind {
     Single,
-    /// The jobs left the lock queue together, and may share keys.
+    /// The jobs left the lock queue together, and are connected by shared keys.
     Queued,
-    /// The jobs arrived together, and share no keys.
+    /// Several single or queued groups that share no keys with each other.
     Combined,
 }
 
@@ -68,7 +68,7 @@ pub(super) enum NextStep {
     Retry,
     /// Return to the job's original place in the lock queue.
     Requeue(JobMode),
-    /// Start a new group at once, which takes over the job's locks.
+    /// Start a new group at once with the jobs that share its keys, which takes over their locks.
     Split,
     /// Commit separately after the earlier jobs of the group, which keeps all locks.
     RunInTurn,

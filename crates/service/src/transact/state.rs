@@ -13,6 +13,7 @@ use kvstore_types::{Key, Mutation, WriteBatch};
 use super::{
     job::{LockGuard, TransactionJob},
     key_locks::KeyLocks,
+    returning_clients::ReturningClients,
     threads::ThreadPools,
 };
 use crate::limits::PLAIN_WRITE_WAIT_MS_MAX;
@@ -23,6 +24,7 @@ pub(crate) struct TransactionState {
     pub(super) threads: ThreadPools,
     /// Jobs that hold their locks and will start together.
     pub(super) arrivals: Mutex<Vec<TransactionJob>>,
+    pub(super) returning: ReturningClients,
     /// The locks that followers hold, by the IDs of their requests.
     lent: Mutex<HashMap<u64, LentLocks>>,
 }

@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     Caller, CollectionSettings, DeletionAudit, LongName, Permission, ServiceError,
-    collections::{is_paged_head, is_part},
+    collections::{CheckedPages, is_paged_head, is_part},
     limits::UNRESERVED_BYTES_MAX,
     messages,
 };
@@ -69,7 +69,10 @@ pub(super) struct PendingCommit {
     /// The keys that changed while the jobs ran.
     pub(super) torn: HashSet<Key>,
     pub(super) has_read_parts: bool,
+    pub(super) may_be_stale: bool,
     pub(super) needs_own_commit: bool,
+    /// The pages that are worth passing on to the next group.
+    pub(super) pages: CheckedPages,
 }
 
 /// The store and the limits that a view works with.
@@ -95,6 +98,8 @@ pub struct TransactionView {
     /// async worker if they are in memory, and only the first read needs to be linearizable.
     reads_locally: bool,
     consistency: Consistency,
+    /// Whether the reads had no read barrier, so that only a write can validate them.
+    pub(super) may_be_stale: bool,
     pub(crate) parts: PartState,
     /// The snapshot that serves all reads except listings of keys, if there is one.
     pub(super) snapshot: Option<Arc<dyn StoreSnapshot>>,
@@ -145,6 +150,7 @@ impl TransactionView {
             messages: 0,
             reads_locally: false,
             consistency: Consistency::Linearizable,
+            may_be_stale: false,
             parts: PartState::default(),
             snapshot: None,
             started: None,

@@ -8,7 +8,7 @@ use std::{
 use super::{
     collections::{
         fixtures::{http, succeed, with_workers},
-        nodes::on_a_cluster,
+        nodes::{on_a_cluster, on_postgres},
     },
     wire::{CommandArgs, LISTEN, RespClient, TIMEOUT_ERROR, encode, script, split_command, start},
 };
@@ -159,4 +159,43 @@ fn plain_writes_do_not_starve_transactions(nodes: &[&ServerProcess]) {
             }
         });
     }
+}
+
+#[test]
+fn busy_keys_stay_consistent_on_one_node() {
+    busy_keys_stay_consistent(&[&start(&PRODUCTION_LIMITS).0]);
+}
+
+#[test]
+fn busy_keys_stay_consistent_on_several_nodes() {
+    on_a_cluster(&[busy_keys_stay_consistent]);
+    on_postgres(&[busy_keys_stay_consistent]);
+}
+
+/// Each reply is the position of its command among those for the same key.
+fn busy_keys_stay_consistent(nodes: &[&ServerProcess]) {
+    const CLIENTS: usize = 18;
+    const ROUNDS: usize = 20;
+    let commands = [
+        format!("RPUSH first {}", "v".repeat(300)),
+        format!("LPUSH second {}", "v".repeat(300)),
+        "INCR counter".into(),
+        "HINCRBY hash field 1".into(),
+        "EVAL return(redis.call('INCR',KEYS[1])) 1 scripted".into(),
+    ];
+    let mut replies = Vec::new();
+    thread::scope(|scope| {
+        let clients =
+            Vec::from_iter((0..CLIENTS).zip(nodes.iter().cycle()).map(|(client, node)| {
+                let mut wire = RespClient::connect(node);
+                let commands = commands.iter().cycle().skip(client).take(ROUNDS * commands.len());
+                scope.spawn(move || Vec::from_iter(commands.map(|it| (it, succeed(&mut wire, it)))))
+            }));
+        replies.extend(clients.into_iter().flat_map(|client| client.join().expect("no panic")));
+    });
+    let positions = |command| (1..=CLIENTS * ROUNDS).map(move |n| (command, format!(":{n}")));
+    let mut expected = Vec::from_iter(commands.iter().flat_map(positions));
+    expected.sort();
+    replies.sort();
+    assert!(replies == expected, "a position is missing or repeated");
 }

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use foldhash::{HashMap, HashSet};
 use kvstore_types::Key;
 
-use crate::collections::{SplitHeads, TreeId, TreePage};
+use crate::collections::{CheckedPages, SplitHeads, TreeId};
 
 #[derive(Default)]
 pub(crate) struct PartState {
     pub(super) has_paged_heads: bool,
     /// Whether parts were read without a condition, so that their heads must be validated.
-    pub(super) needs_validation: bool,
+    pub(crate) needs_validation: bool,
     /// Whether a large element has been read since the last change to a paged collection.
     pub(crate) has_read_large_element: bool,
     /// The number of reads for which the running job had to wait.
@@ -20,8 +20,8 @@ pub(crate) struct PartState {
     pub(super) accesses: u32,
     /// Parts that were prefetched or read from a remote store, and their total size.
     pub(super) fetched: (HashMap<Key, Option<Bytes>>, usize),
-    /// Checked pages by their tree and number, including pending writes. A rollback clears them.
-    pub(crate) pages: HashMap<(TreeId, u64), (Key, TreePage)>,
+    /// Includes pending writes, so a rollback clears it.
+    pub(crate) pages: CheckedPages,
     pub(crate) split_heads: SplitHeads,
     /// The trees that were created in this view, so the store has none of their parts.
     pub(crate) new_trees: HashSet<TreeId>,

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use super::{TransactionView, is_paged_entry};
 use crate::{
     CollectionSettings, ServiceError, TransactionValue, ViewError,
-    collections::is_part,
+    collections::{TreeId, is_part},
     limits::{
         PART_CACHE_BYTES_MAX, PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX,
         SLOW_READS_BEFORE_PREFETCH,
@@ -144,8 +144,11 @@ impl TransactionView {
 
     /// Reads several parts into the cache at once, unless they seem to be in local memory. It stops
     /// before the first part that the transaction has already cached or written.
-    pub(crate) fn prefetch_parts(&mut self, keys: impl Iterator<Item = Key>) {
+    pub(crate) fn prefetch_parts(&mut self, tree: TreeId, numbers: impl Iterator<Item = u64>) {
         if self.benefits_from_prefetch() {
+            let keys = numbers
+                .take_while(|number| !self.parts.pages.contains_key(&(tree, *number)))
+                .map(|number| tree.part_key(number));
             let keys = keys.take(PREFETCHED_PARTS_MAX).take_while(|key| !self.has_part(key));
             self.fetch_parts(keys.collect());
         }

@@ -5,7 +5,7 @@ use kvstore_types::{Entry, Item, Key, Mutation, Projection, WriteBatch, limits::
 use super::{KeyUsage, PendingCommit, TransactionView, is_paged_entry};
 use crate::{
     ServiceError,
-    collections::is_part,
+    collections::{CheckedPages, is_part},
     limits::TRANSACTION_READS_MAX,
     transact::{
         concurrent_reads::read_concurrently,
@@ -18,7 +18,7 @@ impl TransactionView {
     /// Such a read is already linearizable, so the job does not have to wait for its group.
     pub(in crate::transact) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
         if let [key] = &*usage.keys
-            && !(usage.writes > 0 || usage.may_see_others)
+            && !(usage.writes > 0 || usage.may_see_others || self.may_be_stale)
             && self.torn.is_empty()
             && let Some(slot) = self.index_of(key).and_then(|at| self.slots.get_mut(at))
         {
@@ -45,6 +45,9 @@ impl TransactionView {
     /// Reads of a single key or from a single snapshot need none, unless they include parts.
     pub(in crate::transact) fn into_commit(mut self) -> PendingCommit {
         let is_snapshot = self.slots.len() == self.snapshot_slot_count;
+        // Local pages are cheap to read again. Without a common snapshot, each one needs a condition.
+        let keeps_pages =
+            !self.reads_locally && self.resources.store.capabilities().common_snapshot;
         let mut names = self.name_writes();
         let mut items = Vec::with_capacity(self.slots.len());
         items.extend(self.slots.into_iter().filter_map(KeySlot::into_item));
@@ -56,7 +59,9 @@ impl TransactionView {
             batch: if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() },
             torn: self.torn.into_iter().chain(self.parts.incomplete.take()).collect(),
             has_read_parts: self.parts.needs_validation,
+            may_be_stale: self.may_be_stale,
             needs_own_commit: self.needs_own_commit,
+            pages: if keeps_pages { self.parts.pages } else { CheckedPages::default() },
         }
     }
 

@@ -1,0 +1,31 @@
+//! The tree pages that a group on a busy key passes on to the next one, if the store is remote. Every
+//! change to a tree also changes its head, so they are current if the head still has the same revision.
+
+use foldhash::HashMap;
+use kvstore_types::{Applied, Key, Revision, WriteBatch};
+
+use super::{
+    page::TreePage,
+    part_keys::{TreeId, is_part},
+};
+
+/// Pages and their keys, by their tree and number.
+pub(crate) type CheckedPages = HashMap<(TreeId, u64), (Key, TreePage)>;
+
+/// The pages of a view that has committed.
+pub(crate) struct CommittedPages {
+    pub(super) pages: CheckedPages,
+    /// The keys that the commit wrote, with their new revisions.
+    pub(super) heads: HashMap<Key, Revision>,
+}
+
+impl CommittedPages {
+    /// Returns `None` if there are no pages.
+    pub(crate) fn new(pages: CheckedPages, batch: &WriteBatch, applied: &Applied) -> Option<Self> {
+        let items = batch.items().iter().zip(&applied.items);
+        let heads = items
+            .filter(|(item, _)| !is_part(item.key.as_str()))
+            .filter_map(|(item, outcome)| Some((item.key.clone(), outcome.header?.revision)));
+        (!pages.is_empty()).then(|| Self { pages, heads: heads.collect() })
+    }
+}

@@ -1,0 +1,113 @@
+//! Lets clients that write to a busy key in a loop share one commit.
+//!
+//! Such a client sends its next command as soon as it has a reply. That is just too late for the next
+//! group, so the clients fall into two halves, and each command waits for two commits. After a slow
+//! commit, a group therefore replies first, and keeps its locks until three quarters as many jobs have
+//! joined the lock queue as it has replied to.
+//!
+//! Waiting is useless if the clients do other work between their commands. It lasts at most as long
+//! as the commit did, and after a wait that reaches this limit, no group waits for many commits.
+
+use std::{
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use kvstore_storage::hold_time;
+use tokio::{sync::Notify, time::timeout};
+
+use crate::limits::{RETURN_PAUSE_COMMITS, SLOW_COMMIT_MS_MIN};
+
+/// All groups share the count, because a client's next command may be for another key.
+#[derive(Default)]
+pub(super) struct ReturningClients {
+    /// The number of jobs that are still expected, in quarters.
+    expected: AtomicUsize,
+    all_returned: Notify,
+    paused_until: Mutex<Option<Instant>>,
+}
+
+impl ReturningClients {
+    /// Call this after a new job has joined the lock queue.
+    pub(super) fn record_arrival(&self) {
+        let count_down = |count: usize| (count > 0).then(|| count.saturating_sub(4));
+        if matches!(self.expected.fetch_update(Relaxed, Relaxed, count_down), Ok(..=4)) {
+            self.all_returned.notify_waiters();
+        }
+    }
+
+    /// Call this before replying to the jobs of a commit. Returns the wait, if it is worth trying.
+    pub(super) fn expect(
+        &self,
+        jobs: usize,
+        commit_time: Duration,
+    ) -> Option<impl Future<Output = ()>> {
+        let is_paused = || self.paused_until().is_some_and(|until| Instant::now() < until);
+        if jobs < 2 || commit_time < Duration::from_millis(SLOW_COMMIT_MS_MIN) || is_paused() {
+            return None;
+        }
+        let all_returned = self.all_returned.notified();
+        self.expected.fetch_add(jobs * 3, Relaxed);
+        // The other half of the hold is for running the next groups.
+        let limit = hold_time(commit_time) / 2;
+        Some(async move {
+            if timeout(limit, all_returned).await.is_err() {
+                *self.paused_until() = Some(Instant::now() + limit * RETURN_PAUSE_COMMITS);
+                self.expected.store(0, Relaxed);
+                self.all_returned.notify_waiters();
+            }
+        })
+    }
+
+    fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.paused_until.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    const SLOW: Duration = Duration::from_millis(SLOW_COMMIT_MS_MIN);
+
+    #[tokio::test]
+    async fn groups_wait_until_three_quarters_of_their_clients_have_returned() {
+        for (groups, arrivals) in [(&[2][..], 2), (&[4], 3), (&[40], 30), (&[3, 3, 2], 6)] {
+            let clients = ReturningClients::default();
+            // An arrival before the replies does not count.
+            clients.record_arrival();
+            let wait = |jobs: &usize| Box::pin(clients.expect(*jobs, SLOW).unwrap());
+            let mut waits = Vec::from_iter(groups.iter().map(wait));
+            for _ in 0..arrivals {
+                assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_none()), "{groups:?}");
+                clients.record_arrival();
+            }
+            assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_some()), "{groups:?}");
+            assert_eq!(*clients.paused_until(), None);
+        }
+    }
+
+    #[tokio::test]
+    async fn single_client_and_fast_commit_never_wait() {
+        let clients = ReturningClients::default();
+        assert!(clients.expect(1, Duration::from_secs(1)).is_none());
+        assert!(clients.expect(50, SLOW / 2).is_none());
+        assert_eq!(clients.expected.load(Relaxed), 0);
+    }
+
+    #[tokio::test]
+    async fn useless_wait_ends_and_is_not_repeated() {
+        let clients = ReturningClients::default();
+        clients.expect(2, Duration::MAX).unwrap().await;
+        assert_eq!(clients.expected.load(Relaxed), 0);
+        *clients.paused_until().as_mut().unwrap() += Duration::from_secs(3_600);
+        assert!(clients.expect(2, SLOW).is_none());
+        *clients.paused_until() = Some(Instant::now());
+        assert!(clients.expect(2, SLOW).is_some());
+    }
+}

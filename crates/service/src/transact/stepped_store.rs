@@ -1,0 +1,127 @@
+//! A store for tests, which lets the test inspect each write and decide its outcome.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use kvstore_storage::{
+    Checkpoint, ReservedRead, Store, StoreCapabilities, StoreError, StoreStatus, SystemClock,
+};
+use kvstore_types::{
+    CommitHold, Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch,
+    RestoreOutcome, Revision, WriteBatch,
+};
+use tokio::sync::{mpsc, oneshot};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StoreKind {
+    Local,
+    Replicated,
+    Remote,
+}
+
+pub(super) struct SteppedStore {
+    pub(super) inner: Arc<dyn Store>,
+    pub(super) reads: Mutex<Vec<(Key, Consistency)>>,
+    kind: StoreKind,
+    writes: mpsc::UnboundedSender<SteppedWrite>,
+}
+
+/// A write that is waiting for its outcome.
+pub(super) struct SteppedWrite {
+    pub(super) batch: Arc<WriteBatch>,
+    /// Whether it came with the hold of an earlier write.
+    pub(super) had_hold: bool,
+    pub(super) outcome: oneshot::Sender<Result<Outcome, StoreError>>,
+}
+
+impl SteppedStore {
+    pub(super) fn new(kind: StoreKind) -> (Arc<Self>, mpsc::UnboundedReceiver<SteppedWrite>) {
+        let inner = kvstore_embedded::open_memory(Arc::new(SystemClock::default()), None).unwrap();
+        let (writes, received) = mpsc::unbounded_channel();
+        (Arc::new(Self { inner, reads: Mutex::default(), kind, writes }), received)
+    }
+
+    /// Applies a write without returning the outcome yet. The copy of the batch has no successor.
+    pub(super) async fn apply(&self, write: &SteppedWrite) -> Result<Outcome, StoreError> {
+        self.inner.write(Arc::new(WriteBatch::clone(&write.batch))).await
+    }
+}
+
+#[async_trait::async_trait]
+impl Store for SteppedStore {
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, StoreError> {
+        self.reads.lock().unwrap().push((key.clone(), consistency));
+        self.inner.read(key, projection, consistency).await
+    }
+
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.reads.lock().unwrap().extend(keys.iter().map(|key| (key.clone(), consistency)));
+        self.inner.read_many(keys, consistency).await
+    }
+
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.inner.read_range(scan, consistency).await
+    }
+
+    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        let (outcome, decided) = oneshot::channel();
+        let had_hold = batch.take_hold().is_some();
+        batch.set_hold(&CommitHold::new(()));
+        drop(self.writes.send(SteppedWrite { batch, had_hold, outcome }));
+        decided.await.expect("the test should decide the outcome")
+    }
+
+    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+        self.inner.checkpoint().await
+    }
+
+    async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        self.inner.restore(batch).await
+    }
+
+    fn applied_revision(&self) -> Revision {
+        self.inner.applied_revision()
+    }
+
+    fn capabilities(&self) -> StoreCapabilities {
+        StoreCapabilities {
+            store_wide_order: self.kind != StoreKind::Remote,
+            common_snapshot: true,
+        }
+    }
+
+    fn is_replicated(&self) -> bool {
+        self.kind == StoreKind::Replicated
+    }
+
+    fn status(&self) -> StoreStatus {
+        self.inner.status()
+    }
+
+    async fn probe(&self) -> Result<Duration, StoreError> {
+        self.inner.probe().await
+    }
+
+    async fn shutdown(&self) -> Result<(), StoreError> {
+        self.inner.shutdown().await
+    }
+
+    async fn failed(&self) -> String {
+        self.inner.failed().await
+    }
+}
