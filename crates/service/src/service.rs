@@ -21,15 +21,16 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Caller, CollectionSettings, OtherNodes, Permission, ServiceError, SlowLog, SlowRequest,
     TokenCache,
-    backup_limiter::BackupLimiter,
-    backup_tracker::BackupTracker,
+    administration::{backup_limiter::BackupLimiter, backup_tracker::BackupTracker},
+    admission::{
+        load::NodeLoad,
+        low_space::{LowSpacePolicy, SpaceClaim, is_disk_full},
+        rejections,
+        uploads::Uploads,
+    },
     collections::check_inline_head,
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
-    load::NodeLoad,
-    low_space::{LowSpacePolicy, SpaceClaim, is_disk_full},
-    rejections,
-    transact::state::TransactionState,
-    uploads::Uploads,
+    transactions::state::TransactionState,
 };
 
 /// The configurable limits of the service.

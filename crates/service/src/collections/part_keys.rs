@@ -7,7 +7,7 @@
 //! - `tID:HASH` for the index entry of a member, whose value is the member's sort key,
 //! - `iHASH` for the idempotency record of an append,
 //! - `sHASH` for the head of a [staged](super::staging) collection,
-//! - `nHASH` for the [original name](crate::long_names) of a shortened key.
+//! - `nHASH` for the [original name](crate::redis::long_names) of a shortened key.
 //!
 //! The prefix is specific enough that no key from an earlier version has it by accident.
 

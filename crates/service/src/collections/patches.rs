@@ -18,7 +18,7 @@ use kvstore_types::{
 use super::{collection::Collection, documents::is_hash_head, prefetch::MemberUse};
 use crate::{
     Service, ServiceError, Session, TransactionManager, TransactionView, ViewError,
-    service::BatchWriteOutcome, transact::leader_locks::LeaderLocks,
+    service::BatchWriteOutcome, transactions::leader_locks::LeaderLocks,
 };
 
 /// The result of a patch.

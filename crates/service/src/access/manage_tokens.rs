@@ -1,0 +1,237 @@
+//! Creates, lists and revokes tokens. Each change replaces the whole access document with a
+//! compare-and-swap on its revision.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{RejectionReason, SpaceClass};
+use kvstore_types::{Condition, Consistency, Expiry, Item, Key, Mutation, Projection, WriteBatch};
+use tokio::{sync::MutexGuard, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Caller, Permission, Service, ServiceError, Session, TokenRecord, TokenSpec,
+    access::{access_document::AccessDocument, tokens::CACHE_TTL},
+    limits::TOKENS_MAX,
+    service::BatchWriteOutcome,
+};
+
+/// The interval between reloads of the access document.
+const RELOAD_INTERVAL: Duration = Duration::from_millis(1_500);
+/// The reload interval while the node is not ready because no reload has succeeded yet.
+const STARTUP_RELOAD_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the cache stays valid after a reload has stopped waiting for an election.
+const ELECTION_GRACE: Duration = Duration::from_millis(750);
+/// The longest time for which a reload waits for an election.
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(20);
+/// How long a request waits for other requests that list or change tokens.
+const ADMINISTRATION_WAIT_MAX: Duration = Duration::from_secs(20);
+/// The maximum number of attempts for a change that conflicts with concurrent changes.
+const ATTEMPTS_MAX: u32 = 20;
+
+impl Session<'_> {
+    /// Returns the caller. No permission is needed to see one's own permissions.
+    #[must_use]
+    pub const fn caller(&self) -> &Caller {
+        self.caller
+    }
+
+    /// Returns all tokens, without their secrets.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator or the store fails.
+    pub async fn tokens(&self) -> Result<Vec<TokenRecord>, ServiceError> {
+        self.caller.check(Permission::Admin)?;
+        let _administration = self.lock_administration().await?;
+        Ok(self.read_document(Consistency::Linearizable).await?.0.tokens)
+    }
+
+    /// Creates a token and returns its record and its secret. The secret is not stored.
+    ///
+    /// # Errors
+    /// Fails if the name is already in use, the server has no root token, or the store fails.
+    pub async fn create_token(
+        &self,
+        token: TokenSpec,
+    ) -> Result<(TokenRecord, String), ServiceError> {
+        self.caller.check(Permission::Admin)?;
+        if !self.token_cache().has_root() {
+            return Err(ServiceError::TokenConflict(
+                "start the server with KVSTORE_TOKEN first, because without a root token every \
+                 client has all permissions",
+            ));
+        }
+        let has_reserve =
+            token.grants.iter().any(|grant| grant.rights.contains(&Permission::Reserve));
+        if has_reserve && !self.store.supports_reserve().await {
+            return Err(RejectionReason::UpgradeIncomplete.into());
+        }
+        let mut secret = [0; 32];
+        getrandom::fill(&mut secret).map_err(|_| {
+            ServiceError::TokenConflict("the system's random number generator is unavailable")
+        })?;
+        let secret = format!("kvt_{}", blake3::Hash::from_bytes(secret).to_hex());
+        let hash = blake3::hash(secret.as_bytes()).to_hex().to_string();
+        let record = TokenRecord::new(token, self.now(), hash);
+        // An operator may need a token for the workers when the disk is already full.
+        self.change_document(SpaceClass::Essential, |document| {
+            document.tokens.retain(|existing| existing.is_valid_at(self.now()));
+            if document.tokens.iter().any(|existing| existing.name == record.name) {
+                return Err(ServiceError::TokenConflict(
+                    "a token with this name already exists; revoke it first, or choose a \
+                     different name",
+                ));
+            }
+            if document.tokens.len() >= TOKENS_MAX {
+                return Err(ServiceError::TokenConflict(
+                    "the maximum number of tokens has been reached; revoke unused tokens first",
+                ));
+            }
+            document.tokens.push(record.clone());
+            Ok(())
+        })
+        .await?;
+        let rights: Vec<_> = record.grants().into_iter().flat_map(|grant| grant.rights).collect();
+        tracing::info!(by = self.caller.name(), token = record.name, ?rights, "token created");
+        Ok((record, secret))
+    }
+
+    /// Revokes a token and returns whether it existed.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator or the store fails.
+    pub async fn revoke_token(&self, name: &str) -> Result<bool, ServiceError> {
+        self.caller.check(Permission::Admin)?;
+        let mut existed = false;
+        self.change_document(SpaceClass::Removal, |document| {
+            let before = document.tokens.len();
+            document.tokens.retain(|token| token.name != name);
+            existed = document.tokens.len() < before;
+            Ok(())
+        })
+        .await?;
+        if existed {
+            tracing::info!(by = self.caller.name(), token = name, "token revoked");
+        }
+        Ok(existed)
+    }
+
+    async fn change_document(
+        &self,
+        class: SpaceClass,
+        mut change: impl FnMut(&mut AccessDocument) -> Result<(), ServiceError>,
+    ) -> Result<(), ServiceError> {
+        let _administration = self.lock_administration().await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let (before, condition) = self.read_document(Consistency::Linearizable).await?;
+            let mut document = before.clone();
+            change(&mut document)?;
+            if document == before {
+                return Ok(());
+            }
+            let mutation = Mutation::put(document.to_bytes().into(), Expiry::default());
+            let item =
+                Item { key: Key::of_access_document(), mutation, condition: Some(condition) };
+            let _guard = self.token_cache().update_lock.lock().await;
+            if let BatchWriteOutcome::Applied(_) =
+                self.write(&Arc::new(WriteBatch::one(item, None)), class).await?
+            {
+                self.token_cache().update(&document, self.now());
+                return Ok(());
+            }
+        }
+        Err(RejectionReason::Contention.into())
+    }
+}
+
+impl Service {
+    /// Returns a metrics-only caller if `token` had the metrics permission at the last successful
+    /// reload. This is used while the tokens cannot be read.
+    #[must_use]
+    pub fn metrics_caller(&self, token: &[u8]) -> Option<Arc<Caller>> {
+        self.token_cache().metrics_caller(token, self.now())
+    }
+
+    async fn lock_administration(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
+        let locked =
+            timeout(ADMINISTRATION_WAIT_MAX, self.token_cache().administration_lock.lock()).await;
+        locked.map_err(|_| RejectionReason::TooManyRequests.into())
+    }
+
+    /// Returns the access document and a condition that requires it to be unchanged.
+    async fn read_document(
+        &self,
+        consistency: Consistency,
+    ) -> Result<(AccessDocument, Condition), ServiceError> {
+        let entry =
+            self.store.read(&Key::of_access_document(), Projection::Full, consistency).await?;
+        let Some(entry) = entry else { return Ok((AccessDocument::default(), Condition::Absent)) };
+        let document = AccessDocument::parse(&entry.value.unwrap_or_default());
+        let public = document.as_ref().map_err(|_| "see the server log");
+        kvstore_storage::job_health::record("read the store's tokens", &public);
+        let document = document.map_err(|reason| {
+            tracing::error!(
+                reason,
+                "cannot read the store's tokens, so this node accepts only KVSTORE_TOKEN"
+            );
+            ServiceError::TokenConflict("the store's tokens cannot be read; see the server log")
+        })?;
+        Ok((document, Condition::Revision(entry.header.revision)))
+    }
+
+    /// Reloads the tokens, or records that they cannot be read. Tokens from a stale read grant
+    /// access only to the metrics.
+    pub async fn reload_tokens(&self, consistency: Consistency) {
+        let _guard = self.token_cache().update_lock.lock().await;
+        let result = tokio::select! {
+            result = self.read_document(consistency) => result.ok(),
+            () = self.reload_timeout() => None,
+        };
+        match result {
+            Some((document, _)) if consistency == Consistency::Stale => {
+                self.token_cache().update_from_stale(&document, self.now())
+            }
+            Some((document, _)) => self.token_cache().update(&document, self.now()),
+            None => self.token_cache().record_read_failure(),
+        }
+    }
+
+    /// Completes when a reload must give up. An election extends that time and the validity of the
+    /// cache. A node that is cut off gets no extension, because it goes out of service.
+    async fn reload_timeout(&self) {
+        let start = tokio::time::Instant::now();
+        loop {
+            tokio::time::sleep(ELECTION_GRACE / 5).await;
+            if self.is_replicated()
+                && !self.is_out_of_service()
+                && self.token_cache().is_current()
+                && start.elapsed() < ELECTION_WAIT_MAX
+            {
+                self.token_cache().keep_for(ELECTION_GRACE);
+            } else if start.elapsed() >= CACHE_TTL - RELOAD_INTERVAL {
+                return;
+            }
+        }
+    }
+
+    /// Reloads the tokens periodically until `stop` is canceled.
+    pub async fn run_token_reloader(self, stop: CancellationToken) {
+        loop {
+            self.reload_tokens(Consistency::Linearizable).await;
+            // The linearizable read failed, so fall back to this node's local data. It may be newer
+            // than the cached tokens, because a cluster node may have applied more of its log since
+            // it started or was partitioned.
+            if self.store.capabilities().store_wide_order && !self.token_cache().is_current() {
+                self.reload_tokens(Consistency::Stale).await;
+            }
+            let interval = if self.token_cache().is_unconfirmed() {
+                STARTUP_RELOAD_INTERVAL
+            } else {
+                RELOAD_INTERVAL
+            };
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(interval) => {}
+            }
+        }
+    }
+}

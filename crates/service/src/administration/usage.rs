@@ -1,0 +1,257 @@
+//! Measures the space that one page of keys uses. The client adds up the pages, so the server keeps
+//! no state for a scan. Only headers, the heads of collections, consumer groups and samples of large
+//! hashes are read.
+
+use std::sync::Arc;
+
+use kvstore_types::{
+    CollectionKind, Consistency, Entry, Key, KeyRange, MediaType, Projection, RangeQuery,
+    Timestamp, escape,
+};
+
+use crate::{
+    Caller, Permission, ServiceError, Session, TransactionView, ViewError,
+    collections::{Collection, CollectionSize, GroupsSize, is_hash_head},
+    entries::read_range::page::read_page,
+    limits::{
+        USAGE_ACTIVE_LENGTH_MIN, USAGE_GROUPS_MAX, USAGE_HEADS_PER_READ, USAGE_RANKED_KEYS_MAX,
+        USAGE_SAMPLE_BYTES,
+    },
+    redis::long_names::record_sizes,
+};
+
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct UsagePage {
+    pub totals: UsageTotals,
+    /// The folders' prefixes and totals, in key order.
+    pub folders: Vec<(String, UsageTotals)>,
+    pub largest: Vec<KeyUsage>,
+    /// The longest collections of each type.
+    pub longest: Vec<KeyUsage>,
+    /// The most recently changed queues of each type, which longer collections cannot hide.
+    pub active: Vec<KeyUsage>,
+    pub next: Option<Key>,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+#[non_exhaustive]
+pub struct UsageTotals {
+    pub keys: u64,
+    pub bytes: u64,
+    pub keys_without_ttl: u64,
+}
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct KeyUsage {
+    pub key: Key,
+    pub type_name: &'static str,
+    /// The uncompressed size of the key, its original Redis name, and its value or elements.
+    pub bytes: u64,
+    /// The number of elements of a collection.
+    pub length: Option<u64>,
+    /// The number of pending entries of a stream that has consumer groups.
+    pub pending: Option<u64>,
+    pub updated_at: Timestamp,
+}
+
+/// The sizes of a collection's elements and of its consumer groups.
+type CollectionSizes = (Option<CollectionSize>, GroupsSize);
+
+impl Session<'_> {
+    /// Measures the next page of those keys with `prefix` that the caller may read. A folder ends
+    /// with the first `delimiter` after the prefix, which is `:` or `/` by default.
+    ///
+    /// # Errors
+    /// Fails if the caller may read none of the keys, the memory budget is exhausted, or the store
+    /// fails.
+    pub async fn usage(
+        &self,
+        prefix: &str,
+        delimiter: Option<&str>,
+        after: Option<Key>,
+    ) -> Result<UsagePage, ServiceError> {
+        let mut usage = UsagePage::default();
+        let mut scopes = self.readable_scopes(prefix)?.into_iter().peekable();
+        while usage.next.is_none()
+            && let Some(scope) = scopes.next()
+        {
+            let after = after.clone().filter(|after| after.as_str() >= scope);
+            if after.as_ref().is_some_and(|after| !after.as_str().starts_with(scope)) {
+                continue;
+            }
+            let range = KeyRange::prefix(scope);
+            let query =
+                RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
+            let read = read_page(&*self.store, &query, Consistency::Linearizable).await?;
+            let entries = &read.value.entries;
+            let sizes = self.collection_sizes(entries).await?;
+            let early_end = entries.iter().take(sizes.len()).next_back();
+            let early_end = early_end.filter(|_| sizes.len() < entries.len());
+            let measured = entries.get(..sizes.len()).unwrap_or(entries);
+            let names = record_sizes(&*self.store, measured).await?;
+            for ((entry, size), name_bytes) in entries.iter().zip(sizes).zip(names) {
+                usage.add(entry, size, name_bytes, folder(entry.key.as_str(), prefix, delimiter));
+            }
+            let last = scopes.peek().and(entries.last()).map(|entry| entry.key.clone());
+            usage.next =
+                early_end.map(|entry| &entry.key).or(read.value.next.as_ref()).cloned().or(last);
+        }
+        Ok(usage)
+    }
+
+    /// Returns sorted, disjoint prefixes that cover the readable keys under `prefix`.
+    fn readable_scopes<'a>(&'a self, prefix: &'a str) -> Result<Vec<&'a str>, ServiceError> {
+        let Err(forbidden) = self.caller.check_range(Permission::Read, &KeyRange::prefix(prefix))
+        else {
+            return Ok(vec![prefix]);
+        };
+        let mut scopes = self.caller.prefixes(Permission::Read)?;
+        scopes.retain(|scope| scope.starts_with(prefix));
+        scopes.sort_unstable();
+        scopes.dedup_by(|later, earlier| later.starts_with(*earlier));
+        if scopes.is_empty() { Err(forbidden) } else { Ok(scopes) }
+    }
+
+    /// Returns a size for each entry that is still a collection. The result ends early if the
+    /// entries have many consumer groups or large hashes.
+    async fn collection_sizes(
+        &self,
+        entries: &[Entry],
+    ) -> Result<Vec<CollectionSizes>, ServiceError> {
+        let mut sizes = Vec::with_capacity(entries.len());
+        let mut group_count = 0;
+        let heads: Vec<_> = (entries.iter().enumerate())
+            .filter(|(_, entry)| CollectionKind::of(entry.media_type.as_ref()).is_some())
+            .collect();
+        for heads in heads.chunks(USAGE_HEADS_PER_READ) {
+            let keys: Vec<_> = heads.iter().map(|(_, entry)| entry.key.clone()).collect();
+            let read = self.store.read_many(&keys, Consistency::Linearizable).await?;
+            for ((index, _), head) in heads.iter().zip(&read.value) {
+                let Some(head) = head else { continue };
+                let mut size = CollectionSize::of_entry(head);
+                // Sampling small hashes or huge fields would make the scan read most of the data.
+                if let Some(size) = size.as_mut().filter(|_| is_hash_head(head))
+                    && (1..size.length).contains(&(size.bytes / USAGE_SAMPLE_BYTES))
+                {
+                    let key = head.key.clone();
+                    let read = move |view: &mut TransactionView| escape_bytes(view, &key);
+                    let caller = Arc::clone(Caller::unrestricted());
+                    let escapes =
+                        self.read_snapshot(caller, vec![head.key.clone()], u32::MAX, read);
+                    size.bytes = size.bytes.saturating_sub(escapes.await??);
+                    group_count += 1;
+                }
+                let mut groups = GroupsSize::default();
+                if size.as_ref().is_some_and(|size| size.grouped_last_id.is_some()) {
+                    groups = self.groups_size(head).await?;
+                    group_count += groups.groups.max(1);
+                }
+                sizes.resize_with(*index, CollectionSizes::default);
+                sizes.push((size, groups));
+                if group_count >= USAGE_GROUPS_MAX {
+                    return Ok(sizes);
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+        sizes.resize_with(entries.len(), CollectionSizes::default);
+        Ok(sizes)
+    }
+}
+
+impl UsagePage {
+    fn add(
+        &mut self,
+        entry: &Entry,
+        (size, groups): CollectionSizes,
+        name_bytes: u64,
+        folder: Option<&str>,
+    ) {
+        let media_type = entry.media_type.as_ref();
+        let kind = CollectionKind::of(media_type);
+        let value_bytes = size.as_ref().map_or(entry.header.value_len, |size| match kind {
+            Some(CollectionKind::SortedSet) => size.bytes + size.length * size_of::<f64>() as u64,
+            // The head of a hash also counts the JSON punctuation of each field.
+            Some(CollectionKind::Hash) => {
+                size.bytes.saturating_sub(size.length * r#""":"","#.len() as u64)
+            }
+            _ => size.bytes,
+        });
+        let plain = if media_type.is_some_and(MediaType::is_json) { "json" } else { "string" };
+        let usage = KeyUsage {
+            key: entry.key.clone(),
+            type_name: kind.map_or(plain, CollectionKind::name),
+            bytes: entry.key.as_bytes().len() as u64 + name_bytes + value_bytes + groups.bytes,
+            length: size.map(|size| size.length),
+            pending: (groups.groups > 0).then_some(groups.pending),
+            updated_at: entry.header.updated_at,
+        };
+        if let Some(folder) = folder
+            && self.folders.last().is_none_or(|(last, _)| last != folder)
+        {
+            self.folders.push((folder.into(), UsageTotals::default()));
+        }
+        let of_folder = folder.and(self.folders.last_mut()).map(|(_, totals)| totals);
+        for totals in of_folder.into_iter().chain([&mut self.totals]) {
+            totals.keys += 1;
+            totals.bytes += usage.bytes;
+            totals.keys_without_ttl += u64::from(entry.header.expires_at.is_none());
+        }
+        rank(&mut self.largest, &usage, |_| true, |usage| usage.bytes);
+        let Some(length) = usage.length else { return };
+        let has_same_type = |other: &KeyUsage| other.type_name == usage.type_name;
+        rank(&mut self.longest, &usage, has_same_type, |usage| usage.length);
+        if !matches!(kind, Some(CollectionKind::Set | CollectionKind::Hash))
+            && length.max(groups.pending) >= USAGE_ACTIVE_LENGTH_MIN
+        {
+            rank(&mut self.active, &usage, has_same_type, |usage| usage.updated_at);
+        }
+    }
+}
+
+/// Estimates the bytes of JSON escapes that a hash's head counts, although they are not stored.
+fn escape_bytes(view: &mut TransactionView, key: &Key) -> Result<u64, ViewError> {
+    let hash = match Collection::open(view, key.clone(), CollectionKind::Hash) {
+        // The hash has been replaced since its head was read.
+        Err(ViewError::WrongType) => return Ok(0),
+        hash => hash?,
+    };
+    let mut sampled = 0;
+    let mut escapes = 0;
+    hash.visit(view, 0..hash.len(), false, |_, element| {
+        for field in element.fields() {
+            let json = serde_json::Value::from(&*escape::to_text(&field)).to_string();
+            sampled += (json.len() + ",".len()) as u64;
+            escapes += json.len().saturating_sub(field.len() + r#""""#.len()) as u64;
+        }
+        Ok::<_, ViewError>(sampled < USAGE_SAMPLE_BYTES)
+    })?;
+    Ok(hash.paged_bytes().unwrap_or(0).saturating_mul(escapes) / sampled.max(1))
+}
+
+/// Inserts a key into a descending ranking, in which it competes only with its rivals.
+fn rank<T: Ord>(
+    ranking: &mut Vec<KeyUsage>,
+    usage: &KeyUsage,
+    is_rival: impl Fn(&KeyUsage) -> bool,
+    measure: fn(&KeyUsage) -> T,
+) {
+    let place = ranking.partition_point(|other| measure(other) >= measure(usage));
+    let mut rivals = ranking.iter().enumerate().filter(|(_, other)| is_rival(other));
+    if let Some((last, _)) = rivals.nth(USAGE_RANKED_KEYS_MAX - 1) {
+        if last < place {
+            return;
+        }
+        ranking.remove(last);
+    }
+    ranking.insert(place, usage.clone());
+}
+
+fn folder<'a>(key: &'a str, prefix: &str, delimiter: Option<&str>) -> Option<&'a str> {
+    let rest = key.strip_prefix(prefix)?;
+    let (_, name) =
+        delimiter.map_or_else(|| rest.split_once([':', '/']), |text| rest.split_once(text))?;
+    key.strip_suffix(name)
+}

@@ -1,0 +1,198 @@
+//! Compares the items of a batch with the stored entries.
+
+use kvstore_storage::{Store, StoreError};
+use kvstore_types::{
+    CollectionKind, Condition, Consistency, Edit, Item, Key, MediaType, Mutation, Projection,
+    Timestamp, WriteBatch,
+};
+
+use crate::{
+    change_feed::messages,
+    collections::{CollectionSize, is_part, is_staged_head},
+    limits::{LEASE_BYTES_MAX, LEASE_SECONDS_MAX},
+};
+
+/// The approximate size of an entry's metadata.
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
+
+#[derive(Default)]
+pub(super) struct BatchChanges {
+    pub(super) keys: Vec<KeyChange>,
+    /// The size of the values that are written again only because their expiry changes.
+    pub(super) rewritten_bytes: u64,
+}
+
+impl BatchChanges {
+    /// Returns `None` if the batch is certain to fail one of its conditions.
+    pub(super) async fn read(
+        store: &dyn Store,
+        batch: &WriteBatch,
+        now: Timestamp,
+    ) -> Result<Option<Self>, StoreError> {
+        let mut changes = Self::default();
+        let mut consistency = Consistency::Linearizable;
+        // The head of a collection accounts for its parts.
+        let is_counted = |key: &str| !is_part(key) || is_staged_head(key);
+        for item in batch.items().iter().filter(|item| is_counted(item.key.as_str())) {
+            match KeyChange::read(store, item, consistency, now).await? {
+                Comparison::Changed(change) => changes.keys.push(change),
+                Comparison::Rewritten(bytes) => changes.rewritten_bytes += bytes,
+                Comparison::Unchanged => {}
+                Comparison::Outdated => return Ok(None),
+            }
+            consistency = Consistency::Stale;
+        }
+        Ok(Some(changes))
+    }
+
+    /// Returns the change in the logical size of the data.
+    pub(super) fn growth(&self) -> i64 {
+        self.keys.iter().map(KeyChange::growth).sum()
+    }
+}
+
+enum Comparison {
+    Changed(KeyChange),
+    /// The expiry changes, which writes the same value of this length again.
+    Rewritten(u64),
+    Unchanged,
+    Outdated,
+}
+
+pub(super) struct KeyChange {
+    pub(super) key: Key,
+    pub(super) before: KeyContents,
+    pub(super) after: KeyContents,
+    pub(super) expires: bool,
+    /// Whether this is a conditional write of a small value that expires soon.
+    pub(super) is_lease: bool,
+    pub(super) is_message: bool,
+}
+
+/// The size and type of a value. The default stands for a missing key.
+#[derive(Clone, Copy, Default)]
+pub(super) struct KeyContents {
+    bytes: u64,
+    /// The number of elements, which is 1 for a plain value.
+    pub(super) length: u64,
+    pub(super) kind: Option<CollectionKind>,
+    pub(super) is_hash: bool,
+    /// The last ID of a stream that has consumer groups.
+    grouped_last_id: Option<u128>,
+    /// Whether this is a set or a sorted set that fits in one entry.
+    pub(super) is_small_set: bool,
+}
+
+impl KeyContents {
+    /// `value` is needed only for a collection.
+    fn new(item: &Item, media_type: Option<&MediaType>, value_len: u64, value: &[u8]) -> Self {
+        let kind = CollectionKind::of(media_type);
+        let size = kind.and_then(|kind| CollectionSize::of_head(kind, value));
+        let size = size.unwrap_or(CollectionSize {
+            length: 1,
+            bytes: value_len,
+            is_paged: false,
+            grouped_last_id: None,
+        });
+        // A hash has the size of its JSON object, so converting it does not count as growth.
+        let separators = if kind == Some(CollectionKind::Hash) { 2 } else { size.length };
+        let key_bytes = item.key.as_bytes().len() as u64;
+        Self {
+            bytes: ENTRY_OVERHEAD_BYTES + key_bytes + size.bytes + separators,
+            length: size.length,
+            grouped_last_id: size.grouped_last_id,
+            kind,
+            // A small hash is stored as a JSON object.
+            is_hash: kind.map_or(value.starts_with(b"{"), |kind| kind == CollectionKind::Hash),
+            is_small_set: matches!(kind, Some(CollectionKind::Set | CollectionKind::SortedSet))
+                && !size.is_paged,
+        }
+    }
+}
+
+impl KeyChange {
+    async fn read(
+        store: &dyn Store,
+        item: &Item,
+        consistency: Consistency,
+        now: Timestamp,
+    ) -> Result<Comparison, StoreError> {
+        let mut stored = store.read(&item.key, Projection::Header, consistency).await?;
+        let (value, expires_at) = match &item.mutation {
+            Mutation::Put { value, ttl } => (Some(value), ttl.map(|ttl| ttl.expires_at(now))),
+            Mutation::Update { value } => {
+                (Some(value), stored.as_ref().and_then(|entry| entry.header.expires_at))
+            }
+            _ => (None, None),
+        };
+        // A transaction changes an expiry by writing the same value again.
+        let may_be_same = |length| {
+            item.condition.is_some() && value.is_some_and(|value| value.len() as u64 == length)
+        };
+        if stored.as_ref().is_some_and(|entry| {
+            CollectionKind::of(entry.media_type.as_ref()).is_some()
+                || may_be_same(entry.header.value_len)
+        }) {
+            stored = store.read(&item.key, Projection::Full, Consistency::Stale).await?;
+        }
+        // A client could name a future revision, so only an earlier one proves a conflict.
+        if let Some(Condition::Revision(revision)) = item.condition
+            && revision <= store.applied_revision()
+            && stored.as_ref().is_none_or(|entry| entry.header.revision > revision)
+        {
+            return Ok(Comparison::Outdated);
+        }
+        let old_value = stored.as_ref().and_then(|entry| entry.value.as_deref());
+        let before = stored.as_ref().map_or_else(KeyContents::default, |entry| {
+            let (media_type, length) = (entry.media_type.as_ref(), entry.header.value_len);
+            KeyContents::new(item, media_type, length, old_value.unwrap_or_default())
+        });
+        let rewritten =
+            Comparison::Rewritten(stored.as_ref().map_or(0, |entry| entry.header.value_len));
+        let after = match &item.mutation {
+            Mutation::Check => return Ok(Comparison::Unchanged),
+            Mutation::Delete if stored.is_none() => return Ok(Comparison::Unchanged),
+            Mutation::Delete => KeyContents::default(),
+            Mutation::Put { value, .. } | Mutation::Update { value } => {
+                if old_value == Some(&*value.bytes) {
+                    return Ok(rewritten);
+                }
+                KeyContents::new(item, value.media_type.as_ref(), value.len() as u64, &value.bytes)
+            }
+            Mutation::Patch(patch) => match &patch.edit {
+                Edit::Keep => return Ok(rewritten),
+                Edit::Merge(text) => {
+                    KeyContents::new(item, None, before.bytes + text.len() as u64, &[])
+                }
+                _ => KeyContents::new(item, None, before.bytes, &[]),
+            },
+        };
+        // Deliveries and acknowledgments change only the groups of a stream.
+        if after.grouped_last_id.is_some()
+            && (after.grouped_last_id, after.bytes) == (before.grouped_last_id, before.bytes)
+        {
+            return Ok(Comparison::Unchanged);
+        }
+        Ok(Comparison::Changed(Self {
+            key: item.key.clone(),
+            before,
+            after,
+            expires: expires_at.is_some(),
+            is_lease: item.condition.is_some()
+                && after.kind.is_none()
+                && value.is_some_and(|value| value.len() <= LEASE_BYTES_MAX)
+                && expires_at.is_some_and(|at| at <= now.plus_seconds(LEASE_SECONDS_MAX)),
+            is_message: messages::is_reserved(item.key.as_str()),
+        }))
+    }
+
+    const fn growth(&self) -> i64 {
+        self.after.bytes.cast_signed() - self.before.bytes.cast_signed()
+    }
+
+    /// Returns whether a key or an element is removed. Streams do not count, because producers trim
+    /// them while they add jobs.
+    pub(super) fn takes_job(&self) -> bool {
+        self.after.length < self.before.length && self.before.kind != Some(CollectionKind::Stream)
+    }
+}

@@ -1,0 +1,367 @@
+//! The change feed for clients. Each call returns the changes that follow those of the previous
+//! call. A client can also request an initial listing of the existing entries.
+//!
+//! **Initial listing.** The cursor consists of a position in the log and the last key that has been
+//! listed. The invariant is that for every key up to the last listed one, the client has a state
+//! that is at least as recent as the log position. Each page advances both parts of the cursor. It
+//! lists the next entries, and then reads the changes since the log position and returns those for
+//! keys that have already been listed. Other keys will be listed later. This has three
+//! consequences:
+//!
+//! - No change is missed, because a listed entry is never older than the cursor's log position, and
+//!   every later change to a listed key is delivered.
+//! - A client can disconnect after any page. Changes must be retained only since its last page and
+//!   not since its first, so the listing completes regardless of the number of entries.
+//! - A change may arrive after an entry that already reflects it, just as it may after a reconnect.
+//!   The client is `current` once all keys are listed and the changes have reached a log end that
+//!   was sampled after the last entries were read.
+//!
+//! If the changes after the cursor are no longer retained, a client that requested an initial
+//! listing receives all entries again. That page has `reset` set, because no change will report the
+//! keys that were deleted in the gap. The cursor advances only when that page has been returned, so
+//! the flag cannot be lost.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{RejectionReason, Reservation, ReservedRead, StoreError};
+use kvstore_types::{
+    ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection,
+    RangeQuery, Revision,
+};
+use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Caller, Permission, ResourceDemand, Service, ServiceError, Session,
+    change_feed::messages,
+    collections::{AssembledPage, WatchedDocuments, is_part},
+    entries::read_range::page::read_page,
+};
+
+/// The delay before retrying a read that failed with a retryable error, such as an exhausted memory
+/// budget.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long a read skips changes that its client must not see, before it returns an empty page.
+const SKIP_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The parameters of a change feed request.
+#[derive(Debug, Clone)]
+pub struct ChangesQuery {
+    /// The cursor to continue from. If it is `None`, the feed starts at the current position, with
+    /// an initial listing if `from_beginning` is set.
+    pub after: Option<ChangesCursor>,
+    /// Whether to start by listing the existing entries, and to list them again if the changes
+    /// after the cursor are no longer retained.
+    pub from_beginning: bool,
+    /// Only keys with this prefix are returned.
+    pub prefix: Box<str>,
+    /// A page ends once it has this many changes, but a batch is never split. The page may also
+    /// contain this many listed entries.
+    pub limit: usize,
+    /// Whether entries include their values.
+    pub projection: Projection,
+}
+
+/// One page of changes, in commit order.
+pub struct ChangesPage {
+    /// The listed entries, followed by the changes.
+    pub events: Vec<ChangeEvent>,
+    /// The cursor for the next page. It advances even if there are no events.
+    pub next: ChangesCursor,
+    /// Whether the initial listing is complete and the client has caught up with the changes.
+    pub is_current: bool,
+    /// Whether the listing has restarted, so the client must discard the entries that it received
+    /// earlier.
+    pub is_reset: bool,
+    /// Whether the page contains anything other than a new cursor.
+    pub has_updates: bool,
+    /// The page's memory reservations, which must be held until it has been sent.
+    pub reservations: Vec<Reservation>,
+}
+
+impl ChangesPage {
+    /// Creates a page that contains only a cursor.
+    #[must_use]
+    pub const fn empty(next: ChangesCursor) -> Self {
+        Self {
+            events: Vec::new(),
+            next,
+            is_current: false,
+            is_reset: false,
+            has_updates: false,
+            reservations: Vec::new(),
+        }
+    }
+}
+
+/// A client's subscription to the change feed.
+pub struct Watcher {
+    service: Service,
+    cursor: ChangesCursor,
+    range: KeyRange,
+    query: ChangesQuery,
+    /// Whether the client has already been notified that it is current.
+    is_current: bool,
+    /// Whether events are returned unfiltered, so that published messages appear as the entries in
+    /// which they are stored.
+    is_internal: bool,
+    /// Canceled when the client's token is revoked or expires.
+    revocation: CancellationToken,
+    /// The permit that counts a waiting watcher against the watcher limit.
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Session<'_> {
+    /// Creates a watcher for the change feed. Set `waits` if the client will wait for new changes.
+    ///
+    /// # Errors
+    /// Fails if `waits` is set and too many watchers are already waiting, or if the store has no
+    /// change feed.
+    pub async fn watch(&self, query: ChangesQuery, waits: bool) -> Result<Watcher, ServiceError> {
+        let range = KeyRange::prefix(&query.prefix);
+        self.caller.check_range(Permission::Read, &range)?;
+        let permit =
+            waits.then(|| Arc::clone(&self.watcher_permits).try_acquire_owned()).transpose();
+        let permit = permit.map_err(|_| RejectionReason::TooManyListeners)?;
+        self.store.check_change_feed()?;
+        let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
+        let cursor = match query.after.clone() {
+            Some(cursor) => cursor,
+            None => ChangesCursor { feed: self.store.changes_end().await?, known },
+        };
+        Ok(Watcher {
+            service: Service::clone(self),
+            cursor,
+            range,
+            query,
+            is_current: false,
+            is_internal: false,
+            revocation: self.caller.revocation(),
+            _permit: permit,
+        })
+    }
+
+    /// Starts one watcher for the messages of all channels. Pass its events to
+    /// [`Channel::messages`](crate::Channel::messages). It checks no permissions, so the protocol
+    /// must call [`Caller::may_read`] for each client that receives a message.
+    ///
+    /// # Errors
+    /// Fails if the store has no change feed.
+    pub async fn watch_messages(&self) -> Result<Watcher, ServiceError> {
+        self.watch_internally(messages::PREFIX, Projection::Full).await
+    }
+}
+
+impl Service {
+    /// Starts one watcher for the headers of all entries, which checks no permissions.
+    ///
+    /// # Errors
+    /// Fails if the store has no change feed.
+    pub async fn watch_headers(&self) -> Result<Watcher, ServiceError> {
+        self.watch_internally("", Projection::Header).await
+    }
+
+    async fn watch_internally(
+        &self,
+        prefix: &str,
+        projection: Projection,
+    ) -> Result<Watcher, ServiceError> {
+        let prefix = prefix.into();
+        let query =
+            ChangesQuery { after: None, from_beginning: false, prefix, limit: 1_000, projection };
+        let session = self.enter(Caller::unrestricted(), ResourceDemand::Control)?;
+        Ok(Watcher { is_internal: true, ..session.watch(query, false).await? })
+    }
+
+    /// Returns a token that is canceled when clients must stop waiting, at shutdown.
+    #[must_use]
+    pub const fn stopping(&self) -> &CancellationToken {
+        &self.stopping
+    }
+
+    /// Returns whether the store has a change feed.
+    #[must_use]
+    pub fn has_change_feed(&self) -> bool {
+        !matches!(self.store.check_change_feed(), Err(StoreError::NotSupported(_)))
+    }
+
+    /// Checks that the store's change feed is available.
+    ///
+    /// # Errors
+    /// Fails with the cause if it is not.
+    pub fn check_change_feed(&self) -> Result<(), ServiceError> {
+        Ok(self.store.check_change_feed()?)
+    }
+
+    /// Returns the number of the last log record that this node has applied. A watcher has seen
+    /// that record once its cursor has the same number.
+    ///
+    /// # Errors
+    /// Fails if the store has no change feed.
+    pub async fn last_record(&self) -> Result<u64, ServiceError> {
+        Ok(self.store.changes_end().await?.record)
+    }
+
+    /// See [`crate::Store::latest_revision`].
+    ///
+    /// # Errors
+    /// Fails if the change feed is unavailable.
+    pub async fn latest_revision(&self) -> Result<Revision, ServiceError> {
+        self.store.check_change_feed()?;
+        Ok(self.store.latest_revision().await?)
+    }
+
+    /// Ends all waiting watchers during shutdown.
+    pub fn stop_watchers(&self) {
+        self.stopping.cancel();
+    }
+}
+
+impl Watcher {
+    /// Returns the cursor after the last page that was returned.
+    #[must_use]
+    pub const fn cursor(&self) -> &ChangesCursor {
+        &self.cursor
+    }
+
+    /// Returns the next page, or `None` if the server is shutting down or the client's token is no
+    /// longer valid.
+    ///
+    /// If there are no changes, this waits for up to `wait` and then returns an empty page. If the
+    /// memory budget is exhausted, it waits just as long and then fails.
+    ///
+    /// # Errors
+    /// Fails if the changes after the cursor are no longer retained, or if the store fails.
+    pub async fn next(&mut self, wait: Duration) -> Result<Option<ChangesPage>, ServiceError> {
+        let deadline = Instant::now() + wait;
+        let page = tokio::select! {
+            biased;
+            () = self.service.stopping.cancelled() => return Ok(None),
+            () = self.revocation.cancelled() => return Ok(None),
+            page = self.page_after(&self.cursor, deadline) => page,
+        };
+        let mut page = match page {
+            Err(ServiceError::Store(StoreError::Purged)) if self.query.from_beginning => {
+                let feed = self.service.store.changes_end().await?;
+                let restart = ChangesCursor { feed, known: KnownKeys::None };
+                ChangesPage { is_reset: true, ..self.page_after(&restart, deadline).await? }
+            }
+            page => page?,
+        };
+        page.has_updates =
+            !page.events.is_empty() || page.is_reset || (page.is_current && !self.is_current);
+        self.is_current |= page.is_current;
+        self.cursor = page.next.clone();
+        Ok(Some(page))
+    }
+
+    async fn page_after(
+        &self,
+        cursor: &ChangesCursor,
+        deadline: Instant,
+    ) -> Result<ChangesPage, ServiceError> {
+        let mut page = ChangesPage::empty(cursor.clone());
+        let is_listing = cursor.known != KnownKeys::All;
+        if is_listing {
+            let after =
+                if let KnownKeys::UpTo(key) = &cursor.known { Some(key.clone()) } else { None };
+            let (limit, projection) = (self.query.limit, self.query.projection);
+            let scan =
+                RangeQuery { after, limit, projection, ..RangeQuery::of(self.range.clone()) };
+            let consistency = Consistency::Linearizable;
+            let ReservedRead { value: mut listed, reservation } =
+                read_page(&*self.service.store, &scan, consistency).await?;
+            let last =
+                self.service.assemble_documents(&mut listed.entries, projection, consistency);
+            let last = last.await?;
+            page.events.extend(listed.entries.into_iter().map(ChangeEvent::Put));
+            page.next.known = last.or(listed.next).map_or(KnownKeys::All, KnownKeys::UpTo);
+            page.reservations.push(reservation);
+        }
+        self.service.store.check_change_feed()?;
+        // Finding the end of the feed costs a database query on PostgreSQL, so skip it if this page
+        // cannot bring the client up to date.
+        let may_be_current =
+            page.next.known == KnownKeys::All && (is_listing || self.query.from_beginning);
+        let end = if may_be_current { Some(self.service.store.changes_end().await) } else { None };
+        let end = match end.transpose().map_err(ServiceError::from) {
+            // A client that waits for changes also waits for the store to recover.
+            Err(error) if error.is_retryable() && !is_listing && Instant::now() < deadline => None,
+            end => end?,
+        };
+        let ReservedRead { value: changes, reservation } = match self
+            .changes_after(cursor, if is_listing { Instant::now() } else { deadline })
+            .await
+        {
+            // Return the listed entries now. The next page will include the changes.
+            Err(error) if is_listing && error.is_retryable() => return Ok(page),
+            changes => changes?,
+        };
+        page.events.extend(
+            changes.events.into_iter().filter(|event| page.next.known.contain(event.key())),
+        );
+        page.next.feed = changes.next;
+        page.reservations.push(reservation);
+        page.is_current = end.is_some_and(|end| changes.next.record >= end.record);
+        Ok(page)
+    }
+
+    async fn changes_after(
+        &self,
+        cursor: &ChangesCursor,
+        deadline: Instant,
+    ) -> Result<ReservedRead<FeedPage>, ServiceError> {
+        let ChangesQuery { ref prefix, limit, projection, .. } = self.query;
+        let mut query = FeedQuery { after: cursor.feed, prefix: prefix.clone(), limit, projection };
+        let mut documents = WatchedDocuments::default();
+        let skip_deadline = deadline.max(Instant::now() + SKIP_TIME_MAX);
+        loop {
+            let wait = deadline.saturating_duration_since(Instant::now());
+            let read = self.service.store.read_changes(query.clone(), wait).await;
+            let mut page = match read.map_err(ServiceError::from) {
+                Err(error) if error.is_retryable() && !wait.is_zero() => {
+                    tokio::time::sleep(RETRY_DELAY.min(wait)).await;
+                    continue;
+                }
+                page => page?,
+            };
+            let mut events = std::mem::take(&mut page.value.events);
+            if !self.service.store.capabilities().store_wide_order {
+                messages::sort_within_batches(&mut events);
+            }
+            if self.is_internal || events.is_empty() {
+                page.value.events = events;
+                return Ok(page);
+            }
+            let visible = events
+                .into_iter()
+                .filter(|event| {
+                    !event.key().is_of_access_document() && !is_part(event.key().as_str())
+                })
+                .filter_map(|event| messages::for_watcher(event, prefix));
+            match documents.assemble(&self.service, &query, visible.collect()).await {
+                Ok(AssembledPage::Events(events)) => page.value.events = events,
+                Ok(AssembledPage::Outdated) => {
+                    // A read that may wait does not necessarily reach the latest change.
+                    let _ = self.service.store.changes_end().await;
+                    continue;
+                }
+                Ok(AssembledPage::TooLarge) => {
+                    query.limit = (query.limit / 8).max(1);
+                    continue;
+                }
+                Err(error) if error.is_retryable() && !wait.is_zero() => {
+                    tokio::time::sleep(RETRY_DELAY.min(wait)).await;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            }
+            // If every change was filtered out above, keep reading. Returning an empty page would
+            // end a long poll early, or make the client think that it has caught up.
+            if !page.value.events.is_empty() || Instant::now() >= skip_deadline {
+                return Ok(page);
+            }
+            query.after = page.value.next;
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! The change feed for clients, and the published messages that it carries.
+
+pub(crate) mod changes;
+pub(crate) mod messages;

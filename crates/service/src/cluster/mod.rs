@@ -1,0 +1,4 @@
+//! Requests between cluster nodes, and membership changes.
+
+mod forwarding;
+mod members;

@@ -1,0 +1,107 @@
+//! Deletes a range of keys, one batch at a time.
+
+use std::sync::Arc;
+
+use kvstore_storage::{ReservedRead, SpaceClass, long_work};
+use kvstore_types::{
+    Consistency, Item, Key, KeyRange, Mutation, Projection, RangeQuery, WriteBatch,
+};
+
+use crate::{
+    DeletionAudit, Permission, ServiceError, Session, entries::read_range::page::read_page,
+    service::BatchWriteOutcome,
+};
+
+/// The result of deleting one batch of a range.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeletedRange {
+    pub deleted: usize,
+    /// The last key that was examined, if the range may contain more keys.
+    pub next: Option<Key>,
+}
+
+impl Session<'_> {
+    /// Atomically deletes up to one page of keys from a range. Keys that are created concurrently
+    /// may not be deleted.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn delete_range(
+        &self,
+        range: KeyRange,
+        after: Option<Key>,
+    ) -> Result<DeletedRange, ServiceError> {
+        self.caller.check_range(Permission::Write, &range)?;
+        let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
+        let audit =
+            DeletionAudit::new(self.caller, self.client, "delete_range", Some(&query.range));
+        let result = self.delete_page(&query, |_| true, &audit).await?;
+        if result.deleted == 0 {
+            audit.log_without_keys();
+        }
+        Ok(result)
+    }
+
+    /// Lists one page, and atomically deletes those of its keys that `includes` accepts.
+    ///
+    /// # Errors
+    /// Fails if a permission is missing or the store fails.
+    pub async fn delete_listed(
+        &self,
+        query: &RangeQuery,
+        includes: impl Fn(&Key) -> bool,
+        audit: &DeletionAudit,
+    ) -> Result<DeletedRange, ServiceError> {
+        self.caller.check_range(Permission::Read, &query.range)?;
+        self.delete_page(query, includes, audit).await
+    }
+
+    /// Deletes at most one batch of keys, logs those that existed, and returns their number.
+    ///
+    /// # Errors
+    /// Fails if a permission is missing or the store fails.
+    pub async fn delete_keys(
+        &self,
+        keys: Vec<Key>,
+        audit: &DeletionAudit,
+    ) -> Result<usize, ServiceError> {
+        let items =
+            keys.into_iter().map(|key| Item { key, mutation: Mutation::Delete, condition: None });
+        let Ok(batch) = WriteBatch::last_of_each(items.collect()) else { return Ok(0) };
+        self.write_deletes(batch, audit).await
+    }
+
+    async fn delete_page(
+        &self,
+        query: &RangeQuery,
+        includes: impl Fn(&Key) -> bool,
+        audit: &DeletionAudit,
+    ) -> Result<DeletedRange, ServiceError> {
+        let ReservedRead { value: mut page, reservation: _reservation } =
+            read_page(&*self.store, query, Consistency::Linearizable).await?;
+        page.entries.retain(|entry| includes(&entry.key));
+        let next = page.next.take();
+        let is_long = page.entries.len() >= long_work::ITEMS_MIN;
+        let delete = async {
+            let Ok(batch) = WriteBatch::deleting(page) else { return Ok(0) };
+            self.write_deletes(batch, audit).await
+        };
+        Ok(DeletedRange { deleted: long_work::run(|| is_long, Box::pin(delete)).await?, next })
+    }
+
+    async fn write_deletes(
+        &self,
+        batch: WriteBatch,
+        audit: &DeletionAudit,
+    ) -> Result<usize, ServiceError> {
+        for item in batch.items() {
+            self.caller.check_key(Permission::Write, &item.key)?;
+        }
+        let batch = Arc::new(batch);
+        let outcome = self.write(&batch, SpaceClass::Removal).await;
+        match outcome.inspect_err(|_| audit.log_without_keys())? {
+            BatchWriteOutcome::Applied(applied) => Ok(audit.log_commit(&batch, &applied)),
+            _ => Ok(0),
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! The operations on entries: put, get, range, batch and delete, and their variants.
+
+pub(crate) mod batch;
+pub(crate) mod delete_range;
+pub(crate) mod delete_value;
+pub(crate) mod patch_value;
+pub(crate) mod put_value;
+mod read_each;
+pub(crate) mod read_many;
+pub(crate) mod read_range;
+pub(crate) mod read_value;
+mod restore_entries;

@@ -1,0 +1,93 @@
+//! Patches an entry. The store computes the new value at the point where it orders writes, so a
+//! patch is a single atomic write.
+
+use std::sync::Arc;
+
+use kvstore_types::{
+    Condition, Edit, Entry, Expiry, FailedPatch, Header, IdempotencyKey, Item, Key, Mutation,
+    Patch, PatchError, RequestHash, WriteBatch,
+};
+
+use crate::{
+    Permission, ServiceError, Session, entries::put_value::stored_header,
+    service::BatchWriteOutcome,
+};
+
+/// A request to patch one key.
+#[derive(Debug, Clone)]
+pub struct PatchValue {
+    pub key: Key,
+    /// The change to the value.
+    pub edit: Edit,
+    /// The change to the expiry.
+    pub expiry: Expiry,
+    /// The condition that must be met for the patch to be applied.
+    pub condition: Option<Condition>,
+    /// The idempotency key that identifies retries, and the hash of the request.
+    pub idempotency: Option<(IdempotencyKey, RequestHash)>,
+}
+
+/// The outcome of a patch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PatchOutcome {
+    Stored {
+        /// The entry after the patch. A replay has no value unless the patch was an increment.
+        entry: Entry,
+        /// Whether the patch created the key.
+        created: bool,
+        /// Whether this is a replay of an earlier request's result.
+        replayed: bool,
+    },
+    /// The key does not exist, and this kind of patch cannot create it.
+    NotFound,
+    /// The patch cannot be applied to the stored value.
+    PatchConflict(PatchError),
+    /// The condition failed. Contains the key's current header if it exists.
+    ConditionFailed(Option<Header>),
+}
+
+impl Session<'_> {
+    /// Patches an entry.
+    ///
+    /// # Errors
+    /// Fails if the new value exceeds the limit, the idempotency key was used for a different
+    /// request, or the store fails.
+    pub async fn patch_value(&self, patch: PatchValue) -> Result<PatchOutcome, ServiceError> {
+        let PatchValue { key, edit, expiry, condition, idempotency } = patch;
+        self.caller.check_key(Permission::Write, &key)?;
+        self.check_channel(&key)?;
+        if edit.increment().is_some() {
+            // The result of an increment reveals the stored value.
+            self.caller.check_key(Permission::Read, &key)?;
+        }
+        let mutation =
+            Mutation::Patch(Patch { edit, expiry, value_bytes_max: self.limits().value_bytes_max });
+        let (idempotency_key, hash) = idempotency.unzip();
+        let mut batch =
+            WriteBatch::one(Item { key: key.clone(), mutation, condition }, idempotency_key);
+        if let Some(hash) = hash {
+            batch = batch.for_request(hash);
+        }
+        match self.write_with_patches(&Arc::new(batch)).await? {
+            BatchWriteOutcome::Applied(mut applied) => {
+                let (header, created) = stored_header(&applied)?;
+                let value = applied.values.pop().map(|(_, value)| value);
+                let entry = self.redact(Entry::with_optional_value(key, header, value));
+                Ok(PatchOutcome::Stored { entry, created, replayed: applied.replayed })
+            }
+            BatchWriteOutcome::ConditionFailed(failed) => {
+                Ok(PatchOutcome::ConditionFailed(failed.first().and_then(|failed| failed.current)))
+            }
+            BatchWriteOutcome::PatchConflict(conflicts) => {
+                match conflicts.first().ok_or_else(ServiceError::unexpected_outcome)? {
+                    FailedPatch { reason: PatchError::Absent, .. } => Ok(PatchOutcome::NotFound),
+                    FailedPatch { reason: PatchError::TooLarge { bytes }, .. } => self
+                        .check_value_size(*bytes, None)
+                        .and(Err(ServiceError::unexpected_outcome())),
+                    FailedPatch { reason, .. } => Ok(PatchOutcome::PatchConflict(*reason)),
+                }
+            }
+            BatchWriteOutcome::Unchanged => Err(ServiceError::unexpected_outcome()),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Reads one page of a key range.
+
+pub(crate) mod delimited;
+pub(crate) mod page;
+pub(crate) mod previews;
+
+use bytes::Bytes;
+use kvstore_storage::{Reservation, ReservedRead};
+use kvstore_types::{Consistency, Key, Page, RangeQuery};
+
+use self::page::read_page;
+use crate::{
+    Permission, Service, ServiceError, Session, limits::PAGE_NAME_BYTES_MAX,
+    redis::long_names::read_names,
+};
+
+/// A page and its memory reservation.
+#[derive(Debug)]
+pub struct ReadRangeResult {
+    /// The page. Its `applied` revision is reported to the client for a stale read.
+    pub page: Page,
+    /// The page's memory reservation, which must be held until it has been sent.
+    pub reservation: Reservation,
+}
+
+impl Session<'_> {
+    /// Reads one page of a key range.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted or the store fails.
+    pub async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+    ) -> Result<ReadRangeResult, ServiceError> {
+        self.caller.check_range(Permission::Read, &scan.range)?;
+        let ReservedRead { value: mut page, reservation } =
+            read_page(&*self.store, scan, consistency).await?;
+        let last = self.assemble_documents(&mut page.entries, scan.projection, consistency).await?;
+        page.next = last.or(page.next);
+        Ok(ReadRangeResult { page, reservation })
+    }
+
+    /// Returns the original Redis names of the keys on a page. If the names are large, this shortens
+    /// the page.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted or the store fails.
+    pub async fn names_on_page(&self, page: &mut Page) -> Result<Vec<(Key, Bytes)>, ServiceError> {
+        let keys: Vec<Key> = page.entries.iter().map(|entry| entry.key.clone()).collect();
+        let mut rest = keys.iter();
+        let mut names = Vec::new();
+        let mut bytes = 0;
+        while rest.len() > 0 {
+            for name in self.original_names(rest.as_slice()).await? {
+                let Some((key, name)) = rest.next().zip(name) else { continue };
+                bytes += name.len();
+                names.push((key.clone(), name));
+                if bytes >= PAGE_NAME_BYTES_MAX && rest.len() > 0 {
+                    page.entries.truncate(keys.len() - rest.len());
+                    page.next = Some(key.clone());
+                    return Ok(names);
+                }
+            }
+        }
+        Ok(names)
+    }
+}
+
+impl Service {
+    /// Returns the original Redis name, if there is one, for each of the first keys. It covers at
+    /// least one key, and checks no permissions.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted or the store fails.
+    pub async fn original_names(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, ServiceError> {
+        // The caller has read the keys from this node, so the node also has their records.
+        let is_local = self.store.capabilities().store_wide_order;
+        let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
+        Ok(read_names(&*self.store, keys, consistency).await?)
+    }
+}

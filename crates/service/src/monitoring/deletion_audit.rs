@@ -1,0 +1,116 @@
+//! The audit lines of bulk deletes and of `kvstore undo --overwrite`. Each commit gets its own line,
+//! which has the arguments that `kvstore undo` needs to reverse it.
+
+use std::net::SocketAddr;
+
+use foldhash::HashSet;
+use kvstore_types::{
+    Applied, Key, KeyRange, Kind, Revision, WriteBatch, redis_names::split_database,
+};
+
+use crate::{Caller, change_feed::messages, collections::is_part};
+
+/// Describes one operation that destroys many values.
+#[derive(Debug, Clone)]
+pub struct DeletionAudit {
+    by: String,
+    client: Option<SocketAddr>,
+    command: &'static str,
+    /// A prefix of all affected keys.
+    prefix: Option<String>,
+    database: Option<u8>,
+    /// Whether the operation overwrites the keys instead of deleting them.
+    replaces: bool,
+    /// The keys of the operation, if it shares its commit with other writes.
+    keys: Option<HashSet<Key>>,
+}
+
+impl DeletionAudit {
+    /// Without a `range`, a line has the longest prefix that its keys share.
+    #[must_use]
+    pub fn new(
+        caller: &Caller,
+        client: Option<SocketAddr>,
+        command: &'static str,
+        range: Option<&KeyRange>,
+    ) -> Self {
+        let prefix = range.map(|range| {
+            let mut prefix = range.lower_text().to_owned();
+            while !range.lies_within(&prefix) && prefix.pop().is_some() {}
+            prefix
+        });
+        Self {
+            by: caller.name().into(),
+            client,
+            command,
+            prefix,
+            database: None,
+            replaces: false,
+            keys: None,
+        }
+    }
+
+    pub(crate) fn of_undo(caller: &Caller, client: Option<SocketAddr>) -> Self {
+        Self { replaces: true, ..Self::new(caller, client, "undo", None) }
+    }
+
+    /// Names the Redis database of the keys, because no prefix describes database 0.
+    #[must_use]
+    pub fn in_database(self, database: Option<u8>) -> Self {
+        Self { database, ..self }
+    }
+
+    /// Restricts the lines to the keys that are added with this method.
+    pub fn add_key(&mut self, key: Key) {
+        self.keys.get_or_insert_default().insert(key);
+    }
+
+    /// Logs an operation that found no keys, or whose batch has failed.
+    pub fn log_without_keys(&self) {
+        self.log(&[], None);
+    }
+
+    /// Logs the keys that lost their values in a commit, if there are any, and returns their number.
+    pub(crate) fn log_commit(&self, batch: &WriteBatch, applied: &Applied) -> usize {
+        let is_affected = |key: &Key, kind| match &self.keys {
+            Some(keys) => matches!(kind, Kind::Deleted | Kind::Updated) && keys.contains(key),
+            None => kind == if self.replaces { Kind::Updated } else { Kind::Deleted },
+        };
+        let keys: Vec<&str> = (batch.items().iter().zip(&applied.items))
+            .filter(|(item, outcome)| is_affected(&item.key, outcome.kind))
+            .map(|(item, _)| item.key.as_str())
+            .filter(|key| !is_part(key) && !messages::is_reserved(key))
+            .collect();
+        if !keys.is_empty() && !applied.replayed {
+            self.log(&keys, Some(applied.revision));
+        }
+        keys.len()
+    }
+
+    fn log(&self, keys: &[&str], revision: Option<Revision>) {
+        let mut prefix = self.prefix.clone();
+        for key in keys {
+            let prefix = prefix.get_or_insert_with(|| (*key).into());
+            while !key.starts_with(&**prefix) {
+                prefix.pop();
+            }
+        }
+        // A client in database 0 can name the keys of other databases.
+        let database =
+            self.database.filter(|number| keys.iter().all(|key| split_database(key).0 == *number));
+        let revision = revision.map(|revision| revision.0);
+        tracing::info!(
+            by = self.by,
+            client = self.client.map(tracing::field::display),
+            command = self.command,
+            deleted = (!self.replaces).then_some(keys.len()),
+            replaced = self.replaces.then_some(keys.len()),
+            prefix,
+            database,
+            undo_at = revision.map(|revision| revision.saturating_sub(1)),
+            deleted_at = revision.filter(|_| !self.replaces),
+            "{} a range of keys",
+            if self.replaces { "replaced" } else { "deleted" }
+        );
+    }
+}

@@ -1,0 +1,7 @@
+//! What operators observe: health, the slow log and the audit of bulk deletes.
+
+pub(crate) mod deletion_audit;
+pub(crate) mod health;
+pub(crate) mod limit_log;
+pub(crate) mod nodes;
+pub(crate) mod slow_log;

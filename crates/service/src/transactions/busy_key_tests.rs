@@ -1,0 +1,275 @@
+//! Tests the series of groups on busy keys, one commit at a time.
+
+use futures_util::future::join_all;
+use kvstore_storage::{Budget, StoreError, TimeLimits};
+use kvstore_types::{CollectionKind, Consistency, Projection};
+use tokio::{sync::mpsc, task::JoinHandle};
+
+use super::{
+    test_store::{SteppedStore, SteppedWrite, StoreKind},
+    *,
+};
+use crate::{Collection, ServiceLimits, collections::is_part};
+
+type JobHandle = JoinHandle<Option<usize>>;
+
+struct BusyFixture {
+    store: Arc<SteppedStore>,
+    writes: mpsc::UnboundedReceiver<SteppedWrite>,
+    transactions: TransactionManager,
+}
+
+fn key(name: &str) -> Key {
+    Key::new(name).unwrap()
+}
+
+fn length(view: &mut TransactionView, key: &Key) -> Result<usize, ViewError> {
+    Ok(view.get(key, Projection::Full)?.map_or(0, |value| value.bytes.len()))
+}
+
+/// Makes a value one byte longer, and returns the new length.
+fn append(view: &mut TransactionView, key: &Key) -> Result<usize, ViewError> {
+    let length = length(view, key)? + 1;
+    let bytes = vec![b'x'; length].into();
+    view.put(key, TransactionValue { bytes, ..TransactionValue::default() }).map(|()| length)
+}
+
+/// Adds 50 members to a set, which makes it paged. Returns the number of members that it then finds.
+fn grow_set(view: &mut TransactionView, key: &Key) -> Result<usize, ViewError> {
+    let mut set = Collection::open(view, key.clone(), CollectionKind::Set)?;
+    for number in set.len()..set.len() + 50 {
+        set.add_member(view, format!("{number:0100}").into())?;
+    }
+    set.save(view)?;
+    count_members(view, key)
+}
+
+fn count_members(view: &mut TransactionView, key: &Key) -> Result<usize, ViewError> {
+    let (set, mut found) = (Collection::open(view, key.clone(), CollectionKind::Set)?, 0);
+    set.visit(view, 0..set.len(), false, |_, _| {
+        found += 1;
+        Ok::<_, ViewError>(true)
+    })?;
+    Ok(found)
+}
+
+fn service(store: Arc<dyn kvstore_storage::Store>) -> Service {
+    let limits = ServiceLimits { time: TimeLimits::LONG, ..ServiceLimits::default() };
+    Service::new(store, Budget::default(), limits)
+}
+
+/// Returns the keys of a write, and the number of its jobs.
+fn summary(write: &SteppedWrite) -> String {
+    let keys = write.batch.items().iter().map(|item| item.key.as_str());
+    format!("{}: {}", Vec::from_iter(keys).join(" "), write.batch.request_count())
+}
+
+async fn results(jobs: impl IntoIterator<Item = JobHandle>) -> Vec<Option<usize>> {
+    join_all(jobs).await.into_iter().map(Result::unwrap).collect()
+}
+
+impl BusyFixture {
+    fn new(kind: StoreKind) -> Self {
+        let (store, writes) = SteppedStore::new(kind);
+        Self { transactions: TransactionManager::new(service(store.clone())), store, writes }
+    }
+
+    /// Submits a job, and returns once it is queued. It declares all the keys and uses the first one.
+    async fn submit(
+        &self,
+        names: &str,
+        mode: JobMode,
+        body: fn(&mut TransactionView, &Key) -> Result<usize, ViewError>,
+    ) -> JobHandle {
+        let keys = Vec::from_iter(names.split(' ').map(key));
+        let spec = TransactionSpec::new(Arc::clone(Caller::unrestricted()), keys.clone());
+        let (transactions, (queued, is_queued)) =
+            (self.transactions.clone(), tokio::sync::oneshot::channel());
+        let job = tokio::spawn(async move {
+            let result = transactions.run(spec, mode, move |view| body(view, &keys[0]));
+            queued.send(()).unwrap();
+            result.await.ok().map(|result| result.unwrap().unwrap())
+        });
+        is_queued.await.unwrap();
+        job
+    }
+
+    async fn append_to_each(&self, names: &[&str]) -> Vec<JobHandle> {
+        let mut jobs = Vec::new();
+        for name in names {
+            jobs.push(self.submit(name, JobMode::Quick, append).await);
+        }
+        jobs
+    }
+
+    async fn next_write(&mut self) -> SteppedWrite {
+        self.writes.recv().await.unwrap()
+    }
+
+    async fn commit(&self, write: SteppedWrite) {
+        let outcome = self.store.apply(&write).await;
+        write.outcome.send(outcome).unwrap();
+    }
+
+    /// Returns the write of a job that holds these keys and appends to `first`.
+    async fn hold_keys(&mut self, names: &str) -> SteppedWrite {
+        drop(self.submit(&format!("first {names}"), JobMode::Quick, append).await);
+        self.next_write().await
+    }
+
+    /// Returns the write of a job that has waited for the key `a`.
+    async fn make_busy(
+        &mut self,
+        body: fn(&mut TransactionView, &Key) -> Result<usize, ViewError>,
+    ) -> SteppedWrite {
+        let first = self.hold_keys("a").await;
+        assert!(!first.batch.has_successor(), "the store must not wait for a single client");
+        drop(self.submit("a", JobMode::Quick, body).await);
+        self.commit(first).await;
+        self.next_write().await
+    }
+
+    fn take_reads(&self) -> Vec<(Key, Consistency)> {
+        std::mem::take(&mut self.store.reads.lock().unwrap())
+    }
+}
+
+#[tokio::test]
+async fn only_short_jobs_share_a_group_with_other_keys() {
+    for (mode, expected) in [
+        (JobMode::Quick, &["a b c: 4"][..]),
+        (JobMode::Trial, &["a b c: 4"]),
+        (JobMode::Thread, &["a c: 2", "b: 2"]),
+        (JobMode::Alone, &["a c: 2", "b: 1", "b: 1"]),
+    ] {
+        let mut fixture = BusyFixture::new(StoreKind::Local);
+        let first = fixture.hold_keys("a b c").await;
+        let mut jobs = fixture.append_to_each(&["a"]).await;
+        jobs.push(fixture.submit("b", mode, append).await);
+        jobs.extend(fixture.append_to_each(&["c", "b"]).await);
+        fixture.commit(first).await;
+        let mut writes = Vec::new();
+        for _ in expected {
+            let write = fixture.next_write().await;
+            writes.push(summary(&write));
+            fixture.commit(write).await;
+        }
+        writes.sort();
+        assert_eq!(writes, expected, "{mode:?}");
+        assert_eq!(results(jobs).await, [1, 1, 1, 2].map(Some), "{mode:?}");
+    }
+}
+
+#[tokio::test]
+async fn store_waits_only_for_a_short_successor() {
+    for (mode, is_awaited) in [
+        (JobMode::Quick, true),
+        (JobMode::Trial, true),
+        (JobMode::Thread, false),
+        (JobMode::Alone, false),
+    ] {
+        let mut fixture = BusyFixture::new(StoreKind::Local);
+        let busy = fixture.make_busy(append).await;
+        assert!(busy.batch.has_successor());
+        let job = fixture.submit("a", mode, append).await;
+        fixture.commit(busy).await;
+        let successor = fixture.next_write().await;
+        assert_eq!(successor.had_hold, is_awaited, "{mode:?}");
+        fixture.commit(successor).await;
+        assert_eq!(job.await.unwrap(), Some(2));
+    }
+}
+
+#[tokio::test]
+async fn combined_group_splits_into_its_original_groups() {
+    let errors = [RejectionReason::MemoryFull.into(), StoreError::Corrupt("one key".into())];
+    for error in errors.map(Some).into_iter().chain([None]) {
+        let mut fixture = BusyFixture::new(StoreKind::Local);
+        let first = fixture.hold_keys("a b c").await;
+        let mut jobs = fixture.append_to_each(&["a", "b", "c", "a", "b c"]).await;
+        fixture.commit(first).await;
+        let combined = fixture.next_write().await;
+        assert_eq!(summary(&combined), "a b c: 5");
+        jobs.extend(fixture.append_to_each(&["a"]).await);
+        let before = usize::from(error.is_none());
+        if let Some(error) = error {
+            combined.outcome.send(Err(error)).unwrap();
+        } else {
+            let other_node = service(Arc::clone(&fixture.store.inner));
+            let caller = Arc::clone(Caller::unrestricted());
+            other_node
+                .transact_on_key(caller, key("a"), 1, |view| append(view, &key("a")))
+                .await
+                .unwrap();
+            fixture.commit(combined).await;
+        }
+        let mut parts = [fixture.next_write().await, fixture.next_write().await];
+        parts.sort_by_key(summary);
+        assert_eq!(parts.each_ref().map(summary), ["a: 2", "b c: 3"]);
+        for write in parts {
+            fixture.commit(write).await;
+        }
+        let later = fixture.next_write().await;
+        fixture.commit(later).await;
+        assert_eq!(results(jobs).await, [before + 1, 1, 1, before + 2, 2, before + 3].map(Some));
+    }
+}
+
+#[tokio::test]
+async fn write_with_an_unknown_outcome_fails_all_its_writers_and_is_not_repeated() {
+    let mut fixture = BusyFixture::new(StoreKind::Local);
+    let first = fixture.hold_keys("a b").await;
+    let mut jobs = fixture.append_to_each(&["a", "b"]).await;
+    jobs.push(fixture.submit("a", JobMode::Quick, length).await);
+    fixture.commit(first).await;
+    let combined = fixture.next_write().await;
+    combined.outcome.send(Err(RejectionReason::WriteStalled.outcome_unknown(""))).unwrap();
+    assert_eq!(results(jobs).await, [None, None, Some(0)], "the read must not see the write");
+    assert!(fixture.writes.is_empty());
+}
+
+/// A deposed leader can neither commit nor pass a read barrier, so each reply needs one of the two.
+#[tokio::test]
+async fn successor_in_a_cluster_replies_only_after_a_commit_or_a_read_barrier() {
+    for writes in [false, true] {
+        let mut fixture = BusyFixture::new(StoreKind::Replicated);
+        let busy = fixture.make_busy(append).await;
+        let read = fixture.submit("a", JobMode::Quick, length).await;
+        if writes {
+            drop(fixture.append_to_each(&["a"]).await);
+        }
+        fixture.take_reads();
+        fixture.commit(busy).await;
+        if writes {
+            let write = fixture.next_write().await;
+            assert_eq!(summary(&write), "a: 2", "the commit must validate the read");
+            fixture.commit(write).await;
+        }
+        assert_eq!(read.await.unwrap(), Some(1));
+        let has_barrier = fixture.take_reads().contains(&(key("a"), Consistency::Linearizable));
+        assert_eq!(has_barrier, !writes);
+    }
+}
+
+#[tokio::test]
+async fn successor_reuses_remote_pages_unless_another_node_has_changed_them() {
+    for is_changed in [false, true] {
+        let mut fixture = BusyFixture::new(StoreKind::Remote);
+        let busy = fixture.make_busy(grow_set).await;
+        let count = fixture.submit("a", JobMode::Quick, count_members).await;
+        let outcome = fixture.store.apply(&busy).await;
+        if is_changed {
+            let other_node = service(Arc::clone(&fixture.store.inner));
+            let caller = Arc::clone(Caller::unrestricted());
+            other_node
+                .transact_on_key(caller, key("a"), 1, |view| grow_set(view, &key("a")))
+                .await
+                .unwrap();
+        }
+        fixture.take_reads();
+        busy.outcome.send(outcome).unwrap();
+        assert_eq!(count.await.unwrap(), Some(if is_changed { 100 } else { 50 }));
+        let reads = fixture.take_reads();
+        assert_eq!(reads.iter().any(|(key, _)| is_part(key.as_str())), is_changed, "{reads:?}");
+    }
+}

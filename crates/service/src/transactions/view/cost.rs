@@ -1,0 +1,49 @@
+//! Estimates whether work on a view's values is short enough for an async worker.
+
+use foldhash::HashSet;
+use kvstore_types::Key;
+
+use super::TransactionView;
+use crate::{
+    limits::{INLINE_COPIED_BYTES_MAX, INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
+    transactions::slot::KeySlot,
+};
+
+impl TransactionView {
+    /// Returns whether `steps` operations on the values that were read could occupy an async worker
+    /// for too long.
+    #[must_use]
+    pub fn is_heavy(&self, steps: usize) -> bool {
+        is_heavy(steps, self.bytes_read())
+    }
+
+    /// Like [`Self::is_heavy`], for operations that only copy the values of keys other than `parsed`.
+    pub(in crate::transactions) fn is_heavy_write<'a>(
+        &self,
+        steps: usize,
+        parsed: impl Iterator<Item = &'a Key>,
+    ) -> bool {
+        let bytes = self.bytes_read();
+        let parsed_bytes = || {
+            let distinct = HashSet::from_iter(parsed).into_iter();
+            distinct.filter_map(|key| self.find_slot(key)).map(stored_bytes).sum()
+        };
+        is_heavy(steps, bytes)
+            && (bytes > INLINE_COPIED_BYTES_MAX || is_heavy(steps, parsed_bytes()))
+    }
+
+    /// Returns the total size of the values that were read.
+    pub(super) fn bytes_read(&self) -> usize {
+        self.slots.iter().map(stored_bytes).sum()
+    }
+}
+
+const fn is_heavy(steps: usize, parsed_bytes: usize) -> bool {
+    parsed_bytes > INLINE_READ_BYTES_MAX
+        || steps.saturating_mul(parsed_bytes.saturating_add(steps.saturating_mul(64)))
+            > INLINE_WORK_BYTES_MAX
+}
+
+fn stored_bytes(slot: &KeySlot) -> usize {
+    slot.entry().and_then(|entry| entry.value.as_ref()).map_or(0, |value| value.len())
+}

@@ -1,0 +1,41 @@
+//! A transaction's access to the [original names](crate::redis::long_names) of shortened keys.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvstore_types::{Consistency, Item, Key};
+
+use super::TransactionView;
+use crate::{LongName, ViewError, redis::long_names::read_names};
+
+impl TransactionView {
+    /// Makes the commit store a name if it stores a value under the name's key.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted.
+    pub fn keep_name(&mut self, name: LongName) -> Result<(), ViewError> {
+        if !self.long_names.contains_key(&name.key) {
+            self.unreserved_bytes += name.name().len();
+            self.charge_slot(&name.key, None)?;
+            self.long_names.insert(name.key.clone(), name);
+        }
+        Ok(())
+    }
+
+    /// Like [`Service::original_names`](crate::Service::original_names), but includes the names of
+    /// pending writes.
+    pub fn original_names(&mut self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, ViewError> {
+        let store = Arc::clone(&self.resources.store);
+        let stored = self.block_on_read(read_names(&*store, keys, Consistency::Linearizable))?;
+        let pending = keys.iter().map(|key| self.long_names.get(key).map(LongName::name));
+        Ok(stored.into_iter().zip(pending).map(|(stored, pending)| stored.or(pending)).collect())
+    }
+
+    pub(super) fn name_writes(&self) -> Vec<Item> {
+        let is_stored = |name: &&LongName| {
+            self.find_slot(&name.key).is_some_and(|slot| matches!(slot.change, Some(Some(_))))
+        };
+        let names = self.long_names.values().filter(is_stored);
+        names.filter_map(|name| name.to_item(&*self.resources.store)).collect()
+    }
+}

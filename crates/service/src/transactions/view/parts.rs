@@ -1,0 +1,255 @@
+//! A transaction's access to the parts of collections. The caller has checked the permission for
+//! the head, and the head's revision guards the parts, so they get no conditions and no locks. A
+//! part occupies a slot only if it is written.
+
+use std::{sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_types::{
+    Consistency, Entry, Item, Key, Projection, Ttl,
+    limits::{ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX},
+};
+use tokio::runtime::Handle;
+
+use super::{TransactionView, is_paged_entry};
+use crate::{
+    CollectionSettings, ServiceError, TransactionValue, ViewError,
+    collections::{TreeId, is_part},
+    limits::{
+        PART_CACHE_BYTES_MAX, PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX,
+        SLOW_READS_BEFORE_PREFETCH,
+    },
+    transactions::slot::{KeySlot, ReadDependency},
+};
+
+/// The clock is read once in this many accesses.
+const ACCESSES_PER_TIME_CHECK: u32 = 16;
+
+impl TransactionView {
+    #[must_use]
+    pub const fn collections(&self) -> &CollectionSettings {
+        &self.resources.collections
+    }
+
+    /// Returns whether collections may be created. They may not while any node runs an older
+    /// version that would expose or delete their parts.
+    #[must_use]
+    pub fn supports_collections(&self) -> bool {
+        self.resources.store.supports_collections()
+    }
+
+    /// Returns whether the transaction can do optional work that writes this many entries and
+    /// bytes, and still leave enough of its limits and of the memory budget for its other work.
+    #[must_use]
+    pub fn can_afford(&self, entries: usize, bytes: usize) -> bool {
+        let memory_bytes = (entries * ITEM_OVERHEAD_BYTES + bytes) as u64;
+        self.written_keys + entries <= TRANSACTION_ITEMS_MAX / 4 * 3
+            && self.resources.budget.reserve(memory_bytes * 2).is_some()
+    }
+
+    /// Runs `step` with a higher limit on the bytes that the transaction writes.
+    pub(crate) fn with_extra_bytes<T>(
+        &mut self,
+        bytes: usize,
+        step: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let limit = self.resources.written_bytes_max;
+        self.resources.written_bytes_max = limit.saturating_add(bytes);
+        let result = step(self);
+        self.resources.written_bytes_max = limit;
+        result
+    }
+
+    /// Returns whether the value of any declared key is the head of a paged collection.
+    #[must_use]
+    pub const fn has_paged_heads(&self) -> bool {
+        self.parts.has_paged_heads
+    }
+
+    /// Returns whether the value that was read for a key is the head of a paged collection.
+    #[must_use]
+    pub fn is_paged_head(&self, key: &Key) -> bool {
+        self.find_slot(key).and_then(KeySlot::entry).is_some_and(is_paged_entry)
+    }
+
+    /// Returns `false` for a read that takes no locks.
+    pub(crate) const fn is_transaction(&self) -> bool {
+        self.job > 0
+    }
+
+    #[must_use]
+    pub fn has_one_key(&self) -> bool {
+        self.slots.len() == 1
+    }
+
+    /// Returns the entry that was read for a key.
+    pub(crate) fn stored_entry(&self, key: &Key) -> Option<&Entry> {
+        self.find_slot(key)?.entry()
+    }
+
+    pub(crate) fn read_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {
+        self.check_time()?;
+        if let Some(written) = self.written_part(key) {
+            return Ok(written);
+        }
+        self.parts.needs_validation = true;
+        if let Some(cached) = self.parts.fetched.0.get(key) {
+            return Ok(cached.clone());
+        }
+        if self.reads_locally {
+            return Ok(self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value));
+        }
+        if !self.resources.store.capabilities().common_snapshot {
+            // A store without a common snapshot can make a new head visible before its parts.
+            // Validating the head is then not enough, so each part needs its own condition.
+            return self.read_validated_part(key);
+        }
+        let value = self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value);
+        self.cache_part(key.clone(), value.clone());
+        Ok(value)
+    }
+
+    /// Returns the pending write of a part, in which `None` is a delete.
+    pub(crate) fn written_part(&self, key: &Key) -> Option<Option<Bytes>> {
+        Some(self.find_slot(key)?.change.as_ref()?.as_ref().map(|content| content.bytes.clone()))
+    }
+
+    /// Reads a part that no head guards, and makes it a condition of the commit.
+    pub(crate) fn read_validated_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {
+        self.usage.may_see_others = true;
+        Ok(self.read_value(key, Projection::Full, ReadDependency::Revision)?.map(|part| part.bytes))
+    }
+
+    /// Stores a part, or deletes it if `bytes` is `None`.
+    pub(crate) fn write_part(
+        &mut self,
+        key: &Key,
+        bytes: Option<Bytes>,
+        ttl: Option<Ttl>,
+    ) -> Result<(), ViewError> {
+        self.check_time()?;
+        if bytes.is_some() && self.find_slot(key).is_none() {
+            self.charge_slot(key, bytes.as_ref())?;
+        }
+        let bytes = bytes.map(|bytes| self.reserve_if_large(bytes)).transpose()?;
+        self.change(key, bytes.map(|bytes| TransactionValue { bytes, media_type: None, ttl }))
+    }
+
+    /// Returns the pending writes of parts, from a view that will not commit.
+    pub(crate) fn part_writes(&self) -> Vec<Item> {
+        let is_written = |slot: &&KeySlot| slot.change.is_some() && is_part(slot.key.as_str());
+        self.slots.iter().filter(is_written).cloned().filter_map(KeySlot::into_item).collect()
+    }
+
+    /// Reads several parts into the cache at once, unless they seem to be in local memory. It stops
+    /// before the first part that the transaction has already cached or written.
+    pub(crate) fn prefetch_parts(&mut self, tree: TreeId, numbers: impl Iterator<Item = u64>) {
+        if self.benefits_from_prefetch() {
+            let keys = numbers
+                .take_while(|number| !self.parts.pages.contains_key(&(tree, *number)))
+                .map(|number| tree.part_key(number));
+            let keys = keys.take(PREFETCHED_PARTS_MAX).take_while(|key| !self.has_part(key));
+            self.fetch_parts(keys.collect());
+        }
+    }
+
+    /// Returns whether parts are on a disk or in a remote store, and the view can wait for them.
+    #[must_use]
+    pub const fn benefits_from_prefetch(&self) -> bool {
+        self.is_on_thread()
+            && (!self.reads_locally || self.parts.slow_reads >= SLOW_READS_BEFORE_PREFETCH)
+    }
+
+    /// Makes sure that most of the cache is free, so that a series of fetches stays in it.
+    pub(crate) fn trim_part_cache(&mut self) {
+        if self.parts.fetched.1 > PART_CACHE_BYTES_MAX / 4 {
+            self.parts.fetched = Default::default();
+        }
+    }
+
+    /// Reads those of the parts that the view does not have yet. An error can be ignored here. The
+    /// parts are then read one at a time, and the read of the affected part reports the error.
+    pub(crate) fn fetch_parts(&mut self, mut keys: Vec<Key>) {
+        keys.retain(|key| !self.has_part(key));
+        let ([_, _, ..], Some(runtime)) = (&*keys, &self.runtime) else { return };
+        let read = runtime.block_on(match &self.snapshot {
+            Some(snapshot) => snapshot.read_many(&keys),
+            None => self.resources.store.read_many(&keys, self.consistency),
+        });
+        let Ok(read) = read else { return };
+        let needs_conditions = !self.resources.store.capabilities().common_snapshot;
+        for (key, entry) in keys.into_iter().zip(read.value) {
+            if !needs_conditions {
+                self.cache_part(key, entry.and_then(|entry| entry.value));
+            } else if !self.has_part(&key) {
+                self.insert(&key, entry);
+            }
+        }
+        self.parts.needs_validation = true;
+        self.reservations.extend(needs_conditions.then_some(read.reservation));
+    }
+
+    /// Reads parts in the background so that the store caches them. The values and any error are
+    /// discarded, because the transaction that needs a part reads it again.
+    pub(crate) fn warm_cache(&self, keys: Vec<Key>) {
+        let runtime = self.runtime.clone().or_else(|| Handle::try_current().ok());
+        if let Some(runtime) = runtime.filter(|_| !keys.is_empty()) {
+            let store = Arc::clone(&self.resources.store);
+            runtime.spawn(async move {
+                let keys: Vec<&str> = keys.iter().map(Key::as_str).collect();
+                let _ = store.read_each(&keys, Consistency::Stale, &mut |_| true).await;
+            });
+        }
+    }
+
+    /// Returns the error for parts that do not fit together. Usually another node has changed the
+    /// collection. The validation of the head then fails, and no client sees this error.
+    pub(crate) fn inconsistent_parts(&self, head: &Key) -> ViewError {
+        let problem = format!("the elements of {head:?} are incomplete");
+        let error = if self.resources.store.capabilities().common_snapshot {
+            StoreError::Corrupt(problem)
+        } else {
+            // This store has no common snapshot, so even the validation can see an incomplete
+            // commit. The attempt counts as a conflict, because the data need not be corrupt.
+            self.parts.incomplete.get_or_init(|| head.clone());
+            RejectionReason::Contention.caused_by(problem)
+        };
+        ServiceError::from(error).into()
+    }
+
+    /// Counts an access to a part. Fails if the job must move to a thread or has run out of time.
+    pub(crate) fn check_time(&mut self) -> Result<(), ViewError> {
+        // A job that uses parts must wait for the validation of its group.
+        self.usage.may_see_others = true;
+        self.parts.accesses = self.parts.accesses.wrapping_add(1);
+        if !self.parts.accesses.is_multiple_of(ACCESSES_PER_TIME_CHECK) {
+            return Ok(());
+        }
+        let now = Instant::now();
+        let elapsed = now - *self.started.get_or_insert(now);
+        if elapsed > self.time_limits().inline && !self.is_on_thread() {
+            self.require_thread()?;
+        }
+        let is_over = elapsed > self.time_limits().transaction
+            || self.time_limit.is_some_and(|limit| now >= limit);
+        if is_over { Err(ViewError::TimedOut) } else { Ok(()) }
+    }
+
+    fn has_part(&self, key: &Key) -> bool {
+        self.parts.fetched.0.contains_key(key) || self.find_slot(key).is_some()
+    }
+
+    fn cache_part(&mut self, key: Key, value: Option<Bytes>) {
+        let ((parts, total), bytes) =
+            (&mut self.parts.fetched, value.as_ref().map_or(0, Bytes::len));
+        if bytes as u64 <= PREFETCHED_PART_BYTES_MAX {
+            if *total > PART_CACHE_BYTES_MAX {
+                parts.clear();
+                *total = 0;
+            }
+            *total += bytes + ITEM_OVERHEAD_BYTES;
+            parts.insert(key, value);
+        }
+    }
+}
