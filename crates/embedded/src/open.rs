@@ -11,17 +11,22 @@ use kvstore_types::{Revision, Timestamp};
 use crate::{
     config::EmbeddedConfig,
     data_dir::{
-        self, RestoredStore, TokenPolicy,
+        TokenPolicy,
         identity::{DirectoryOwner, Lineage, check_identity, restored_at},
     },
-    durable::{DurableEngine, read_only},
-    engine::Engine,
-    from_archive::ArchiveRestore,
+    engine::{
+        Engine,
+        durable::{DurableEngine, read_only},
+        reference_model::MemoryEngine,
+    },
     log::{archive_retention, wal::RecordId},
-    memory::MemoryEngine,
+    restore::{
+        from_archive::ArchiveRestore,
+        from_backup::{self, RestoreDestination, RestoredStore},
+    },
     rocksdb::{RocksEngine, RocksStorage},
-    storage_engine::StorageEngine,
     store::EmbeddedStore,
+    tables::StorageEngine,
 };
 pub use crate::{
     data_dir::{data_directory::identify, identity::DATA_FORMAT},
@@ -107,7 +112,7 @@ pub fn restore_embedded(
     tokens: TokenPolicy,
     progress: &mut dyn FnMut(u64),
 ) -> Result<RestoredStore, BackupError> {
-    let target = data_dir::RestoreDestination::begin::<RocksStorage>(data_dir)?;
+    let target = RestoreDestination::begin::<RocksStorage>(data_dir)?;
     let end = read_only::applied_position::<RocksStorage>(&backup.data_dir())
         .map_err(corrupt_backup_error)?;
     let position = end.position;
@@ -138,7 +143,7 @@ pub fn begin_restore(
 /// Returns whether a directory contains a store that is in use or has ever been written to. Blocks.
 #[must_use]
 pub fn contains_store(data_dir: &Path) -> bool {
-    data_dir::contains_store::<RocksStorage>(data_dir)
+    from_backup::contains_store::<RocksStorage>(data_dir)
 }
 
 /// Returns the names that identify a standalone store and its ancestors in an archive. An ancestor

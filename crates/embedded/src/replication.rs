@@ -11,13 +11,14 @@
 
 // Opening the engine, applying committed records, and serving reads and writes.
 pub use crate::{
-    durable::OpenLogParams,
-    reads::EngineReader,
-    replica::{Replica, SnapshotOrigin},
+    engine::{
+        applied_state::AppliedState,
+        durable::OpenLogParams,
+        replica::{Replica, SnapshotOrigin},
+    },
+    expiry::store_clock::StoreClock,
     rocksdb::RocksEngine,
-    state::AppliedState,
-    store_clock::StoreClock,
-    writer::EngineWriter,
+    store::{reads::EngineReader, writer::EngineWriter},
 };
 
 // The commit log that the cluster implements, its records, and how the change feed and the archive

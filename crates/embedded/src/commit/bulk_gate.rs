@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 
-use crate::{limits::BULK_QUEUE_WAITS_MAX, write_pressure::WritePressure};
+use crate::{engine::write_pressure::WritePressure, limits::BULK_QUEUE_WAITS_MAX};
 
 /// How often a write checks a full buffer, because RocksDB provides no notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -38,8 +38,8 @@ use super::{
 };
 use crate::{
     engine::{Engine, WriteProposal},
+    expiry::store_clock::StoreClock,
     limits::CLOSE_MS_MAX,
-    store_clock::StoreClock,
 };
 
 /// The handle used to submit batches to the committer thread.

@@ -10,12 +10,11 @@ use kvstore_types::{
 
 use super::recent_changes::RecentChanges;
 use crate::{
-    engine::{PrefetchedHeaders, WriteProposal},
+    engine::{PrefetchedHeaders, WriteProposal, applied_state::AppliedState},
     log::commit_record::{
         CommitRecord, IdempotencyChange, KeyChange, NewState, PreviousEntry, idempotency_bytes,
         is_out_of_line,
     },
-    state::AppliedState,
 };
 
 type GroupOutcomes = Vec<Result<Outcome, EngineError>>;

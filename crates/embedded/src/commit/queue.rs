@@ -13,7 +13,7 @@ use kvstore_storage::limits::QUEUE_BATCHES_MAX;
 use kvstore_types::CommitHold;
 use parking_lot::{Condvar, Mutex};
 
-use crate::fifo::Fifo;
+use crate::util::fifo::Fifo;
 
 /// A job queue with a single consumer thread.
 pub(crate) struct JobQueue<J> {

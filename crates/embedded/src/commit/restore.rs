@@ -5,8 +5,8 @@ use kvstore_storage::{EngineError, Position};
 use kvstore_types::{RestoreBatch, RestoreItem, RestoreOutcome, Timestamp, evaluate_restore};
 
 use crate::{
+    engine::applied_state::AppliedState,
     log::commit_record::{CommitRecord, KeyChange, NewState},
-    state::AppliedState,
 };
 
 pub(crate) fn restore<S: AppliedState>(

@@ -16,23 +16,23 @@ use kvstore_storage::OpenError;
 
 use crate::disk::small_files::write_atomically;
 
-pub(super) const FIRST_DATABASE: &str = "db-000001";
+pub(crate) const FIRST_DATABASE: &str = "db-000001";
 
-pub(super) const FILE: &str = "CURRENT";
+pub(crate) const FILE: &str = "CURRENT";
 const REMOVABLE: &str = "removable ";
 const PREFIX: &str = "db-";
 const DIGITS_MIN: usize = 6;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct CurrentFile {
+pub(crate) struct CurrentFile {
     /// The name of the active database.
-    pub(super) database: String,
+    pub(crate) database: String,
     /// Databases that have been replaced, and snapshots that were not fully installed.
     pub(super) removable: Vec<String>,
 }
 
 impl CurrentFile {
-    pub(super) fn first() -> Self {
+    pub(crate) fn first() -> Self {
         Self { database: FIRST_DATABASE.to_owned(), removable: Vec::new() }
     }
 
@@ -50,7 +50,7 @@ impl CurrentFile {
     }
 
     /// Atomically replaces the file.
-    pub(super) fn write(&self, root: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, root: &Path) -> io::Result<()> {
         let removable = self.removable.iter().map(|name| format!("{REMOVABLE}{name}\n"));
         let text: String =
             std::iter::once(format!("{}\n", self.database)).chain(removable).collect();
@@ -59,7 +59,7 @@ impl CurrentFile {
 }
 
 /// Reads the file. Returns `None` if no database has ever been opened in this directory.
-pub(super) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
+pub(crate) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
     let unusable =
         |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     let text = match fs::read(root.join(FILE)) {

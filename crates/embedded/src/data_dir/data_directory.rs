@@ -119,7 +119,7 @@ impl DataDirectory {
 
     /// Returns a handle to a directory that is being restored. The restore needs the handle to open
     /// the storage engine before the directory has an identity file.
-    pub(super) fn restoring(root: &Path, identity: &str) -> Self {
+    pub(crate) fn restoring(root: &Path, identity: &str) -> Self {
         Self {
             root: root.to_owned(),
             owner: DirectoryOwner::Standalone,

@@ -23,7 +23,7 @@ impl Drop for DirectoryLock {
     }
 }
 
-pub(super) fn lock(root: &Path) -> Result<DirectoryLock, OpenError> {
+pub(crate) fn lock(root: &Path) -> Result<DirectoryLock, OpenError> {
     let opened =
         OpenOptions::new().create(true).truncate(false).write(true).open(root.join("LOCK"));
     let lock = opened.map_err(|error| match error.kind() {
@@ -38,7 +38,7 @@ pub(super) fn lock(root: &Path) -> Result<DirectoryLock, OpenError> {
 
 /// Fails if another process holds the lock. Does not modify the directory. The returned shared lock
 /// prevents other processes from opening the store.
-pub(super) fn check_unlocked(root: &Path) -> Result<Option<DirectoryLock>, OpenError> {
+pub(crate) fn check_unlocked(root: &Path) -> Result<Option<DirectoryLock>, OpenError> {
     let Ok(lock) = File::open(root.join("LOCK")) else { return Ok(None) };
     match flock(&lock, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(Some(DirectoryLock(lock))),

@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::stop_signal::StopSignal;
+use crate::util::stop_signal::StopSignal;
 
 /// The delay between attempts to apply a write that is waiting for space.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

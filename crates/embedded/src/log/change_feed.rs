@@ -38,8 +38,8 @@ use super::{
     wal::{LogOffset, RecordId, WriteAheadLog},
 };
 use crate::{
+    engine::read_tier::ReadTier,
     limits::{CHANGES_SLICE_MS_MAX, CHANGES_SLICE_RECORDS_MIN},
-    read_tier::ReadTier,
 };
 
 /// The change feed of one log.

@@ -15,7 +15,7 @@ use super::{
         mark::{AppliedPosition, HighWaterMark},
     },
 };
-use crate::{config::ChangeRetention, state::AppliedState};
+use crate::{config::ChangeRetention, engine::applied_state::AppliedState};
 
 /// The log of one database.
 pub(crate) struct LocalLog {

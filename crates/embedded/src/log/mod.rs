@@ -2,8 +2,8 @@
 //! which records are applied.
 //!
 //! 1. `commit/` evaluates a group against an `AppliedState` and produces a `CommitRecord`.
-//! 2. The commit log makes the record durable and applies it to the `AppliedState` (`state.rs`),
-//!    which `durable/` implements.
+//! 2. The commit log makes the record durable and applies it to the `AppliedState`, which
+//!    `engine/durable/` implements.
 //! 3. The change feed (`change_feed.rs`) publishes the record to watchers.
 //!
 //! On a standalone node, the commit log is the write-ahead log (`local.rs`).
@@ -20,7 +20,7 @@ use kvstore_storage::EngineError;
 use kvstore_types::{Outcome, WriteBatch};
 
 use self::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogStats};
-use crate::{config::ChangeRetention, state::AppliedState};
+use crate::{config::ChangeRetention, engine::applied_state::AppliedState};
 
 /// Orders commit records, makes them durable and applies them.
 pub trait CommitLog: Send + Sync {

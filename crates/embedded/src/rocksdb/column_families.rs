@@ -4,7 +4,7 @@ use kvstore_storage::EngineError;
 use rocksdb::{ColumnFamily, DB, FlushOptions};
 
 use super::errors::write_error;
-use crate::storage_engine::Table;
+use crate::tables::Table;
 
 pub(super) const ENTRIES: &str = "default";
 pub(super) const VALUES: &str = "values";

@@ -28,8 +28,8 @@ use super::{
 };
 use crate::{
     limits::DAMAGED_VALUES_MAX,
-    stop_signal::StopSignal,
-    storage_engine::layout::{EntryRecord, parse_value_key, value_key},
+    tables::layout::{EntryRecord, parse_value_key, value_key},
+    util::stop_signal::StopSignal,
 };
 
 /// Each line names an SST file and the time of its last change, so it does not apply to a file that

@@ -41,13 +41,13 @@ use crate::{
         open_errors::{file_error, startup_error},
     },
     disk::small_files::write_atomically,
-    durable::database::decode_tip,
+    engine::durable::database::decode_tip,
     limits::RESTORED_REVISIONS_SKIPPED,
     log::{
         commit_record::idempotency_bytes,
         wal::mark::{self, ACCEPT_LOSS_FILE},
     },
-    storage_engine::layout::{
+    tables::layout::{
         AppliedLogTip, EntryRecord, POSITION_KEY, QUEUE_PREFIX, ValuePlacement, encode_expiry,
         expiry_key, idempotency_record_key, parse_queue_key,
     },

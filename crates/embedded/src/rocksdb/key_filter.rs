@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     limits::{KEY_FILTER_BYTES_MIN, KEY_FILTER_MISSES_MIN, KEY_FILTER_TABLE_BYTES_MIN},
-    stop_signal::StopSignal,
+    util::stop_signal::StopSignal,
     write_back::write_set::WriteSet,
 };
 

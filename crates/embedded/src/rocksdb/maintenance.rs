@@ -31,7 +31,7 @@ use crate::{
     limits::{
         DELETED_VALUE_SAMPLES_MAX, IDLE_WRITE_BYTES_PER_SECOND_MAX, RESERVE_GROWTH_FREE_BYTES_MIN,
     },
-    storage_engine::layout::EntryRecord,
+    tables::layout::EntryRecord,
     write_back::write_set::WriteSet,
 };
 

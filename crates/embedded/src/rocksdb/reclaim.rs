@@ -39,7 +39,7 @@ use crate::{
         BLOB_FILE_OVERHEAD_BYTES, COMPACTION_MARGIN_BYTES, GARBAGE_BYTES_MIN, RELOCATION_BYTES_MAX,
         RELOCATION_BYTES_MIN, SMALL_BLOB_FILE_BYTES, URGENT_GARBAGE_BYTES,
     },
-    stop_signal::StopSignal,
+    util::stop_signal::StopSignal,
 };
 
 /// The situation that determines how much copying is acceptable for each byte that is freed.

@@ -29,12 +29,10 @@ use super::{
 use crate::{
     config::EmbeddedConfig,
     data_dir::{data_directory::DataDirectory, identity::DirectoryOwner, open_errors::file_error},
-    durable::DurableEngine,
-    engine::EngineStats,
+    engine::{EngineStats, durable::DurableEngine, write_pressure::WritePressure},
     limits::SCAN_CACHED_RECORDS_MAX,
-    storage_engine::{ReadMode, ScanRange, StorageEngine, Table},
+    tables::{ReadMode, ScanRange, StorageEngine, Table},
     write_back::write_set::WriteSet,
-    write_pressure::WritePressure,
 };
 
 /// The production engine.

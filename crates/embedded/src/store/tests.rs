@@ -8,7 +8,7 @@ use super::*;
 use crate::{
     commit::progress::StallDetector,
     limits::WRITE_STALL_SECONDS,
-    slow_disk::{SlowDisk, wait_for_group_start},
+    store::slow_test_engine::{SlowDisk, wait_for_group_start},
 };
 
 /// A store whose disk can be stalled.
@@ -60,7 +60,7 @@ fn put() -> Arc<WriteBatch> {
 async fn expired_entries_are_retained_while_the_clock_is_on_probation() {
     let last_write = Timestamp::from_micros(1_795_000_000_000_000);
     for (downtime_seconds, is_retained) in [(60, false), (86_400, true)] {
-        let engine = crate::memory::MemoryEngine::default();
+        let engine = crate::engine::reference_model::MemoryEngine::default();
         let mutation =
             Mutation::Put { value: "a".into(), ttl: kvstore_types::Ttl::from_seconds(1).ok() };
         let batch = Arc::new(WriteBatch::one(Item { key: key(), mutation, condition: None }, None));

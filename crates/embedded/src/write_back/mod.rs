@@ -1,11 +1,8 @@
-//! The write-back cache, which consists of the entry cache and a queue of changes that are logged
-//! but not yet written to the storage engine.
+//! Write-back. Once a write is durable in the log, it is served from the entry cache. Shortly
+//! afterward it is written to the storage engine, together with many other records.
 
-pub(crate) mod dirty_index;
-pub(crate) mod entry_cache;
-mod hot_entries;
-pub(crate) mod key_state;
 pub(crate) mod replay_window;
 mod rows;
 pub(crate) mod signal;
 pub(crate) mod write_set;
+pub(crate) mod writer;

@@ -1,10 +1,11 @@
 //! Converts a write set into the rows that bring the storage engine to the state after the set's
 //! last record. This involves no reads or conditions.
 
-use super::{key_state::CachedEntry, write_set::WriteSet};
+use super::write_set::WriteSet;
 use crate::{
+    entry_cache::key_state::CachedEntry,
     log::commit_record::{IdempotencyChange, PreviousEntry, idempotency_bytes},
-    storage_engine::layout::{
+    tables::layout::{
         EntryRecord, POSITION_KEY, Table, ValuePlacement, encode_expiry, expiry_key,
         idempotency_record_key, meta_key, queue_key, value_key,
     },

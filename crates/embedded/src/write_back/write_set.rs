@@ -6,12 +6,12 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use kvstore_types::{IdempotencyKey, Key};
 
-use super::key_state::CachedKeyState;
 use crate::{
+    entry_cache::key_state::CachedKeyState,
     log::commit_record::{
         CommitRecord, IdempotencyChange, KeyChange, PreviousEntry, RECEIPTS_META_KEY,
     },
-    storage_engine::layout::AppliedLogTip,
+    tables::layout::AppliedLogTip,
 };
 
 /// The approximate memory overhead of a change, excluding its key and value.

@@ -13,11 +13,11 @@ use super::{
     history::{HistoryReader, ReadableLog},
 };
 use crate::{
+    engine::read_tier::ReadTier,
     log::{
         commit_record::{CommitRecord, KeyChange, NewState, add_values},
         wal::{RawWalRecord, RecordId},
     },
-    read_tier::ReadTier,
 };
 
 pub(super) struct FeedPageBuilder<'a> {

@@ -11,7 +11,7 @@ use super::{
     record::{HEADER_BYTES, RecordHeader, RecordId},
     segment::{FIRST_RECORD, SegmentName},
 };
-use crate::mapped;
+use crate::util::mapped;
 
 const BUFFER_BYTES: usize = 64 << 10;
 

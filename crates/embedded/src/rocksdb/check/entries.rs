@@ -6,7 +6,7 @@ use kvstore_types::Key;
 use super::IntegrityCheck;
 use crate::{
     rocksdb::column_families::ENTRIES,
-    storage_engine::layout::{EntryRecord, ValuePlacement},
+    tables::layout::{EntryRecord, ValuePlacement},
 };
 
 impl IntegrityCheck<'_> {

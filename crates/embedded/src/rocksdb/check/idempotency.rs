@@ -6,7 +6,7 @@ use kvstore_types::{IdempotencyKey, IdempotencyRecord};
 use super::{IntegrityCheck, read_options};
 use crate::{
     rocksdb::column_families::IDEMPOTENCY,
-    storage_engine::layout::{
+    tables::layout::{
         IDEMPOTENCY_RECORD_PREFIX, QUEUE_PREFIX, idempotency_record_key, parse_queue_key, queue_key,
     },
 };

@@ -6,9 +6,7 @@ use kvstore_types::Key;
 use super::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
     rocksdb::column_families::{ENTRIES, EXPIRY},
-    storage_engine::layout::{
-        EntryRecord, ValuePlacement, decode_expiry, expiry_key, parse_expiry_key,
-    },
+    tables::layout::{EntryRecord, ValuePlacement, decode_expiry, expiry_key, parse_expiry_key},
 };
 
 impl IntegrityCheck<'_> {

@@ -30,18 +30,18 @@ use super::{
     storage::RocksStorage,
 };
 use crate::{
-    clock_discipline::{CLOCK_METADATA_KEY, ClockRecord},
     data_dir::{RAFT_DIR, data_directory, format_1_mark},
-    durable::{
+    engine::durable::{
         database::{stored_meta, stored_tip},
         read_only::ReadOnlyDatabase,
     },
+    expiry::clock_discipline::{CLOCK_METADATA_KEY, ClockRecord},
     limits::CHECK_MEMORY_MB,
     log::{
         commit_record::CommitRecord,
         wal::{RecordId, mark::StoredHighWaterMark},
     },
-    storage_engine::{
+    tables::{
         StorageEngine as _,
         layout::{EntryRecord, META_PREFIX, POSITION_KEY},
     },

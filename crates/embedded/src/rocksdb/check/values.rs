@@ -6,7 +6,7 @@ use kvstore_types::Key;
 use super::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
     rocksdb::column_families::{ENTRIES, VALUES},
-    storage_engine::layout::{EntryRecord, ValuePlacement, parse_value_key, value_key},
+    tables::layout::{EntryRecord, ValuePlacement, parse_value_key, value_key},
 };
 
 impl IntegrityCheck<'_> {

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     engine::{Engine as _, ReadTier},
-    storage_engine::layout::expiry_key,
+    tables::layout::expiry_key,
 };
 
 #[test]

@@ -39,8 +39,8 @@ fn code_lines<'a>(source: &'a str, part: &'a str) -> impl Iterator<Item = (usize
     })
 }
 
-/// Returns whether `part` occurs at the start of a name. For example, `memory::` does not match
-/// `response_memory::`.
+/// Returns whether `part` occurs at the start of a name. For example, `rocksdb::` does not match
+/// `linked_rocksdb::`.
 fn contains_at_name_start(line: &str, part: &str) -> bool {
     let is_name_char = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(part)
@@ -134,7 +134,7 @@ fn only_open_rs_files_refer_to_concrete_backends() {
     for (path, source) in sources("src") {
         let backend = [
             "crates/embedded/src/rocksdb",
-            "crates/embedded/src/memory",
+            "crates/embedded/src/engine/reference_model",
             "crates/postgres/src/database",
         ]
         .iter()
@@ -158,7 +158,7 @@ fn only_open_rs_files_refer_to_concrete_backends() {
             "MemoryEngine",
             "PostgresStore",
             "rocksdb::",
-            "memory::",
+            "reference_model::",
         ] {
             let found = code_lines(&source, part)
                 .filter(|(_, line)| contains_at_name_start(line, part))

@@ -23,7 +23,7 @@ use crate::{
         format_1::log,
         options::{SharedResources, SstFileOptions},
     },
-    storage_engine::layout::{
+    tables::layout::{
         EntryRecord, POSITION_KEY, expiry_key, idempotency_record_key, queue_key, value_key,
     },
 };

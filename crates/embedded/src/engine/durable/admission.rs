@@ -1,0 +1,137 @@
+//! Admits each batch of a commit group by the bytes that are free on the disk.
+//!
+//! A write uses disk space twice: at once in the log, and later when it is flushed. Whatever it
+//! replaces stays on the disk until a compaction, so its logical effect does not matter here. The
+//! check runs on the committer, so concurrent writes cannot count on the same free bytes.
+
+use std::sync::atomic::Ordering;
+
+use kvstore_storage::{DiskShortage, EngineError, SpaceClass, limits::RESERVE_FREE_BYTES_MIN};
+
+use super::database::DatabaseGeneration;
+use crate::{
+    disk::free_space::threshold_bytes,
+    engine::WriteProposal,
+    limits::{
+        EARLY_FLUSH_BYTES_MIN, EXACT_SPACE_CHECK_BYTES, REMAINING_FREE_BYTES_MIN,
+        SMALL_WRITE_BYTES_MAX,
+    },
+    tables::StorageEngine,
+};
+
+/// The disk space that is left for the batches of one commit group.
+pub(super) struct SpaceBudget {
+    free_bytes: u64,
+    /// The free space of the other cluster nodes that a commit needs.
+    replica_free_bytes: u64,
+    /// The data that is logged, but has yet to take up its space in the storage engine's files.
+    unflushed_bytes: u64,
+    threshold_bytes: u64,
+}
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Measures the space for a group, or returns `None` if there is plenty or the floor is off.
+    pub(super) fn space_budget(&self, group: &[WriteProposal]) -> Option<SpaceBudget> {
+        let floor_bytes = self.space.floor_bytes();
+        let threshold_bytes = threshold_bytes(floor_bytes, self.storage.working_bytes());
+        let replica_free_bytes = self.log.replica_free_bytes();
+        let estimate = self.space.free_bytes().min(replica_free_bytes);
+        let is_unguarded =
+            floor_bytes == 0 && group.iter().all(|proposal| proposal.class == SpaceClass::Ordinary);
+        if is_unguarded || estimate.saturating_sub(threshold_bytes) > EXACT_SPACE_CHECK_BYTES {
+            return None;
+        }
+        let bytes: u64 = group.iter().map(|proposal| proposal.weight() as u64).sum();
+        let level =
+            group.iter().map(|proposal| proposal.class.min_free_bytes(threshold_bytes)).max();
+        self.flush_unless_free(needed_bytes(level.unwrap_or(0), bytes).max(RESERVE_FREE_BYTES_MIN));
+        // A concurrent flush must count twice rather than not at all, so this is read first.
+        let unflushed_bytes = self.unflushed_bytes();
+        let free_bytes = self.space.measure();
+        Some(SpaceBudget { free_bytes, replica_free_bytes, unflushed_bytes, threshold_bytes })
+    }
+
+    /// Flushes now if a later flush could leave less than `bytes` free. The size of unflushed data
+    /// is only an upper bound, so it is no reason to reject a write.
+    pub(super) fn flush_unless_free(&self, bytes: u64) {
+        let unflushed = self.unflushed_bytes();
+        if unflushed > EARLY_FLUSH_BYTES_MIN
+            && self.space.measure().checked_sub(unflushed).is_some_and(|left| left < bytes)
+        {
+            // If this fails, the next write reports the error.
+            let _ = self.flush();
+        }
+    }
+
+    fn unflushed_bytes(&self) -> u64 {
+        self.dirty_bytes.load(Ordering::Relaxed) + self.storage.unflushed_bytes()
+    }
+}
+
+impl SpaceBudget {
+    /// Takes the space for a batch from the budget.
+    pub(super) fn admit(&mut self, proposal: &WriteProposal) -> Result<(), EngineError> {
+        let bytes = proposal.weight() as u64;
+        if !proposal.batch.only_deletes() {
+            let level = proposal.class.min_free_bytes(self.threshold_bytes);
+            // Each replica has its own threshold, which the cluster checks before this point. That
+            // check lags, so a burst of new data must still stop well above the level for workers.
+            let replica_level = level.min(2 * RESERVE_FREE_BYTES_MIN);
+            self.check(self.free_bytes, level, bytes)
+                .and(self.check(self.replica_free_bytes, replica_level, bytes))
+                .map_err(EngineError::LowSpace)?;
+        }
+        self.free_bytes = self.free_bytes.saturating_sub(bytes);
+        self.replica_free_bytes = self.replica_free_bytes.saturating_sub(bytes);
+        self.unflushed_bytes += bytes;
+        Ok(())
+    }
+
+    fn check(&self, free_bytes: u64, level: u64, bytes: u64) -> Result<(), DiskShortage> {
+        let needed_bytes = needed_bytes(level, bytes) + self.unflushed_bytes;
+        if free_bytes < level {
+            Err(DiskShortage::Space { min_free_bytes: level })
+        } else if bytes > SMALL_WRITE_BYTES_MAX && free_bytes < needed_bytes {
+            Err(DiskShortage::LargeWrite { needed_bytes })
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Returns the free space that it takes to log and flush `bytes` of a class that stops at `level`.
+/// Half of that level remains for the classes that may go further.
+fn needed_bytes(level: u64, bytes: u64) -> u64 {
+    2 * bytes + (level / 2).max(level.min(REMAINING_FREE_BYTES_MIN))
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_types::{Item, Key, Mutation, WriteBatch};
+
+    use super::*;
+
+    fn put(bytes: usize, class: SpaceClass) -> WriteProposal {
+        let mutation = Mutation::Put { value: vec![0; bytes].into(), ttl: None };
+        let item = Item { key: Key::new("k").unwrap(), mutation, condition: None };
+        WriteProposal { batch: WriteBatch::one(item, None).into(), headers: None, class }
+    }
+
+    #[test]
+    fn burst_of_new_data_leaves_space_for_workers_on_every_needed_node() {
+        for bytes in [100_000, 1_000_000, 16_000_000] {
+            for (free_bytes, replica_free_bytes) in [(300 << 20, u64::MAX), (1 << 40, 300 << 20)] {
+                let mut budget = SpaceBudget {
+                    free_bytes,
+                    replica_free_bytes,
+                    unflushed_bytes: 0,
+                    threshold_bytes: 256 << 20,
+                };
+                let new_data = put(bytes, SpaceClass::Ordinary);
+                assert!(budget.admit(&new_data).is_ok());
+                while budget.admit(&new_data).is_ok() {}
+                assert!(budget.admit(&put(100_000, SpaceClass::Reserve)).is_ok(), "{bytes}");
+            }
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Exposes the engine's log and checkpoints to the archiver. The log is read through the change
+//! feed, as a watcher would read it.
+//!
+//! An archive needs the `incarnation` of each record ID to be unique across histories. A standalone
+//! node's incarnations are random. A cluster's incarnations are Raft terms, which other clusters
+//! use too, so they are combined with the number that identifies the cluster.
+
+use std::{io, sync::Arc};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use kvstore_storage::{
+    ArchiveRole, ArchiveSource, Checkpoint, EngineError, LogRecord, Position, StoreError,
+};
+use kvstore_types::FeedCursor;
+use parking_lot::Mutex;
+
+use super::{
+    database::{DatabaseGeneration, EngineContext},
+    read_only,
+};
+use crate::{
+    data_dir::identity::{DirectoryOwner, Lineage, cluster_name},
+    engine::{ArchiveRoleFn, Engine, WriteAvailability, checkpoint},
+    log::{
+        archive_retention::{ArchiveProgress, ArchiveRetention},
+        change_feed::ChangeFeed,
+        commit_record::CommitRecord,
+        wal::{LogOffset, RawWalRecord, RecordId},
+    },
+    tables::StorageEngine,
+};
+
+/// The approximate memory overhead of a record, excluding its headers and values.
+const RECORD_OVERHEAD_BYTES: u64 = 128;
+
+pub(super) struct EngineArchiveSource<E, T> {
+    /// Must be dropped before `engine`, so that the data directory stays locked until the database
+    /// is closed.
+    database: Arc<ArcSwap<DatabaseGeneration<T>>>,
+    feed: Arc<ChangeFeed>,
+    engine: Arc<E>,
+    retention: Arc<ArchiveRetention>,
+    owner: DirectoryOwner,
+    lineage: Lineage,
+    bootstrap_record: Option<RecordId>,
+    role: ArchiveRoleFn,
+    /// The log offsets at which the last read started and ended, each with the ID of the preceding
+    /// record. The next read usually starts at one of them.
+    offsets: Mutex<Vec<(RecordId, LogOffset)>>,
+}
+
+impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
+    pub(super) fn new(
+        engine: &Arc<E>,
+        database: &Arc<ArcSwap<DatabaseGeneration<T>>>,
+        context: &EngineContext,
+        role: ArchiveRoleFn,
+    ) -> Option<Self> {
+        Some(Self {
+            database: Arc::clone(database),
+            feed: engine.change_feed()?,
+            engine: Arc::clone(engine),
+            retention: context.archive.clone()?,
+            owner: context.directory.owner(),
+            lineage: context.directory.lineage().clone(),
+            bootstrap_record: context.directory.bootstrap_record(),
+            role,
+            offsets: Mutex::default(),
+        })
+    }
+
+    fn cluster_number(&self) -> Option<u32> {
+        (self.owner == DirectoryOwner::Cluster).then(|| self.feed.end().store)
+    }
+
+    /// Returns a function that maps local record IDs to the IDs used in the archive.
+    fn id_mapper(&self) -> impl Fn(RecordId) -> RecordId + use<E, T> {
+        let (cluster, continued) = (self.cluster_number(), self.lineage.continued);
+        move |id| match (cluster, continued) {
+            (Some(cluster), _) => {
+                RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id }
+            }
+            // This is the last restored record. The database may know it by the original store's
+            // local ID, which differs from its ID in the archive if that store was a cluster.
+            // Return the ID from the archive, which the restore saved.
+            (None, Some(continued)) if continued.number == id.number => continued,
+            (None, _) => id,
+        }
+    }
+}
+
+impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
+    fn name(&self) -> Option<String> {
+        match self.cluster_number() {
+            None => self.engine.identity(),
+            Some(number) => (number != 0).then(|| cluster_name(number)),
+        }
+    }
+
+    fn origins(&self) -> Vec<String> {
+        self.lineage.origins.clone()
+    }
+
+    fn inherited_until(&self, origin: &str) -> Option<u64> {
+        let is_origin = |name: Option<&String>| name.is_some_and(|name| name == origin);
+        let restored = self
+            .lineage
+            .continued
+            .filter(|_| is_origin(self.lineage.origins.first()))
+            .map(|record| record.number);
+        // `cluster init` and `cluster recover` each append one record before they bootstrap the
+        // cluster. That record was not inherited from the earlier store, so subtract it.
+        restored.or(self
+            .bootstrap_record
+            .filter(|_| is_origin(self.lineage.origins.last()))
+            .map(|record| record.number.saturating_sub(1)))
+    }
+
+    fn abandoned(&self) -> Option<RecordId> {
+        self.lineage.abandoned
+    }
+
+    fn role(&self) -> ArchiveRole {
+        (self.role)()
+    }
+
+    fn last_applied(&self) -> (RecordId, Position) {
+        let end = self.feed.end();
+        (
+            self.id_mapper()(RecordId { number: end.record, incarnation: end.run }),
+            self.engine.position(),
+        )
+    }
+
+    fn written_bytes(&self) -> u64 {
+        self.database.load().log.stats().written_bytes()
+    }
+
+    fn resume_points(&self) -> Vec<RecordId> {
+        let opened_at =
+            self.cluster_number().is_none().then(|| self.id_mapper()(self.feed.opened_at()));
+        let saved = self.retention.progress().and_then(|progress| progress.archived);
+        [saved, opened_at, self.lineage.continued].into_iter().flatten().collect()
+    }
+
+    fn read_after(&self, after: RecordId, bytes_max: u64) -> Result<Vec<LogRecord>, EngineError> {
+        let (to_archive_id, (history, readable)) = (self.id_mapper(), self.feed.history());
+        let end =
+            to_archive_id(RecordId { number: readable.end.record, incarnation: readable.end.run });
+        if after == end {
+            return Ok(Vec::new());
+        }
+        if after.number >= end.number || after.number < readable.after {
+            return Err(EngineError::Purged);
+        }
+        let cached_offset = self
+            .offsets
+            .lock()
+            .iter()
+            .find(|(before, _)| *before == after)
+            .map(|(_, offset)| *offset);
+        let start_offset = cached_offset
+            .map_or_else(
+                || history.offset_after(after.number),
+                |cached_offset| Ok(Some(cached_offset)),
+            )?
+            .ok_or(EngineError::Purged)?;
+        let (mut reader, mut records, mut bytes) = (history.records(), Vec::new(), 0);
+        let (mut last, mut offset) = (after, start_offset);
+        while last.number < end.number && (records.is_empty() || bytes < bytes_max) {
+            let cursor = FeedCursor {
+                record: last.number,
+                place: (offset.segment, offset.offset),
+                ..FeedCursor::default()
+            };
+            let follows = |record: &RawWalRecord| {
+                record.id.number == last.number + 1
+                    && to_archive_id(RecordId {
+                        incarnation: record.predecessor_incarnation,
+                        ..last
+                    }) == last
+            };
+            let read = reader.record_after(&cursor, &mut |_| true).map_err(EngineError::from);
+            let (record, next) = match read.and_then(|read| {
+                read.filter(|(record, _)| follows(record)).ok_or(EngineError::Purged)
+            }) {
+                Ok(read) => read,
+                Err(error) if records.is_empty() => return Err(error),
+                // Return the records read so far. The next call will report the error.
+                Err(_) => break,
+            };
+            let id = to_archive_id(record.id);
+            if !records.is_empty() && id.incarnation != last.incarnation {
+                break;
+            }
+            bytes += RECORD_OVERHEAD_BYTES + record.entry_headers.len() as u64 + record.values_len;
+            records.push(to_log_record(id, record)?);
+            (last, offset) = (id, next);
+        }
+        *self.offsets.lock() = vec![(after, start_offset), (last, offset)];
+        Ok(records)
+    }
+
+    fn checkpoint(&self) -> Result<(Checkpoint, RecordId, Position), StoreError> {
+        checkpoint::check_disk_space(&*self.engine)?;
+        let checkpoint = checkpoint::create(&*self.engine)?;
+        let tip = read_only::tip::<T>(checkpoint.path())
+            .map_err(|error| StoreError::Checkpoint(error.to_string()))?;
+        Ok((checkpoint, self.id_mapper()(tip.record), tip.position))
+    }
+
+    fn is_low_on_space(&self) -> bool {
+        matches!(
+            self.engine.write_availability(),
+            WriteAvailability::Low(_) | WriteAvailability::Full(_)
+        )
+    }
+
+    fn saved_location(&self) -> Option<String> {
+        self.retention.progress().map(|progress| progress.location)
+    }
+
+    fn save_progress(&self, location: &str, last_archived: Option<RecordId>) -> io::Result<()> {
+        self.retention
+            .write(ArchiveProgress { location: location.to_owned(), archived: last_archived })
+    }
+
+    fn retain_after(&self, record: u64) {
+        self.retention.retain_after(record);
+    }
+}
+
+fn to_log_record(
+    id: RecordId,
+    RawWalRecord { entry_headers: headers, values, .. }: RawWalRecord,
+) -> Result<LogRecord, EngineError> {
+    let position = CommitRecord::position_from_headers(&headers)?;
+    // In a cluster, a log entry that changed no data appears as an empty record without a position.
+    if position == Position::default() && CommitRecord::decode_headers(&headers)?.is_empty() {
+        return Ok(LogRecord { id, position: None, headers: Bytes::new(), values });
+    }
+    Ok(LogRecord { id, position: Some(position), headers, values })
+}

@@ -1,0 +1,204 @@
+//! Commits records to a `DatabaseGeneration`. The commit log makes each record durable and then
+//! applies it through the `AppliedState` trait.
+
+use std::sync::atomic::Ordering;
+
+use kvstore_storage::{EngineError, Position, mutant};
+use kvstore_types::{
+    Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Revision, Timestamp, Value,
+};
+use parking_lot::MutexGuard;
+
+use super::database::DatabaseGeneration;
+use crate::{
+    commit::{
+        evaluate_group::{GroupEvaluation, evaluate_group},
+        recent_changes::RecentChanges,
+    },
+    engine::{ReadTier, WriteProposal, applied_state::AppliedState},
+    log::{
+        commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry, is_out_of_line},
+        wal::RecordId,
+    },
+    tables::{StorageEngine, layout::AppliedLogTip},
+};
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Evaluates and commits a group. The caller must hold the write lock.
+    pub(super) fn commit_group(
+        &self,
+        group: &[WriteProposal],
+        proposed_stamp: Timestamp,
+    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+        let mut space = self.space_budget(group);
+        let admit = |proposal: &_| space.as_mut().map_or(Ok(()), |space| space.admit(proposal));
+        let GroupEvaluation { outcomes, mut record, decided_at } =
+            evaluate_group(self, group, proposed_stamp, admit);
+        for (WriteProposal { batch, .. }, outcome) in group.iter().zip(&outcomes) {
+            // A batch without a net effect still has results, as when a pop cancels out a push.
+            if let Ok(outcome @ (Outcome::Applied(_) | Outcome::Unchanged)) = outcome
+                && !batch.receipts().is_empty()
+                && !(mutant::is_enabled("omits-unchanged-receipts")
+                    && *outcome == Outcome::Unchanged)
+            {
+                self.log.add_receipts(&mut record, batch, outcome);
+            }
+        }
+        let logs_rejections = self.log.logs_rejections();
+        if logs_rejections {
+            record.position.stamp = record.position.stamp.max(decided_at);
+        }
+        if logs_rejections || !record.is_empty() {
+            self.commit(record)?;
+        }
+        Ok(outcomes)
+    }
+
+    /// Advances the revision counter so that the revisions of lost writes are not reused. `lost` is
+    /// the position of the last write that is known to be lost. Later writes may have been lost
+    /// too, so the counter skips another `revisions` as a margin.
+    pub(crate) fn skip_revisions(&self, lost: Position, revisions: u64) -> Result<(), EngineError> {
+        let before = self.position();
+        let revision = Revision(before.revision.max(lost.revision).0.saturating_add(revisions));
+        let position = Position { revision, stamp: before.stamp.max(lost.stamp) };
+        self.commit(CommitRecord { position, ..self.empty_record() })
+    }
+
+    /// Sets the timestamp of the last write, which may move it backward.
+    pub(crate) fn set_stamp(
+        &self,
+        stamp: Timestamp,
+        meta: &[(&str, &[u8])],
+    ) -> Result<(), EngineError> {
+        let position = Position { stamp, ..self.position() };
+        let meta = meta.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec())).collect();
+        self.commit(CommitRecord { position, meta, ..self.empty_record() })
+    }
+
+    /// Deletes the access document if it exists, so that a store's tokens do not grant access to a
+    /// store restored from its backup.
+    pub(crate) fn delete_access_document(&self) -> Result<(), EngineError> {
+        let key = Key::of_access_document();
+        let Some(header) = self.stored_header(&key, ReadTier::Disk)? else { return Ok(()) };
+        let before = PreviousEntry {
+            revision: header.revision,
+            expires_at: header.expires_at,
+            is_out_of_line: is_out_of_line(header.value_len),
+        };
+        let mut record = self.empty_record();
+        record.position.revision = record.position.revision.next();
+        record.keys.push(KeyChange {
+            key,
+            before: Some(before),
+            after: NewState::Deleted(record.position.revision),
+        });
+        self.commit(record)
+    }
+
+    /// Makes a record durable and applies it. The caller must hold the write lock.
+    pub(crate) fn commit(&self, record: CommitRecord) -> Result<(), EngineError> {
+        // A write cannot be rejected once it is logged, because the next startup would replay it.
+        // So if the storage engine may be unable to accept the write, check that before logging.
+        let needs_health_check =
+            self.storage.corruption().is_some() || self.full_disk.rejection_reason().is_some();
+        let healthy = if needs_health_check { self.check_health() } else { Ok(()) };
+        let committed = healthy.and_then(|()| self.log.commit(record, self));
+        if let Err(EngineError::NoSpace(reason)) = &committed {
+            self.full_disk.record_failure(reason);
+        }
+        committed?;
+        self.maybe_purge_log();
+        Ok(())
+    }
+
+    /// Applies a logged record in memory, which makes it visible to readers and queues it for
+    /// `write_back`.
+    pub(crate) fn apply_logged(&self, id: RecordId, record: &CommitRecord) {
+        let tip = AppliedLogTip {
+            position: record.position,
+            record: id,
+            idempotency_bytes: record.idempotency_bytes,
+        };
+        let write = self.cache.begin_write(id.number, record.keys.len());
+        let mut dirty = self.dirty.lock();
+        dirty.next.add_record(record, tip);
+        for change in &record.keys {
+            let entry = if let NewState::Put(header, value) = &change.after {
+                Some((*header, value))
+            } else {
+                None
+            };
+            dirty.next.add_key(change, write.put(&change.key, entry));
+        }
+        self.dirty_bytes.store(dirty.bytes() as u64, Ordering::Relaxed);
+        self.record_recent_changes(record);
+        // Publish the new applied position before the keys become visible, which happens when `dirty`
+        // and `write` are dropped. A read that finds one of the keys therefore has their position.
+        self.publish(tip, record);
+    }
+
+    fn record_recent_changes(&self, record: &CommitRecord) {
+        let before = self.position().revision;
+        let mut recent = self.recent.lock();
+        for KeyChange { key, after, .. } in &record.keys {
+            let revision = match after {
+                NewState::Put(header, _) => header.revision,
+                NewState::Deleted(revision) => *revision,
+                NewState::Expired => before,
+            };
+            // If the change did not advance the revision, record it under the next revision, so
+            // that a header prefetched before the change is read again.
+            recent.record(
+                key,
+                if revision > before {
+                    revision
+                } else {
+                    Revision(record.position.revision.0.saturating_add(1))
+                },
+            );
+        }
+    }
+}
+
+impl<T: StorageEngine> AppliedState for DatabaseGeneration<T> {
+    fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    fn position(&self) -> Position {
+        Self::position(self)
+    }
+
+    fn idempotency_bytes(&self) -> u64 {
+        Self::idempotency_bytes(self)
+    }
+
+    fn recent_changes(&self) -> MutexGuard<'_, RecentChanges> {
+        self.recent.lock()
+    }
+
+    fn header(&self, key: &Key) -> Result<Option<Header>, EngineError> {
+        self.stored_header(key, ReadTier::Disk)
+    }
+
+    fn value(&self, key: &Key) -> Result<Value, EngineError> {
+        self.stored_value(key)
+    }
+
+    fn idempotency_record(
+        &self,
+        key: &IdempotencyKey,
+    ) -> Result<Option<IdempotencyRecord>, EngineError> {
+        Self::idempotency_record(self, key)
+    }
+
+    fn apply(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
+        self.full_disk.record_success();
+        self.apply_logged(id, record);
+        // Data that cannot be written back yet is served from memory, up to the limit for dirty
+        // data.
+        self.write_back_later().map_err(|error| {
+            EngineError::Write(format!("a write was logged but could not be applied: {error}"))
+        })
+    }
+}

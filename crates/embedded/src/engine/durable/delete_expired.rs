@@ -1,0 +1,142 @@
+//! Reclaims expired entries and expired idempotency records by deleting them with an ordinary
+//! write.
+//!
+//! The expiry index is updated atomically with the entries. An entry that is still in the index has
+//! therefore not been overwritten, so it can be deleted without reading its record from disk.
+
+use std::{collections::BTreeMap, ops::ControlFlow};
+
+use kvstore_storage::{EngineError, Position, limits::GROUP_BYTES_MAX};
+use kvstore_types::Timestamp;
+
+use super::database::DatabaseGeneration;
+use crate::{
+    engine::{ExpiredEntry, ReclaimCounts},
+    log::commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry},
+    tables::{
+        ReadMode, ScanRange, StorageEngine, Table,
+        layout::{
+            ValuePlacement, decode_expiry, expiry_key, first_expiry_key_after, key_after,
+            parse_expiry_key,
+        },
+    },
+    write_back::writer::WhenFull,
+};
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Returns expired entries in order of expiry. Stops early if their keys reach the size limit
+    /// of a commit group.
+    pub(super) fn expired_entries(
+        &self,
+        after: Option<&ExpiredEntry>,
+        now: Timestamp,
+        limit: usize,
+    ) -> Result<Vec<ExpiredEntry>, EngineError> {
+        if let Err(error) = self.write_back(WhenFull::Fail) {
+            // Without write-back, the expiry index lacks the latest writes. That does no harm,
+            // because `reclaim` deletes nothing until write-back succeeds.
+            tracing::debug!(%error, "the latest writes are not in the expiry index yet");
+        }
+        let lower = after.map(|after| key_after(&expiry_index_key(after))).unwrap_or_default();
+        let span = ScanRange { lower, upper: Some(first_expiry_key_after(now)), reverse: false };
+        let (mut expired_entries, mut bytes) = (Vec::new(), 0);
+        self.storage.scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
+            if expired_entries.len() == limit || bytes >= GROUP_BYTES_MAX {
+                return Ok(ControlFlow::Break(()));
+            }
+            let (expires_at, revision, key) = parse_expiry_key(index_key)?;
+            bytes += index_key.len();
+            expired_entries.push(ExpiredEntry { expires_at, revision, key });
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(expired_entries)
+    }
+
+    /// Returns the earliest expiry time later than `after`, if any.
+    pub(super) fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError> {
+        self.write_back(WhenFull::Wait)?;
+        let span = ScanRange { lower: first_expiry_key_after(after), ..ScanRange::default() };
+        self.storage.scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
+            Ok(ControlFlow::Break(parse_expiry_key(index_key)?.0))
+        })
+    }
+
+    pub(super) fn reclaim(
+        &self,
+        expired_entries: &[ExpiredEntry],
+        confirmed: Timestamp,
+        proposed_stamp: Timestamp,
+    ) -> Result<ReclaimCounts, EngineError> {
+        if self.storage.corruption().is_some() {
+            return Ok(ReclaimCounts::default());
+        }
+        if !expired_entries.is_empty() || self.idempotency_bytes() > 0 {
+            // The indexes must be up to date. Write-back blocks other writes, so it runs only if
+            // there may be something to delete.
+            self.write_back(WhenFull::Fail)?;
+        }
+        let before = self.position();
+        // Reclaiming is invisible to clients, because it uses no revision and changes the timestamp
+        // only if time has advanced.
+        let position = Position { stamp: before.stamp.max(proposed_stamp), ..before };
+        let keys = self.deletions_for_indexed(
+            expired_entries.iter().filter(|expired| expired.expires_at <= position.stamp),
+        )?;
+        let (evictions, bytes) = self.expired_idempotency_records(confirmed)?;
+        let counts = ReclaimCounts { entries: keys.len(), idempotency_records: evictions.len() };
+        let idempotency_bytes = self.idempotency_bytes().saturating_sub(bytes);
+        let record = CommitRecord {
+            position,
+            idempotency_bytes,
+            keys,
+            idempotency_changes: evictions,
+            meta: Vec::new(),
+        };
+        if !record.is_empty() {
+            self.commit(record)?;
+        }
+        Ok(counts)
+    }
+
+    /// Returns a deletion for each of `expired_entries` that is still in the expiry index. These
+    /// entries are adjacent in the index, so one scan finds them all.
+    fn deletions_for_indexed<'a>(
+        &self,
+        expired_entries: impl Iterator<Item = &'a ExpiredEntry>,
+    ) -> Result<Vec<KeyChange>, EngineError> {
+        let expired_entries: BTreeMap<_, _> =
+            expired_entries.map(|expired| (expiry_index_key(expired), expired)).collect();
+        let mut keys = Vec::with_capacity(expired_entries.len());
+        let Some((first, last)) =
+            expired_entries.keys().next().zip(expired_entries.keys().next_back())
+        else {
+            return Ok(keys);
+        };
+        let span = ScanRange { lower: first.clone(), upper: Some(key_after(last)), reverse: false };
+        self.storage.scan(
+            Table::Expiry,
+            span,
+            None,
+            ReadMode::Cached,
+            |index_key, placement| {
+                if let Some(ExpiredEntry { key, revision, expires_at }) =
+                    expired_entries.get(index_key)
+                {
+                    let is_out_of_line = decode_expiry(placement)? == ValuePlacement::OutOfLine;
+                    let before = Some(PreviousEntry {
+                        revision: *revision,
+                        expires_at: Some(*expires_at),
+                        is_out_of_line,
+                    });
+                    keys.push(KeyChange { key: key.clone(), before, after: NewState::Expired });
+                }
+                Ok(ControlFlow::<()>::Continue(()))
+            },
+        )?;
+        Ok(keys)
+    }
+}
+
+fn expiry_index_key(ExpiredEntry { key, revision, expires_at }: &ExpiredEntry) -> Vec<u8> {
+    expiry_key(key, *revision, *expires_at)
+}

@@ -1,0 +1,470 @@
+//! The production [`Engine`], which works with any [`StorageEngine`]. Each write is evaluated,
+//! logged and added to the entry cache. It is written back to the storage engine later.
+//!
+//! The committer is responsible for ordering writes. This module must not depend on a specific
+//! storage engine.
+
+mod admission;
+mod archive_source;
+mod commit;
+pub(crate) mod database;
+mod delete_expired;
+mod flush;
+mod idempotency;
+mod page;
+mod prefetch;
+mod read;
+mod read_many;
+pub(crate) mod read_only;
+mod read_view;
+mod recover;
+mod replica;
+mod shared_reservations;
+mod snapshot;
+mod startup;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use kvstore_storage::{
+    ArchiveSource, CompactionReporter, DiskShortage, EngineError, OpenError, Position,
+    ReservedRead, SpaceClass, TimeLimits,
+};
+use kvstore_types::{
+    Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
+    WriteBatch,
+};
+use parking_lot::{Mutex, MutexGuard};
+
+use self::{
+    archive_source::EngineArchiveSource,
+    database::{DatabaseGeneration, EngineContext, stored_tip},
+};
+use crate::{
+    commit::restore::restore,
+    config::EmbeddedConfig,
+    data_dir::{
+        data_directory::DataDirectory, identity::DirectoryOwner, open_errors::startup_error,
+    },
+    disk::{
+        free_space::{FreeSpaceMonitor, threshold_bytes},
+        reserve,
+        usage::used_bytes_at,
+    },
+    engine::{
+        ArchiveRoleFn, DiskUsage, Engine, EngineSnapshot, EngineStats, ExpiredEntry,
+        PrefetchedHeaders, ReadTier, ReclaimCounts, WriteAvailability, WriteProposal,
+        write_pressure::WritePressure,
+    },
+    log::{
+        CommitLog,
+        archive_retention::{self, ArchiveRetention},
+        change_feed::ChangeFeed,
+        wal::RecordId,
+    },
+    tables::StorageEngine,
+    write_back::writer::WriteBack,
+};
+
+/// The information needed to open the Raft log in a cluster node's data directory.
+pub struct OpenLogParams<'a> {
+    pub root: &'a Path,
+    pub identity: &'a str,
+    /// The last record that has been applied to the state.
+    pub applied: RecordId,
+    /// Whether the cluster is being bootstrapped from the existing state, so that no log exists
+    /// yet.
+    pub is_bootstrap: bool,
+}
+
+pub(crate) type OpenLogFn<'a> =
+    dyn FnMut(OpenLogParams<'_>) -> Result<Arc<dyn CommitLog>, OpenError> + 'a;
+
+/// Builds a `DatabaseGeneration` from a newly opened storage engine.
+type BuildDatabase<'a, T> =
+    dyn FnMut(T, &EngineContext) -> Result<DatabaseGeneration<T>, OpenError> + 'a;
+
+pub struct DurableEngine<T: StorageEngine> {
+    // Must be dropped first, so that the thread exits before the data directory is unlocked.
+    _write_back: WriteBack,
+    pub(crate) database: Arc<ArcSwap<DatabaseGeneration<T>>>,
+    /// Held by every call that writes.
+    write_lock: Mutex<()>,
+    context: EngineContext,
+    /// The size of the data directory when it was last measured.
+    used_bytes: AtomicU64,
+}
+
+impl<T: StorageEngine> DurableEngine<T> {
+    /// Opens or creates the data directory. A corrupt log tail is truncated and reported in the
+    /// server log. Any other corruption is an error.
+    pub fn open(config: &EmbeddedConfig) -> Result<Self, OpenError> {
+        Self::open_as(config, DirectoryOwner::Standalone, &mut startup::start_standalone)
+    }
+
+    /// Opens or creates the data directory of a cluster node. The `log` callback opens the Raft
+    /// log.
+    pub fn open_cluster_node(
+        config: &EmbeddedConfig,
+        log: &mut OpenLogFn<'_>,
+    ) -> Result<Self, OpenError> {
+        Self::open_as(config, DirectoryOwner::Cluster, &mut |storage, context| {
+            let (directory, tip) =
+                (&context.directory, stored_tip(&storage).map_err(startup_error)?);
+            let (is_bootstrap, applied) =
+                (directory.is_bootstrap_record(tip.record), directory.to_raft_id(tip.record));
+            let log = log(OpenLogParams {
+                root: directory.root(),
+                identity: directory.identity(),
+                applied,
+                is_bootstrap,
+            })?;
+            directory.mark_opened().map_err(|error| OpenError::Unusable {
+                path: config.data_dir.clone(),
+                reason: error.to_string(),
+            })?;
+            Ok(DatabaseGeneration::new(storage, directory.current(), tip, log, context))
+        })
+    }
+
+    fn open_as(
+        config: &EmbeddedConfig,
+        owner: DirectoryOwner,
+        start: &mut BuildDatabase<'_, T>,
+    ) -> Result<Self, OpenError> {
+        let directory = DataDirectory::open(&config.data_dir, owner)?;
+        let archive = ArchiveRetention::open(config).map(Arc::new);
+        let context = EngineContext {
+            directory,
+            config: config.clone(),
+            full_disk: Arc::default(),
+            space: Arc::new(FreeSpaceMonitor::new(
+                config.data_dir.clone(),
+                config.min_free_space_bytes,
+            )),
+            signal: Arc::default(),
+            archive,
+        };
+        let unusable = |error: std::io::Error| OpenError::Unusable {
+            path: config.data_dir.clone(),
+            reason: error.to_string(),
+        };
+        reserve::release_if_full(&config.data_dir).map_err(unusable)?;
+        let mut open = || {
+            start(
+                T::open(&context.directory.current(), &context.directory, config, None)?,
+                &context,
+            )
+        };
+        let database = match open() {
+            Err(OpenError::DiskFull(reason))
+                if reserve::release(&config.data_dir).map_err(unusable)? =>
+            {
+                tracing::warn!(
+                    reason,
+                    "the disk is full, so startup is using the reserved space. Free some disk \
+                     space"
+                );
+                open()?
+            }
+            opened => opened?,
+        };
+        if context.archive.is_none() {
+            archive_retention::remove_progress_file(&config.data_dir);
+        }
+        reserve::ensure(&config.data_dir, reserve::STARTUP_BYTES);
+        let used_bytes = used_bytes_at(&config.data_dir).into();
+        let database = Arc::new(ArcSwap::from_pointee(database));
+        let write_back = WriteBack::start(&database, &context.signal).map_err(unusable)?;
+        Ok(Self {
+            _write_back: write_back,
+            database,
+            write_lock: Mutex::new(()),
+            context,
+            used_bytes,
+        })
+    }
+
+    /// Acquires the write lock, and then waits while the storage engine applies backpressure.
+    fn lock_writer(&self) -> MutexGuard<'_, ()> {
+        let writer = self.write_lock.lock();
+        self.database.load().storage.wait_for_capacity();
+        writer
+    }
+}
+
+impl<T: StorageEngine> Drop for DurableEngine<T> {
+    fn drop(&mut self) {
+        // The write-back thread is about to be joined, and it may be waiting for disk space.
+        self.context.full_disk.stop();
+    }
+}
+
+impl<T: StorageEngine> Engine for DurableEngine<T> {
+    fn name(&self) -> &'static str {
+        "embedded"
+    }
+
+    fn apply(
+        &self,
+        group: &[WriteProposal],
+        proposed_stamp: Timestamp,
+    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+        let _writer = self.lock_writer();
+        let database = self.database.load();
+        let has_removal = || group.iter().any(|proposal| proposal.class == SpaceClass::Removal);
+        match database.commit_group(group, proposed_stamp) {
+            Err(EngineError::NoSpace(_)) if has_removal() => {
+                database.free_disk_space();
+                database.commit_group(group, proposed_stamp)
+            }
+            result => result,
+        }
+    }
+
+    fn reclaim(
+        &self,
+        due: &[ExpiredEntry],
+        confirmed: Timestamp,
+        proposed_stamp: Timestamp,
+    ) -> Result<ReclaimCounts, EngineError> {
+        let _writer = self.lock_writer();
+        self.database.load().reclaim(due, confirmed, proposed_stamp)
+    }
+
+    fn restore(
+        &self,
+        batch: &RestoreBatch,
+        proposed_stamp: Timestamp,
+    ) -> Result<RestoreOutcome, EngineError> {
+        let _writer = self.lock_writer();
+        let database = self.database.load();
+        let (outcome, record) = restore(&**database, batch, proposed_stamp)?;
+        if database.log.logs_rejections() || !record.is_empty() {
+            database.commit(record)?;
+        }
+        Ok(outcome)
+    }
+
+    fn expired_entries(
+        &self,
+        after: Option<&ExpiredEntry>,
+        now: Timestamp,
+        limit: usize,
+    ) -> Result<Vec<ExpiredEntry>, EngineError> {
+        self.database.load().expired_entries(after, now, limit)
+    }
+
+    fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> {
+        let _writer = self.write_lock.lock();
+        self.database.load().set_stamp(stamp, meta)
+    }
+
+    fn get(
+        &self,
+        key: &Key,
+        projection: Projection,
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<Option<Entry>, EngineError> {
+        self.database.load().get(key, projection, now, tier, &self.context.config.budget)
+    }
+
+    fn visit_cached(
+        &self,
+        keys: &[&str],
+        now: Timestamp,
+        visit: &mut kvstore_storage::ValueVisitor<'_>,
+    ) -> Option<usize> {
+        self.database.load().visit_cached(keys, now, visit)
+    }
+
+    fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
+        self.database.load().warm_cache(keys)
+    }
+
+    fn prefetch(
+        &self,
+        batch: &WriteBatch,
+        tier: ReadTier,
+    ) -> Result<PrefetchedHeaders, EngineError> {
+        self.database.load().prefetch(batch, tier, &self.context.config.budget)
+    }
+
+    fn get_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        self.database.load().get_many(keys, now, &self.context.config.budget)
+    }
+
+    fn snapshot(&self, now: Timestamp) -> Result<Option<Arc<dyn EngineSnapshot>>, EngineError> {
+        let budget = self.context.config.budget.clone();
+        snapshot::owned((self.database.load_full(), budget, self.time_limits().scan), now).map(Some)
+    }
+
+    fn time_limits(&self) -> &'static TimeLimits {
+        self.context.config.time_limits
+    }
+
+    fn get_many_from_memory(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        self.database.load().get_many_from_memory(keys, now, tier, &self.context.config.budget)
+    }
+
+    fn read_range(
+        &self,
+        scan: &RangeQuery,
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<ReservedRead<Page>, EngineError> {
+        let (budget, time_max) = (&self.context.config.budget, self.time_limits().scan);
+        self.database.load().view(Some(scan), now, tier, budget, time_max)?.read_range(scan)
+    }
+
+    fn change_feed(&self) -> Option<Arc<ChangeFeed>> {
+        Some(Arc::clone(self.database.load().log.change_feed()))
+    }
+
+    fn position(&self) -> Position {
+        self.database.load().position()
+    }
+
+    fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError> {
+        self.database.load().meta(key)
+    }
+
+    fn flush(&self) -> Result<(), EngineError> {
+        self.database.load().flush()
+    }
+
+    fn compact(&self, reporter: CompactionReporter) {
+        let database = self.database.load();
+        // If the storage engine rejects writes, the compaction fails with the same error.
+        let _ = database.flush();
+        database.storage.compact(reporter);
+    }
+
+    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
+        self.database.load_full().checkpoint(dir)
+    }
+
+    fn checkpoint_dir(&self) -> Option<PathBuf> {
+        Some(self.context.directory.checkpoints())
+    }
+
+    fn archive_source(self: Arc<Self>, role: ArchiveRoleFn) -> Option<Arc<dyn ArchiveSource>> {
+        Some(Arc::new(EngineArchiveSource::new(&self, &self.database, &self.context, role)?))
+    }
+
+    fn identity(&self) -> Option<String> {
+        Some(self.context.directory.identity().to_owned())
+    }
+
+    fn write_availability(&self) -> WriteAvailability {
+        let storage = &self.database.load().storage;
+        if storage.corruption().is_some() {
+            return WriteAvailability::Corrupt;
+        }
+        match self.context.full_disk.blocking_reason() {
+            Some(reason) => WriteAvailability::Full(DiskShortage::WriteDenied(reason)),
+            None => self.context.space.write_availability(storage.working_bytes()),
+        }
+    }
+
+    fn write_pressure(&self, bytes: u64) -> WritePressure {
+        self.database.load().write_pressure(bytes)
+    }
+
+    fn last_write_shortage(&self) -> Option<DiskShortage> {
+        self.context.full_disk.rejection_reason().map(DiskShortage::WriteDenied)
+    }
+
+    fn maintain_disk(&self) -> Result<(), EngineError> {
+        self.used_bytes.store(used_bytes_at(self.context.directory.root()), Ordering::Relaxed);
+        // A write that is in progress detects disk problems on its own.
+        let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
+        let database = self.database.load();
+        // The measured free space does not reflect quotas, so after a failed write, try to free a
+        // fixed amount.
+        let is_rejecting = self.context.full_disk.rejection_reason().is_some();
+        let shortfall_bytes =
+            if is_rejecting { reserve::RUNNING_BYTES } else { database.shortfall_bytes() };
+        let needs_flush = database.purge_log(shortfall_bytes);
+        if let Err(error) = database.check_health() {
+            return database.record_write_error(&error);
+        }
+        database.resume_if_space_available();
+        drop(writer);
+        database.replenish_reserve();
+        if needs_flush {
+            database.start_flush();
+        }
+        Ok(())
+    }
+
+    fn is_stuck(&self) -> bool {
+        self.context.full_disk.is_stuck()
+    }
+
+    fn stop_waiting(&self) {
+        self.context.full_disk.stop();
+    }
+
+    fn corruption(&self) -> Option<String> {
+        self.database.load().storage.corruption().map(str::to_owned)
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.database.load().storage.damage()
+    }
+
+    fn disk_usage(&self) -> Option<DiskUsage> {
+        let database = self.database.load();
+        Some(DiskUsage {
+            free_bytes: self.context.space.free_bytes(),
+            used_bytes: self.used_bytes.load(Ordering::Relaxed),
+            data_bytes: database.storage.used_bytes(),
+            shortfall_bytes: database.shortfall_bytes(),
+        })
+    }
+
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "gauges are floating point, and byte counts below 2^53 are exact"
+    )]
+    fn stats(&self) -> EngineStats {
+        let database = self.database.load();
+        let (mut stats, log) = (database.storage.stats(), database.log.stats());
+        let threshold =
+            threshold_bytes(self.context.space.floor_bytes(), database.storage.working_bytes());
+        stats.extend([
+            ("engine_wal_size_bytes", log.bytes() as f64),
+            ("engine_wal_bytes_total", log.written_bytes() as f64),
+            ("engine_wal_syncs_total", log.syncs() as f64),
+            ("changes_kept_seconds", log.retained_duration().as_secs_f64()),
+            ("entry_cache_bytes", database.cache.weight() as f64),
+            ("idempotency_bytes", database.idempotency_bytes() as f64),
+            ("disk_free_bytes", self.context.space.free_bytes() as f64),
+            ("disk_used_bytes", self.used_bytes.load(Ordering::Relaxed) as f64),
+            ("disk_threshold_bytes", threshold as f64),
+            ("applied_revision", database.position().revision.0 as f64),
+        ]);
+        stats
+    }
+}

@@ -1,0 +1,233 @@
+//! Reads one page of a range, by merging a storage snapshot with the keys that have changed since.
+
+use std::{
+    collections::BTreeMap,
+    iter::Peekable,
+    ops::ControlFlow,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
+use kvstore_types::{Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX};
+
+use super::read_view::{ReadView, decode_live_record, entry};
+use crate::{
+    entry_cache::key_state::CachedKeyState,
+    limits::SCAN_CACHED_RECORDS_MAX,
+    tables::{ReadMode, ScanRange, StorageEngine, Table, layout::key_after},
+};
+
+/// How many records a scan examines between deadline checks.
+const RECORDS_PER_DEADLINE_CHECK: usize = 256;
+
+/// The latest state of each dirty key, in key order.
+pub(super) type DirtyKeyOverlay = BTreeMap<Key, Arc<CachedKeyState>>;
+
+/// The dirty keys that a scan has not reached yet, in scan order.
+type DirtyKeys<'a> = Peekable<Box<dyn Iterator<Item = (&'a Key, &'a Arc<CachedKeyState>)> + 'a>>;
+
+type ScanStep = Result<ControlFlow<ScanStop>, EngineError>;
+
+/// Why a scan stopped before the end of its range.
+enum ScanStop {
+    PageFull,
+    /// The scan continues without the block cache, so that an export does not evict frequently read
+    /// data.
+    CacheLimit,
+}
+
+pub(super) struct PageBuilder<'a> {
+    scan: &'a RangeQuery,
+    now: Timestamp,
+    deadline: Instant,
+    page: Page,
+    reservation: ResponseReservation,
+    examined: usize,
+    /// The last key that was examined, which is empty at first.
+    last: Vec<u8>,
+}
+
+impl<'a> PageBuilder<'a> {
+    pub(super) fn new(
+        scan: &'a RangeQuery,
+        now: Timestamp,
+        budget: &Budget,
+        time_max: Duration,
+    ) -> Self {
+        Self {
+            scan,
+            now,
+            deadline: Instant::now() + time_max,
+            page: Page::default(),
+            reservation: ResponseReservation::new(budget),
+            examined: 0,
+            last: Vec::new(),
+        }
+    }
+
+    pub(super) fn read<T: StorageEngine>(
+        mut self,
+        view: &ReadView<'_, T>,
+        overlay: &'a DirtyKeyOverlay,
+    ) -> Result<ReservedRead<Page>, EngineError> {
+        let scan = self.scan;
+        let covered = overlay.iter().filter(|(key, _)| covers(scan, key));
+        let dirty: Box<dyn Iterator<Item = _>> =
+            if scan.reverse { Box::new(covered.rev()) } else { Box::new(covered) };
+        let mut dirty = dirty.peekable();
+        let mut span = remaining_span(scan, scan.after.as_ref().map(Key::as_bytes));
+        let mut mode = view.mode;
+        loop {
+            let snapshot = Some(&view.snapshot);
+            let stop = view.storage.scan(Table::Entries, span, snapshot, mode, |key, stored| {
+                match self.add_dirty_keys(&mut dirty, Some(key))? {
+                    ControlFlow::Continue(false) => self.add_stored(view, key, stored),
+                    step => Ok(step.map_continue(drop)),
+                }
+            });
+            let stop = match stop {
+                Ok(None) => self.add_dirty_keys(&mut dirty, None)?.break_value(),
+                // The scan looks at one more record than it returns. If that record is corrupt, only
+                // the next page fails, so that every intact record can be listed.
+                Err(EngineError::Corrupt(_)) if self.has_all_entries() => Some(ScanStop::PageFull),
+                stop => stop?,
+            };
+            match stop {
+                Some(ScanStop::CacheLimit) if mode == ReadMode::MemoryOnly => {
+                    return Err(EngineError::WouldBlock);
+                }
+                Some(ScanStop::CacheLimit) => {
+                    (span, mode) = (remaining_span(scan, Some(&self.last)), ReadMode::Uncached);
+                }
+                Some(ScanStop::PageFull) if !self.last.is_empty() => {
+                    self.page.next = Some(decode_stored_key(&self.last)?);
+                    return Ok(self.reservation.attach(self.page));
+                }
+                _ => return Ok(self.reservation.attach(self.page)),
+            }
+        }
+    }
+
+    /// Examines the dirty keys up to and including `stored_key`, or all of them if it is `None`.
+    /// Continues with `true` if one of them replaces the stored record.
+    #[inline]
+    fn add_dirty_keys(
+        &mut self,
+        dirty: &mut DirtyKeys<'_>,
+        stored_key: Option<&[u8]>,
+    ) -> Result<ControlFlow<ScanStop, bool>, EngineError> {
+        let reverse = self.scan.reverse;
+        let is_due = |(key, _): &(&Key, _)| {
+            stored_key.is_none_or(|stored_key| !is_before(stored_key, key.as_bytes(), reverse))
+        };
+        let mut is_replaced = false;
+        while let Some((key, state)) = dirty.next_if(is_due) {
+            is_replaced = stored_key == Some(key.as_bytes());
+            if state.entry.is_some()
+                && let ControlFlow::Break(stop) = self.add_dirty(key, state)?
+            {
+                return Ok(ControlFlow::Break(stop));
+            }
+        }
+        Ok(ControlFlow::Continue(is_replaced))
+    }
+
+    fn add_dirty(&mut self, key: &Key, state: &CachedKeyState) -> ScanStep {
+        if self.is_full() {
+            return Ok(ControlFlow::Break(ScanStop::PageFull));
+        }
+        if let Some(entry) = state.live_entry(key, self.scan.projection, self.now) {
+            if !self.reserve(key, entry.header.value_len)? {
+                return Ok(ControlFlow::Break(ScanStop::PageFull));
+            }
+            self.page.entries.push(entry);
+        }
+        Ok(self.advance_to(key.as_bytes()))
+    }
+
+    fn add_stored<T: StorageEngine>(
+        &mut self,
+        view: &ReadView<'_, T>,
+        stored_key: &[u8],
+        stored: &[u8],
+    ) -> ScanStep {
+        if self.is_full() {
+            return Ok(ControlFlow::Break(ScanStop::PageFull));
+        }
+        // Records of keys that the filter excludes are not decoded.
+        if self.scan.filter.is_none()
+            || std::str::from_utf8(stored_key).is_ok_and(|key| self.scan.selects(key))
+        {
+            let key = decode_stored_key(stored_key)?;
+            if let Some(record) = decode_live_record(&key, Some(stored), self.now)? {
+                if !self.reserve(&key, record.header.value_len)? {
+                    return Ok(ControlFlow::Break(ScanStop::PageFull));
+                }
+                let includes_value = self.scan.projection == Projection::Full;
+                let value = includes_value.then(|| view.value(&key, &record)).transpose()?;
+                self.page.entries.push(entry(&key, &record, value));
+            }
+        }
+        Ok(self.advance_to(stored_key))
+    }
+
+    fn has_all_entries(&self) -> bool {
+        self.page.entries.len() >= self.scan.limit.clamp(1, PAGE_ENTRIES_MAX)
+    }
+
+    #[inline]
+    fn is_full(&self) -> bool {
+        self.has_all_entries()
+            || self.examined >= self.scan.records_max()
+            || (self.examined % RECORDS_PER_DEADLINE_CHECK == RECORDS_PER_DEADLINE_CHECK - 1
+                && Instant::now() >= self.deadline)
+    }
+
+    /// Returns `false` if the entry does not fit into the page.
+    fn reserve(&mut self, key: &Key, value_len: u64) -> Result<bool, EngineError> {
+        let bytes = if self.scan.projection == Projection::Full { value_len } else { 0 };
+        self.reservation.reserve_for_page(key, bytes)
+    }
+
+    #[inline]
+    fn advance_to(&mut self, key: &[u8]) -> ControlFlow<ScanStop> {
+        self.examined += 1;
+        self.last.clear();
+        self.last.extend_from_slice(key);
+        if self.examined == SCAN_CACHED_RECORDS_MAX {
+            ControlFlow::Break(ScanStop::CacheLimit)
+        } else {
+            ControlFlow::Continue(())
+        }
+    }
+}
+
+/// Returns whether a key could be on the page that `scan` asks for.
+pub(super) fn covers(scan: &RangeQuery, key: &Key) -> bool {
+    let follows = |after: &Key| is_before(after.as_bytes(), key.as_bytes(), scan.reverse);
+    scan.range.contains(key)
+        && scan.after.as_ref().is_none_or(follows)
+        && scan.selects(key.as_str())
+}
+
+fn is_before(one: &[u8], other: &[u8], reverse: bool) -> bool {
+    if reverse { one > other } else { one < other }
+}
+
+/// Returns the part of a query's range that remains after the key `after`.
+fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> ScanRange {
+    let (mut lower, mut upper) = (scan.range.lower().to_vec(), scan.range.upper());
+    match (after, scan.reverse) {
+        (Some(after), false) => lower = lower.max(key_after(after)),
+        (Some(after), true) => {
+            upper = Some(upper.map_or_else(|| after.to_vec(), |upper| upper.min(after.to_vec())))
+        }
+        (None, _) => {}
+    }
+    ScanRange { lower, upper, reverse: scan.reverse }
+}
+
+fn decode_stored_key(bytes: &[u8]) -> Result<Key, EngineError> {
+    Key::from_stored(bytes).map_err(|error| EngineError::Corrupt(format!("a stored key: {error}")))
+}

@@ -1,0 +1,220 @@
+//! Reads single keys through the entry cache.
+
+use bytes::Bytes;
+use kvstore_storage::{Budget, EngineError, ValueReservation};
+use kvstore_types::{
+    Entry, Header, Key, Projection, Timestamp, Value, limits::INLINE_VALUE_BYTES_MAX,
+};
+
+use super::{
+    database::DatabaseGeneration,
+    read_view::{ReadView, decode_live_record, decode_record, entry, for_each_record},
+};
+use crate::{
+    engine::ReadTier,
+    entry_cache::dirty_index::{EntryCacheLookup, FillTicket},
+    log::commit_record::is_out_of_line,
+    tables::{ReadMode, StorageEngine, Table, layout::EntryRecord},
+};
+
+pub(super) fn read_mode(tier: ReadTier) -> ReadMode {
+    if tier == ReadTier::Disk { ReadMode::Cached } else { ReadMode::MemoryOnly }
+}
+
+/// Reads a value directly from the storage engine, whether or not it has expired.
+pub(super) fn read_stored_value<T: StorageEngine>(
+    storage: &T,
+    key: &Key,
+) -> Result<Option<Bytes>, EngineError> {
+    let view = ReadView { storage, snapshot: storage.snapshot(), mode: ReadMode::Uncached };
+    let stored = view.stored(key)?;
+    decode_live_record(key, stored.as_deref(), Timestamp::ZERO)?
+        .map(|record| view.value(key, &record))
+        .transpose()
+}
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    pub(super) fn visit_cached(
+        &self,
+        keys: &[&str],
+        now: Timestamp,
+        visit: &mut kvstore_storage::ValueVisitor<'_>,
+    ) -> Option<usize> {
+        let found = self.cache.find_while_cached(keys, INLINE_VALUE_BYTES_MAX);
+        let values = || {
+            found.iter().map(|cached_state| {
+                cached_state
+                    .entry
+                    .as_ref()
+                    .filter(|cached| cached.header.is_live(now))
+                    .map(|cached| &*cached.value)
+            })
+        };
+        // Load all values into the CPU cache before visiting them, so that the CPU waits for their
+        // cache misses in parallel. The first byte, byte 64 and the last byte cover every cache
+        // line of a short value.
+        let touch = |bytes: &Bytes| {
+            [0, 64, bytes.len().wrapping_sub(1)]
+                .iter()
+                .fold(0, |all, at| all ^ bytes.get(*at).unwrap_or(&0))
+        };
+        std::hint::black_box(values().flatten().fold(0, |all, value| all ^ touch(&value.bytes)));
+        values().all(visit).then_some(found.len())
+    }
+
+    /// Reads one entry. For a value over 4 KiB, memory is reserved from `budget` before the read
+    /// and held for as long as the value.
+    pub(super) fn get(
+        &self,
+        key: &Key,
+        projection: Projection,
+        now: Timestamp,
+        tier: ReadTier,
+        budget: &Budget,
+    ) -> Result<Option<Entry>, EngineError> {
+        let ticket = match self.cache.find(key, tier)? {
+            EntryCacheLookup::Hit(known) => {
+                let Some(mut entry) = known.live_entry(key, projection, now) else {
+                    return Ok(None);
+                };
+                if let Some(value) = entry.value.take() {
+                    entry.value = Some(self.reservations.attach(budget, key, value)?);
+                }
+                return Ok(Some(entry));
+            }
+            // These must not count as hits of the next tier, or every cold read would try it in vain.
+            EntryCacheLookup::Miss(_) if self.storage.lacks_entry(key.as_bytes()) => {
+                return Ok(None);
+            }
+            EntryCacheLookup::Miss(_) if tier == ReadTier::Cache => {
+                return Err(EngineError::WouldBlock);
+            }
+            EntryCacheLookup::Miss(ticket) => ticket,
+        };
+        let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
+        let record = decode_record(key, stored.as_deref())?;
+        let inline = self.fill_cache(&ticket, key, record.as_ref());
+        let Some(record) = record.filter(|record| record.header.is_live(now)) else {
+            return Ok(None);
+        };
+        match (projection, inline) {
+            (Projection::Header, _) => Ok(Some(entry(key, &record, None))),
+            (Projection::Full, Some(value)) => {
+                Ok(Some(Entry::new(key.clone(), record.header, value)))
+            }
+            (Projection::Full, None) => {
+                drop(stored);
+                self.get_out_of_line(key, now, tier, budget)
+            }
+        }
+    }
+
+    /// Caches the result of a lookup unless the value is stored out of line. Returns the value, or
+    /// `None` if the key is missing or its value is out of line. Missing and expired keys are
+    /// cached too, because a write often follows such a read.
+    pub(super) fn fill_cache(
+        &self,
+        ticket: &FillTicket,
+        key: &Key,
+        record: Option<&EntryRecord<'_>>,
+    ) -> Option<Value> {
+        let Some(record) = record else {
+            self.cache.fill(ticket, key, None);
+            return None;
+        };
+        let value = Value::from_stored(Bytes::copy_from_slice(record.inline?), record.media_type());
+        self.cache.fill(ticket, key, Some((record.header, value.clone())));
+        Some(value)
+    }
+
+    /// Loads the keys that are not cached yet with one batched lookup.
+    pub(super) fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
+        let (keys, tickets): (Vec<&Key>, Vec<FillTicket>) = keys
+            .iter()
+            .filter(|key| !self.storage.lacks_entry(key.as_bytes()))
+            .filter_map(|key| Some((key, self.cache.ticket_if_missing(key)?)))
+            .unzip();
+        let mut tickets = tickets.iter();
+        for_each_record(&self.storage, &keys, None, ReadMode::Cached, |key, record| {
+            tickets.next().and_then(|ticket| self.fill_cache(ticket, key, record.as_ref()));
+            Ok(())
+        })
+    }
+
+    /// Reads an entry whose value is stored out of line. The record and the value must come from
+    /// the same snapshot, because an overwrite deletes the old value.
+    fn get_out_of_line(
+        &self,
+        key: &Key,
+        now: Timestamp,
+        tier: ReadTier,
+        budget: &Budget,
+    ) -> Result<Option<Entry>, EngineError> {
+        let view = ReadView {
+            storage: &self.storage,
+            snapshot: self.storage.snapshot(),
+            mode: read_mode(tier),
+        };
+        let stored = view.stored(key)?;
+        let Some(record) = decode_live_record(key, stored.as_deref(), now)? else {
+            return Ok(None);
+        };
+        let reservation = ValueReservation::reserve(budget, key, record.header.value_len)?;
+        let found = entry(key, &record, Some(view.value(key, &record)?));
+        self.fill_cache_if_out_of_line(&found, tier);
+        Ok(Some(Entry { value: found.value.map(|value| reservation.attach(value)), ..found }))
+    }
+
+    /// Offers an entry to the cache if it is still current. A ticket from before the read would
+    /// rarely be valid on a busy store, because reading a large value takes too long.
+    pub(super) fn fill_cache_if_out_of_line(&self, entry: &Entry, tier: ReadTier) {
+        let Entry { key, header, .. } = entry;
+        if is_out_of_line(header.value_len)
+            && let Some(ticket) = self.cache.ticket_if_missing(key)
+            && self.stored_header(key, tier).is_ok_and(|now| now == Some(*header))
+            && let Some(value) = &entry.value
+        {
+            let value = Value::from_stored(value.clone(), entry.media_type.clone());
+            self.cache.fill(&ticket, key, Some((*header, value)));
+        }
+    }
+
+    /// Returns the header stored for a key, even if the entry has expired.
+    pub(super) fn stored_header(
+        &self,
+        key: &Key,
+        tier: ReadTier,
+    ) -> Result<Option<Header>, EngineError> {
+        if let Some(header) = self.cache.peek_header(key) {
+            return Ok(header);
+        }
+        if self.storage.lacks_entry(key.as_bytes()) {
+            return Ok(None);
+        }
+        if tier == ReadTier::Cache {
+            return Err(EngineError::WouldBlock);
+        }
+        let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
+        Ok(decode_record(key, stored.as_deref())?.map(|record| record.header))
+    }
+
+    /// Returns the value of an existing key, even if it has expired. The caller must account for
+    /// its memory.
+    pub(super) fn stored_value(&self, key: &Key) -> Result<Value, EngineError> {
+        let value = self.stored_value_if_present(key, ReadTier::Disk, &Budget::default())?;
+        value.ok_or_else(|| EngineError::Corrupt(format!("the value of key {key} is missing")))
+    }
+
+    pub(super) fn stored_value_if_present(
+        &self,
+        key: &Key,
+        tier: ReadTier,
+        budget: &Budget,
+    ) -> Result<Option<Value>, EngineError> {
+        // No entry is expired at time zero.
+        let entry = self.get(key, Projection::Full, Timestamp::ZERO, tier, budget)?;
+        Ok(entry.and_then(|Entry { value, media_type, .. }| {
+            Some(Value::from_stored(value?, media_type))
+        }))
+    }
+}

@@ -1,0 +1,88 @@
+//! Consistent reads of several keys. They combine the entry cache with the storage engine, so they
+//! neither need a write-back nor wait for one.
+
+use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
+use kvstore_types::{Entry, Key, Projection, Timestamp};
+
+use super::{
+    database::DatabaseGeneration,
+    read_view::{ReadView, decode_record},
+};
+use crate::{
+    engine::ReadTier,
+    entry_cache::dirty_index::{EntryCacheLookup, FillTicket},
+    tables::{ReadMode, StorageEngine, Table},
+};
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Reads the keys at one point between two writes. This may block.
+    pub(super) fn get_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+        budget: &Budget,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let (cached, (snapshot, position)) =
+            self.cache.find_all(keys, || (self.storage.snapshot(), self.position()));
+        let view = ReadView { storage: &self.storage, snapshot, mode: ReadMode::Cached };
+        view.get_many(keys, &cached, now.max(position.stamp), budget, |entry| {
+            self.fill_cache_if_out_of_line(entry, ReadTier::Disk);
+        })
+    }
+
+    /// Reads the keys one by one, which is consistent if none of them has changed since the read
+    /// began. Otherwise, it returns `WouldBlock`, so that the caller falls back to `get_many`.
+    pub(super) fn get_many_from_memory(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+        tier: ReadTier,
+        budget: &Budget,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let as_of = self.cache.visible_record();
+        let now = now.max(self.position().stamp);
+        let mut reservation = ResponseReservation::new(budget);
+        let mut entries = Vec::with_capacity(keys.len());
+        for key in keys {
+            let (entry, last_change) = match self.cache.find(key, tier)? {
+                EntryCacheLookup::Hit(state) => {
+                    (state.live_entry(key, Projection::Full, now), state.record)
+                }
+                EntryCacheLookup::Miss(_) if self.storage.lacks_entry(key.as_bytes()) => {
+                    (None, self.cache.last_change(key))
+                }
+                EntryCacheLookup::Miss(_) if tier == ReadTier::Cache => {
+                    return Err(EngineError::WouldBlock);
+                }
+                EntryCacheLookup::Miss(ticket) => {
+                    (self.get_inline(key, now, &ticket)?, self.cache.last_change(key))
+                }
+            };
+            if last_change > as_of {
+                return Err(EngineError::WouldBlock);
+            }
+            if let Some(entry) = &entry {
+                reservation.reserve(key, entry.header.value_len)?;
+            }
+            entries.push(entry);
+        }
+        Ok(reservation.attach(entries))
+    }
+
+    /// Reads an entry from the storage engine's memory, unless its value is stored out of line.
+    fn get_inline(
+        &self,
+        key: &Key,
+        now: Timestamp,
+        ticket: &FillTicket,
+    ) -> Result<Option<Entry>, EngineError> {
+        let stored =
+            self.storage.get(Table::Entries, key.as_bytes(), None, ReadMode::MemoryOnly)?;
+        let record = decode_record(key, stored.as_deref())?;
+        let value = self.fill_cache(ticket, key, record.as_ref());
+        let Some(record) = record.filter(|record| record.header.is_live(now)) else {
+            return Ok(None);
+        };
+        Ok(Some(Entry::new(key.clone(), record.header, value.ok_or(EngineError::WouldBlock)?)))
+    }
+}

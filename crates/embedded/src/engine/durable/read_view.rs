@@ -1,0 +1,146 @@
+//! Reads and decodes the records in the storage engine. The callers are responsible for the entry
+//! cache and for changes that have not been written back.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
+use kvstore_types::{Entry, Key, Projection, Timestamp};
+
+use crate::{
+    entry_cache::key_state::CachedKeyState,
+    limits::LOOKUP_KEYS_MAX,
+    tables::{
+        ReadMode, StorageEngine, Table,
+        layout::{EntryRecord, value_key},
+    },
+    util::mapped,
+};
+
+/// Larger values bypass the block cache. One such value would evict hundreds of small ones, and the
+/// allocator would keep its memory tied to the thread that read it.
+const CACHED_VALUE_BYTES_MAX: u64 = 256 << 10;
+
+pub(super) fn entry(key: &Key, record: &EntryRecord<'_>, value: Option<Bytes>) -> Entry {
+    Entry { key: key.clone(), header: record.header, media_type: record.media_type(), value }
+}
+
+/// A storage snapshot and the mode in which to read it.
+pub(super) struct ReadView<'a, T: StorageEngine> {
+    pub(super) storage: &'a T,
+    pub(super) snapshot: T::Snapshot<'a>,
+    pub(super) mode: ReadMode,
+}
+
+impl<'a, T: StorageEngine> ReadView<'a, T> {
+    pub(super) fn stored(&self, key: &Key) -> Result<Option<T::Value<'a>>, EngineError> {
+        self.storage.get(Table::Entries, key.as_bytes(), Some(&self.snapshot), self.mode)
+    }
+
+    /// Returns the value of a record, whether it is stored inline or out of line.
+    pub(super) fn value(
+        &self,
+        key: &Key,
+        EntryRecord { header, inline, .. }: &EntryRecord<'_>,
+    ) -> Result<Bytes, EngineError> {
+        if let Some(value) = inline {
+            return Ok(Bytes::copy_from_slice(value));
+        }
+        let mode = if self.mode == ReadMode::Cached && header.value_len > CACHED_VALUE_BYTES_MAX {
+            ReadMode::Uncached
+        } else {
+            self.mode
+        };
+        let stored = self
+            .storage
+            .get(Table::Values, &value_key(key, header.revision), Some(&self.snapshot), mode)?
+            .ok_or_else(|| {
+                EngineError::Corrupt(format!(
+                    "the value of key {key} at revision {} is missing",
+                    header.revision
+                ))
+            })?;
+        if stored.len() as u64 != header.value_len {
+            return Err(EngineError::Corrupt(format!(
+                "the value of key {key} has {} bytes instead of {}",
+                stored.len(),
+                header.value_len
+            )));
+        }
+        Ok(mapped::copy(&stored))
+    }
+
+    /// Returns the entry of each key. `known` has one element per key, and a key is read from the
+    /// snapshot only if its element is `None`. `on_read` sees each entry that comes from there.
+    pub(super) fn get_many(
+        &self,
+        keys: &[Key],
+        known: &[Option<Arc<CachedKeyState>>],
+        now: Timestamp,
+        budget: &Budget,
+        on_read: impl Fn(&Entry),
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let mut reservation = ResponseReservation::new(budget);
+        let mut entries = Vec::with_capacity(keys.len());
+        let mut unknown = Vec::new();
+        for (key, state) in keys.iter().zip(known) {
+            let found =
+                state.as_ref().and_then(|state| state.live_entry(key, Projection::Full, now));
+            if let Some(entry) = &found {
+                reservation.reserve(key, entry.header.value_len)?;
+            }
+            entries.push(found);
+            unknown.extend(state.is_none().then_some(key));
+        }
+        let mut gaps = entries.iter_mut().zip(known).filter(|(_, state)| state.is_none());
+        for_each_record(self.storage, &unknown, Some(&self.snapshot), self.mode, |key, record| {
+            if let Some((gap, _)) = gaps.next()
+                && let Some(record) = record.filter(|record| record.header.is_live(now))
+            {
+                reservation.reserve(key, record.header.value_len)?;
+                on_read(gap.insert(entry(key, &record, Some(self.value(key, &record)?))));
+            }
+            Ok(())
+        })?;
+        Ok(reservation.attach(entries))
+    }
+}
+
+/// Decodes a key's record. Returns `None` if the record is missing or has expired.
+pub(super) fn decode_live_record<'a>(
+    key: &Key,
+    stored: Option<&'a [u8]>,
+    now: Timestamp,
+) -> Result<Option<EntryRecord<'a>>, EngineError> {
+    Ok(decode_record(key, stored)?.filter(|record| record.header.is_live(now)))
+}
+
+pub(super) fn decode_record<'a>(
+    key: &Key,
+    stored: Option<&'a [u8]>,
+) -> Result<Option<EntryRecord<'a>>, EngineError> {
+    stored.map(EntryRecord::decode).transpose().map_err(|error| corrupt_record_error(key, &error))
+}
+
+/// Calls `visit` with the record of each key in order, even if the record has expired.
+pub(super) fn for_each_record<T: StorageEngine>(
+    storage: &T,
+    keys: &[&Key],
+    snapshot: Option<&T::Snapshot<'_>>,
+    mode: ReadMode,
+    mut visit: impl FnMut(&Key, Option<EntryRecord<'_>>) -> Result<(), EngineError>,
+) -> Result<(), EngineError> {
+    for keys in keys.chunks(LOOKUP_KEYS_MAX) {
+        let bytes: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
+        for (key, stored) in
+            keys.iter().zip(storage.get_many(Table::Entries, &bytes, snapshot, mode)?)
+        {
+            visit(key, decode_record(key, stored.as_deref())?)?;
+        }
+    }
+    Ok(())
+}
+
+fn corrupt_record_error(key: &Key, error: &kvstore_types::DecodeError) -> EngineError {
+    EngineError::Corrupt(format!("the record of key {key}: {error}"))
+}

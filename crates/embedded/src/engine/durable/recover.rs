@@ -1,0 +1,146 @@
+//! Crash recovery. Replays the log into the storage engine, and fails startup if acknowledged
+//! writes are missing.
+
+use std::{path::Path, sync::Arc};
+
+use kvstore_storage::{EngineError, OpenError, Position};
+
+use super::database::{DatabaseGeneration, EngineContext, WAL_DIR, stored_tip};
+use crate::{
+    data_dir::open_errors::{file_error, startup_error},
+    log::{
+        CommitLog,
+        archive_retention::{self, ArchiveProgress},
+        change_feed::ChangeFeed,
+        commit_record::CommitRecord,
+        local::LocalLog,
+        wal::{
+            RawWalRecord, WalRecovery, WriteAheadLog,
+            mark::{self, AppliedPosition, StoredHighWaterMark, missing_writes_error},
+        },
+    },
+    tables::{StorageEngine, layout::AppliedLogTip},
+    write_back::{write_set::FillLevel, writer::WhenFull},
+};
+
+/// A database whose log has been replayed.
+pub(super) struct RecoveredDatabase<T> {
+    pub(super) database: DatabaseGeneration<T>,
+    pub(super) log: Arc<LocalLog>,
+    /// Whether the log had an unreadable tail that was truncated.
+    pub(super) was_truncated: bool,
+}
+
+/// Replays the log into the storage engine. The result must reach the high-water mark, unless the
+/// operator has accepted data loss. The log is not truncated or appended to until that check has
+/// passed.
+pub(super) fn recover<T: StorageEngine>(
+    storage: T,
+    context: &EngineContext,
+    high_water_mark: Option<&StoredHighWaterMark>,
+) -> Result<RecoveredDatabase<T>, OpenError> {
+    let EngineContext { directory, config, .. } = context;
+    let path = &directory.current();
+    let tip = stored_tip(&storage).map_err(startup_error)?;
+    let unreadable = |error: std::io::Error| {
+        file_error(format_args!("the log in {}", path.join(WAL_DIR).display()), &error)
+    };
+    let log = WalRecovery::read(&path.join(WAL_DIR), directory.identity(), tip.record)
+        .map_err(unreadable)?;
+    let position = position_after_replay(tip, &log).map_err(startup_error)?;
+    if !mark::accepts_loss(directory.root()) {
+        check_no_loss(directory.root(), path, high_water_mark, position, &log)
+            .map_err(|error| add_archive_hint(directory.root(), error))?;
+    }
+    if let Some(quarantined) = log.truncate(&directory.quarantine_dir()).map_err(unreadable)? {
+        log_truncation(&log, &quarantined, position.position);
+    }
+    let wal =
+        WriteAheadLog::open(&path.join(WAL_DIR), directory.identity(), &log).map_err(unreadable)?;
+    let feed = ChangeFeed::from_wal(
+        directory.identity(),
+        path,
+        &wal,
+        config.budget.sub_budget(config.budget.limit() / 2),
+    );
+    let local = Arc::new(LocalLog::new(wal, feed, context.archive.clone()));
+    let database =
+        DatabaseGeneration::new(storage, path.clone(), tip, Arc::clone(&local) as _, context);
+    log.replay(|record| replay(&database, record))
+        .and_then(|()| database.write_back(WhenFull::Fail))
+        .map_err(startup_error)?;
+    local.purge(tip.record.number, &config.change_retention, 0);
+    Ok(RecoveredDatabase { database, log: local, was_truncated: log.corruption().is_some() })
+}
+
+fn check_no_loss(
+    root: &Path,
+    database: &Path,
+    high_water_mark: Option<&StoredHighWaterMark>,
+    position: AppliedPosition,
+    log: &WalRecovery,
+) -> Result<(), OpenError> {
+    let corruption =
+        log.corruption().map(|corruption| (corruption.has_later_records, corruption.to_string()));
+    if let Some(high_water_mark) = high_water_mark {
+        high_water_mark.check_no_loss(
+            database,
+            position,
+            corruption.as_ref().map(|(_, text)| text.as_str()),
+        )?;
+    }
+    match corruption {
+        Some((true, corruption)) => Err(missing_writes_error(root, database, &corruption)),
+        _ => Ok(()),
+    }
+}
+
+/// Extends an error about missing writes with a hint that the archive may have them.
+fn add_archive_hint(root: &Path, error: OpenError) -> OpenError {
+    match (error, archive_retention::read(root)) {
+        (OpenError::Incomplete(text), Some(ArchiveProgress { location: place, .. })) => {
+            OpenError::Incomplete(format!(
+                "{text}. The archive may contain the missing writes. To restore it, run `kvstore \
+                 restore {place} --data-dir NEW_DIR`"
+            ))
+        }
+        (error, _) => error,
+    }
+}
+
+fn replay<T: StorageEngine>(
+    database: &DatabaseGeneration<T>,
+    record: RawWalRecord,
+) -> Result<(), EngineError> {
+    database.apply_logged(record.id, &CommitRecord::decode(&record.entry_headers, record.values)?);
+    if database.dirty.lock().fill_level(database.dirty_bytes_max) != FillLevel::BelowLimit {
+        database.storage.wait_for_capacity();
+        database.write_back(WhenFull::Fail)?;
+    }
+    Ok(())
+}
+
+/// Returns the position that the state at `tip` reaches after `log` is replayed.
+pub(crate) fn position_after_replay(
+    tip: AppliedLogTip,
+    log: &WalRecovery,
+) -> Result<AppliedPosition, EngineError> {
+    let (last, headers) = log.last();
+    let position =
+        headers.map_or(Ok(tip.position), |headers| CommitRecord::position_from_headers(headers))?;
+    Ok(AppliedPosition { record: last.number, position })
+}
+
+fn log_truncation(log: &WalRecovery, quarantined: &Path, last: Position) {
+    let Some(corruption) = log.corruption() else { return };
+    let (quarantined, last_revision) = (quarantined.display(), last.revision.0);
+    if corruption.has_later_records {
+        tracing::error!(%corruption, %quarantined, last_revision, "truncated the log at the \
+            corrupt record because data loss was accepted; the rest of the log has been \
+            quarantined");
+    } else {
+        tracing::warn!(%corruption, %quarantined, last_revision,
+            "the log ended in a torn write, which is expected after a crash during an \
+             unacknowledged write; the torn write has been quarantined");
+    }
+}

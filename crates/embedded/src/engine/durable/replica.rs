@@ -1,0 +1,137 @@
+//! Lets the engine act as a replica, which applies records from the Raft log and can install a
+//! snapshot from another node.
+
+use std::{path::Path, sync::Arc};
+
+use bytes::Bytes;
+use kvstore_storage::{EngineError, limits::RESERVE_FREE_BYTES_MIN};
+use kvstore_types::Timestamp;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    DurableEngine,
+    database::{DatabaseGeneration, stored_meta, stored_tip},
+    verify::verify,
+};
+use crate::{
+    data_dir::identity::allow_collections,
+    engine::{
+        applied_state::AppliedState as _,
+        replica::{Replica, SnapshotOrigin},
+    },
+    limits::{CHECK_MEMORY_MB, EXACT_SPACE_CHECK_BYTES},
+    log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
+    tables::StorageEngine,
+    write_back::writer::WhenFull,
+};
+
+impl<T: StorageEngine> DurableEngine<T> {
+    pub fn id(&self) -> &str {
+        self.context.directory.identity()
+    }
+
+    /// Prepares the data to bootstrap a cluster under `id` the next time it is opened. `origin` is
+    /// the name under which the store has been archived so far.
+    pub fn bootstrap_cluster(&self, id: &str, origin: &str) -> Result<(), EngineError> {
+        let database = self.database.load();
+        database.write_back(WhenFull::Fail)?;
+        database.storage.flush(true)?;
+        self.context
+            .directory
+            .bootstrap_cluster(id, origin, database.tip().record)
+            .map_err(|error| EngineError::Write(error.to_string()))
+    }
+}
+
+impl<T: StorageEngine> Replica for DurableEngine<T> {
+    fn applied(&self) -> RecordId {
+        self.context.directory.to_raft_id(self.database.load().tip().record)
+    }
+
+    fn noop_record(&self) -> CommitRecord {
+        self.database.load().empty_record()
+    }
+
+    fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
+        let database = self.database.load();
+        database.storage.wait_for_capacity();
+        // The leader judges this node by its free space, which unflushed data would overstate.
+        if database.space.free_bytes() < EXACT_SPACE_CHECK_BYTES {
+            database.flush_unless_free(RESERVE_FREE_BYTES_MIN);
+        }
+        database.apply(id, record)
+    }
+
+    fn allow_collections(&self) -> Result<(), EngineError> {
+        let directory = &self.context.directory;
+        allow_collections(directory.root(), directory.owner()).map_err(|error| {
+            EngineError::Write(format!("the data format in IDENTITY could not be updated: {error}"))
+        })
+    }
+
+    fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError> {
+        self.database.load().next_expiry(after)
+    }
+
+    fn persisted(&self) -> Result<RecordId, EngineError> {
+        self.database.load().last_flushed_record()
+    }
+
+    fn inspect_snapshot(
+        &self,
+        snapshot: &Path,
+        meta_name: &str,
+    ) -> Result<(RecordId, Option<Bytes>), EngineError> {
+        let storage = T::open_read_only(snapshot, CHECK_MEMORY_MB)
+            .map_err(|error| EngineError::Read(error.to_string()))?;
+        Ok((stored_tip(&storage)?.record, stored_meta(&storage, meta_name)?))
+    }
+
+    fn verify(
+        &self,
+        snapshot: &Path,
+        origin: SnapshotOrigin,
+        cancel: &CancellationToken,
+    ) -> Result<(), EngineError> {
+        let verified = verify::<T>(snapshot, cancel);
+        if let (Err(EngineError::Corrupt(error)), SnapshotOrigin::ThisNode) = (&verified, origin) {
+            self.database.load().storage.record_corruption(error);
+        }
+        verified
+    }
+
+    fn min_free_bytes(&self) -> u64 {
+        self.context.space.floor_bytes()
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.context.space.free_bytes()
+    }
+
+    fn release_reserve(&self) {
+        self.database.load().free_disk_space();
+    }
+
+    fn retained_for_archive(&self) -> Option<RetainedLog> {
+        self.context.archive.as_ref().map(|retention| retention.retained())
+    }
+
+    fn install(&self, snapshot: &Path) -> Result<(), EngineError> {
+        let (context, old) = (&self.context, self.database.load_full());
+        let directory = &context.directory;
+        let next = directory
+            .adopt_snapshot(snapshot)
+            .map_err(|error| EngineError::Write(error.to_string()))?;
+        let opened = T::open(&next, directory, &context.config, Some(&old.storage))
+            .map_err(|error| EngineError::Corrupt(error.to_string()));
+        let (tip, storage) = opened
+            .and_then(|storage| Ok((stored_tip(&storage)?, storage)))
+            .inspect_err(|_| directory.discard(&next))?;
+        directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
+        let mut new = DatabaseGeneration::new(storage, next, tip, Arc::clone(&old.log), context);
+        new.inherited_revision = new.inherited_revision.max(old.position().revision);
+        self.database.store(Arc::new(new));
+        old.remove_when_dropped();
+        Ok(())
+    }
+}

@@ -1,0 +1,136 @@
+//! Reads from a consistent view of all applied writes. A view combines a storage snapshot with the
+//! dirty keys that it needs, so a small read neither waits for the write-back of other keys nor makes
+//! the committer do it.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{Budget, EngineError, ReservedRead};
+use kvstore_types::{Entry, Key, Page, RangeQuery, Revision, Timestamp};
+use parking_lot::MutexGuard;
+
+use super::{
+    database::DatabaseGeneration,
+    page::{DirtyKeyOverlay, PageBuilder, covers},
+    read::read_mode,
+    read_view::ReadView,
+};
+use crate::{
+    engine::{EngineSnapshot, ReadTier},
+    limits::{SCAN_DIRTY_CHANGES_MAX, SCAN_WRITE_BACK_CHANGES_MIN},
+    tables::StorageEngine,
+    write_back::write_set::DirtyKey,
+};
+
+/// An async worker waits this long for the dirty data, which is enough for a small commit.
+const LOCK_TIMEOUT: Duration = Duration::from_micros(100);
+
+/// A storage snapshot with the changes that have not been written back yet.
+pub(super) struct AppliedView<'a, T: StorageEngine> {
+    view: ReadView<'a, T>,
+    dirty: DirtyKeyOverlay,
+    /// The time at which to evaluate expiry. It is never earlier than the last write, because the
+    /// write may depend on an entry having expired.
+    now: Timestamp,
+    applied: Revision,
+    budget: &'a Budget,
+    scan_time: Duration,
+}
+
+/// A database, the budget for its responses, and the time limit for a page.
+type SnapshotSource<T> = (Arc<DatabaseGeneration<T>>, Budget, Duration);
+
+/// Takes a snapshot that keeps its database open.
+pub(super) fn owned<T: StorageEngine>(
+    owner: SnapshotSource<T>,
+    now: Timestamp,
+) -> Result<Arc<dyn EngineSnapshot>, EngineError> {
+    Ok(Arc::new(OwnedSnapshot::try_new(Box::new(owner), |owner| owner.view(now))?))
+}
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Returns a view for one scan, or for any read if `scan` is `None`.
+    pub(super) fn view<'a>(
+        &'a self,
+        scan: Option<&RangeQuery>,
+        now: Timestamp,
+        tier: ReadTier,
+        budget: &'a Budget,
+        scan_time: Duration,
+    ) -> Result<AppliedView<'a, T>, EngineError> {
+        let is_needed = |change: &&DirtyKey| scan.is_none_or(|scan| covers(scan, &change.key));
+        let mut queue = match tier {
+            ReadTier::Disk => self.dirty.lock(),
+            _ => self.dirty.try_lock_for(LOCK_TIMEOUT).ok_or(EngineError::WouldBlock)?,
+        };
+        let count = queue.change_count();
+        let has_many = count > SCAN_DIRTY_CHANGES_MAX;
+        if has_many && tier != ReadTier::Disk {
+            return Err(EngineError::WouldBlock);
+        }
+        // A view for any read can live for seconds, so it should not keep dirty values in memory.
+        if scan.is_none()
+            || has_many && queue.changes().filter(is_needed).nth(SCAN_DIRTY_CHANGES_MAX).is_some()
+        {
+            // If the storage engine rejects writes, the overlay has to hold all of these keys.
+            MutexGuard::unlocked(&mut queue, || self.try_write_back());
+        }
+        // While the lock is held, no record is applied and none leaves the queue.
+        let (snapshot, position) = (self.storage.snapshot(), self.position());
+        let needed = queue.changes().filter(is_needed);
+        let changes = Vec::from_iter(needed.map(|it| (it.key.clone(), Arc::clone(&it.state))));
+        drop(queue);
+        if count >= SCAN_WRITE_BACK_CHANGES_MIN {
+            self.signal.notify(true);
+        }
+        let mut dirty = DirtyKeyOverlay::new();
+        dirty.extend(changes);
+        let view = ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) };
+        let (now, applied) = (now.max(position.stamp), position.revision);
+        Ok(AppliedView { view, dirty, now, applied, budget, scan_time })
+    }
+}
+
+impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
+    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let dirty: Vec<_> = keys.iter().map(|key| self.dirty.get(key).cloned()).collect();
+        self.view.get_many(keys, &dirty, self.now, self.budget, |_| ())
+    }
+
+    fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
+        let builder = PageBuilder::new(scan, self.now, self.budget, self.scan_time);
+        let mut page = builder.read(&self.view, &self.dirty)?;
+        page.value.applied = self.applied;
+        Ok(page)
+    }
+}
+
+type BorrowedSnapshot<'a> = Box<dyn EngineSnapshot + 'a>;
+
+/// Hides the type of the storage engine, because `self_cell` does not support type parameters.
+trait SnapshotOwner: Send + Sync {
+    fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError>;
+}
+
+impl<T: StorageEngine> SnapshotOwner for SnapshotSource<T> {
+    fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError> {
+        Ok(Box::new(self.0.view(None, now, ReadTier::Disk, &self.1, self.2)?))
+    }
+}
+
+self_cell::self_cell!(
+    struct OwnedSnapshot {
+        owner: Box<dyn SnapshotOwner>,
+        #[covariant]
+        dependent: BorrowedSnapshot,
+    }
+);
+
+impl EngineSnapshot for OwnedSnapshot {
+    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        self.borrow_dependent().get_many(keys)
+    }
+
+    fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
+        self.borrow_dependent().read_range(scan)
+    }
+}

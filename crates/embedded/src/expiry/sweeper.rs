@@ -1,0 +1,238 @@
+//! A background thread that deletes expired entries, keeps the store clock in step with the system
+//! clock, and publishes the engine's gauges.
+//!
+//! The sweeper finds expired entries in order of expiry and submits their deletion to the
+//! committer, so the deletions are logged and ordered like any other write. Each pass deletes up to
+//! twice as many entries as were written since the previous pass, which lets the sweeper keep up
+//! with any write rate. After each pass it sleeps for as long as the pass took, so that client
+//! writes get at least half of the committer's time.
+
+use std::{
+    sync::{
+        Arc, Weak,
+        mpsc::{RecvTimeoutError, sync_channel},
+    },
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use kvstore_storage::{EngineError, limits::RECLAIM_ITEMS_MAX, metrics};
+use parking_lot::Mutex;
+
+use crate::{
+    commit::{committer::Committer, queue::EnqueueError},
+    engine::{Engine, ExpiredEntry, ReclaimCounts},
+    expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock},
+    limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_PASS_ITEMS_MIN},
+    util::stop_signal::StopSignal,
+};
+
+/// How often the search restarts from the oldest entry. A restart finds entries that were skipped
+/// while the clock was on probation, and restored entries that had already expired.
+const RESTART_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the sweeper checks for shutdown while it waits for the committer.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) struct ExpirySweeper {
+    signal: Arc<StopSignal>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl ExpirySweeper {
+    /// Starts the thread. If `interval` is `None`, no thread is started and nothing is reclaimed.
+    pub(crate) fn start<E: Engine>(
+        engine: &Arc<E>,
+        committer: &Arc<Committer>,
+        time: &Arc<StoreClock>,
+        discipline: Option<ClockDiscipline>,
+        interval: Option<Duration>,
+    ) -> std::io::Result<Self> {
+        let signal = Arc::new(StopSignal::default());
+        let mut thread = None;
+        if let Some(interval) = interval {
+            let mut sweeper =
+                SweeperThread::new(engine, committer, time, discipline, Arc::clone(&signal));
+            let run = move || {
+                while sweeper.signal.wait(interval) && sweeper.run_maintenance(interval).is_some() {
+                }
+            };
+            thread = Some(std::thread::Builder::new().name("expiry-sweeper".into()).spawn(run)?);
+        }
+        Ok(Self { signal, thread: Mutex::new(thread) })
+    }
+
+    /// Stops the thread and joins it, because it may briefly hold the engine and therefore the data
+    /// directory lock.
+    pub(crate) fn stop(&self) {
+        self.signal.stop();
+        let Some(thread) = self.thread.lock().take() else { return };
+        if thread.join().is_err() {
+            tracing::error!("the expiry sweeper panicked");
+        }
+    }
+}
+
+/// The state owned by the sweeper thread.
+struct SweeperThread<E> {
+    engine: Weak<E>,
+    committer: Weak<Committer>,
+    time: Arc<StoreClock>,
+    signal: Arc<StopSignal>,
+    discipline: Option<ClockDiscipline>,
+    /// The last expired entry that the search has seen.
+    last: Option<ExpiredEntry>,
+    restarted_at: Instant,
+}
+
+impl<E: Engine> SweeperThread<E> {
+    fn new(
+        engine: &Arc<E>,
+        committer: &Arc<Committer>,
+        time: &Arc<StoreClock>,
+        discipline: Option<ClockDiscipline>,
+        signal: Arc<StopSignal>,
+    ) -> Self {
+        let (engine, committer, time) =
+            (Arc::downgrade(engine), Arc::downgrade(committer), Arc::clone(time));
+        Self {
+            engine,
+            committer,
+            time,
+            signal,
+            discipline,
+            last: None,
+            restarted_at: Instant::now(),
+        }
+    }
+
+    /// Runs maintenance until no expired entries are left. Returns `None` if the store has been
+    /// dropped or is shutting down.
+    fn run_maintenance(&mut self, interval: Duration) -> Option<()> {
+        let mut published = None::<Instant>;
+        loop {
+            if published.is_none_or(|at| at.elapsed() >= interval) {
+                published = Some(Instant::now());
+                let engine = self.engine.upgrade()?;
+                if let Err(error) = engine.maintain_disk() {
+                    // Submit a task that only returns the error, which makes the committer stop the
+                    // store. If the queue is full, the next check tries again.
+                    if self.committer.upgrade()?.submit_task(Box::new(|| Err(error))).is_ok() {
+                        return None;
+                    }
+                }
+                metrics::publish(engine.stats());
+                drop(engine);
+                self.adjust_clock()?;
+            }
+            let started = Instant::now();
+            let progress = self.reclaim()?;
+            kvstore_storage::job_health::record("reclaim expired entries", &progress);
+            if !matches!(progress, Ok(SweepProgress::More)) {
+                return Some(());
+            }
+            if !self.signal.wait(started.elapsed()) {
+                return None;
+            }
+        }
+    }
+
+    /// Runs one pass that deletes a bounded number of expired entries.
+    fn reclaim(&mut self) -> Option<Result<SweepProgress, EngineError>> {
+        let (engine, committer) = (self.engine.upgrade()?, self.committer.upgrade()?);
+        if self.restarted_at.elapsed() >= RESTART_INTERVAL {
+            (self.last, self.restarted_at) = (None, Instant::now());
+        }
+        let now = self.time.now();
+        let limit =
+            (committer.take_written() * RECLAIM_ITEMS_PER_WRITTEN).max(RECLAIM_PASS_ITEMS_MIN);
+        let mut expired = match engine.expired_entries(self.last.as_ref(), now, limit) {
+            Ok(expired) => expired,
+            Err(error) => return Some(Err(error)),
+        };
+        let is_end = expired.is_empty();
+        if let Some(last) = expired.last() {
+            self.last = Some(last.clone());
+        }
+        expired.retain(|expired| {
+            self.discipline.as_ref().is_none_or(|discipline| discipline.may_remove(expired))
+        });
+        let confirmed =
+            self.discipline.as_ref().map_or(now, |discipline| discipline.confirmed(now));
+        let time = Arc::clone(&self.time);
+        let reclaimed = self.run_on_committer(&committer, move || {
+            let reclaimed = engine.reclaim(&expired, confirmed, now)?;
+            time.advance_to(engine.position().stamp);
+            Ok(reclaimed)
+        })?;
+        Some(reclaimed.map(
+            |ReclaimCounts { entries, idempotency_records: idempotency_record_count }| {
+                metrics::record_reclaimed(entries);
+                if is_end && idempotency_record_count < RECLAIM_ITEMS_MAX {
+                    SweepProgress::Finished
+                } else {
+                    SweepProgress::More
+                }
+            },
+        ))
+    }
+
+    /// Corrects the store clock and persists the clock state for the next startup.
+    fn adjust_clock(&mut self) -> Option<()> {
+        let Some(discipline) = &mut self.discipline else { return Some(()) };
+        let Some(step) = discipline.check() else { return Some(()) };
+        let discipline = discipline.clone();
+        let engine = self.engine.upgrade()?;
+        let committer = self.committer.upgrade()?;
+        let time = Arc::clone(&self.time);
+        match self
+            .run_on_committer(&committer, move || time.take_step(&*engine, &discipline, step))?
+        {
+            Ok(next) => self.discipline = Some(next),
+            // The next check repeats the step, and health reports why the store cannot write.
+            Err(error) => tracing::debug!(%error, "could not persist the clock state"),
+        }
+        self.last = None;
+        Some(())
+    }
+
+    /// Runs `action` on the committer thread between two groups and waits for the result. Returns
+    /// `None` if the store is shutting down.
+    fn run_on_committer<T: Send + 'static>(
+        &self,
+        committer: &Committer,
+        action: impl Fn() -> Result<T, EngineError> + Send + Sync + 'static,
+    ) -> Option<Result<T, EngineError>> {
+        let (action, (reply, receiver)) = (Arc::new(action), sync_channel(1));
+        loop {
+            let (action, reply) = (Arc::clone(&action), reply.clone());
+            let task = move || {
+                let result = action();
+                let failure = result.as_ref().err().cloned();
+                // Sending fails only if the sweeper is no longer waiting.
+                let _ = reply.send(result);
+                failure.map_or(Ok(()), Err)
+            };
+            match committer.submit_task(Box::new(task)) {
+                Ok(()) => break,
+                Err(EnqueueError::Full) if self.signal.wait(POLL_INTERVAL) => {}
+                Err(_) => return None,
+            }
+        }
+        drop(reply);
+        loop {
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(result) => return Some(result),
+                Err(RecvTimeoutError::Timeout) if self.signal.wait(Duration::ZERO) => {}
+                Err(_) => return None,
+            }
+        }
+    }
+}
+
+enum SweepProgress {
+    More,
+    Finished,
+}
+
+#[cfg(test)]
+mod tests;

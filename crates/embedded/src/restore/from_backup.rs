@@ -1,0 +1,175 @@
+//! Creates a data directory from the files of another store. Until the restore finishes, a marker
+//! file prevents servers from opening the directory. The result is an independent store with a new
+//! identity that records its source.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use kvstore_storage::{
+    OpenError, Position, create_private_dir,
+    permissions::{AccessPurpose, chown_to_dir_owner},
+    remove_world_access,
+};
+
+use super::unwritten::{is_unwritten, not_empty_error};
+use crate::{
+    data_dir::{
+        current::{CurrentFile, FIRST_DATABASE},
+        data_directory::{self, DataDirectory, RESTORING},
+        identity::{self, Lineage},
+        lock,
+    },
+    disk::{
+        reserve,
+        small_files::{remove_if_exists, write_atomically},
+    },
+    log::{
+        archive_retention,
+        wal::mark::{self, AppliedPosition, HighWaterMark},
+    },
+    tables::StorageEngine,
+};
+
+/// The result of a restore.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RestoredStore {
+    /// The identity of the new store, which differs from that of the original store.
+    pub identity: String,
+    /// The position of the restored data.
+    pub position: Position,
+    /// The document that held the original store's API tokens, whether or not the restore kept
+    /// them.
+    pub access_document: Option<Bytes>,
+}
+
+/// A data directory that is being restored. Dropping it before `finish` deletes the restored files.
+pub(crate) struct RestoreDestination {
+    root: PathBuf,
+    /// The contents of the new identity file, and the new store ID.
+    identity: (String, String),
+    /// Whether the restore created the directory, in which case a failed restore deletes it too.
+    created_root: bool,
+    finished: bool,
+    _lock: lock::DirectoryLock,
+}
+
+impl RestoreDestination {
+    /// Prepares a directory for a restore. The directory must be new or empty, or contain only a
+    /// store that was never written to or the remains of an interrupted restore.
+    pub(crate) fn begin<T: StorageEngine>(root: &Path) -> Result<Self, OpenError> {
+        let unusable = |error: io::Error| OpenError::Unusable {
+            path: root.to_owned(),
+            reason: error.to_string(),
+        };
+        data_directory::check_permissions(root, AccessPurpose::Serve)?;
+        if contains_data(root).map_err(unusable)? {
+            // Check the lock first, because "the directory is in use" is a more useful error than
+            // "the directory contains data".
+            lock::check_unlocked(root)?;
+            if !is_unwritten::<T>(root) {
+                return Err(not_empty_error::<T>(root));
+            }
+        }
+        let identity =
+            identity::new_identity(identity::DirectoryOwner::Standalone).map_err(unusable)?;
+        let created_root = !root.exists();
+        create_private_dir(root).map_err(unusable)?;
+        let lock = lock::lock(root)?;
+        // Check again, because a server may have written data before the lock was acquired.
+        if contains_data(root).map_err(unusable)? && !is_unwritten::<T>(root) {
+            return Err(not_empty_error::<T>(root));
+        }
+        remove_world_access(root);
+        let target =
+            Self { root: root.to_owned(), identity, created_root, finished: false, _lock: lock };
+        write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n")
+            .map_err(unusable)?;
+        // Delete the previous store's identity file before its data, because startup ignores the
+        // `RESTORING` marker if an identity file exists.
+        remove_if_exists(&root.join("IDENTITY")).map_err(unusable)?;
+        reserve::release(root).map_err(unusable)?;
+        archive_retention::remove_progress_file(root);
+        target.reset_database_dir().map_err(unusable)?;
+        Ok(target)
+    }
+
+    /// Creates the database directory, or empties it if it exists.
+    pub(crate) fn reset_database_dir(&self) -> io::Result<()> {
+        let database = self.database();
+        if database.exists() {
+            fs::remove_dir_all(&database)?;
+        }
+        create_private_dir(&database)
+    }
+
+    pub(crate) fn directory(&self) -> DataDirectory {
+        DataDirectory::restoring(&self.root, &self.identity.1)
+    }
+
+    pub(crate) fn database(&self) -> PathBuf {
+        self.root.join(FIRST_DATABASE)
+    }
+
+    /// Turns the target into a valid data directory and returns its identity. All files must
+    /// already be durable and contain every write up to `end`. If the superuser restores into
+    /// another user's directory, that user becomes the owner of the files.
+    pub(crate) fn finish(
+        mut self,
+        from: &str,
+        end: AppliedPosition,
+        lineage: &Lineage,
+    ) -> io::Result<String> {
+        let (text, id) = self.identity.clone();
+        File::open(self.database())?.sync_all()?;
+        CurrentFile::first().write(&self.root)?;
+        HighWaterMark::create(&self.root, &id, &self.database(), end)?;
+        let text = text + &identity::restored_line(from, end.position.revision) + &lineage.lines();
+        write_atomically(&self.root.join("IDENTITY"), &text)?;
+        chown_to_dir_owner(&self.root)?;
+        fs::remove_file(self.root.join(RESTORING))?;
+        File::open(&self.root)?.sync_all()?;
+        self.finished = true;
+        Ok(id)
+    }
+}
+
+/// Returns whether a directory contains a store that a restore must not replace.
+pub(crate) fn contains_store<T: StorageEngine>(root: &Path) -> bool {
+    root.join("IDENTITY").exists()
+        && (lock::check_unlocked(root).is_err() || !is_unwritten::<T>(root))
+}
+
+/// Returns whether the directory contains anything other than the remains of an interrupted
+/// restore.
+fn contains_data(root: &Path) -> io::Result<bool> {
+    Ok(root.join("IDENTITY").exists()
+        || (!root.join(RESTORING).exists() && identity::foreign_files(root)?.is_some()))
+}
+
+impl Drop for RestoreDestination {
+    fn drop(&mut self) {
+        if self.finished {
+            return;
+        }
+        // Cleanup is best effort, because the marker file stays if anything remains and the restore
+        // can then be retried. Delete the identity first, because a directory with an identity but
+        // no database would be mistaken for a new store.
+        let _ = fs::remove_file(self.root.join("IDENTITY"));
+        let database_removed =
+            fs::remove_dir_all(self.database()).is_ok() || !self.database().exists();
+        let _ = fs::remove_file(self.root.join("CURRENT"));
+        let _ = fs::remove_file(self.root.join(mark::FILE));
+        if database_removed
+            && fs::remove_file(self.root.join(RESTORING)).is_ok()
+            && fs::remove_file(self.root.join("LOCK")).is_ok()
+            && self.created_root
+        {
+            let _ = fs::remove_dir(&self.root);
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Builds a data directory from a backup or an archive.
+
+pub(crate) mod deletion_filter;
+pub(crate) mod from_archive;
+pub(crate) mod from_backup;
+mod unwritten;

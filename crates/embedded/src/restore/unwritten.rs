@@ -1,0 +1,81 @@
+//! Detects a store that has never been written to, such as one created by a package that starts its
+//! service on installation. A restore may replace such a store because no data can be lost.
+
+use std::{fs, io, path::Path};
+
+use kvstore_storage::{OpenError, describe_entries};
+use kvstore_types::Revision;
+
+use crate::{
+    data_dir::{
+        current::{self, FIRST_DATABASE},
+        data_directory::RESTORING,
+        identity::{DirectoryOwner, check_identity, foreign_files},
+    },
+    disk::reserve,
+    engine::durable::read_only::ReadOnlyDatabase,
+    limits::CHECK_MEMORY_MB,
+    log::{
+        archive_retention,
+        wal::mark::{self, StoredHighWaterMark},
+    },
+    tables::StorageEngine,
+};
+
+/// The files that startup creates. Any other file might hold data that exists nowhere else.
+const STARTUP_FILES: [&str; 9] = [
+    "LOCK",
+    "IDENTITY",
+    current::FILE,
+    mark::FILE,
+    archive_retention::FILE,
+    reserve::FILE,
+    reserve::INODES,
+    FIRST_DATABASE,
+    RESTORING,
+];
+
+/// Returns whether a data directory that no process is using contains a store that was never
+/// written to. The storage engine, the log and the high-water mark must all agree, because any one
+/// of them could have been lost.
+pub(super) fn is_unwritten<T: StorageEngine>(root: &Path) -> bool {
+    // A directory that cannot be read might contain data.
+    matches!(unknown_files(root), Ok(None)) && check_unwritten::<T>(root).unwrap_or(false)
+}
+
+/// Returns the error for a directory that a restore must not replace.
+pub(super) fn not_empty_error<T: StorageEngine>(root: &Path) -> OpenError {
+    let files = if !root.join("IDENTITY").exists() {
+        foreign_files(root)
+    } else if check_unwritten::<T>(root) == Some(true) {
+        unknown_files(root)
+    } else {
+        Ok(None)
+    };
+    let found = files.ok().flatten().unwrap_or_else(|| "data from an existing store".to_owned());
+    OpenError::NotEmpty { path: root.to_owned(), found }
+}
+
+fn unknown_files(root: &Path) -> io::Result<Option<String>> {
+    // Checkpoints only duplicate the database and are deleted at startup. `lost+found` belongs to
+    // the volume, and a restore does not touch it.
+    describe_entries(root, &[STARTUP_FILES.as_slice(), &["checkpoints", "lost+found"]].concat())
+}
+
+fn check_unwritten<T: StorageEngine>(root: &Path) -> Option<bool> {
+    let store = check_identity(
+        root,
+        &fs::read_to_string(root.join("IDENTITY")).ok()?,
+        Some(DirectoryOwner::Standalone),
+    )
+    .ok()?;
+    let database = root.join(current::read(root).ok()??.database);
+    let high_water_mark = StoredHighWaterMark::read(root, &store, &database).ok()?;
+    let opened = ReadOnlyDatabase::<T>::open(&database, &store, CHECK_MEMORY_MB).ok()?;
+    let reached = opened.applied_position().ok()?;
+    // Every write advances the revision, and the revision never decreases. If no data is missing,
+    // revision 0 therefore proves that nothing was ever written.
+    let is_intact =
+        opened.log.corruption().is_none() && high_water_mark.describe_missing(reached).is_none();
+    Some(is_intact && reached.position.revision == Revision(0))
+}

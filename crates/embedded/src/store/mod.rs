@@ -1,0 +1,244 @@
+//! The standalone [`Store`], which combines the read path (`reads.rs`) and the write path
+//! (`writer.rs`) over any [`Engine`].
+
+mod memory_hit_rate;
+mod reader_threads;
+pub(crate) mod reads;
+pub(crate) mod slow_test_engine;
+mod watchdog;
+mod write_state;
+pub(crate) mod writer;
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use kvstore_storage::{
+    ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, NO_CHANGE_FEED,
+    RejectionReason, ReservedRead, SpaceClass, StartedRead, Store, StoreCapabilities, StoreError,
+    StoreSnapshot, StoreState, StoreStatus,
+};
+use kvstore_types::{
+    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
+    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
+};
+use tokio::time::timeout;
+
+use self::{
+    reads::EngineReader,
+    write_state::{WriteState, write_state},
+    writer::EngineWriter,
+};
+use crate::{engine::Engine, expiry::store_clock::StoreClock, limits::CLOSE_MS_MAX};
+
+pub(crate) struct EmbeddedStore<E: Engine> {
+    engine: Arc<E>,
+    reads: EngineReader<E>,
+    writer: EngineWriter<E>,
+}
+
+impl<E: Engine> EmbeddedStore<E> {
+    /// Starts the committer and, if `reclaim_interval` is set, the expiry sweeper.
+    pub(crate) fn start(
+        engine: E,
+        clock: Arc<dyn Clock>,
+        reclaim_interval: Option<Duration>,
+    ) -> std::io::Result<Arc<Self>> {
+        let engine = Arc::new(engine);
+        let (time, discipline) =
+            StoreClock::start(&*engine, clock).map_err(std::io::Error::other)?;
+        let writer = EngineWriter::start(&engine, time, Some(discipline), reclaim_interval)?;
+        Ok(Arc::new(Self { reads: EngineReader::start(Arc::clone(&engine))?, engine, writer }))
+    }
+}
+
+#[async_trait]
+impl<E: Engine> Store for EmbeddedStore<E> {
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        _: Consistency,
+    ) -> Result<Option<Entry>, StoreError> {
+        self.reads.read(key, projection, self.writer.time.now()).await
+    }
+
+    fn start_read<'a>(
+        &'a self,
+        key: &'a Key,
+        projection: Projection,
+        _: Consistency,
+    ) -> StartedRead<'a> {
+        self.reads.read(key, projection, self.writer.time.now())
+    }
+
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        _: Consistency,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.reads.read_many(keys, self.writer.time.now()).await
+    }
+
+    async fn read_each(
+        &self,
+        keys: &[&str],
+        _: Consistency,
+        visit: &mut kvstore_storage::ValueVisitor<'_>,
+    ) -> Result<(), StoreError> {
+        self.reads.read_each(keys, || self.writer.time.now(), visit).await
+    }
+
+    fn time(&self) -> Option<Timestamp> {
+        Some(self.writer.time.now())
+    }
+
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        _: Consistency,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.reads.read_range(scan, self.writer.time.now()).await
+    }
+
+    async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        self.reads.snapshot(self.writer.time.now()).await
+    }
+
+    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        let class = SpaceClass::of(&batch);
+        self.writer.write(batch, class, &self.reads).await
+    }
+
+    async fn write_as(
+        &self,
+        batch: Arc<WriteBatch>,
+        class: SpaceClass,
+    ) -> Result<Outcome, StoreError> {
+        self.writer.write(batch, class, &self.reads).await
+    }
+
+    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+        self.reads.checkpoint().await
+    }
+
+    async fn compact(&self, reporter: CompactionReporter) {
+        self.reads.compact(reporter).await;
+    }
+
+    fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
+        Arc::clone(&self.engine).archive_source(Box::new(|| ArchiveRole::Leader))
+    }
+
+    async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        self.writer.restore(batch).await
+    }
+
+    fn check_change_feed(&self) -> Result<(), StoreError> {
+        self.engine.change_feed().map(drop).ok_or(NO_CHANGE_FEED)
+    }
+
+    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
+        self.engine.change_feed().map(|changes| changes.end()).ok_or(NO_CHANGE_FEED)
+    }
+
+    async fn read_changes(
+        &self,
+        query: FeedQuery,
+        wait: Duration,
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
+        self.reads.changes(query, wait).await
+    }
+
+    async fn read_retained(
+        &self,
+        key: &Key,
+        projection: Projection,
+    ) -> Result<Option<Entry>, StoreError> {
+        let time = self.writer.time.settled_time().unwrap_or(Timestamp::ZERO);
+        self.reads.read(key, projection, time).await
+    }
+
+    fn may_revive_entries(&self) -> bool {
+        self.writer.time.may_rewind()
+    }
+
+    fn applied_revision(&self) -> Revision {
+        self.engine.position().revision
+    }
+
+    fn identity(&self) -> Option<String> {
+        self.engine.identity()
+    }
+
+    fn capabilities(&self) -> StoreCapabilities {
+        StoreCapabilities { store_wide_order: true, common_snapshot: true }
+    }
+
+    fn status(&self) -> StoreStatus {
+        let WriteState { state, problem } = write_state(&*self.engine, &self.writer.committer);
+        let disk = self.engine.disk_usage();
+        StoreStatus {
+            backend: self.engine.name(),
+            state,
+            problem,
+            applied: self.applied_revision(),
+            disk_free_bytes: disk.map(|disk| disk.free_bytes),
+            disk_used_bytes: disk.map(|disk| disk.used_bytes),
+            clock_ahead_micros: self.writer.time.ahead_micros(),
+            damage: self.engine.damage().filter(|_| state != StoreState::Corrupt),
+            cache: None,
+            cluster: None,
+        }
+    }
+
+    async fn probe(&self) -> Result<Duration, StoreError> {
+        if let Some(reason) = self.writer.committer.failure() {
+            return Err(RejectionReason::StoreFailed.caused_by(reason));
+        }
+        self.reads.probe().await
+    }
+
+    async fn shutdown(&self) -> Result<(), StoreError> {
+        self.engine.stop_waiting();
+        self.writer.stop().await?;
+        if let Some(changes) = self.engine.change_feed() {
+            changes.close();
+        }
+        let engine = Arc::clone(&self.engine);
+        let time = Arc::clone(&self.writer.time);
+        let has_failed = self.writer.committer.failure().is_some();
+        let flush = tokio::task::spawn_blocking(move || {
+            if !has_failed && let Err(error) = time.save_before_shutdown(&*engine) {
+                tracing::debug!(%error, "could not persist the clock state");
+            }
+            engine.flush()
+        });
+        match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
+            Ok(Ok(flushed)) => {
+                flushed.map_err(|error| RejectionReason::StoreFailed.caused_by(error))
+            }
+            Ok(Err(panicked)) => Err(RejectionReason::StoreFailed.caused_by(panicked)),
+            Err(_) => {
+                Err(RejectionReason::StoreFailed
+                    .caused_by("the final flush did not finish in time"))
+            }
+        }
+    }
+
+    async fn failed(&self) -> String {
+        self.writer.committer.failed().await
+    }
+
+    fn can_be_reopened(&self) -> bool {
+        self.engine.is_stuck()
+    }
+}
+
+impl<E: Engine> Drop for EmbeddedStore<E> {
+    fn drop(&mut self) {
+        self.engine.stop_waiting();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,357 @@
+//! A small thread pool for disk reads, which keeps async workers from blocking.
+//!
+//! - **Threads are woken one at a time**, and each one wakes the next if reads are still queued. A
+//!   wakeup costs about as much as a read from the page cache, and a busy thread may finish the
+//!   queued work before the woken thread runs.
+//! - **The most recently idle thread is woken first.** A sequential scan then stays on one thread
+//!   with warm caches, instead of leaving allocator memory behind on every thread.
+//! - **A thread is replaced after a large read.** The allocator would otherwise keep that memory,
+//!   even after the response is sent, until the thread allocates again or exits.
+//! - **The queue uses adaptive LIFO.** Reads are served in order until callers start to time out.
+//!   Newer reads then go first, because the oldest read would probably be abandoned before it
+//!   completes.
+//!
+//! The pool does not depend on any engine. Each read owns what it needs, so an idle thread never
+//! keeps a data directory open.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{
+    EngineError, RejectionReason, StoreError,
+    limits::{READ_QUEUE_MAX, READ_WAIT_MS_MAX},
+};
+use parking_lot::{Condvar, Mutex};
+use tokio::{sync::oneshot, time::timeout};
+
+use crate::util::fifo::Fifo;
+
+/// A read job. It returns the number of bytes that it loaded.
+type ReadJob = Box<dyn FnOnce() -> u64 + Send>;
+
+/// A thread is replaced after reading more than this. A page of small entries is below the limit,
+/// so a scan stays on one thread.
+const LARGE_READ_BYTES: u64 = 4 << 20;
+/// How many reads are served newest first for each abandoned read.
+const LIFO_READS_PER_ABANDONED: usize = 4;
+/// In LIFO mode, one in this many reads is still taken from the front of the queue, so that a
+/// patient caller does not starve.
+const FIFO_INTERVAL: usize = 16;
+
+/// A fixed number of reader threads and their queue.
+pub(crate) struct ReaderThreads(Arc<PoolState>);
+
+#[derive(Default)]
+struct PoolState {
+    state: Mutex<ReaderThreadQueue>,
+}
+
+#[derive(Default)]
+struct ReaderThreadQueue {
+    jobs: Fifo<ReadJob>,
+    /// The idle threads, with the most recently idle one last. Waking a thread removes it from this
+    /// list.
+    asleep: Vec<Arc<Condvar>>,
+    /// Whether a thread has been woken but is not running yet.
+    waking: bool,
+    /// How many more reads to serve newest first.
+    lifo_reads: usize,
+    dequeue_count: usize,
+    stopped: bool,
+}
+
+impl ReaderThreads {
+    pub(crate) fn start(name: &str, threads: usize) -> std::io::Result<Self> {
+        let readers = Self(Arc::default());
+        for number in 0..threads {
+            readers.0.start_thread(format!("{name}-{number}"))?;
+        }
+        Ok(readers)
+    }
+
+    /// Runs a read on a pool thread. If the caller is canceled before the read starts, the read is
+    /// removed from the queue and dropped. `size` returns the number of bytes in a result.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        size: fn(&T) -> u64,
+        read: impl FnOnce() -> Result<T, EngineError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (reply, result) = oneshot::channel();
+        let job = move || {
+            if reply.is_closed() {
+                return 0;
+            }
+            let outcome = read();
+            let bytes = outcome.as_ref().map_or(0, size);
+            // Sending fails only if the caller is no longer waiting.
+            let _ = reply.send(outcome);
+            bytes
+        };
+        let mut slot =
+            QueuedReadHandle { shared: &self.0, number: Some(self.0.enqueue(Box::new(job))?) };
+        let received = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
+        if received.is_ok() {
+            slot.number = None;
+        }
+        match received {
+            Ok(Ok(outcome)) => outcome.map_err(StoreError::from),
+            Ok(Err(_)) => Err(StoreError::Read("the read was interrupted".into())),
+            Err(_) => Err(RejectionReason::ReadTimeout.into()),
+        }
+    }
+}
+
+/// A handle to a queued read. Dropping it removes the read from the queue.
+struct QueuedReadHandle<'a> {
+    shared: &'a PoolState,
+    /// `None` once the read has completed.
+    number: Option<u64>,
+}
+
+impl Drop for QueuedReadHandle<'_> {
+    fn drop(&mut self) {
+        // The read is dropped after the lock is released.
+        let _read = self.number.and_then(|number| self.shared.state.lock().abandon(number));
+    }
+}
+
+impl Drop for ReaderThreads {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.stopped = true;
+        // No caller is waiting for these reads anymore.
+        state.jobs = Fifo::default();
+        for thread in state.asleep.drain(..) {
+            thread.notify_one();
+        }
+    }
+}
+
+impl ReaderThreadQueue {
+    /// Removes a read whose caller has stopped waiting, unless it has already started.
+    fn abandon(&mut self, number: u64) -> Option<ReadJob> {
+        let job = self.jobs.remove(number);
+        self.lifo_reads = (self.lifo_reads + LIFO_READS_PER_ABANDONED).min(self.jobs.len());
+        job
+    }
+
+    fn next(&mut self) -> Option<ReadJob> {
+        self.dequeue_count = (self.dequeue_count + 1) % FIFO_INTERVAL;
+        let is_lifo = self.lifo_reads > 0 && self.dequeue_count > 0;
+        self.lifo_reads = self.lifo_reads.saturating_sub(1);
+        if is_lifo { self.jobs.pop_newest() } else { self.jobs.pop_if(|_| true) }
+    }
+
+    /// Selects a thread to wake, unless one is already waking up. That thread will wake the next
+    /// one if needed.
+    fn wake(&mut self) -> Option<Arc<Condvar>> {
+        if self.waking {
+            return None;
+        }
+        let sleeper = self.asleep.pop();
+        self.waking = sleeper.is_some();
+        sleeper
+    }
+}
+
+impl PoolState {
+    fn enqueue(&self, job: ReadJob) -> Result<u64, StoreError> {
+        let mut state = self.state.lock();
+        if state.jobs.len() >= READ_QUEUE_MAX {
+            return Err(RejectionReason::ReadQueueFull.into());
+        }
+        let ticket = state.jobs.push(job);
+        let sleeper = state.wake();
+        drop(state);
+        if let Some(sleeper) = sleeper {
+            sleeper.notify_one();
+        }
+        Ok(ticket)
+    }
+
+    fn start_thread(self: &Arc<Self>, name: String) -> std::io::Result<()> {
+        let shared = Arc::clone(self);
+        std::thread::Builder::new()
+            .name(name.clone())
+            .spawn(move || shared.run_worker(name))
+            .map(drop)
+    }
+
+    fn run_worker(self: &Arc<Self>, name: String) {
+        let wake = Arc::new(Condvar::new());
+        let mut state = self.state.lock();
+        while !state.stopped {
+            if let Some(job) = state.next() {
+                let sleeper = if state.jobs.is_empty() { None } else { state.wake() };
+                drop(state);
+                if let Some(sleeper) = sleeper {
+                    sleeper.notify_one();
+                }
+                // A panic fails only this read, and the thread keeps running.
+                let bytes =
+                    std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
+                if bytes > LARGE_READ_BYTES && self.start_thread(name.clone()).is_ok() {
+                    return;
+                }
+                state = self.state.lock();
+            } else {
+                state.asleep.push(Arc::clone(&wake));
+                wake.wait(&mut state);
+                state.waking = false;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn panicking_read_returns_error_and_thread_survives() {
+        let readers = ReaderThreads::start("test", 1).expect("a thread");
+        let broken = readers
+            .run(|_| 0, || -> Result<(), EngineError> { panic!("a read that panics") })
+            .await;
+        assert!(matches!(broken, Err(StoreError::Read(_))), "{broken:?}");
+        assert_eq!(readers.run(|_| 0, || Ok(7)).await.expect("a result"), 7);
+    }
+
+    #[tokio::test]
+    async fn thread_is_replaced_after_a_large_read() {
+        let readers = ReaderThreads::start("test", 1).expect("a thread");
+        let read = |size: fn(&_) -> u64| readers.run(size, || Ok(std::thread::current().id()));
+        let first = read(|_| LARGE_READ_BYTES).await.expect("a result");
+        assert_eq!(
+            read(|_| LARGE_READ_BYTES + 1).await.expect("a result"),
+            first,
+            "the thread should survive a read that is not above the limit"
+        );
+        assert_ne!(read(|_| 0).await.expect("a result"), first);
+    }
+
+    #[tokio::test]
+    async fn all_threads_read_concurrently() {
+        const THREADS: usize = 4;
+        let readers = ReaderThreads::start("test", THREADS).expect("threads");
+        for _ in 0..100 {
+            let barrier = Arc::new(std::sync::Barrier::new(THREADS));
+            let one = || {
+                let barrier = Arc::clone(&barrier);
+                readers.run(
+                    |_| 0,
+                    move || {
+                        barrier.wait();
+                        Ok(())
+                    },
+                )
+            };
+            let all = futures_util::future::try_join_all((0..THREADS).map(|_| one()));
+            timeout(Duration::from_secs(10), all)
+                .await
+                .expect("the reads should run concurrently")
+                .expect("no error");
+        }
+    }
+
+    /// Simulates a disk that starts one read per tick and takes 16 ticks per read. Returns the
+    /// fraction of reads that finish in time, and the longest wait. Each client sends a new read
+    /// when it gets a response or has waited for `patience` ticks. The first client never times
+    /// out.
+    fn simulate(clients: usize, patience: usize) -> (f64, usize) {
+        const TICKS: usize = 6_000;
+        let (mut queue, mut at_disk) =
+            (ReaderThreadQueue::default(), std::collections::VecDeque::new());
+        let submit = |queue: &mut ReaderThreadQueue, client: usize, now: usize| {
+            (queue.jobs.push(Box::new(move || client as u64)), now)
+        };
+        let age = |client| (clients - client) * clients.min(patience) / clients;
+        let mut pending: Vec<_> =
+            (0..clients).map(|client| submit(&mut queue, client, patience - age(client))).collect();
+        let (mut in_time, mut longest) = (0, 0);
+        for now in patience..patience + TICKS {
+            for (client, read) in pending
+                .iter_mut()
+                .enumerate()
+                .skip(1)
+                .filter(|(_, (_, since))| now - since >= patience)
+            {
+                queue.abandon(read.0);
+                *read = submit(&mut queue, client, now);
+            }
+            let client = queue.next().expect("an overloaded disk")() as usize;
+            at_disk.push_back((client, pending[client]));
+            if at_disk.len() > 16
+                && let Some((client, (_, since))) =
+                    at_disk.pop_front().filter(|(client, read)| pending[*client] == *read)
+            {
+                (in_time, longest) = (in_time + 1, longest.max(now - since));
+                pending[client] = submit(&mut queue, client, now);
+            }
+            longest = longest.max(now - pending[0].1);
+        }
+        (f64::from(in_time) / TICKS as f64, longest)
+    }
+
+    #[test]
+    fn adaptive_lifo_keeps_goodput_high_under_overload() {
+        for clients in [220, 300, 800] {
+            let (goodput, longest) = simulate(clients, 200);
+            assert!(
+                goodput > 0.8 && longest <= 400,
+                "{clients} clients: goodput {goodput}, the patient client waited {longest}"
+            );
+        }
+        let (goodput, longest) = simulate(100, 200);
+        assert!(
+            goodput > 0.99 && longest <= 116,
+            "without timeouts: goodput {goodput}, longest wait {longest}"
+        );
+    }
+
+    #[tokio::test]
+    async fn full_queue_rejects_reads_and_canceled_reads_are_dropped() {
+        let readers = ReaderThreads::start("test", 1).expect("a thread");
+        let (started, has_started) = mpsc::channel();
+        let (release, released) = mpsc::channel::<()>();
+        let block = readers.run(
+            |_| 0,
+            move || {
+                started.send(()).expect("the test should be waiting");
+                released.recv().map_err(|error| EngineError::Read(error.to_string()))
+            },
+        );
+        tokio::pin!(block);
+        assert!(futures_util::poll!(&mut block).is_pending());
+        has_started.recv().expect("the read should start");
+        let held = Arc::new(());
+        let read = || {
+            let held = Arc::clone(&held);
+            Box::pin(
+                readers.run(|_| 0, move || Err::<(), _>(EngineError::Read(format!("{held:?}")))),
+            )
+        };
+        let mut waiting: Vec<_> = (0..READ_QUEUE_MAX).map(|_| read()).collect();
+        for one in &mut waiting {
+            assert!(futures_util::poll!(one).is_pending());
+        }
+        let rejected = readers.run(|_| 0, || Ok(())).await;
+        assert!(
+            matches!(&rejected, Err(error) if error.rejection_reason() == Some(RejectionReason::ReadQueueFull)),
+            "{rejected:?}"
+        );
+        // Cancel all waiting callers. Their reads must be dropped immediately and never run.
+        drop(waiting);
+        assert_eq!(
+            Arc::strong_count(&held),
+            1,
+            "abandoned reads should release what they captured"
+        );
+        assert_eq!(readers.0.state.lock().jobs.len(), 0, "abandoned reads should leave the queue");
+        release.send(()).expect("the read should be waiting");
+        block.await.expect("the first read should finish");
+        let result = timeout(Duration::from_secs(10), readers.run(|_| 0, || Ok(7))).await;
+        assert_eq!(result.expect("a result in time").expect("a result"), 7);
+    }
+}

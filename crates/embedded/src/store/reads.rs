@@ -1,0 +1,418 @@
+//! Reads from an engine on behalf of async tasks. A read first tries the entry cache and the
+//! engine's in-memory data on the async worker, and then falls back to a disk read on a thread
+//! pool.
+//!
+//! This module must not depend on the write path or the clock. Each read receives the store clock
+//! time at which to evaluate expiry.
+
+use std::{
+    future::ready,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use async_trait::async_trait;
+use futures_util::future::Either;
+use kvstore_storage::{
+    Checkpoint, CompactionReporter, EngineError, NO_CHANGE_FEED, ReservedRead, StartedRead,
+    StoreError, StoreSnapshot, WriteSize,
+};
+use kvstore_types::{
+    Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp,
+    WriteBatch,
+};
+
+use crate::{
+    engine::{Engine, EngineSnapshot, PrefetchedHeaders, ReadTier, checkpoint},
+    limits::{
+        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_LOOKUP_KEYS_MAX, INLINE_READ_ENTRIES_MAX,
+        LOOKUP_KEYS_MAX, READ_THREADS, SCAN_CACHED_RECORDS_MAX, SCAN_THREADS,
+    },
+    log::change_feed::{MatchingRecords, WatcherWakeup},
+    store::{memory_hit_rate::MemoryHitRate, reader_threads::ReaderThreads},
+};
+
+pub struct EngineReader<E: Engine> {
+    engine: Arc<E>,
+    /// Single-key reads and scans use separate pools, because each scan holds more memory.
+    reads: ReaderThreads,
+    scans: Arc<ReaderThreads>,
+    /// The pools for bulk writes and for long pages, so that small requests never queue behind them.
+    prefetches: ReaderThreads,
+    pages: ReaderThreads,
+    /// The pool for watchers that have fallen behind.
+    changes: ReaderThreads,
+    /// The pool for reading the access document, which holds the API tokens. If that read had to
+    /// wait behind client reads, valid tokens would be rejected.
+    tokens: ReaderThreads,
+    read_hits: MemoryHitRate,
+    many_hits: MemoryHitRate,
+    scan_hits: MemoryHitRate,
+}
+
+impl<E: Engine> EngineReader<E> {
+    pub fn start(engine: Arc<E>) -> std::io::Result<Self> {
+        let (reads, scans) = (
+            ReaderThreads::start("reader", READ_THREADS)?,
+            Arc::new(ReaderThreads::start("scanner", SCAN_THREADS)?),
+        );
+        let prefetches = ReaderThreads::start("prefetcher", READ_THREADS)?;
+        let pages = ReaderThreads::start("pager", SCAN_THREADS)?;
+        let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
+        let tokens = ReaderThreads::start("tokens", 1)?;
+        let (read_hits, many_hits, scan_hits) = Default::default();
+        Ok(Self {
+            engine,
+            reads,
+            scans,
+            prefetches,
+            pages,
+            changes,
+            tokens,
+            read_hits,
+            many_hits,
+            scan_hits,
+        })
+    }
+
+    /// Attempts a single-key read without blocking.
+    fn read_from_memory<T>(
+        &self,
+        read: impl Fn(ReadTier) -> Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
+        match read(ReadTier::Cache) {
+            Err(EngineError::WouldBlock) => try_memory(&self.read_hits, || read(ReadTier::Memory)),
+            cached => cached,
+        }
+    }
+
+    async fn read_from_disk<T: Send + 'static>(
+        &self,
+        readers: &ReaderThreads,
+        size: fn(&T) -> u64,
+        read: impl FnOnce(&E) -> Result<T, EngineError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let engine = Arc::clone(&self.engine);
+        readers.run(size, move || read(&engine)).await
+    }
+
+    /// Reads the headers and values that a batch needs before it is queued, so that the committer
+    /// does not have to wait for the disk.
+    pub(crate) async fn prefetch(
+        &self,
+        batch: &Arc<WriteBatch>,
+    ) -> Result<PrefetchedHeaders, StoreError> {
+        let from_memory = if batch.items().len() <= INLINE_LOOKUP_KEYS_MAX {
+            self.read_from_memory(|tier| self.engine.prefetch(batch, tier))
+        } else if batch.items().len() <= INLINE_READ_ENTRIES_MAX {
+            self.engine.prefetch(batch, ReadTier::Cache)
+        } else {
+            Err(EngineError::WouldBlock)
+        };
+        match from_memory {
+            Err(EngineError::WouldBlock) => {
+                let is_small = WriteSize::of(batch, batch.weight()) == WriteSize::Small;
+                let readers = if is_small { &self.reads } else { &self.prefetches };
+                let batch = Arc::clone(batch);
+                self.read_from_disk(readers, prefetched_bytes, move |engine| {
+                    engine.prefetch(&batch, ReadTier::Disk)
+                })
+                .await
+            }
+            from_memory => from_memory.map_err(StoreError::from),
+        }
+    }
+
+    #[inline(always)]
+    pub fn read<'a>(
+        &'a self,
+        key: &'a Key,
+        projection: Projection,
+        now: Timestamp,
+    ) -> StartedRead<'a> {
+        match self.read_from_memory(|tier| self.engine.get(key, projection, now, tier)) {
+            Err(EngineError::WouldBlock) => {
+                Either::Right(Box::pin(self.read_key_from_disk(key, projection, now)))
+            }
+            from_memory => Either::Left(ready(from_memory.map_err(StoreError::from))),
+        }
+    }
+
+    async fn read_key_from_disk(
+        &self,
+        key: &Key,
+        projection: Projection,
+        now: Timestamp,
+    ) -> Result<Option<Entry>, StoreError> {
+        let readers = if key.is_of_access_document() { &self.tokens } else { &self.reads };
+        let key = key.clone();
+        self.read_from_disk(readers, value_bytes, move |engine| {
+            engine.get(&key, projection, now, ReadTier::Disk)
+        })
+        .await
+    }
+
+    /// Passes each key's value to the visitor. `now` is called again after each wait, because an
+    /// entry may be renewed or expire during the wait.
+    pub async fn read_each(
+        &self,
+        mut keys: &[&str],
+        now: impl Fn() -> Timestamp,
+        visit: &mut kvstore_storage::ValueVisitor<'_>,
+    ) -> Result<(), StoreError> {
+        // The number of keys at the end of `keys` that `warm_cache` has not loaded yet.
+        let mut unwarmed_count = keys.len();
+        while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
+            let Some(unvisited @ [key, rest @ ..]) = keys.get(visited..) else { break };
+            let Ok(key) = Key::new(key) else {
+                visit(None);
+                break;
+            };
+            let read = |tier| self.engine.get(&key, Projection::Full, now(), tier);
+            let entry = match self.read_from_memory(read) {
+                // Load this key and the following ones with one thread switch and one lookup.
+                Err(EngineError::WouldBlock) if (2..=unwarmed_count).contains(&unvisited.len()) => {
+                    keys = unvisited;
+                    unwarmed_count = unvisited.len().saturating_sub(LOOKUP_KEYS_MAX);
+                    self.warm_cache(unvisited).await?;
+                    continue;
+                }
+                Err(EngineError::WouldBlock) => {
+                    self.read_key_from_disk(&key, Projection::Full, now()).await?
+                }
+                from_memory => from_memory?,
+            };
+            if !visit(entry.and_then(Entry::into_value).as_ref()) || rest.is_empty() {
+                break;
+            }
+            keys = rest;
+        }
+        Ok(())
+    }
+
+    /// Loads the first keys into the entry cache.
+    async fn warm_cache(&self, keys: &[&str]) -> Result<(), StoreError> {
+        let keys: Vec<Key> =
+            keys.iter().take(LOOKUP_KEYS_MAX).filter_map(|key| Key::new(key).ok()).collect();
+        let warm = move |engine: &E| {
+            // Ignore an error here, because it could belong to any of the keys. It is reported when
+            // the affected key is read on its own.
+            let _ = engine.warm_cache(&keys);
+            Ok(())
+        };
+        self.read_from_disk(&self.reads, |()| 0, warm).await
+    }
+
+    pub async fn read_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        if keys.len() <= INLINE_READ_ENTRIES_MAX {
+            let from_memory = match self.engine.get_many_from_memory(keys, now, ReadTier::Cache) {
+                Err(EngineError::WouldBlock) => try_memory(&self.many_hits, || {
+                    self.engine.get_many_from_memory(keys, now, ReadTier::Memory)
+                }),
+                cached => cached,
+            };
+            if !matches!(from_memory, Err(EngineError::WouldBlock)) {
+                return from_memory.map_err(StoreError::from);
+            }
+        }
+        let keys = keys.to_vec();
+        self.read_from_disk(&self.scans, reserved_bytes, move |engine| engine.get_many(&keys, now))
+            .await
+    }
+
+    pub async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        now: Timestamp,
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        let from_memory = if scan.limit <= INLINE_READ_ENTRIES_MAX {
+            try_memory(&self.scan_hits, || self.engine.read_range(scan, now, ReadTier::Memory))
+        } else {
+            Err(EngineError::WouldBlock)
+        };
+        match from_memory {
+            Err(EngineError::WouldBlock) => {
+                let is_short = scan.limit <= SCAN_CACHED_RECORDS_MAX && scan.filter.is_none();
+                let readers = if is_short { &*self.scans } else { &self.pages };
+                let scan = scan.clone();
+                self.read_from_disk(readers, reserved_bytes, move |engine| {
+                    engine.read_range(&scan, now, ReadTier::Disk)
+                })
+                .await
+            }
+            from_memory => from_memory.map_err(StoreError::from),
+        }
+    }
+
+    pub async fn snapshot(
+        &self,
+        now: Timestamp,
+    ) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        let threads = Arc::clone(&self.scans);
+        let snapshot =
+            self.read_from_disk(&threads, |_| 0, move |engine| engine.snapshot(now)).await?;
+        Ok(snapshot.map(|snapshot| Arc::new(SnapshotReader { snapshot, threads }) as _))
+    }
+
+    pub async fn compact(&self, reporter: CompactionReporter) {
+        let engine = Arc::clone(&self.engine);
+        // A panic drops the reporter, which reports an interruption.
+        let _ = tokio::task::spawn_blocking(move || engine.compact(reporter)).await;
+    }
+
+    pub async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+        checkpoint::check_disk_space(&*self.engine)?;
+        let engine = Arc::clone(&self.engine);
+        tokio::task::spawn_blocking(move || checkpoint::create(&*engine))
+            .await
+            .map_err(|error| StoreError::Checkpoint(error.to_string()))?
+    }
+
+    pub async fn changes(
+        &self,
+        mut query: FeedQuery,
+        wait: Duration,
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
+        let changes = self.engine.change_feed().ok_or(NO_CHANGE_FEED)?;
+        let deadline = tokio::time::Instant::now() + wait;
+        let search = SearchLimits {
+            end: changes.end().record,
+            until: Instant::now() + Duration::from_millis(CHANGES_SEARCH_MS_MAX),
+        };
+        let mut matches = MatchingRecords::default();
+        loop {
+            let mut page = match changes.read(&query, &matches, ReadTier::Memory) {
+                Err(EngineError::WouldBlock) => {
+                    let (changes, query, matches) =
+                        (Arc::clone(&changes), query.clone(), matches.clone());
+                    self.read_from_disk(&self.changes, reserved_bytes, move |_| {
+                        changes.read(&query, &matches, ReadTier::Disk)
+                    })
+                    .await?
+                }
+                from_memory => from_memory?,
+            };
+            if !page.value.events.is_empty() || search.is_over(&page.value.next, deadline.into()) {
+                return Ok(page);
+            }
+            query.after = page.value.next;
+            let Some(mut waiting) = changes.register_watcher(&query) else { continue };
+            match waiting.wait_until(deadline).await {
+                Ok(WatcherWakeup { after, read_at }) => {
+                    query.after = after;
+                    if read_at > Instant::now() {
+                        tokio::time::sleep_until(read_at.into()).await;
+                    }
+                    matches = waiting.matches();
+                }
+                Err(end) => {
+                    page.value.next = end;
+                    return Ok(page);
+                }
+            }
+        }
+    }
+
+    /// Performs a small read and returns how long it took.
+    pub async fn probe(&self) -> Result<Duration, StoreError> {
+        let start = Instant::now();
+        // Bypass the reader queue, because an overloaded node is still healthy.
+        let engine = Arc::clone(&self.engine);
+        tokio::task::spawn_blocking(move || engine.meta("probe"))
+            .await
+            .map_err(|error| StoreError::Read(error.to_string()))??;
+        Ok(start.elapsed())
+    }
+}
+
+struct SnapshotReader {
+    snapshot: Arc<dyn EngineSnapshot>,
+    threads: Arc<ReaderThreads>,
+}
+
+#[async_trait]
+impl StoreSnapshot for SnapshotReader {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        let (snapshot, keys) = (Arc::clone(&self.snapshot), keys.to_vec());
+        self.threads.run(reserved_bytes, move || snapshot.get_many(&keys)).await
+    }
+
+    async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {
+        let (snapshot, scan) = (Arc::clone(&self.snapshot), scan.clone());
+        self.threads.run(reserved_bytes, move || snapshot.read_range(&scan)).await
+    }
+}
+
+/// The limits on a watcher's scan through changes that do not match its prefix.
+struct SearchLimits {
+    /// The last record when the scan started.
+    end: u64,
+    /// At this time, a lagging watcher gets an empty page that advances its cursor.
+    until: Instant,
+}
+
+impl SearchLimits {
+    /// Returns whether to respond with an empty page at `next`. A watcher that still has records to
+    /// scan gets that page at `self.until`. A watcher that has caught up waits for new changes
+    /// until its own `deadline`.
+    fn is_over(&self, next: &FeedCursor, deadline: Instant) -> bool {
+        Instant::now() >= if next.record < self.end { self.until } else { deadline }
+    }
+}
+
+/// Estimates the memory used to read an entry. A large value exists three times: as a disk block,
+/// decompressed, and as a copy.
+fn value_bytes(entry: &Option<Entry>) -> u64 {
+    entry.as_ref().and_then(|entry| entry.value.as_ref()).map_or(0, |value| value.len() as u64 * 3)
+}
+
+/// Like [`value_bytes`], for the values that were prefetched for patches.
+fn prefetched_bytes(read: &PrefetchedHeaders) -> u64 {
+    read.values.values().map(|value| value.len() as u64 * 3).sum()
+}
+
+fn reserved_bytes<T>(read: &ReservedRead<T>) -> u64 {
+    read.reservation.bytes()
+}
+
+fn try_memory<T>(
+    hit_rate: &MemoryHitRate,
+    read: impl FnOnce() -> Result<T, EngineError>,
+) -> Result<T, EngineError> {
+    if !hit_rate.should_try_memory() {
+        return Err(EngineError::WouldBlock);
+    }
+    let result = read();
+    hit_rate.record(!matches!(result, Err(EngineError::WouldBlock)));
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Without a limit, a lagging watcher could time out and restart from the same cursor forever.
+    #[test]
+    fn scan_of_non_matching_changes_is_time_limited() {
+        let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(3_600));
+        let at = |record| FeedCursor { record, ..FeedCursor::default() };
+        let search = |until| SearchLimits { end: 9, until };
+        assert!(
+            search(now).is_over(&at(8), later),
+            "the scan ran out of time before the watcher's deadline"
+        );
+        assert!(
+            !search(later).is_over(&at(8), now),
+            "there may be a match before the end of the log"
+        );
+        assert!(search(later).is_over(&at(9), now), "nothing matched and the deadline has passed");
+        assert!(!search(now).is_over(&at(9), later), "the watcher should wait for new changes");
+    }
+}

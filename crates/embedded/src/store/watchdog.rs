@@ -1,0 +1,103 @@
+//! A watchdog that detects stalled writes, and logs when the store starts rejecting writes and when
+//! it recovers.
+//!
+//! Errors cannot reveal a stalled disk, because the blocked engine call never returns. The watchdog
+//! therefore runs on a dedicated thread and calls nothing that could wait for a write.
+
+use std::{
+    sync::{Arc, Weak},
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use kvstore_storage::StoreState;
+use parking_lot::Mutex;
+
+use crate::{
+    commit::{committer::Committer, progress::StallDetector},
+    engine::Engine,
+    store::write_state::{WriteState, write_state},
+    util::stop_signal::StopSignal,
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of consecutive healthy checks before recovery is logged. Free space can fluctuate
+/// around the threshold during compaction, which would otherwise flood the log.
+const HEALTHY_CHECKS_MIN: u32 = 10;
+
+/// Logs changes in the store's ability to accept writes.
+struct WriteStateLogger {
+    logged: StoreState,
+    healthy_checks: u32,
+}
+
+impl WriteStateLogger {
+    fn check(&mut self, WriteState { state, problem }: WriteState) {
+        self.healthy_checks = if state == StoreState::Ready { self.healthy_checks + 1 } else { 0 };
+        match problem {
+            Some(problem) if state != self.logged => {
+                tracing::error!(state = state.as_str(), problem, "the store is rejecting writes");
+                self.logged = state;
+            }
+            None if self.logged != StoreState::Ready
+                && self.healthy_checks == HEALTHY_CHECKS_MIN =>
+            {
+                tracing::info!("the store is accepting writes again");
+                self.logged = StoreState::Ready;
+            }
+            _ => {}
+        }
+    }
+}
+
+pub(crate) struct Watchdog {
+    signal: Arc<StopSignal>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Watchdog {
+    pub(crate) fn start<E: Engine>(
+        engine: &Arc<E>,
+        committer: &Arc<Committer>,
+    ) -> std::io::Result<Self> {
+        let (engine, committer) = (Arc::downgrade(engine), Arc::downgrade(committer));
+        let signal = Arc::<StopSignal>::default();
+        let stop_signal = Arc::clone(&signal);
+        let watch = move || {
+            let (mut detector, mut logger) = (
+                StallDetector::default(),
+                WriteStateLogger { logged: StoreState::Ready, healthy_checks: 0 },
+            );
+            while check(&engine, &committer, &mut detector, &mut logger)
+                && stop_signal.wait(CHECK_INTERVAL)
+            {}
+        };
+        let thread = std::thread::Builder::new().name("watchdog".into()).spawn(watch)?;
+        Ok(Self { signal, thread: Mutex::new(Some(thread)) })
+    }
+
+    /// Stops the thread and joins it, because it may briefly hold the engine and therefore the data
+    /// directory lock.
+    pub(crate) fn stop(&self) {
+        self.signal.stop();
+        let Some(thread) = self.thread.lock().take() else { return };
+        if thread.join().is_err() {
+            tracing::error!("the watchdog panicked");
+        }
+    }
+}
+
+/// Runs one check. Returns `false` if the store has been dropped.
+fn check<E: Engine>(
+    engine: &Weak<E>,
+    committer: &Weak<Committer>,
+    detector: &mut StallDetector,
+    logger: &mut WriteStateLogger,
+) -> bool {
+    let (Some(engine), Some(committer)) = (engine.upgrade(), committer.upgrade()) else {
+        return false;
+    };
+    detector.check(committer.progress());
+    logger.check(write_state(&*engine, &committer));
+    true
+}

@@ -1,0 +1,120 @@
+//! The write path, which consists of the committer, the store clock, the expiry sweeper and the
+//! watchdog. They start and stop together. On a standalone node they live as long as the store, and
+//! in a cluster they live as long as the node is the leader.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{RejectionReason, SpaceClass, StoreError};
+use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
+
+use crate::{
+    commit::{bulk_gate::BulkGate, committer::Committer},
+    engine::{Engine, WriteAvailability, WriteProposal, write_pressure::WritePressure},
+    expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock, sweeper::ExpirySweeper},
+    store::{reads::EngineReader, watchdog::Watchdog},
+};
+
+pub struct EngineWriter<E: Engine> {
+    engine: Arc<E>,
+    pub committer: Arc<Committer>,
+    pub time: Arc<StoreClock>,
+    bulk_gate: BulkGate,
+    expiry_sweeper: ExpirySweeper,
+    watchdog: Watchdog,
+}
+
+impl<E: Engine> EngineWriter<E> {
+    /// Starts the committer and, if `reclaim_interval` is set, the expiry sweeper. A cluster passes
+    /// no `discipline`, because it corrects its clock separately.
+    pub fn start(
+        engine: &Arc<E>,
+        time: StoreClock,
+        discipline: Option<ClockDiscipline>,
+        reclaim_interval: Option<Duration>,
+    ) -> std::io::Result<Self> {
+        let time = Arc::new(time);
+        let committer = Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time))?);
+        let expiry_sweeper =
+            ExpirySweeper::start(engine, &committer, &time, discipline, reclaim_interval)?;
+        let watchdog = Watchdog::start(engine, &committer)?;
+        let bulk_gate = BulkGate::new(engine.time_limits().queue_wait);
+        Ok(Self {
+            engine: Arc::clone(engine),
+            committer,
+            time,
+            bulk_gate,
+            expiry_sweeper,
+            watchdog,
+        })
+    }
+
+    pub async fn write(
+        &self,
+        batch: Arc<WriteBatch>,
+        class: SpaceClass,
+        reads: &EngineReader<E>,
+    ) -> Result<Outcome, StoreError> {
+        self.check_writable(class)?;
+        // The size of a patch is unknown until the stored value has been read.
+        let has_patches = batch.patches().next().is_some();
+        let mut permit = None;
+        if !has_patches {
+            permit = self.bulk_gate.enter(&batch, batch.weight()).await?;
+        }
+        let headers = match &permit {
+            Some(permit) => Box::pin(permit.during(reads.prefetch(&batch))).await?,
+            None => reads.prefetch(&batch).await?,
+        };
+        let proposal = WriteProposal { batch, headers: Some(headers), class };
+        if has_patches {
+            permit = self.bulk_gate.enter(&proposal.batch, proposal.weight()).await?;
+        }
+        if let Some(permit) = &permit {
+            let pressure = |bytes| match self.committer.is_stopping() {
+                true => WritePressure::None,
+                false => self.engine.write_pressure(bytes),
+            };
+            Box::pin(permit.throttle(pressure)).await;
+        }
+        self.committer.submit(proposal, permit).await
+    }
+
+    pub async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        self.check_writable(SpaceClass::Ordinary)?;
+        self.committer.submit_restore(batch).await
+    }
+
+    fn check_writable(&self, class: SpaceClass) -> Result<(), StoreError> {
+        if self.committer.progress().is_stalled() {
+            return Err(RejectionReason::WriteStalled.into());
+        }
+        match self.engine.write_availability() {
+            WriteAvailability::Available => Ok(()),
+            WriteAvailability::Low(_) if class != SpaceClass::Ordinary => Ok(()),
+            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
+                Err(shortage.into())
+            }
+            WriteAvailability::Corrupt => Err(RejectionReason::DataDamaged.into()),
+        }
+    }
+
+    /// Finishes the queued writes and rejects new ones.
+    ///
+    /// # Errors
+    /// Fails if a write does not finish in time.
+    pub async fn stop(&self) -> Result<(), StoreError> {
+        // Stop the committer first, because the expiry sweeper may be waiting for a stalled write.
+        self.committer.stop().await?;
+        self.expiry_sweeper.stop();
+        Ok(())
+    }
+}
+
+impl<E: Engine> Drop for EngineWriter<E> {
+    fn drop(&mut self) {
+        if self.committer.join() {
+            self.expiry_sweeper.stop();
+            self.watchdog.stop();
+        }
+    }
+}

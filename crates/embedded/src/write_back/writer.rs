@@ -1,0 +1,177 @@
+//! The thread that writes back, and the waits for it.
+//!
+//! If write-back falls behind, bulk writes wait first (`commit/bulk_gate.rs`). The committer waits
+//! only if the dirty data still reaches its hard limit.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use arc_swap::ArcSwap;
+use kvstore_storage::EngineError;
+
+use crate::{
+    engine::{durable::database::DatabaseGeneration, write_pressure::WritePressure},
+    limits::UNFLUSHED_LOG_BYTES_MAX,
+    tables::{StorageEngine, layout::AppliedLogTip},
+    write_back::{
+        signal::WriteBackSignal,
+        write_set::{DirtyQueue, FillLevel, WriteSet},
+    },
+};
+
+/// How long a reader waits for a write-back that is in progress.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What write-back does if the disk is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhenFull {
+    /// Wait until the storage engine accepts writes again.
+    Wait,
+    /// Return an error, and leave it to the write-back thread to wait for space. If the error
+    /// occurs during startup, the engine releases the disk space reserve and opens the database
+    /// again.
+    Fail,
+}
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Writes all dirty data to the storage engine.
+    pub(crate) fn write_back(&self, when_full: WhenFull) -> Result<(), EngineError> {
+        let until = self.tip().record.number;
+        while self.written_back.load(Ordering::Acquire) < until {
+            self.write_next(when_full, DirtyQueue::next_to_write)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::write_back`], but does not wait on a full disk. Returns `false` if dirty data
+    /// remains.
+    pub(crate) fn try_write_back(&self) -> bool {
+        self.storage.corruption().is_none()
+            && self.full_disk.blocking_reason().is_none()
+            && self.write_back(WhenFull::Fail).is_ok()
+    }
+
+    /// Wakes the write-back thread. If that thread has fallen behind, the caller first waits until
+    /// the write set in flight has been written, which slows down new writes.
+    pub(crate) fn write_back_later(&self) -> Result<(), EngineError> {
+        let fill = self.dirty.lock().fill_level(self.dirty_bytes_max);
+        if fill == FillLevel::Behind {
+            self.write_next(WhenFull::Wait, DirtyQueue::in_flight)?;
+        }
+        self.signal.notify(fill != FillLevel::BelowLimit);
+        Ok(())
+    }
+
+    /// Returns whether there is room for a bulk write of `bytes`. It must leave a sixth of the hard
+    /// limit to small writes, unless there is too little dirty data to start a write-back.
+    pub(crate) fn write_pressure(&self, bytes: u64) -> WritePressure {
+        let (dirty, limit) =
+            (self.dirty_bytes.load(Ordering::Relaxed), self.dirty_bytes_max as u64);
+        if dirty >= limit && dirty + bytes > limit * 5 / 2 {
+            return WritePressure::Full;
+        }
+        self.storage.write_pressure(dirty + bytes)
+    }
+
+    fn write_next(
+        &self,
+        when_full: WhenFull,
+        choose: fn(&mut DirtyQueue) -> Option<Arc<WriteSet>>,
+    ) -> Result<(), EngineError> {
+        let guard = match when_full {
+            WhenFull::Wait => Some(self.write_back_lock.lock()),
+            WhenFull::Fail => self.write_back_lock.try_lock_for(LOCK_TIMEOUT),
+        };
+        let Some(mut replay) = guard else {
+            return Err(EngineError::NoSpace(
+                "earlier writes are still waiting to be applied".into(),
+            ));
+        };
+        let Some(dirty) = choose(&mut self.dirty.lock()) else { return Ok(()) };
+        let Some(AppliedLogTip { record, .. }) = dirty.tip else { return Ok(()) };
+        let logged_bytes = self.log.stats().written_bytes();
+        self.put_dirty(&dirty, when_full)?;
+        self.written_back.store(record.number, Ordering::Release);
+        let mut queue = self.dirty.lock();
+        queue.mark_written();
+        self.dirty_bytes.store(queue.bytes() as u64, Ordering::Relaxed);
+        drop(queue);
+        for change in dirty.changes() {
+            self.cache.mark_written(&change.key, &change.state);
+        }
+        let flushed = || self.last_flushed_record().map_or(0, |record| record.number);
+        if replay.extend(record.number, logged_bytes, UNFLUSHED_LOG_BYTES_MAX, flushed) {
+            drop(replay);
+            self.start_flush();
+        }
+        Ok(())
+    }
+
+    /// Writes a set of dirty data. The storage engine can reject data that is already logged,
+    /// because a concurrent flush may have run out of disk space.
+    fn put_dirty(&self, dirty: &WriteSet, when_full: WhenFull) -> Result<(), EngineError> {
+        let mut is_waiting = false;
+        loop {
+            let reason = match self.storage.write(dirty) {
+                Err(EngineError::NoSpace(reason)) if when_full == WhenFull::Wait => reason,
+                applied => {
+                    if is_waiting {
+                        self.full_disk.end_wait();
+                    }
+                    return applied;
+                }
+            };
+            if !is_waiting {
+                is_waiting = true;
+                self.free_disk_space();
+                tracing::error!(
+                    reason,
+                    "a logged write is waiting for disk space; other writes are rejected until it \
+                     has been applied"
+                );
+            }
+            if !self.full_disk.wait(&reason) || self.is_stuck() {
+                return Err(EngineError::NoSpace(format!(
+                    "{reason}; the write will be applied at the next startup"
+                )));
+            }
+        }
+    }
+}
+
+pub(crate) struct WriteBack {
+    signal: Arc<WriteBackSignal>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl WriteBack {
+    pub(crate) fn start<T: StorageEngine>(
+        database: &Arc<ArcSwap<DatabaseGeneration<T>>>,
+        signal: &Arc<WriteBackSignal>,
+    ) -> std::io::Result<Self> {
+        let (database, thread_signal) = (Arc::clone(database), Arc::clone(signal));
+        let work = move || {
+            while thread_signal.wait() {
+                let written = database.load_full().write_back(WhenFull::Wait);
+                kvstore_storage::job_health::record(
+                    "move logged writes to the storage engine",
+                    &written,
+                );
+            }
+        };
+        let thread = std::thread::Builder::new().name("write-back".into()).spawn(work)?;
+        Ok(Self { signal: Arc::clone(signal), thread: Some(thread) })
+    }
+}
+
+impl Drop for WriteBack {
+    fn drop(&mut self) {
+        self.signal.stop();
+        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!("the write-back thread panicked");
+        }
+    }
+}
