@@ -5,6 +5,7 @@ mod bad_input;
 mod cluster;
 mod divergence;
 mod lost_machine;
+mod object_storage;
 mod operator;
 mod recovery;
 

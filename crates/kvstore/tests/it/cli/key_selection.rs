@@ -9,9 +9,9 @@ use super::{
     patch_commands::{expect_stderr, succeeds},
     terminal::on_a_terminal,
 };
-use crate::{
-    redis_protocol::wire::{RespClient, start},
-    support::running::{expect_exit, text},
+use crate::support::{
+    resp_client::{RespClient, start},
+    running::{expect_exit, text},
 };
 
 #[test]

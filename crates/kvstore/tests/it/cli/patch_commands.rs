@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::{
-    redis_protocol::wire::{RespClient, start},
-    support::running::{ServerProcess, expect_exit, text},
+use crate::support::{
+    resp_client::{RespClient, start},
+    running::{ServerProcess, expect_exit, text},
 };
 
 /// Runs a command whose arguments are separated by spaces, and returns its stdout.

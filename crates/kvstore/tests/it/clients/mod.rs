@@ -3,5 +3,6 @@
 mod generated;
 pub(crate) mod libraries;
 mod packages;
+mod redis_libraries;
 mod rules;
 mod rust_api;

@@ -7,9 +7,9 @@ use kvstore_testkit::{Faults, ImportOutcome, PostgresOptions, PostgresServer, au
 
 use crate::{
     archive::ArchiveFixture,
-    redis_protocol::{RespClient, wire::LISTEN},
     support::{
         cluster_nodes::TestCluster,
+        resp_client::{LISTEN, RespClient},
         running::{ServerProcess, eventually, kvstore, run, text},
     },
 };

@@ -15,12 +15,9 @@ use self::{
         ShiftedDeployment,
     },
 };
-use crate::{
-    redis_protocol::{
-        RespClient,
-        wire::{LISTEN, assert_starts_with},
-    },
-    support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
+use crate::support::{
+    resp_client::{LISTEN, RespClient, assert_starts_with},
+    running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 const AHEAD: i64 = 7_200;

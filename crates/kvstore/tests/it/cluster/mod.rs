@@ -3,6 +3,7 @@
 mod faults;
 mod feed;
 mod growth;
+mod log_growth;
 mod members;
 mod runbook;
 pub(crate) mod stalls;

@@ -6,9 +6,9 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 use crate::{
     archive::{ArchiveFixture, wait_until_archived},
     cluster::status::wait_until_healthy,
-    redis_protocol::RespClient,
     support::{
         cluster_nodes::{ALL, TestCluster},
+        resp_client::RespClient,
         running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
     },
 };

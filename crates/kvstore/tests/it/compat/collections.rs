@@ -20,12 +20,10 @@ use super::{
     stored::{data_sets, load_dump},
     tarball,
 };
-use crate::{
-    redis_protocol::RespClient,
-    support::{
-        cluster_nodes::TestCluster,
-        running::{ServerProcess, eventually, expect_exit, kvstore, run},
-    },
+use crate::support::{
+    cluster_nodes::TestCluster,
+    resp_client::RespClient,
+    running::{ServerProcess, eventually, expect_exit, kvstore, run},
 };
 
 pub(super) const REDIS: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];

@@ -22,9 +22,9 @@ use super::{
 };
 use crate::{
     docs::readme::normalized,
-    redis_protocol,
     support::{
         cluster_nodes::TestCluster,
+        resp_client,
         running::{ServerProcess, eventually, run, text},
     },
 };
@@ -199,10 +199,10 @@ fn archive_commands_match_their_recording() {
 /// `$REDIS` is the Redis protocol port of the server at `$KVSTORE_URL`.
 #[test]
 fn redis_cli_commands_match_their_recording() {
-    let (server, _dir) = redis_protocol::start(&[]);
+    let (server, _dir) = resp_client::start(&[]);
     let variables = vec![
         ("KVSTORE_URL", server.url.clone()),
-        ("REDIS", redis_protocol::port(&server).to_string()),
+        ("REDIS", resp_client::port(&server).to_string()),
     ];
     assert_commands_match("commands/2026-12-25-redis.ndjson", variables);
 }

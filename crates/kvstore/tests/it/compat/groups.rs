@@ -4,7 +4,7 @@
 use tempfile::TempDir;
 
 use super::{collections::REDIS, fixture_path, stored::data_sets, tarball};
-use crate::{redis_protocol::RespClient, support::running::ServerProcess};
+use crate::support::{resp_client::RespClient, running::ServerProcess};
 
 pub(super) fn write_groups(server: &ServerProcess) {
     let mut client = RespClient::connect(server);

@@ -10,9 +10,9 @@ use kvstore_testkit::{PostgresOptions, PostgresServer, Prometheus, RedisServer};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{
-    redis_protocol::RespClient,
-    support::running::{ServerProcess, eventually, expect_exit, run, text},
+use crate::support::{
+    resp_client::RespClient,
+    running::{ServerProcess, eventually, expect_exit, run, text},
 };
 
 /// Metric names that violate Prometheus naming conventions but are kept for compatibility. Each has

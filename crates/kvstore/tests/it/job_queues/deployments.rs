@@ -3,13 +3,11 @@
 
 use std::process::{Command, Output};
 
-use crate::{
-    redis_protocol::port,
-    support::{
-        backend::Backend,
-        cluster_nodes::TestCluster,
-        running::{ServerProcess, eventually, expect_exit, run, text},
-    },
+use crate::support::{
+    backend::Backend,
+    cluster_nodes::TestCluster,
+    resp_client::port,
+    running::{ServerProcess, eventually, expect_exit, run, text},
 };
 
 const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];

@@ -2,12 +2,10 @@
 //! tests in `with_reserve` use a small volume and a running producer instead.
 
 use super::{PackageSet, run_scenario};
-use crate::{
-    redis_protocol::port,
-    support::{
-        backend::Backend,
-        running::{ServerProcess, expect_exit},
-    },
+use crate::support::{
+    backend::Backend,
+    resp_client::port,
+    running::{ServerProcess, expect_exit},
 };
 
 fn drains(packages: &[PackageSet], program: &str) {

@@ -2,6 +2,7 @@
 
 mod cache;
 mod changes;
+mod clock;
 mod doctor;
 mod nodes;
 mod operation;

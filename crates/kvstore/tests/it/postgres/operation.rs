@@ -8,12 +8,10 @@ use super::{
     doctor::{assert_has_check, check_lines, doctor},
     serve::serve,
 };
-use crate::{
-    redis_protocol::RespClient,
-    support::{
-        backend::TestDatabase,
-        running::{ServerProcess, eventually, expect_exit, run},
-    },
+use crate::support::{
+    backend::TestDatabase,
+    resp_client::RespClient,
+    running::{ServerProcess, eventually, expect_exit, run},
 };
 
 const REDIS: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];

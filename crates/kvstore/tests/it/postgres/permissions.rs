@@ -3,9 +3,9 @@
 use kvstore_testkit::{PgBouncer, PoolMode, PostgresOptions, PostgresServer};
 
 use super::doctor::{assert_has_check, check_lines, doctor};
-use crate::{
-    redis_protocol::{RespClient, wire::LISTEN},
-    support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
+use crate::support::{
+    resp_client::{LISTEN, RespClient},
+    running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 const ENABLE: &str = "ALTER TABLE kv ENABLE ROW LEVEL SECURITY";

@@ -6,12 +6,14 @@ use std::process::Command;
 use kvstore_testkit::TestCa;
 use tempfile::TempDir;
 
-use super::wire::{LISTEN, RespClient, assert_starts_with, port, split_command};
-use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
+use crate::support::{
+    resp_client::{LISTEN, RespClient, assert_starts_with, port, split_command},
+    running::{ServerProcess, expect_exit, kvstore, run, text},
+};
 
 pub(crate) const ROOT_TOKEN: &str = "first-secret";
 
-pub(super) fn start_with_root_token(dir: &TempDir) -> ServerProcess {
+pub(crate) fn start_with_root_token(dir: &TempDir) -> ServerProcess {
     ServerProcess::start_with(
         &dir.path().join("data"),
         &[&LISTEN[..], &["--log", "info,requests=debug"]].concat(),
@@ -28,7 +30,7 @@ pub(crate) fn run_token_command(server: &ServerProcess, arguments: &str) -> Stri
     expect_exit(&run(command, b""), 0).trim().to_owned()
 }
 
-pub(super) fn authenticate(server: &ServerProcess, token: &str) -> RespClient {
+pub(crate) fn authenticate(server: &ServerProcess, token: &str) -> RespClient {
     let mut wire = RespClient::connect(server);
     assert_eq!(wire.query(&format!("AUTH {token}")), "+OK");
     wire

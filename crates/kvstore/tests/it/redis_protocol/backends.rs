@@ -8,13 +8,12 @@ use std::{
 use kvstore_testkit::{PostgresOptions, PostgresServer};
 
 use super::{
-    differential::compare,
-    durability::transfer,
-    generator::CommandMix,
-    wire::{LISTEN, RespClient, WireReply, assert_starts_with, port},
+    differential::{compare, generator::CommandMix},
+    transactions::durability::transfer,
 };
 use crate::support::{
     cluster_nodes::TestCluster,
+    resp_client::{LISTEN, RespClient, WireReply, assert_starts_with, port},
     running::{ServerProcess, eventually, kvstore},
 };
 

@@ -1,8 +1,10 @@
 //! Tests invalid input. Each case must return the same error as Redis if Redis has one, lose no
 //! data, and not block other clients.
 
-use super::wire::{RespClient, WireReply, assert_starts_with, encode, port, split_command, start};
-use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
+use crate::support::{
+    resp_client::{RespClient, WireReply, assert_starts_with, encode, port, split_command, start},
+    running::{ServerProcess, expect_exit, kvstore, run, text},
+};
 
 #[test]
 fn protocol_error_closes_the_connection_after_earlier_replies() {

@@ -10,7 +10,9 @@ use std::{
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use super::wire::{CommandArgs, RespClient, WireReply, script, split_command, start};
+use crate::support::resp_client::{
+    CommandArgs, RespClient, WireReply, script, split_command, start,
+};
 
 const CLIENTS: u64 = 4;
 

@@ -2,8 +2,10 @@
 
 use tempfile::TempDir;
 
-use super::wire::{LISTEN, RespClient, start};
-use crate::support::running::{ServerProcess, expect_exit};
+use crate::support::{
+    resp_client::{LISTEN, RespClient, start},
+    running::{ServerProcess, expect_exit},
+};
 
 #[test]
 fn protected_database_0_survives_every_kind_of_flush() {

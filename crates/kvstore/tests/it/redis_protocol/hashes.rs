@@ -1,7 +1,9 @@
 //! Tests large hashes, many commands on one hash, and the JSON types of fields.
 
-use super::wire::{CommandArgs, RespClient, assert_starts_with, encode, split_command, start};
-use crate::support::running::expect_exit;
+use crate::support::{
+    resp_client::{CommandArgs, RespClient, assert_starts_with, encode, split_command, start},
+    running::expect_exit,
+};
 
 fn transaction(commands: impl Iterator<Item = String>) -> Vec<CommandArgs> {
     ["MULTI".to_owned()]

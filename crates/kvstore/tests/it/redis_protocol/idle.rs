@@ -4,8 +4,10 @@ use std::net::TcpStream;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use super::wire::{RespClient, encode, port, split_command, start};
-use crate::support::running::eventually;
+use crate::support::{
+    resp_client::{RespClient, encode, port, split_command, start},
+    running::eventually,
+};
 
 const WARMUP_CONNECTIONS: u64 = 500;
 const CONNECTIONS: u64 = 10_000;
@@ -53,8 +55,10 @@ fn connect(port: u16, count: u64) -> Vec<TcpStream> {
 
 #[test]
 fn both_ports_use_tcp_keepalive() {
-    let (server, _dir) = super::start(&[]);
-    for socket in [server.connect(), super::RespClient::connect(&server).into_socket()] {
+    let (server, _dir) = crate::support::resp_client::start(&[]);
+    for socket in
+        [server.connect(), crate::support::resp_client::RespClient::connect(&server).into_socket()]
+    {
         let [client, server] =
             [socket.local_addr(), socket.peer_addr()].map(|at| at.expect("an address").port());
         // The fields are the two addresses, the state, the queues and the kind of the pending timer.

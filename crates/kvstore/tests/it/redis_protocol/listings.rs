@@ -1,6 +1,6 @@
 //! Tests listings of very many keys, and listings whose client disconnects.
 
-use super::wire::{RespClient, WireReply, encode, split_command, start};
+use crate::support::resp_client::{RespClient, WireReply, encode, split_command, start};
 
 #[test]
 fn keys_command_is_limited_by_total_name_size_not_key_count() {

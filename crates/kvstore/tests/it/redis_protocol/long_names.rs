@@ -7,14 +7,12 @@ use std::collections::BTreeSet;
 use kvstore_testkit::RedisServer;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use super::{
-    collections::fixtures::{http, items, stored_parts, succeed},
-    wire::{CommandArgs, LISTEN, RespClient, WireReply, split_command, start},
-};
 use crate::support::{
     backend::TestDatabase,
     cluster_nodes::{TestCluster, wait_for_leader},
+    collections::{http, items, stored_parts, succeed},
     noise::seed,
+    resp_client::{CommandArgs, LISTEN, RespClient, WireReply, split_command, start},
     running::{ServerProcess, eventually},
 };
 
@@ -61,7 +59,7 @@ const CREATIONS: [&str; 37] = [
 
 /// Returns a name of up to 4 KiB. Many of the names are near the length at which they are
 /// shortened, and many share the part that a shortened name keeps.
-pub(super) fn random_name(random: &mut StdRng) -> Vec<u8> {
+pub(crate) fn random_name(random: &mut StdRng) -> Vec<u8> {
     let units: [&[u8]; 9] = [
         b"k",
         b":",
@@ -84,7 +82,7 @@ pub(super) fn random_name(random: &mut StdRng) -> Vec<u8> {
 }
 
 /// Replaces each `#` in commands that are separated by `; `.
-pub(super) fn with_name(commands: &str, name: &[u8]) -> Vec<CommandArgs> {
+pub(crate) fn with_name(commands: &str, name: &[u8]) -> Vec<CommandArgs> {
     let replace = |word: Vec<u8>| if word == b"#" { name.to_vec() } else { word };
     commands
         .split("; ")
@@ -92,7 +90,7 @@ pub(super) fn with_name(commands: &str, name: &[u8]) -> Vec<CommandArgs> {
         .collect()
 }
 
-pub(super) fn scan_all(wire: &mut RespClient, pattern: &[u8]) -> BTreeSet<WireReply> {
+pub(crate) fn scan_all(wire: &mut RespClient, pattern: &[u8]) -> BTreeSet<WireReply> {
     let mut names = BTreeSet::new();
     let mut cursor = "0".to_owned();
     loop {

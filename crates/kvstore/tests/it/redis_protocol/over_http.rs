@@ -5,15 +5,13 @@ use std::{io::Read, net::TcpListener};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{
-    access::{run_token_command, start_with_root_token},
-    wire::{RespClient, assert_starts_with, start},
-};
+use super::access::{run_token_command, start_with_root_token};
 use crate::{
     compat::exchange::send,
     support::{
         backend::{Backend, test_each_backend},
         cluster_nodes::{TestCluster, wait_for_leader},
+        resp_client::{RespClient, assert_starts_with, start},
         running::{ServerProcess, expect_exit, kvstore, run, text},
     },
 };

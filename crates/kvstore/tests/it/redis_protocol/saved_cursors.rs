@@ -4,12 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{
-    collections::fixtures::{items, succeed},
-    wire::{LISTEN, RespClient, WireReply, assert_starts_with, start},
-};
 use crate::support::{
     backend::TestDatabase,
+    collections::{items, succeed},
+    resp_client::{LISTEN, RespClient, WireReply, assert_starts_with, start},
     running::{ServerProcess, eventually},
 };
 

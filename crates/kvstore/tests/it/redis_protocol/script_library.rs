@@ -4,7 +4,7 @@
 use kvstore_testkit::RedisServer;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-use super::wire::{RespClient, assert_starts_with, start};
+use crate::support::resp_client::{RespClient, assert_starts_with, start};
 
 /// Defines `show`, which prints its arguments as ASCII text. The text does not depend on the order
 /// of `pairs` or on the number of digits that `tostring` keeps.

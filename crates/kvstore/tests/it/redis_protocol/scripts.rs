@@ -1,9 +1,12 @@
 //! Tests scripts that loop forever, exhaust memory, fail, or try to escape the sandbox.
 
-use super::wire::{
-    RespClient, TIMEOUT_ERROR, WireReply, assert_starts_with, encode, script, split_command, start,
+use crate::support::{
+    resp_client::{
+        RespClient, TIMEOUT_ERROR, WireReply, assert_starts_with, encode, script, split_command,
+        start,
+    },
+    running::PRODUCTION_LIMITS,
 };
-use crate::support::running::PRODUCTION_LIMITS;
 
 #[test]
 fn failed_script_is_rolled_back_regardless_of_the_cause() {

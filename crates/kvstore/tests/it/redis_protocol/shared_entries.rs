@@ -3,8 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use super::wire::{RespClient, WireReply, assert_starts_with, split_command, start};
-use crate::support::running::{eventually, expect_exit};
+use crate::support::{
+    resp_client::{RespClient, WireReply, assert_starts_with, split_command, start},
+    running::{eventually, expect_exit},
+};
 
 #[test]
 fn each_protocol_reads_the_writes_of_the_other() {

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::changes::{changes, cursor, json_body};
-use crate::{
-    redis_protocol::RespClient,
-    support::running::{ServerProcess, expect_exit, text},
+use crate::support::{
+    resp_client::RespClient,
+    running::{ServerProcess, expect_exit, text},
 };
 
 /// The keys directly before and after the key range that is reserved for parts.
@@ -272,7 +272,7 @@ fn small_set_is_returned_in_one_response_regardless_of_the_limit() {
 
 #[test]
 fn idempotency_key_of_an_append_belongs_to_its_collection() {
-    let (server, _dir) = crate::redis_protocol::start(&[]);
+    let (server, _dir) = crate::support::resp_client::start(&[]);
     for (key, element, expected) in [
         ("a", "1", "200"),
         ("b", "2", "200"),

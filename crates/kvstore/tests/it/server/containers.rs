@@ -4,9 +4,9 @@ use std::{fs, net::TcpListener, path::Path, process::Command};
 
 use tempfile::TempDir;
 
-use crate::{
-    redis_protocol::{RespClient, port},
-    support::running::{ServerProcess, expect_exit, kvstore, run, text},
+use crate::support::{
+    resp_client::{RespClient, port},
+    running::{ServerProcess, expect_exit, kvstore, run, text},
 };
 
 /// Returns a kvstore command that sees a mock cgroup hierarchy with a memory limit. The hierarchy

@@ -1,10 +1,9 @@
-//! A single server: its settings, lifecycle, TLS, change feed and telemetry.
+//! A single server: its settings, lifecycle, TLS and change feed.
 
 mod certificates;
 pub(crate) mod changes;
 pub(crate) mod collections;
 mod containers;
-mod damaged_disk;
 mod file_permissions;
 mod file_systems;
 mod initial_changes;
@@ -14,6 +13,5 @@ mod renewals;
 mod settings;
 mod shell_syntax;
 mod stray_text;
-mod telemetry;
 mod text_files;
 mod tls;

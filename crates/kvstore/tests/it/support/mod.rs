@@ -3,6 +3,8 @@
 pub(crate) mod backend;
 pub(crate) mod chromium;
 pub(crate) mod cluster_nodes;
+pub(crate) mod collections;
 pub(crate) mod noise;
+pub(crate) mod resp_client;
 pub(crate) mod running;
 pub(crate) mod volume;

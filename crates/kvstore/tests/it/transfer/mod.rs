@@ -13,4 +13,7 @@ mod import_losses;
 mod import_metadata;
 mod import_resume;
 mod interrupted;
+mod redis_exact_imports;
+mod redis_import_reports;
+mod redis_migration;
 mod spreadsheet;

@@ -14,9 +14,9 @@ use crate::{
     cluster::status::wait_until_healthy,
     docs::prometheus::examples,
     job_queues::packages::{PackageSet, programs_dir},
-    redis_protocol::{port, wire::LISTEN},
     support::{
         cluster_nodes::{ALL, TestCluster},
+        resp_client::{LISTEN, port},
         running::{DEADLINE, eventually, free_address, text},
     },
 };

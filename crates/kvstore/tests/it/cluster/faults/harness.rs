@@ -6,10 +6,10 @@ use kvstore_testkit::{TrafficFlow, http_status};
 
 use crate::{
     cluster::status::wait_until_healthy,
-    redis_protocol::{RespClient, wire::LISTEN},
     support::{
         cluster_nodes::TestCluster,
         noise::noise,
+        resp_client::{LISTEN, RespClient},
         running::{DEADLINE, eventually, expect_exit, put, run},
     },
 };

@@ -11,9 +11,9 @@ use rustix::process::Signal;
 
 use crate::{
     cluster::status::wait_until_healthy,
-    redis_protocol,
     support::{
         cluster_nodes::TestCluster,
+        resp_client,
         running::{DEADLINE, ServerProcess, eventually, expect_exit, kvstore, text},
     },
 };
@@ -67,7 +67,7 @@ fn a_removed_node_disconnects_its_subscribers() {
     let [leader, removed, _] = harness.roles();
     let subscribe = || {
         open(
-            TcpStream::connect(("127.0.0.1", redis_protocol::port(harness.server(removed))))
+            TcpStream::connect(("127.0.0.1", resp_client::port(harness.server(removed))))
                 .expect("connected"),
             "SUBSCRIBE c\r\n",
         )

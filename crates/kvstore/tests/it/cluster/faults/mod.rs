@@ -5,6 +5,7 @@
 
 mod applications;
 mod clocks;
+mod closed_connections;
 mod disks;
 mod divergence;
 mod figures;
@@ -12,7 +13,6 @@ mod harness;
 mod members;
 mod one_redis;
 mod outages;
-mod releases;
 mod snapshots;
 mod starvation;
 mod timing;

@@ -2,9 +2,9 @@
 
 use crate::{
     cluster::status::wait_until_healthy,
-    redis_protocol::wire::{LISTEN, assert_starts_with},
     support::{
         cluster_nodes::{ALL, TestCluster},
+        resp_client::{LISTEN, assert_starts_with},
         running::eventually,
     },
 };

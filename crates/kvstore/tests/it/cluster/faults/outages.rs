@@ -2,15 +2,10 @@
 
 use kvstore_testkit::TrafficFlow;
 
-use crate::{
-    redis_protocol::{
-        RespClient,
-        wire::{LISTEN, assert_starts_with, start},
-    },
-    support::{
-        cluster_nodes::{ALL, TestCluster, wait_for_leader},
-        running::{eventually, text},
-    },
+use crate::support::{
+    cluster_nodes::{ALL, TestCluster, wait_for_leader},
+    resp_client::{LISTEN, RespClient, assert_starts_with, start},
+    running::{eventually, text},
 };
 
 fn send(harness: &TestCluster, node: usize, command: &str) -> RespClient {

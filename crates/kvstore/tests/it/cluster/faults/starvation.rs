@@ -1,10 +1,10 @@
 //! Tests writes that a follower must compute itself, on a key that the leader's clients keep busy.
 
-use crate::redis_protocol::{
-    collections::fixtures::{http, succeed, with_workers},
-    wire::LISTEN,
+use crate::support::{
+    cluster_nodes::{ALL, TestCluster},
+    collections::{http, succeed, with_workers},
+    resp_client::LISTEN,
 };
-use crate::support::cluster_nodes::{ALL, TestCluster};
 
 const SCAN_SCRIPT: &str =
     "return(redis.call('HINCRBY',redis.call('SCAN',0,'MATCH','hot')[2][1],'n',1))";

@@ -6,17 +6,15 @@ use std::process::{Command, Stdio};
 use kvstore_testkit::TestCa;
 use tempfile::TempDir;
 
-use super::fixtures::{
-    KINDS, PART_PREFIX, assert_all_intact, block, create_all, element, flags, succeed,
-    wait_for_blocked,
-};
 use crate::{
-    redis_protocol::{
-        access::{authenticate, run_token_command},
-        wire::{LISTEN, RespClient, assert_starts_with, port, start},
-    },
+    redis_protocol::access::{authenticate, run_token_command},
     support::{
         backend::{Backend, test_each_backend},
+        collections::{
+            KINDS, PART_PREFIX, assert_all_intact, block, create_all, element, flags, succeed,
+            wait_for_blocked,
+        },
+        resp_client::{LISTEN, RespClient, assert_starts_with, port, start},
         running::{ServerProcess, eventually, expect_exit, run, text},
     },
 };

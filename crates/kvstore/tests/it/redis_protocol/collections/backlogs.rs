@@ -2,13 +2,13 @@
 
 use tempfile::TempDir;
 
-use super::fixtures::succeed;
 use crate::{
-    redis_protocol::{
-        access::{authenticate, run_token_command, start_with_root_token},
-        wire::{LISTEN, RespClient, WireReply, assert_starts_with, split_command, start},
+    redis_protocol::access::{authenticate, run_token_command, start_with_root_token},
+    support::{
+        backend::{Backend, test_each_backend},
+        collections::succeed,
+        resp_client::{LISTEN, RespClient, WireReply, assert_starts_with, split_command, start},
     },
-    support::backend::{Backend, test_each_backend},
 };
 
 test_each_backend!(backlog_larger_than_the_memory_budget_is_drained);

@@ -7,15 +7,11 @@ use std::{
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use super::fixtures::{add, block, http, succeed, wait_for_blocked};
-use crate::{
-    redis_protocol::wire::{
-        LISTEN, RespClient, assert_starts_with, encode, port, split_command, start,
-    },
-    support::{
-        backend::{Backend, TestDatabase, test_each_backend},
-        running::{ServerProcess, eventually, expect_exit},
-    },
+use crate::support::{
+    backend::{Backend, TestDatabase, test_each_backend},
+    collections::{add, block, http, succeed, wait_for_blocked},
+    resp_client::{LISTEN, RespClient, assert_starts_with, encode, port, split_command, start},
+    running::{ServerProcess, eventually, expect_exit},
 };
 
 test_each_backend!(clients_are_served_in_order_of_arrival, every_kind_of_write_wakes_a_client);

@@ -4,16 +4,14 @@
 use kvstore_testkit::Faults;
 use tempfile::TempDir;
 
-use super::fixtures::{
-    DELETED_PARTS, KINDS, PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element,
-    flags, http, metric, stored_parts, succeed, with_workers,
-};
-use crate::{
-    redis_protocol::wire::RespClient,
-    support::{
-        backend::{Backend, TestDatabase, TestStorage, test_each_backend},
-        running::{DEADLINE, ServerProcess, eventually, expect_exit},
+use crate::support::{
+    backend::{Backend, TestDatabase, TestStorage, test_each_backend},
+    collections::{
+        DELETED_PARTS, KINDS, PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all,
+        element, flags, http, metric, stored_parts, succeed, with_workers,
     },
+    resp_client::RespClient,
+    running::{DEADLINE, ServerProcess, eventually, expect_exit},
 };
 
 test_each_backend!(renamed_persisted_and_recreated_collections_survive);

@@ -1,13 +1,11 @@
 //! Tests consumer groups and keyspace notifications. Each scenario writes through the first node
 //! and reads through the last.
 
-use super::{
-    fixtures::{PAGED_LENGTH, add, block, succeed},
-    nodes::{on_a_cluster, on_postgres},
-};
-use crate::{
-    redis_protocol::wire::{RespClient, SMALL_PAGES, assert_starts_with, start},
-    support::running::{ServerProcess, eventually},
+use super::nodes::{on_a_cluster, on_postgres};
+use crate::support::{
+    collections::{PAGED_LENGTH, add, block, succeed},
+    resp_client::{RespClient, SMALL_PAGES, assert_starts_with, start},
+    running::{ServerProcess, eventually},
 };
 
 const SCENARIOS: &[fn(&[&ServerProcess])] = &[

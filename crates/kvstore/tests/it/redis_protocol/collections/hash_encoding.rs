@@ -7,12 +7,12 @@
 
 use serde_json::{Value, json};
 
-use super::fixtures::{add, assert_intact, element, succeed, with_workers};
 use crate::{
-    redis_protocol::wire::{LISTEN, RespClient, WireReply, start},
     server::collections::{call, get, request},
     support::{
         backend::{Backend, TestDatabase, test_each_backend},
+        collections::{add, assert_intact, element, succeed, with_workers},
+        resp_client::{LISTEN, RespClient, WireReply, start},
         running::{ServerProcess, expect_exit},
     },
 };

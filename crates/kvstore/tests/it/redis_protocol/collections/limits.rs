@@ -1,11 +1,11 @@
 //! Tests commands on collections that reach the limits of values, replies and transactions.
 
-use super::fixtures::{
-    PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element, succeed,
-};
-use crate::{
-    redis_protocol::wire::{RespClient, SMALL_PAGES, WireReply, assert_starts_with, start},
-    support::running::eventually,
+use crate::support::{
+    collections::{
+        PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element, succeed,
+    },
+    resp_client::{RespClient, SMALL_PAGES, WireReply, assert_starts_with, start},
+    running::eventually,
 };
 
 fn fill(wire: &mut RespClient, kind: &str, length: usize) {

@@ -9,10 +9,10 @@ use std::{
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
-use super::fixtures::{KINDS, items, scan, succeed};
-use crate::{
-    redis_protocol::wire::{RespClient, WireReply, start},
-    support::running::{ServerProcess, expect_exit, kvstore, text},
+use crate::support::{
+    collections::{KINDS, items, scan, succeed},
+    resp_client::{RespClient, WireReply, start},
+    running::{ServerProcess, expect_exit, kvstore, text},
 };
 
 /// With these sizes, a collection has several pages in a scan and in an export.

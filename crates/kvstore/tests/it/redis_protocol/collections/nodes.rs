@@ -2,20 +2,19 @@
 
 use std::thread;
 
-use super::fixtures::{
-    PAGED_LENGTH, add, assert_all_intact, create_all, element, flags, items, metric, succeed,
-    with_workers,
-};
 use crate::{
     redis_protocol::{
         backends::reset_cluster,
-        differential::compare,
-        generator::CommandMix,
-        wire::{RespClient, assert_starts_with, port},
+        differential::{compare, generator::CommandMix},
     },
     support::{
         backend::TestDatabase,
         cluster_nodes::TestCluster,
+        collections::{
+            PAGED_LENGTH, add, assert_all_intact, create_all, element, flags, items, metric,
+            succeed, with_workers,
+        },
+        resp_client::{RespClient, assert_starts_with, port},
         running::{ServerProcess, eventually},
     },
 };

@@ -5,17 +5,13 @@ use std::collections::BTreeSet;
 use kvstore_testkit::{PostgresOptions, PostgresServer};
 use serde_json::Value;
 
-use super::{
-    fixtures::{create_all, flags, succeed},
-    nodes::{on_a_cluster, on_a_cluster_with},
-};
+use super::nodes::{on_a_cluster, on_a_cluster_with};
 use crate::{
-    redis_protocol::{
-        backends::serve_postgres,
-        wire::{LISTEN, RespClient, TIMEOUT_ERROR, split_command, start},
-    },
+    redis_protocol::backends::serve_postgres,
     support::{
         backend::{Backend, test_each_backend},
+        collections::{create_all, flags, succeed},
+        resp_client::{LISTEN, RespClient, TIMEOUT_ERROR, split_command, start},
         running::{PRODUCTION_LIMITS, ServerProcess, eventually},
     },
 };

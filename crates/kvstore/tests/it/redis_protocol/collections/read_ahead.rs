@@ -2,10 +2,10 @@
 
 use tempfile::TempDir;
 
-use super::fixtures::{metric, succeed};
-use crate::{
-    redis_protocol::wire::{LISTEN, RespClient},
-    support::running::{ServerProcess, eventually},
+use crate::support::{
+    collections::{metric, succeed},
+    resp_client::{LISTEN, RespClient},
+    running::{ServerProcess, eventually},
 };
 
 const JOB_BYTES: usize = 3_000;

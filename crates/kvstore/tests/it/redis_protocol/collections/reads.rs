@@ -3,15 +3,14 @@
 use kvstore_testkit::Faults;
 use tempfile::TempDir;
 
-use super::fixtures::{
-    add, assert_all_intact, create_all, element, flags, http, items, scan, succeed, with_workers,
-};
-use crate::{
-    redis_protocol::wire::{LISTEN, RespClient, start},
-    support::{
-        backend::TestDatabase,
-        running::{ServerProcess, kvstore},
+use crate::support::{
+    backend::TestDatabase,
+    collections::{
+        add, assert_all_intact, create_all, element, flags, http, items, scan, succeed,
+        with_workers,
     },
+    resp_client::{LISTEN, RespClient, start},
+    running::{ServerProcess, kvstore},
 };
 
 #[test]

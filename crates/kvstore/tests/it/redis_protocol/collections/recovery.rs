@@ -9,14 +9,16 @@ use std::{
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::fixtures::{
-    DELETED_PARTS, KINDS, PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, flags,
-    metric, succeed,
-};
 use crate::{
     archive::{ArchiveFixture, wait_until_archived},
-    redis_protocol::wire::{LISTEN, RespClient, split_command},
-    support::running::{ServerProcess, eventually, expect_exit, kvstore, run},
+    support::{
+        collections::{
+            DELETED_PARTS, KINDS, PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all,
+            flags, metric, succeed,
+        },
+        resp_client::{LISTEN, RespClient, split_command},
+        running::{ServerProcess, eventually, expect_exit, kvstore, run},
+    },
 };
 
 /// Returns a transaction that adds one element to each collection, renames a collection twice, and

@@ -5,13 +5,11 @@ use std::{collections::BTreeSet, process::Command};
 
 use kvstore_testkit::RedisServer;
 
-use super::fixtures::{KINDS, PAGED_LENGTH, add, element, flags, items, succeed};
-use crate::{
-    redis_protocol::wire::{RespClient, SMALL_PAGES, port, start},
-    support::{
-        backend::{Backend, test_each_backend},
-        running::{expect_exit, run, text},
-    },
+use crate::support::{
+    backend::{Backend, test_each_backend},
+    collections::{KINDS, PAGED_LENGTH, add, element, flags, items, succeed},
+    resp_client::{RespClient, SMALL_PAGES, port, start},
+    running::{expect_exit, run, text},
 };
 
 test_each_backend!(string_reads_reject_collections);

@@ -1,13 +1,14 @@
 //! Tests that failed scripts and commands leave a collection unchanged, even if they have already
 //! split pages of its B+tree or converted a JSON hash to a paged one.
 
-use super::fixtures::{
-    KINDS, PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element, flags,
-    stored_parts, succeed,
-};
-use crate::{
-    redis_protocol::wire::{RespClient, SMALL_PAGES, assert_starts_with, start},
-    support::{backend::TestDatabase, running::ServerProcess},
+use crate::support::{
+    backend::TestDatabase,
+    collections::{
+        KINDS, PAGED_LENGTH, add, assert_all_intact, assert_intact, create_all, element, flags,
+        stored_parts, succeed,
+    },
+    resp_client::{RespClient, SMALL_PAGES, assert_starts_with, start},
+    running::ServerProcess,
 };
 
 /// Returns an `EVAL` command that runs `commands` and then fails.

@@ -2,8 +2,13 @@
 
 use kvstore_testkit::{PostgresOptions, PostgresServer};
 
-use super::fixtures::{add, element, succeed};
-use crate::redis_protocol::{backends::serve_postgres, wire::RespClient};
+use crate::{
+    redis_protocol::backends::serve_postgres,
+    support::{
+        collections::{add, element, succeed},
+        resp_client::RespClient,
+    },
+};
 
 #[test]
 fn statements_do_not_grow_with_each_member() {

@@ -1,9 +1,9 @@
 //! Tests that a scan ends and returns every member that was present throughout.
 
-use super::fixtures::{add, element, items, scan, succeed};
-use crate::{
-    redis_protocol::wire::{LISTEN, RespClient, SMALL_PAGES, start},
-    support::backend::{Backend, test_each_backend},
+use crate::support::{
+    backend::{Backend, test_each_backend},
+    collections::{add, element, items, scan, succeed},
+    resp_client::{LISTEN, RespClient, SMALL_PAGES, start},
 };
 
 test_each_backend!(scan_ends_although_each_member_is_moved, equal_scores_are_scanned_in_few_pages);

@@ -11,9 +11,9 @@ use super::{
     undo::HOLD_TIMERS,
     wait_for,
 };
-use crate::redis_protocol::RespClient;
 use crate::support::{
     chromium::Browser,
+    resp_client::RespClient,
     running::{ServerProcess, expect_exit},
 };
 
@@ -153,7 +153,7 @@ fn actions_keep_all_elements_of_a_paged_collection_or_say_that_they_cannot() {
 #[test]
 fn export_and_import_keep_long_redis_names() {
     let [(source, _dir), (target, _target_dir)] =
-        [(); 2].map(|()| crate::redis_protocol::start(&[]));
+        [(); 2].map(|()| crate::support::resp_client::start(&[]));
     let [list, string] = ["l", "s"].map(|letter| letter.repeat(300));
     RespClient::connect(&source)
         .query(&format!("SET {string} v; RPUSH {list}{}", " job".repeat(200)));

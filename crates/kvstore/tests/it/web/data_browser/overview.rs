@@ -6,12 +6,10 @@ use super::{
     access::{ROOT_TOKEN, open_as},
     assert_no_errors_or_external_requests, import, keys, wait_for,
 };
-use crate::{
-    redis_protocol::RespClient,
-    support::{
-        chromium::Browser,
-        running::{ServerProcess, eventually, expect_exit},
-    },
+use crate::support::{
+    chromium::Browser,
+    resp_client::RespClient,
+    running::{ServerProcess, eventually, expect_exit},
 };
 
 const MARKUP: &str = "<img>";

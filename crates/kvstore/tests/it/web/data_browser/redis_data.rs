@@ -7,12 +7,10 @@ use super::{
     assert_no_errors_or_external_requests, click_row, import, import_items, list::wait_for_row,
     open, wait_for,
 };
-use crate::{
-    redis_protocol::{RespClient, start},
-    support::{
-        backend::{Backend, test_each_backend},
-        chromium::Browser,
-    },
+use crate::support::{
+    backend::{Backend, test_each_backend},
+    chromium::Browser,
+    resp_client::{RespClient, start},
 };
 
 test_each_backend!(selector_shows_one_database_and_is_kept_in_the_url);

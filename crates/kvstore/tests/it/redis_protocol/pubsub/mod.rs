@@ -1,0 +1,6 @@
+//! Tests publish/subscribe.
+
+mod channels;
+mod messages;
+mod postgres;
+mod subscribing;
