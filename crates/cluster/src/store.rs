@@ -1,5 +1,7 @@
 //! Implements the `Store` trait for a cluster node.
 
+mod operations;
+
 use std::{
     io,
     sync::{Arc, atomic::Ordering},
@@ -7,15 +9,13 @@ use std::{
 };
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use kvstore_embedded::{
     EmbeddedConfig,
     replication::{CLOSE_MS_MAX, EngineReader, Replica},
 };
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, ForwardTopic,
-    ForwardedRequest, MembershipChange, RejectionReason, ReservedRead, SpaceClass, StartedRead,
-    Store, StoreCapabilities, StoreError, StoreSnapshot, StoreStatus, WriteGate,
+    Clock, ClusterNode, Maintenance, RejectionReason, ReservedRead, SpaceClass, StartedRead, Store,
+    StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -23,7 +23,7 @@ use kvstore_types::{
 };
 use tokio::{
     runtime::Runtime,
-    sync::{mpsc, watch},
+    sync::watch,
     time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -295,79 +295,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.write(batch, class).await
     }
 
-    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.member.wait_for_read_barrier().await?;
-        self.member.reads.checkpoint().await
-    }
-
-    async fn compact(&self, reporter: CompactionReporter) {
-        self.member.reads.compact(reporter).await;
-    }
-
-    fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
-        let member = Arc::downgrade(&self.member);
-        let role =
-            move || member.upgrade().map_or(ArchiveRole::Unknown, |member| member.archive_role());
-        Arc::clone(&self.member.engine).archive_source(Box::new(role))
-    }
-
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
         self.member.restore(batch).await
-    }
-
-    async fn change_members(&self, change: MembershipChange) -> Result<(), StoreError> {
-        self.member.change_members(&change).await
-    }
-
-    fn is_replicated(&self) -> bool {
-        true
-    }
-
-    fn is_follower(&self) -> bool {
-        !self.member.is_leader()
-    }
-
-    fn is_out_of_service(&self) -> bool {
-        self.member.is_out_of_service()
-    }
-
-    async fn resign(&self) {
-        self.member.has_resigned.store(true, Ordering::Relaxed);
-        self.member.transfer_leadership().await;
-    }
-
-    async fn forward(
-        &self,
-        topic: ForwardTopic,
-        body: Bytes,
-        is_abandoned: &(dyn Fn() -> bool + Sync),
-    ) -> Result<Option<Bytes>, StoreError> {
-        self.member.forward_request(topic, body, is_abandoned).await
-    }
-
-    async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
-        self.member.broadcast(body).await
-    }
-
-    fn forwarded_requests(&self, topic: ForwardTopic) -> Option<mpsc::Receiver<ForwardedRequest>> {
-        Some(self.member.open_forward_queue(topic))
-    }
-
-    fn set_write_gate(&self, gate: Arc<dyn WriteGate>) {
-        self.member.write_gate.get_or_init(|| gate);
-    }
-
-    fn supports_collections(&self) -> bool {
-        self.member.supports_collections()
-    }
-
-    async fn supports_reserve(&self) -> bool {
-        self.member.supports_reserve().await
-    }
-
-    fn may_collect_garbage(&self) -> bool {
-        // Only the leader collects garbage, just as only the leader deletes expired keys.
-        self.member.local_writer().is_some()
     }
 
     fn check_change_feed(&self) -> Result<(), StoreError> {
@@ -402,10 +331,6 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     fn applied_revision(&self) -> Revision {
         self.member.engine.position().revision
-    }
-
-    fn identity(&self) -> Option<String> {
-        self.member.engine.identity()
     }
 
     fn capabilities(&self) -> StoreCapabilities {
@@ -482,8 +407,12 @@ impl<E: Replica> Store for ClusterStore<E> {
         reason.and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
-    fn can_be_reopened(&self) -> bool {
-        self.member.engine.is_stuck()
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        Some(self)
+    }
+
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        Some(self)
     }
 }
 

@@ -91,7 +91,9 @@ impl Service {
     pub fn new(store: Arc<dyn Store>, budget: Budget, limits: ServiceLimits) -> Self {
         rejections::register_metrics();
         let transactions = Arc::<TransactionState>::default();
-        store.set_write_gate(transactions.clone());
+        if let Some(cluster) = store.cluster() {
+            cluster.set_write_gate(transactions.clone());
+        }
         Self {
             store,
             limits,

@@ -70,7 +70,7 @@
 //! **Checkpoints**
 //! - C26. A checkpoint contains every write that was acknowledged before it was requested, and
 //!   never contains part of a batch. Later writes do not modify it. A store that cannot create
-//!   checkpoints returns `NotSupported`.
+//!   checkpoints has no `Maintenance`, or returns `NotSupported`.
 //!
 //! **Restoring**
 //! - C27. A restore batch has the outcome that [`kvstore_types::evaluate_restore`] determines. Its

@@ -4,18 +4,15 @@
 use std::{future::Ready, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
     RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, ValueParts, WriteBatch,
 };
-use tokio::sync::mpsc;
 
 use crate::{
-    ArchiveSource, ClusterStatus, CompactionReporter, ForwardTopic, ForwardedRequest,
-    MembershipChange, SpaceClass, StoreSnapshot, StoreState, WriteGate,
-    backup::checkpoint::Checkpoint, budget::ReservedRead, error::StoreError,
+    ClusterNode, ClusterStatus, Maintenance, SpaceClass, StoreSnapshot, StoreState,
+    budget::ReservedRead, error::StoreError,
 };
 
 /// The error for change feed requests to a store that keeps no log.
@@ -131,24 +128,6 @@ pub trait Store: Send + Sync + 'static {
         self.write(batch).await
     }
 
-    /// Creates a consistent checkpoint of all data (C26), which can be read while writes continue.
-    /// This method has no default, so that a store that wraps another must delegate it.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::NotSupported`] if an external database keeps the data and is
-    /// responsible for backups. Returns [`StoreError::Checkpoint`] if the checkpoint fails.
-    async fn checkpoint(&self) -> Result<Checkpoint, StoreError>;
-
-    /// Starts reclaiming the disk space of deleted data, if this node stores any.
-    async fn compact(&self, reporter: CompactionReporter) {
-        reporter.finish(Ok(()));
-    }
-
-    /// Returns the source for continuous archiving, if the store was opened with an archive.
-    fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
-        None
-    }
-
     /// Restores entries with all their metadata and returns once they are durable.
     ///
     /// # Errors
@@ -185,86 +164,6 @@ pub trait Store: Send + Sync + 'static {
         Err(NO_CHANGE_FEED)
     }
 
-    /// Changes the membership or the leader of the cluster.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::Membership`] if the change is not possible, and
-    /// [`StoreError::NotSupported`] if the store is not a cluster.
-    async fn change_members(&self, _change: MembershipChange) -> Result<(), StoreError> {
-        Err(StoreError::NotSupported("this node is not part of a cluster"))
-    }
-
-    /// Returns whether this node is part of a cluster. This is cheap.
-    fn is_replicated(&self) -> bool {
-        false
-    }
-
-    /// Returns whether this is a cluster node other than the leader. This is cheap.
-    fn is_follower(&self) -> bool {
-        false
-    }
-
-    /// Returns whether this cluster node has been excluded, or has been unable to serve reads for
-    /// longer than an election takes. Its clients should then move to another node.
-    fn is_out_of_service(&self) -> bool {
-        false
-    }
-
-    /// Transfers leadership in preparation for a shutdown. The node keeps serving as a follower.
-    async fn resign(&self) {}
-
-    /// Sends a request to the leader, waits until this node has applied the resulting writes, and
-    /// returns the leader's response. Like a write, the request is repeated after a failover if it
-    /// was not applied, unless `is_abandoned` returns `true` by then.
-    ///
-    /// Returns `None` if nothing was applied, in which case the caller must handle the request
-    /// itself. That happens if this node is the leader, or if the leader runs an older version or
-    /// declines the request.
-    ///
-    /// # Errors
-    /// See [`Store::write`].
-    async fn forward(
-        &self,
-        _topic: ForwardTopic,
-        _body: Bytes,
-        _is_abandoned: &(dyn Fn() -> bool + Sync),
-    ) -> Result<Option<Bytes>, StoreError> {
-        Ok(None)
-    }
-
-    /// Sends a [`ForwardTopic::RedisNode`] request to the other cluster nodes, and returns the
-    /// responses that arrive in time.
-    async fn broadcast(&self, _body: Bytes) -> Vec<Bytes> {
-        Vec::new()
-    }
-
-    /// Starts receiving the requests that other nodes forward to this one. They are declined before
-    /// this call and after the receiver is closed. Returns `None` if the store is not a cluster.
-    fn forwarded_requests(&self, _topic: ForwardTopic) -> Option<mpsc::Receiver<ForwardedRequest>> {
-        None
-    }
-
-    /// Makes the batches that other cluster nodes forward to this one pass through `gate`.
-    fn set_write_gate(&self, _gate: Arc<dyn WriteGate>) {}
-
-    /// Returns whether collections, such as lists and sets, may be created. A large collection is
-    /// stored in internal entries that older versions would expose or delete, so every node must
-    /// run a version that supports collections. This is cheap.
-    fn supports_collections(&self) -> bool {
-        true
-    }
-
-    /// Returns whether every cluster member is known to honor the `reserve` permission.
-    async fn supports_reserve(&self) -> bool {
-        true
-    }
-
-    /// Returns whether this node should now delete the internal entries of collections whose keys
-    /// are missing or have expired. That is not the case on a follower.
-    fn may_collect_garbage(&self) -> bool {
-        true
-    }
-
     /// Like a linearizable [`Store::read`], but also returns an expired entry that could become
     /// visible again because the clock may be wrong.
     async fn read_retained(
@@ -290,11 +189,6 @@ pub trait Store: Send + Sync + 'static {
         Ok(self.applied_revision())
     }
 
-    /// Returns the unique identity of the store, if this process keeps the data itself.
-    fn identity(&self) -> Option<String> {
-        None
-    }
-
     /// Returns the optional guarantees that this store provides. A store that wraps another must
     /// take the inner store's capabilities into account.
     fn capabilities(&self) -> StoreCapabilities;
@@ -317,10 +211,29 @@ pub trait Store: Send + Sync + 'static {
     /// The process must then exit, because the state left by the failed write is unknown.
     async fn failed(&self) -> String;
 
-    /// Returns whether the store can be reopened in the same process after a failure. This requires
-    /// that the failure left no unknown state behind.
-    fn can_be_reopened(&self) -> bool {
-        false
+    /// Returns the cluster operations, if this node is part of a cluster. This is cheap.
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        None
+    }
+
+    /// Returns the operations on the store's files, unless an external database keeps the data.
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        None
+    }
+}
+
+/// The [`ClusterNode`] methods that also have an answer outside a cluster.
+impl dyn Store {
+    pub fn is_follower(&self) -> bool {
+        self.cluster().is_some_and(ClusterNode::is_follower)
+    }
+
+    pub fn supports_collections(&self) -> bool {
+        self.cluster().is_none_or(ClusterNode::supports_collections)
+    }
+
+    pub fn may_collect_garbage(&self) -> bool {
+        self.cluster().is_none_or(ClusterNode::may_collect_garbage)
     }
 }
 

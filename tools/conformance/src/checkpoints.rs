@@ -18,10 +18,9 @@ cases! {
 }
 
 async fn checkpoint(harness: &TestStore) -> Result<Checkpoint, CaseError> {
-    match harness.store.checkpoint().await {
-        Err(StoreError::NotSupported(_)) => {
-            Err(CaseError::Skipped("the store does not support checkpoints"))
-        }
+    const UNSUPPORTED: &str = "the store does not support checkpoints";
+    match harness.store.maintenance().ok_or(CaseError::Skipped(UNSUPPORTED))?.checkpoint().await {
+        Err(StoreError::NotSupported(_)) => Err(CaseError::Skipped(UNSUPPORTED)),
         created => Ok(created?),
     }
 }

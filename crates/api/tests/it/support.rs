@@ -13,7 +13,7 @@ use kvstore_embedded::open_memory_with_budget;
 use kvstore_service::{
     Budget, ReservedRead, Service, ServiceLimits, Store, StoreError, StoreStatus,
 };
-use kvstore_storage::{Checkpoint, ManualClock, TimeLimits};
+use kvstore_storage::{Maintenance, ManualClock, TimeLimits};
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, Timestamp, WriteBatch,
@@ -406,9 +406,8 @@ impl Store for FaultyStore {
         self.inner.write(batch).await
     }
 
-    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.inject_fault().await?;
-        self.inner.checkpoint().await
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        self.inner.maintenance()
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

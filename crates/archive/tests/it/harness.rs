@@ -113,7 +113,10 @@ impl ArchiveHarness {
     pub(crate) async fn start_with(&self, config: &EmbeddedConfig) -> ArchivedNode {
         let (store, is_short_of_space) = (self.open(config).await, Arc::<AtomicBool>::default());
         let source = LowDiskSource {
-            inner: store.archive_source().expect("the store supports archiving"),
+            inner: store
+                .maintenance()
+                .and_then(|it| it.archive_source())
+                .expect("the store supports archiving"),
             is_short_of_space: Arc::clone(&is_short_of_space),
         };
         let (every, clock) = (Duration::from_millis(40), self.clock.clone());

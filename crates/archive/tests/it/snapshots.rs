@@ -155,7 +155,7 @@ async fn corrupt_sst_file_is_reported_and_not_archived() {
     let node = harness.start("data").await;
     node.wait_until_archived().await;
     node.put("k", "a value that will rot").await;
-    drop(node.store.checkpoint().await.expect("flushed"));
+    drop(node.store.maintenance().expect("local data").checkpoint().await.expect("flushed"));
     let files = std::fs::read_dir(harness.path("data/db-000001"))
         .expect("a directory")
         .flatten()

@@ -21,7 +21,7 @@ impl<E: Replica> LocalMember<E> {
         self.read_rounds.last_success().is_some_and(|at| !self.has_timed_out(at))
     }
 
-    /// See [`kvstore_storage::Store::is_out_of_service`].
+    /// See [`kvstore_storage::ClusterNode::is_out_of_service`].
     pub(crate) fn is_out_of_service(&self) -> bool {
         self.unavailable_reason().is_some()
             || self.has_timed_out(self.read_rounds.last_success().unwrap_or(self.started))

@@ -65,7 +65,7 @@ impl SubmissionResult for Option<Bytes> {
 }
 
 impl<E: Replica> LocalMember<E> {
-    /// See [`kvstore_storage::Store::forward`].
+    /// See [`kvstore_storage::ClusterNode::forward`].
     pub(crate) async fn forward_request(
         &self,
         topic: ForwardTopic,
@@ -91,7 +91,7 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    /// See [`kvstore_storage::Store::broadcast`].
+    /// See [`kvstore_storage::ClusterNode::broadcast`].
     pub(crate) async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
         let members = self.membership();
         // The version of a node that is down is unknown, so that node causes no delay.
@@ -117,7 +117,7 @@ impl<E: Replica> LocalMember<E> {
         replies.filter_map(response).collect()
     }
 
-    /// See [`kvstore_storage::Store::forwarded_requests`].
+    /// See [`kvstore_storage::ClusterNode::forwarded_requests`].
     pub(crate) fn open_forward_queue(
         &self,
         topic: ForwardTopic,

@@ -16,7 +16,7 @@ async fn removal_that_needs_an_unavailable_node_is_rejected() {
     harness.stop(1).await;
     harness.write(0, "k", "1").await;
     let error = harness
-        .node(0)
+        .member(0)
         .change_members(MembershipChange::Remove { id: removed })
         .await
         .expect_err("the remaining voters would have no majority");
@@ -27,7 +27,7 @@ async fn removal_that_needs_an_unavailable_node_is_rejected() {
         [3]
     );
     harness
-        .node(0)
+        .member(0)
         .change_members(MembershipChange::Remove { id: stopped })
         .await
         .expect("removing the stopped node should succeed");
@@ -40,7 +40,7 @@ async fn change_interrupted_after_first_step_is_completed() {
     let harness = ClusterHarness::with_three_nodes().await;
     let leader = harness.leader().await;
     let mut removal = harness
-        .node(leader)
+        .member(leader)
         .change_members(MembershipChange::Remove { id: harness.id((leader + 1) % 3) });
     until("the first step has been performed", async || {
         harness.cluster(leader).voter_sets.iter().any(|voters| voters.len() == 2)
@@ -63,7 +63,7 @@ async fn adding_a_member_at_a_new_url_updates_its_address() {
     harness.start_with(1, |launch| launch.url = "http://moved".into()).await;
     let add = || {
         harness
-            .node(0)
+            .member(0)
             .change_members(MembershipChange::Add { url: "http://moved".into(), replaces: None })
     };
     until("the address is changed", async || add().await.is_ok()).await;
@@ -101,13 +101,13 @@ async fn empty_node_at_lost_nodes_address_suggests_replace() {
     })
     .await;
     let error = harness
-        .node(0)
+        .member(0)
         .change_members(MembershipChange::Add { url: url(1), replaces: None })
         .await
         .expect_err("adding would result in four members");
     assert!(error.to_string().contains(&command), "{error}");
     harness
-        .node(0)
+        .member(0)
         .change_members(MembershipChange::Add { url: url(1), replaces: Some(lost) })
         .await
         .expect("replaced");

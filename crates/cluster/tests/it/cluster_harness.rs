@@ -11,7 +11,9 @@ use std::{
 use kvstore_cluster::{MembershipSettings, open_cluster};
 use kvstore_conformance::data_dirs::config;
 use kvstore_embedded::{EmbeddedConfig, identify};
-use kvstore_storage::{Clock, ClusterStatus, OpenError, Store, SystemClock, TimeLimits};
+use kvstore_storage::{
+    Clock, ClusterNode, ClusterStatus, OpenError, Store, SystemClock, TimeLimits,
+};
 use kvstore_testkit::until;
 use kvstore_types::{Consistency, Key, Projection};
 use tempfile::TempDir;
@@ -145,12 +147,17 @@ impl ClusterHarness {
         self.running.get(&node).expect("the node should be running")
     }
 
+    pub(crate) fn member(&self, node: usize) -> &dyn ClusterNode {
+        self.node(node).cluster().expect("a cluster")
+    }
+
     pub(crate) fn cluster(&self, node: usize) -> ClusterStatus {
         self.node(node).status().cluster.expect("a cluster")
     }
 
     pub(crate) fn id(&self, node: usize) -> u64 {
-        let identity = self.node(node).identity().expect("an identity");
+        let identity =
+            self.node(node).maintenance().and_then(|it| it.identity()).expect("an identity");
         u64::from_str_radix(identity.get(..16).expect("32 digits"), 16).expect("a number")
     }
 

@@ -82,7 +82,7 @@ async fn leader_with_full_disk_transfers_leadership() {
     .await;
     assert_eq!(harness.cluster(other).failure_tolerance(), 0);
     let error = harness
-        .node(other)
+        .member(other)
         .change_members(MembershipChange::TransferLeadership { id: harness.id(full) })
         .await
         .expect_err("the node has no disk space");
@@ -144,7 +144,7 @@ async fn operator_can_transfer_leadership_through_any_node() {
     for (asked, chosen) in [(0, 1), (0, 2), (2, 0), (0, 0)] {
         let transfer = || {
             harness
-                .node(asked)
+                .member(asked)
                 .change_members(MembershipChange::TransferLeadership { id: harness.id(chosen) })
         };
         until("the chosen node is the leader", async || {
@@ -158,7 +158,7 @@ async fn operator_can_transfer_leadership_through_any_node() {
         [(stopped, "is not responding"), (7, "there is no voter with ID 0000000000000007")]
     {
         let error = harness
-            .node(0)
+            .member(0)
             .change_members(MembershipChange::TransferLeadership { id })
             .await
             .expect_err("the node cannot become the leader");
@@ -257,7 +257,7 @@ async fn cluster_accepts_writes_after_a_transfer_that_never_arrives() {
         let leader = harness.leader().await;
         let transfer = MembershipChange::TransferLeadership { id: harness.id((leader + 1) % 3) };
         // The election that follows may or may not choose the same node.
-        let _ = harness.node(leader).change_members(transfer).await;
+        let _ = harness.member(leader).change_members(transfer).await;
         has_dropped.load(Ordering::SeqCst)
     })
     .await;

@@ -59,6 +59,8 @@ async fn add_second(harness: &mut ClusterHarness, valve: &Valve) -> JoinSet<()> 
     let (leader, mut adding) = (Arc::clone(harness.node(0)), JoinSet::new());
     adding.spawn(async move {
         while leader
+            .cluster()
+            .expect("a cluster")
             .change_members(MembershipChange::Add { url: url(1), replaces: None })
             .await
             .is_err()

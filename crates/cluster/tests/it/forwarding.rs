@@ -38,7 +38,7 @@ impl ForwardingCluster {
         let (sender, requests) = mpsc::channel(8);
         for node in 0..3 {
             let (sender, mut queue) =
-                (sender.clone(), harness.node(node).forwarded_requests(TOPIC).expect("a queue"));
+                (sender.clone(), harness.member(node).forwarded_requests(TOPIC));
             tokio::spawn(async move {
                 while let Some(request) = queue.recv().await {
                     drop(sender.send((node, request)).await);
@@ -57,8 +57,9 @@ impl ForwardingCluster {
             self.attempts += 1;
             let numbered = Bytes::from([&body[..], &self.attempts.to_le_bytes()[..]].concat());
             let (store, sent) = (Arc::clone(self.harness.node(follower)), numbered.clone());
-            let mut result =
-                tokio::spawn(async move { store.forward(TOPIC, sent, &|| false).await });
+            let mut result = tokio::spawn(async move {
+                store.cluster().expect("a cluster").forward(TOPIC, sent, &|| false).await
+            });
             let (leader, request) = loop {
                 let (node, request) = tokio::select! {
                     _ = &mut result => return false,
@@ -155,7 +156,7 @@ async fn unanswered_request_is_repeated_only_once_it_can_no_longer_commit() {
         if changes_leader {
             let id = cluster.harness.id(3 - leader - follower);
             let transfer = kvstore_storage::MembershipChange::TransferLeadership { id };
-            cluster.harness.node(leader).change_members(transfer).await.expect("a transfer");
+            cluster.harness.member(leader).change_members(transfer).await.expect("a transfer");
         } else {
             drop(request);
         }
@@ -189,12 +190,15 @@ async fn only_the_leader_collects_garbage_and_it_declines_requests_without_a_rec
     })
     .await;
     for node in 0..3 {
-        drop(harness.node(node).forwarded_requests(TOPIC));
+        drop(harness.member(node).forwarded_requests(TOPIC));
     }
     for node in 0..3 {
         for topic in [TOPIC, ForwardTopic::Collections] {
             until("the request is declined", async || {
-                matches!(harness.node(node).forward(topic, Bytes::new(), &|| false).await, Ok(None))
+                matches!(
+                    harness.member(node).forward(topic, Bytes::new(), &|| false).await,
+                    Ok(None)
+                )
             })
             .await;
         }

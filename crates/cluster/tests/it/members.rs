@@ -83,7 +83,12 @@ async fn node_added_while_another_is_catching_up_remains_a_voter() {
     until("the cluster is bootstrapped", async || voters(&nodes[0]).len() == 3).await;
     let add = |url: &str| {
         let (node, url) = (Arc::clone(&nodes[0]), url.to_owned());
-        async move { node.change_members(MembershipChange::Add { url, replaces: None }).await }
+        async move {
+            node.cluster()
+                .expect("a cluster")
+                .change_members(MembershipChange::Add { url, replaces: None })
+                .await
+        }
     };
     let fourth = tokio::spawn(add("http://n4"));
     until("the fourth node is a learner", async || {

@@ -104,7 +104,7 @@ async fn raise_term(harness: &ClusterHarness, [one, other]: [usize; 2], times: u
         let next = one + other - harness.leader().await;
         let transfer = || {
             harness
-                .node(next)
+                .member(next)
                 .change_members(MembershipChange::TransferLeadership { id: harness.id(next) })
         };
         until("leadership is transferred", async || transfer().await.is_ok()).await;

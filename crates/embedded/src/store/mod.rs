@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, NO_CHANGE_FEED,
+    ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, Maintenance, NO_CHANGE_FEED,
     RejectionReason, ReservedRead, SpaceClass, StartedRead, Store, StoreCapabilities, StoreError,
     StoreSnapshot, StoreState, StoreStatus,
 };
@@ -117,18 +117,6 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.writer.write(batch, class, &self.reads).await
     }
 
-    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.reads.checkpoint().await
-    }
-
-    async fn compact(&self, reporter: CompactionReporter) {
-        self.reads.compact(reporter).await;
-    }
-
-    fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
-        Arc::clone(&self.engine).archive_source(Box::new(|| ArchiveRole::Leader))
-    }
-
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
         self.writer.restore(batch).await
     }
@@ -164,10 +152,6 @@ impl<E: Engine> Store for EmbeddedStore<E> {
 
     fn applied_revision(&self) -> Revision {
         self.engine.position().revision
-    }
-
-    fn identity(&self) -> Option<String> {
-        self.engine.identity()
     }
 
     fn capabilities(&self) -> StoreCapabilities {
@@ -227,6 +211,29 @@ impl<E: Engine> Store for EmbeddedStore<E> {
 
     async fn failed(&self) -> String {
         self.writer.committer.failed().await
+    }
+
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl<E: Engine> Maintenance for EmbeddedStore<E> {
+    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+        self.reads.checkpoint().await
+    }
+
+    async fn compact(&self, reporter: CompactionReporter) {
+        self.reads.compact(reporter).await;
+    }
+
+    fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
+        Arc::clone(&self.engine).archive_source(Box::new(|| ArchiveRole::Leader))
+    }
+
+    fn identity(&self) -> Option<String> {
+        self.engine.identity()
     }
 
     fn can_be_reopened(&self) -> bool {

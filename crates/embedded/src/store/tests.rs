@@ -66,7 +66,7 @@ async fn expired_entries_are_retained_while_the_clock_is_on_probation() {
         let batch = Arc::new(WriteBatch::one(Item { key: key(), mutation, condition: None }, None));
         engine.apply(&[crate::WriteProposal::new(batch, None)], last_write).expect("a write");
         let clock = Arc::new(ManualClock::at(last_write.plus_seconds(downtime_seconds)));
-        let store = EmbeddedStore::start(engine, clock, None).expect("threads");
+        let store: Arc<dyn Store> = EmbeddedStore::start(engine, clock, None).expect("threads");
         assert!(store.may_collect_garbage(), "deleted collections should always be collected");
         let entry = store.read_retained(&key(), Projection::Full).await.expect("a read");
         assert_eq!(entry.is_some(), is_retained, "after {downtime_seconds} seconds");

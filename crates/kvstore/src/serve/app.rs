@@ -241,7 +241,7 @@ async fn serve_store(
             stop.cancel();
             background.cancel();
             token_refresh.cancel();
-            if store.can_be_reopened() {
+            if store.maintenance().is_some_and(|files| files.can_be_reopened()) {
                 tracing::warn!(reason, "reopening the store to recover from an error; all \
                     acknowledged writes are on disk");
                 // Shut the store down so that watchers release their references to it. Unflushed
@@ -294,7 +294,9 @@ async fn stop_after_signal(
     shutdown.cancelled().await;
     let is_probed = app.mark_not_ready();
     // The other nodes' clients must not depend on this node while it drains.
-    store.resign().await;
+    if let Some(cluster) = store.cluster() {
+        cluster.resign().await;
+    }
     if is_probed {
         let grace_period = drain / 2;
         tracing::info!(

@@ -108,7 +108,7 @@ pub(crate) async fn start(
     budget: &Budget,
 ) -> Result<Option<Archiver>, FatalError> {
     let Some((archive, source)) =
-        archive.and_then(|archive| Some((archive, store.archive_source()?)))
+        archive.and_then(|archive| Some((archive, store.maintenance()?.archive_source()?)))
     else {
         return Ok(None);
     };

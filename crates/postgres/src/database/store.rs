@@ -11,9 +11,9 @@ use std::{
 use async_trait::async_trait;
 use deadpool::managed::PoolError;
 use kvstore_storage::{
-    BackingStore, CacheWriteGuard, Checkpoint, Fence, FenceOperation, NodeId, OpenError,
-    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState,
-    StoreStatus, long_work,
+    BackingStore, CacheWriteGuard, Fence, FenceOperation, NodeId, OpenError, RejectionReason,
+    ReservedRead, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState, StoreStatus,
+    long_work,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -291,13 +291,6 @@ impl Store for PostgresStore {
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
         self.queue.submit(batch, None).await
-    }
-
-    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        Err(StoreError::NotSupported(
-            "the data is stored in PostgreSQL; back it up with PostgreSQL's own tools (pg_dump, \
-             pg_basebackup)",
-        ))
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_storage::{
-    BackingStore, Budget, CacheStatus, CacheWriteGuard, Checkpoint, OpenError, ReservedRead, Store,
+    BackingStore, Budget, CacheStatus, CacheWriteGuard, OpenError, ReservedRead, Store,
     StoreCapabilities, StoreError, StoreSnapshot, StoreStatus, reserve_for_entry,
 };
 use kvstore_types::{
@@ -252,10 +252,6 @@ impl Store for CachedStore {
         let keys: Vec<&Key> = changed.map(|item| &item.key).collect();
         let protection = self.protect_write(keys.into_iter()).await?;
         self.backing_store().write_guarded(batch, protection).await
-    }
-
-    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.backing_store().checkpoint().await
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

@@ -62,7 +62,10 @@ impl Session<'_> {
         }
         let has_reserve =
             token.grants.iter().any(|grant| grant.rights.contains(&Permission::Reserve));
-        if has_reserve && !self.store.supports_reserve().await {
+        if has_reserve
+            && let Some(cluster) = self.store.cluster()
+            && !cluster.supports_reserve().await
+        {
             return Err(RejectionReason::UpgradeIncomplete.into());
         }
         let mut secret = [0; 32];

@@ -88,7 +88,7 @@ impl Service {
         // holds the permit until it is finished.
         let store = Arc::clone(&self.store);
         let task =
-            tokio::spawn(async move { (store.checkpoint().await, permit, chunk_reservation) });
+            tokio::spawn(async move { (checkpoint(&*store).await, permit, chunk_reservation) });
         let result =
             tokio::time::timeout(Duration::from_millis(CHECKPOINT_WAIT_MS_MAX), task).await;
         let result =
@@ -105,6 +105,12 @@ impl Service {
         let chunk_reservation = Arc::new(chunk_reservation);
         Ok(PreparedBackup { manifest, checkpoint, chunk_reservation, permit })
     }
+}
+
+async fn checkpoint(store: &dyn Store) -> Result<Checkpoint, StoreError> {
+    let reason = "the data is stored in PostgreSQL; back it up with PostgreSQL's own tools (pg_dump, \
+        pg_basebackup)";
+    store.maintenance().ok_or(StoreError::NotSupported(reason))?.checkpoint().await
 }
 
 /// Aborts a backup if the disk stays full, because no space can be reclaimed while its checkpoint

@@ -22,7 +22,9 @@ impl Session<'_> {
             tokio::spawn(self.stopping.clone().run_until_cancelled_owned(async move {
                 // The elements of deleted collections are live data until they are collected.
                 service.collect_garbage_or_warn().await;
-                service.store.compact(reporter).await;
+                if let Some(maintenance) = service.store.maintenance() {
+                    maintenance.compact(reporter).await;
+                }
             }));
         }
         drop(last);

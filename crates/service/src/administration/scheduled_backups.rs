@@ -12,7 +12,7 @@ use std::{
 };
 
 use kvstore_storage::{
-    BackupCollection, BackupDir, BackupError, CheckFinding, Clock, NewBackup,
+    BackupCollection, BackupDir, BackupError, CheckFinding, Clock, Maintenance, NewBackup,
     background::{self, CheckDatabase, IoThrottle, first_finding},
     job_health,
 };
@@ -106,7 +106,9 @@ impl Service {
         clock: Arc<dyn Clock>,
         stop: CancellationToken,
     ) {
-        let Some(identity) = self.store.identity() else { return };
+        let Some(identity) = self.store.maintenance().and_then(Maintenance::identity) else {
+            return;
+        };
         let backups = BackupCollection::new(&schedule.dir, &identity);
         let last = last_backup_before(&backups, clock.wall()).await;
         self.backup_tracker.start(schedule.interval, last, Arc::clone(&clock));

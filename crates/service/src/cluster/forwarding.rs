@@ -1,7 +1,7 @@
 //! Lets a protocol send requests to other cluster nodes, and serve their requests.
 
 use bytes::Bytes;
-use kvstore_storage::{ForwardTopic, ForwardedRequest};
+use kvstore_storage::{ClusterNode, ForwardTopic, ForwardedRequest};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Service, ServiceError};
@@ -10,7 +10,7 @@ impl Service {
     /// Returns whether this node is part of a cluster.
     #[must_use]
     pub fn is_replicated(&self) -> bool {
-        self.store.is_replicated()
+        self.store.cluster().is_some()
     }
 
     /// Returns whether this is a cluster node other than the leader.
@@ -25,13 +25,13 @@ impl Service {
         self.store.status().cluster.map_or(0, |cluster| cluster.quorum() - 1)
     }
 
-    /// See [`crate::Store::is_out_of_service`].
+    /// See [`ClusterNode::is_out_of_service`].
     #[must_use]
     pub fn is_out_of_service(&self) -> bool {
-        self.store.is_out_of_service()
+        self.store.cluster().is_some_and(ClusterNode::is_out_of_service)
     }
 
-    /// Hands a request to the leader. See [`crate::Store::forward`].
+    /// Hands a request to the leader. See [`ClusterNode::forward`].
     ///
     /// # Errors
     /// Fails if there is no leader or the outcome is unknown.
@@ -41,12 +41,14 @@ impl Service {
         body: Bytes,
         is_abandoned: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<Bytes>, ServiceError> {
-        Ok(self.store.forward(topic, body, is_abandoned).await?)
+        let Some(cluster) = self.store.cluster() else { return Ok(None) };
+        Ok(cluster.forward(topic, body, is_abandoned).await?)
     }
 
-    /// See [`crate::Store::broadcast`].
+    /// See [`ClusterNode::broadcast`].
     pub async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
-        self.store.broadcast(body).await
+        let Some(cluster) = self.store.cluster() else { return Vec::new() };
+        cluster.broadcast(body).await
     }
 
     /// Handles each request from another node in a separate task, until `shutdown` is canceled.
@@ -56,7 +58,8 @@ impl Service {
         shutdown: &CancellationToken,
         handle: impl Fn(ForwardedRequest) -> F,
     ) {
-        let Some(mut requests) = self.store.forwarded_requests(topic) else { return };
+        let Some(cluster) = self.store.cluster() else { return };
+        let mut requests = cluster.forwarded_requests(topic);
         while let Some(Some(request)) = shutdown.run_until_cancelled(requests.recv()).await {
             tokio::spawn(handle(request));
         }

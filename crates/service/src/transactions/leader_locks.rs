@@ -67,8 +67,8 @@ impl Drop for LeaderLocks {
 }
 
 async fn send(store: &dyn Store, message: &LockMessage) {
-    if let Ok(body) = serde_json::to_vec(message) {
+    if let (Some(cluster), Ok(body)) = (store.cluster(), serde_json::to_vec(message)) {
         // The write reports its own error if the leader is unreachable.
-        let _ = store.forward(ForwardTopic::KeyLocks, Bytes::from(body), &|| true).await;
+        let _ = cluster.forward(ForwardTopic::KeyLocks, Bytes::from(body), &|| true).await;
     }
 }

@@ -5,8 +5,10 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use kvstore_storage::{
-    Checkpoint, ReservedRead, Store, StoreCapabilities, StoreError, StoreStatus, SystemClock,
+    ClusterNode, ForwardTopic, ForwardedRequest, MembershipChange, ReservedRead, Store,
+    StoreCapabilities, StoreError, StoreStatus, SystemClock, WriteGate,
 };
 use kvstore_types::{
     CommitHold, Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch,
@@ -86,10 +88,6 @@ impl Store for SteppedStore {
         decided.await.expect("the test should decide the outcome")
     }
 
-    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.inner.checkpoint().await
-    }
-
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
         self.inner.restore(batch).await
     }
@@ -105,8 +103,8 @@ impl Store for SteppedStore {
         }
     }
 
-    fn is_replicated(&self) -> bool {
-        self.kind == StoreKind::Replicated
+    fn cluster(&self) -> Option<&dyn ClusterNode> {
+        (self.kind == StoreKind::Replicated).then_some(&Leader)
     }
 
     fn status(&self) -> StoreStatus {
@@ -123,5 +121,56 @@ impl Store for SteppedStore {
 
     async fn failed(&self) -> String {
         self.inner.failed().await
+    }
+}
+
+/// The only member of a cluster.
+struct Leader;
+
+#[async_trait::async_trait]
+impl ClusterNode for Leader {
+    async fn change_members(&self, _: MembershipChange) -> Result<(), StoreError> {
+        Err(StoreError::NotSupported("the members are fixed"))
+    }
+
+    fn is_follower(&self) -> bool {
+        false
+    }
+
+    fn is_out_of_service(&self) -> bool {
+        false
+    }
+
+    async fn resign(&self) {}
+
+    async fn forward(
+        &self,
+        _: ForwardTopic,
+        _: Bytes,
+        _: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<Bytes>, StoreError> {
+        Ok(None)
+    }
+
+    async fn broadcast(&self, _: Bytes) -> Vec<Bytes> {
+        Vec::new()
+    }
+
+    fn forwarded_requests(&self, _: ForwardTopic) -> mpsc::Receiver<ForwardedRequest> {
+        mpsc::channel(1).1
+    }
+
+    fn set_write_gate(&self, _: Arc<dyn WriteGate>) {}
+
+    fn supports_collections(&self) -> bool {
+        true
+    }
+
+    async fn supports_reserve(&self) -> bool {
+        true
+    }
+
+    fn may_collect_garbage(&self) -> bool {
+        true
     }
 }

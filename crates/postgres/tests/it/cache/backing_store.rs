@@ -14,9 +14,9 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    BackingStore, CacheWriteGuard, Checkpoint, Clock, FIRST_EPOCH, Fence, FenceAgreement,
-    FenceNode, FenceOperation, ManualClock, NodeId, ReservedRead, Store, StoreCapabilities,
-    StoreError, StoreStatus,
+    BackingStore, CacheWriteGuard, Clock, FIRST_EPOCH, Fence, FenceAgreement, FenceNode,
+    FenceOperation, ManualClock, NodeId, ReservedRead, Store, StoreCapabilities, StoreError,
+    StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -217,10 +217,6 @@ impl Store for MemoryBackingStore {
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
         wait_for_gate(&self.block_writes).await;
         self.store.write(batch).await
-    }
-
-    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.store.checkpoint().await
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

@@ -34,11 +34,10 @@ impl TransactionView {
         &mut self,
         body: impl FnOnce() -> bytes::Bytes,
     ) -> Result<Vec<bytes::Bytes>, ViewError> {
-        let store = &self.resources.store;
-        if !store.is_replicated() {
-            return Ok(Vec::new());
-        }
-        block_on(&self.runtime, &mut self.interruption, async { Ok(store.broadcast(body()).await) })
+        let Some(cluster) = self.resources.store.cluster() else { return Ok(Vec::new()) };
+        block_on(&self.runtime, &mut self.interruption, async {
+            Ok(cluster.broadcast(body()).await)
+        })
     }
 
     /// Calls `visit` for each key in one page of a range, taking pending writes into account. The

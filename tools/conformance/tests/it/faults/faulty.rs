@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    Budget, Checkpoint, ManualClock, RejectionReason, ReservedRead, Store, StoreError, StoreStatus,
+    Budget, Maintenance, ManualClock, RejectionReason, ReservedRead, Store, StoreError, StoreStatus,
 };
 use kvstore_types::{
     Applied, Condition, Consistency, Entry, Header, Item, Key, Kind, Mutation, Outcome, Page,
@@ -366,8 +366,8 @@ impl Store for StoreWithFault {
         Ok(outcome)
     }
 
-    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.inner.checkpoint().await
+    fn maintenance(&self) -> Option<&dyn Maintenance> {
+        self.inner.maintenance()
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
