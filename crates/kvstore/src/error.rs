@@ -6,10 +6,10 @@ use std::io::{ErrorKind, Write};
 use kvstore_archive::ArchiveError;
 use kvstore_client::{ClientError, ValidationError};
 use kvstore_storage::{BackupError, OpenError};
-use kvstore_transfer::{escape_for_terminal, escape_json};
+use kvstore_text::escape_json;
 use serde::Serialize;
 
-use crate::{exit::Exit, serve::systemd};
+use crate::{exit::Exit, serve::systemd, terminal::escapes::escape_for_terminal};
 
 /// The machine-readable fields of an error.
 #[derive(Debug, Clone, Serialize)]

@@ -2,13 +2,11 @@
 //!
 //! [`ImportOptions`] and [`ExportOptions`] stream their data, retry while the server is
 //! unavailable, and can resume after an interruption. The caller parses the arguments and shows the
-//! progress through [`Frontend`]. The crate also exports the text and progress helpers that it
-//! shares with the rest of the command line.
+//! progress through [`Frontend`].
 
 mod amount;
 mod append_line;
 mod compression;
-mod escape;
 mod export;
 mod files;
 mod fitting;
@@ -23,10 +21,8 @@ mod resume_file;
 mod retry;
 mod table;
 mod text_encoding;
-mod wording;
 
 pub use amount::{ProgressAmount, ProgressTotal, ProgressUnit};
-pub use escape::{escape, escape_for_terminal, escape_json, escape_lines, show_binary, unescape};
 pub use export::{ExportDestination, ExportFormat, ExportOptions, ExportOutput, PassOutcome};
 pub use files::{read_error_message, write_error_message};
 pub use fitting::{AppendTarget, ItemsRequest, is_body_too_large, send_items};
@@ -36,8 +32,6 @@ pub use import::{
     OpenedSource, RowOptions,
 };
 pub use json::explain_syntax_error;
-pub use kvstore_text::decode;
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 pub use named_key::NamedKey;
 pub use table::{CsvDialect, number::DecimalSeparator};
-pub use wording::{counted, entries, shorten};

@@ -10,7 +10,8 @@ use std::{
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use kvstore_client::{ClientError, EncodedItems, ValidationError};
-use kvstore_transfer::{decode, explain_syntax_error, read_error_message};
+use kvstore_text::decode;
+use kvstore_transfer::{explain_syntax_error, read_error_message};
 use kvstore_types::{
     IdempotencyKey,
     limits::{BATCH_ITEMS_MAX, BODY_BYTES_MAX_DEFAULT},

@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use clap::{Arg, Args, Subcommand};
 use kvstore_client::{Client, ClusterHealth, MemberHealth};
 use kvstore_embedded::EmbeddedConfig;
-use kvstore_transfer::escape;
+use kvstore_text::escape;
 
 use crate::{
     client_args::server::{ServerArgs, block_on, explain},

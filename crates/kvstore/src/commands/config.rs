@@ -3,13 +3,13 @@
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use kvstore_transfer::{escape, escape_for_terminal};
+use kvstore_text::escape;
 use serde_json::json;
 
 use crate::{
     exit::Exit,
     settings::{self, EffectiveSetting, SettingsArgs},
-    terminal::output,
+    terminal::{escapes::escape_for_terminal, output},
 };
 
 /// The placeholder for a setting that has no value.

@@ -19,11 +19,10 @@ mod tls;
 use std::io::{self, Write};
 
 use clap::Args;
-use kvstore_transfer::{counted, escape};
+use kvstore_text::{counted, escape};
 use serde_json::json;
 
 use self::diagnosis::{Diagnosis, DiagnosisLevel};
-
 use crate::{
     exit::Exit,
     settings::{self, ServerSettings, SettingsArgs, StorageBackend},

@@ -10,7 +10,8 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use kvstore_client::{Client, CollectionSummary};
-use kvstore_transfer::{escape_json, escape_lines, show_binary, write_error_message};
+use kvstore_text::{escape_json, escape_lines};
+use kvstore_transfer::write_error_message;
 use kvstore_types::{
     CollectionKind, Key,
     limits::{ELEMENTS_MAX, READ_KEYS_MAX},
@@ -20,7 +21,7 @@ use super::key_args::KeySyntaxArgs;
 use crate::{
     client_args::server::{ServerArgs, explain},
     exit::Exit,
-    terminal::{entry_text::Audience, output},
+    terminal::{entry_text::Audience, escapes::show_binary, output},
 };
 
 /// Read the value of one or more keys

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
 use kvstore_client::ClientError;
-use kvstore_transfer::escape;
+use kvstore_text::escape;
 use serde_json::Value;
 
 use crate::{

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use kvstore_transfer::escape;
+use kvstore_text::escape;
 use kvstore_types::{Edit, Expiry, Ttl};
 
 use super::{patch::PatchArgs, put::parse_ttl};

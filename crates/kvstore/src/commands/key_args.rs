@@ -5,10 +5,13 @@ use std::io::{self, Write};
 use anyhow::{Context, ensure};
 use clap::Args;
 use kvstore_client::PageQuery;
-use kvstore_transfer::{escape_for_terminal, unescape};
 use kvstore_types::Key;
 
-use crate::{error::FatalError, exit::Exit};
+use crate::{
+    error::FatalError,
+    exit::Exit,
+    terminal::escapes::{escape_for_terminal, unescape},
+};
 
 /// The characters that make a Redis pattern match more than one key.
 const WILDCARDS: [char; 3] = ['*', '?', '['];

@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Write};
 use clap::Args;
 use comfy_table::{CellAlignment, ColumnConstraint, Row, Width};
 use kvstore_client::{Entry, PageQuery, Pages};
-use kvstore_transfer::{escape, escape_json};
+use kvstore_text::{escape, escape_json};
 use kvstore_types::limits;
 
 use super::key_args::KeyRangeArgs;

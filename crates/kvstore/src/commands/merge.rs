@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use kvstore_transfer::decode;
+use kvstore_text::decode;
 use kvstore_types::{Edit, Expiry, Ttl, Value};
 
 use super::{

@@ -9,7 +9,8 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
 use kvstore_client::{Entry, PutOptions};
-use kvstore_transfer::{decode, read_error_message};
+use kvstore_text::decode;
+use kvstore_transfer::read_error_message;
 use kvstore_types::{Expiry, MediaType, Ttl, limits};
 
 use super::key_args::KeySyntaxArgs;

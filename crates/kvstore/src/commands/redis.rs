@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use kvstore_transfer::escape;
+use kvstore_text::escape;
 use serde_json::Value;
 
 use crate::{

@@ -23,7 +23,7 @@ use kvstore_embedded::{
 use kvstore_objects::ArchiveLocation;
 use kvstore_service::count_tokens;
 use kvstore_storage::{BackupDir, Clock as _, SystemClock};
-use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit, escape_for_terminal};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use kvstore_types::Revision;
 use rustix::process::geteuid;
 use serde_json::json;
@@ -36,6 +36,7 @@ use crate::{
     resources::keep_files_private,
     serve::archive,
     terminal::{
+        escapes::escape_for_terminal,
         output::{self, OutputArgs, counted},
         progress::{ProgressMode, TerminalProgress},
     },

@@ -6,12 +6,15 @@ use std::{
 };
 
 use clap::Args;
-use kvstore_transfer::{escape, show_binary};
+use kvstore_text::escape;
 
 use crate::{
     client_args::server::{ServerArgs, explain},
     exit::Exit,
-    terminal::output::{self, OutputArgs},
+    terminal::{
+        escapes::show_binary,
+        output::{self, OutputArgs},
+    },
 };
 
 /// List a node's latest slow requests of both protocols, newest first

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::{Args, Subcommand, ValueEnum};
 use kvstore_client::{Grant, NewToken};
-use kvstore_transfer::escape;
+use kvstore_text::escape;
 
 use crate::{
     client_args::server::{ServerArgs, explain},

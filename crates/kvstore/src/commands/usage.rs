@@ -10,7 +10,8 @@ use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use kvstore_client::{KeyUsage, UsagePage, UsageTotals};
 use kvstore_service::USAGE_RANKED_KEYS_MAX;
-use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit, escape, show_binary};
+use kvstore_text::escape;
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 
 use super::key_args::KeySyntaxArgs;
 use crate::{
@@ -18,6 +19,7 @@ use crate::{
     exit::Exit,
     serve::shutdown::ShutdownSignals,
     terminal::{
+        escapes::show_binary,
         output::{self, OutputArgs},
         progress::{ProgressMode, TerminalProgress},
     },

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
 use kvstore_client::{Change, Retries};
-use kvstore_transfer::escape_json;
+use kvstore_text::escape_json;
 use kvstore_types::{Key, Revision};
 
 use super::key_args::KeySyntaxArgs;

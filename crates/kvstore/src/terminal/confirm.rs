@@ -3,7 +3,8 @@
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use anyhow::ensure;
-use kvstore_transfer::escape_for_terminal;
+
+use super::escapes::escape_for_terminal;
 
 /// Asks a yes-or-no question on the terminal. If standard input is not a terminal, fails with the
 /// message `no_terminal_error`.

@@ -1,10 +1,10 @@
 //! Formats the keys and values of entries as single lines of text.
 
 use kvstore_client::{CollectionSummary, Entry};
-use kvstore_transfer::{counted, escape, show_binary};
+use kvstore_text::{counted, escape};
 use kvstore_types::{CollectionKind, Key, MediaType};
 
-use super::output::stdout_is_terminal;
+use super::{escapes::show_binary, output::stdout_is_terminal};
 
 /// Determines how the binary bytes in Redis keys, fields and elements are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

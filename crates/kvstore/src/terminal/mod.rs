@@ -4,5 +4,6 @@
 pub(crate) mod bar;
 pub(crate) mod confirm;
 pub(crate) mod entry_text;
+pub(crate) mod escapes;
 pub(crate) mod output;
 pub(crate) mod progress;

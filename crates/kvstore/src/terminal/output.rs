@@ -7,10 +7,12 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use comfy_table::{ContentArrangement, LineStyle, Table, TableStyle};
-pub(crate) use kvstore_transfer::{counted, entries, shorten};
-use kvstore_transfer::{escape_for_terminal, escape_json};
+use kvstore_text::escape_json;
+pub(crate) use kvstore_text::{counted, entries, shorten};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
+
+use super::escapes::escape_for_terminal;
 
 /// The minimum table width, because a terminal that does not know its width reports 0.
 const TABLE_COLUMNS_MIN: u16 = 80;

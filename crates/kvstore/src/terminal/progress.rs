@@ -8,12 +8,11 @@ use std::{
 
 use clap::ValueEnum;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
-use kvstore_transfer::{
-    ProgressAmount, ProgressTotal, ProgressUnit, escape_for_terminal, escape_json,
-};
+use kvstore_text::escape_json;
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use serde::Serialize;
 
-use super::bar;
+use super::{bar, escapes::escape_for_terminal};
 
 /// The interval between JSON progress lines.
 const JSON_LINE_INTERVAL: Duration = Duration::from_secs(1);

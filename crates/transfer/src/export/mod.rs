@@ -48,7 +48,7 @@ use self::{
 };
 use crate::{
     amount::ProgressTotal, compression::Compression, files::is_redis_url, frontend::Frontend,
-    retry::OutageTracker, table::CsvDialect, wording,
+    retry::OutageTracker, table::CsvDialect,
 };
 
 /// The options of an export. Call [`ExportOptions::validate`], [`ExportOptions::open_destination`]
@@ -378,7 +378,7 @@ fn handle_interruption(
     checkpoint: &ExportCheckpoint,
     partial_file: Option<&PartialFile>,
 ) -> String {
-    let entries = wording::entries(checkpoint.entries);
+    let entries = kvstore_text::entries(checkpoint.entries);
     let Some(partial_file) = partial_file else {
         return format!("the export stopped after {entries}; run it again");
     };
@@ -390,7 +390,7 @@ fn handle_interruption(
     format!(
         "the export stopped after writing {} to {}; to continue, run the same command with \
          --resume (and without --force)",
-        wording::entries(checkpoint.entries),
+        kvstore_text::entries(checkpoint.entries),
         partial_file.path().display()
     )
 }

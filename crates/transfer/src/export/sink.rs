@@ -13,6 +13,7 @@ use std::{
 
 use anyhow::Context;
 use kvstore_client::{Client, ClientError, PageEntry, PageValue, RawPage};
+use kvstore_text::escape_json;
 use kvstore_types::{Key, limits::HASH_CONVERTED_FIELDS_MAX};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -26,7 +27,6 @@ use super::{
 };
 use crate::{
     compression::Compression,
-    escape::escape_json,
     import::DataLosses,
     json,
     large_line::end_line,

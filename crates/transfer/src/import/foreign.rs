@@ -11,7 +11,7 @@ use super::{
     json_reader::JsonReader,
     other_items::ConsulItem,
 };
-use crate::{limits::IMPORT_BATCH_ITEMS_MAX, wording};
+use crate::limits::IMPORT_BATCH_ITEMS_MAX;
 
 const NOT_ETCD: &str = "the input is not the JSON output of `etcdctl get --prefix \"\" -w json`";
 const NOT_CONSUL: &str =
@@ -64,7 +64,7 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
     // An empty store returns a response with a header but no entries.
     ensure!(is_etcd_response, "{NOT_ETCD}: it has neither \"header\" nor \"kvs\"");
     if count > entries {
-        let found = wording::entries(entries);
+        let found = kvstore_text::entries(entries);
         batcher.report_missing(
             count - entries,
             format!(
@@ -93,7 +93,7 @@ pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> a
 /// Handles an export in which no entry has a value. etcd omits empty values, but `--keys-only`
 /// omits all values, and importing those as empty would overwrite existing data.
 fn handle_missing_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> {
-    let entries = wording::entries(entries);
+    let entries = kvstore_text::entries(entries);
     if !batcher.skips_invalid() {
         bail!(
             "the input has {entries} but no values; export again without --keys-only, or use \

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kvstore_types::Key;
 
 use super::key_display::display_key;
-use crate::{limits::IMPORT_LOSSES_SHOWN_MAX, wording};
+use crate::limits::IMPORT_LOSSES_SHOWN_MAX;
 
 /// The warning for an expiry time that was reduced to the maximum.
 pub(super) const TTL_CLAMPED: &str =
@@ -38,7 +38,7 @@ impl DataLosses {
         self.0.iter().map(|(kind, (count, keys))| {
             let more = count - keys.len() as u64;
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            format!("{} {kind}: {}{more}", wording::entries(*count), keys.join(", "))
+            format!("{} {kind}: {}{more}", kvstore_text::entries(*count), keys.join(", "))
         })
     }
 }

@@ -12,7 +12,6 @@ use super::{
 use crate::{
     json::{self, RawFields},
     table::number::is_number,
-    wording,
 };
 
 /// Passes every field of an object such as `{"hero": "batman"}` to the batcher as an entry.
@@ -88,7 +87,7 @@ pub(super) fn read_rows(
         pages_without_rows += u64::from(!has_rows);
     }
     if let (Some(name), 1..) = (&source.rows_field, pages_without_rows) {
-        let pages = wording::counted(pages_without_rows, "page", "pages");
+        let pages = kvstore_text::counted(pages_without_rows, "page", "pages");
         batcher.note(format!("skipped {pages} without the field {name:?}"))?;
     }
     if let Some(name) = next_page_field {

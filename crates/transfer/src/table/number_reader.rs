@@ -7,11 +7,12 @@
 
 use std::cell::{Cell, OnceCell};
 
+use kvstore_text::shorten;
+
 use super::{
     CsvDialect,
     number::{DecimalSeparator, is_ambiguous, is_number},
 };
-use crate::wording::shorten;
 
 /// The maximum number of characters of a number that a message shows.
 const NUMBER_DISPLAY_CHARS_MAX: usize = 30;

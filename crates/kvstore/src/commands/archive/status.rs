@@ -5,14 +5,16 @@ use std::io::{self, Write as _};
 use clap::Args;
 use kvstore_archive::{HistoryOverview, RestorableRange, format_time, overview};
 use kvstore_objects::ArchiveLocation;
-use kvstore_transfer::escape_for_terminal;
 use serde_json::{Value, json};
 
 use crate::{
     error::FatalError,
     exit::Exit,
     serve::archive,
-    terminal::output::{self, OutputArgs, counted},
+    terminal::{
+        escapes::escape_for_terminal,
+        output::{self, OutputArgs, counted},
+    },
 };
 
 /// List the histories (timelines) of an archive and their restorable time ranges

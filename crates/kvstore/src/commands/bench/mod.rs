@@ -24,7 +24,6 @@ use std::{
 use anyhow::{Context, bail};
 use clap::Args;
 use kvstore_client::Client;
-use kvstore_transfer::escape_for_terminal;
 use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
 use tokio_util::sync::CancellationToken;
 
@@ -44,6 +43,7 @@ use crate::{
     serve::shutdown::ShutdownSignals,
     terminal::{
         bar,
+        escapes::escape_for_terminal,
         output::{self, OutputArgs},
     },
 };

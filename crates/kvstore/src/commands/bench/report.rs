@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use indicatif::HumanCount;
-use kvstore_transfer::escape_for_terminal;
 use serde::Serialize;
 
 use super::{
@@ -12,6 +11,7 @@ use super::{
     stats::{BenchOutcome, OperationStats},
     workload::Workload,
 };
+use crate::terminal::escapes::escape_for_terminal;
 
 /// The width of the longest histogram bar, in columns.
 const BAR_COLUMNS: u64 = 40;

@@ -6,7 +6,8 @@ use std::{
 };
 
 use kvstore_storage::{CheckFinding, CheckObserver, CheckProgress};
-use kvstore_transfer::{ProgressAmount, ProgressTotal, escape};
+use kvstore_text::escape;
+use kvstore_transfer::{ProgressAmount, ProgressTotal};
 
 use crate::terminal::progress::TerminalProgress;
 

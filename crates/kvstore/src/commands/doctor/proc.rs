@@ -3,7 +3,7 @@
 
 use std::{fmt, fs, os::unix::fs::MetadataExt, path::Path};
 
-use kvstore_transfer::escape;
+use kvstore_text::escape;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ProcessInfo {

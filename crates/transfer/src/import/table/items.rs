@@ -23,7 +23,6 @@ use crate::{
         number_reader::NumberReader,
         parse_boolean,
     },
-    wording,
 };
 
 const IGNORED_COLUMNS_WARNING: &str = "had cells in unrecognized columns, which were not kept";
@@ -158,7 +157,7 @@ impl<'a> ColumnLayout<'a> {
             {
                 return Err(stray.message("the start of the row"));
             }
-            let cells = wording::counted(count as u64, "cell", "cells");
+            let cells = kvstore_text::counted(count as u64, "cell", "cells");
             return Err(format!(
                 "the row has {cells} but the header has {columns} columns; the input may be \
                  truncated, or a cell may need quotes"

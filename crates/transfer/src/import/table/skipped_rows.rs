@@ -13,7 +13,6 @@ use crate::{
     import::batcher::{Batcher, ParsedLine, SourceRecord},
     limits::IMPORT_LOSSES_SHOWN_MAX,
     text_encoding::strip_bom,
-    wording,
 };
 
 /// The number of rows that were skipped for each reason, and the first few row numbers.
@@ -96,7 +95,7 @@ impl<'a> SkippedRows<'a> {
         self.reasons.iter().map(|(reason, (count, rows))| {
             let more = count - rows.len() as u64;
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            let count = wording::counted(*count, "row", "rows");
+            let count = kvstore_text::counted(*count, "row", "rows");
             format!("skipped {count} {reason}: {}{more}", rows.join(", "))
         })
     }

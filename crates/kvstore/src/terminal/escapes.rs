@@ -1,34 +1,16 @@
-//! Escapes untrusted text so that it cannot inject control sequences into a terminal.
+//! Shows the binary bytes of Redis names as escapes, and parses those escapes in arguments.
 
 use std::fmt::Write as _;
 
+use kvstore_text::escape_except;
 use kvstore_types::escape::{has_escapes, to_bytes, to_text};
-
-/// Replaces control and invisible characters in JSON with `\u` escapes. The result is an equivalent
-/// document.
-pub fn escape_json(json: &str) -> String {
-    let mut text = String::with_capacity(json.len());
-    for character in json.chars() {
-        if is_invisible_formatting(character)
-            || (character.is_control() && !character.is_ascii_whitespace())
-        {
-            for unit in character.encode_utf16(&mut [0; 2]) {
-                // Writing to a `String` cannot fail.
-                let _ = write!(text, "\\u{unit:04x}");
-            }
-        } else {
-            text.push(character);
-        }
-    }
-    text
-}
 
 /// Escapes a message that may contain untrusted text. Line breaks, tabs and existing backslash
 /// escapes are preserved.
 ///
 /// Private-use characters that represent binary bytes are shown as in [`show_binary`]. This also
 /// applies if `Debug` formatting has already turned such a character into a `\u{...}` escape.
-pub fn escape_for_terminal(message: &str) -> String {
+pub(crate) fn escape_for_terminal(message: &str) -> String {
     let escaped =
         escape_except(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'));
     let (mut text, mut rest) = (String::with_capacity(escaped.len()), escaped.as_str());
@@ -54,7 +36,7 @@ pub fn escape_for_terminal(message: &str) -> String {
 
 /// Replaces the private-use characters that represent the binary bytes of a Redis key, field or
 /// element with escapes such as `\x81`. Terminals draw all of these characters as the same box.
-pub fn show_binary(text: String) -> String {
+pub(crate) fn show_binary(text: String) -> String {
     if !has_escapes(&text) {
         return text;
     }
@@ -73,7 +55,7 @@ pub fn show_binary(text: String) -> String {
 ///
 /// # Errors
 /// Returns a message if a backslash does not start a known escape sequence.
-pub fn unescape(shown: &str) -> Result<String, String> {
+pub(crate) fn unescape(shown: &str) -> Result<String, String> {
     let (mut bytes, mut rest) = (Vec::with_capacity(shown.len()), shown);
     while let Some((before, after)) = rest.split_once('\\') {
         bytes.extend(to_bytes(before));
@@ -94,39 +76,6 @@ pub fn unescape(shown: &str) -> Result<String, String> {
     }
     bytes.extend(to_bytes(rest));
     Ok(to_text(&bytes).into_owned())
-}
-
-/// Converts bytes to a single printable line. Control characters and invalid UTF-8 bytes are
-/// escaped unambiguously.
-pub fn escape(bytes: &[u8]) -> String {
-    escape_except(bytes, |_| false)
-}
-
-/// Like [`escape`], but preserves line breaks and tabs.
-pub fn escape_lines(bytes: &[u8]) -> String {
-    escape_except(bytes, |character| matches!(character, '\n' | '\t'))
-}
-
-fn escape_except(bytes: &[u8], keep: impl Fn(char) -> bool) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                character if keep(character) => text.push(character),
-                '\\' => text.push_str("\\\\"),
-                character if is_invisible_formatting(character) => {
-                    text.extend(character.escape_unicode())
-                }
-                character if character.is_control() => text.extend(character.escape_default()),
-                character => text.push(character),
-            }
-        }
-        for byte in chunk.invalid() {
-            // Writing to a `String` cannot fail.
-            let _ = write!(text, "\\x{byte:02x}");
-        }
-    }
-    text
 }
 
 /// Returns the byte that a private-use character represents in a Redis name.
@@ -163,25 +112,14 @@ fn byte_escape(text: &str) -> Option<(u8, &str)> {
     Some((byte, rest))
 }
 
-/// Returns whether a character can reorder or hide text. Such characters are escaped like control
-/// characters.
-const fn is_invisible_formatting(character: char) -> bool {
-    matches!(
-        character,
-        '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{e0000}'..='\u{e007f}'
-    )
-}
-
 #[cfg(test)]
 mod tests {
+    use kvstore_text::escape;
+
     use super::*;
 
     #[test]
-    fn control_characters_are_escaped() {
-        assert_eq!(escape(b"a\x1b[31m\tb\n"), "a\\u{1b}[31m\\tb\\n");
-        assert_eq!(escape(b"\xff\\"), "\\xff\\\\");
-        assert_eq!(escape("\u{202e}é".as_bytes()), "\\u{202e}é");
-        assert_eq!(escape_lines(b"a\n\tb\r"), "a\n\tb\\r");
+    fn message_keeps_its_lines_and_backslashes() {
         assert_eq!(
             escape_for_terminal("a\u{9b}31m\\n\n\tb\u{202e}\u{7f}"),
             "a\\u{9b}31m\\n\n\tb\\u{202e}\\u{7f}"
@@ -212,22 +150,5 @@ mod tests {
     fn text_that_resembles_a_binary_byte_is_left_in_messages() {
         let message = format!("{:?}", r"\u{10fe81}");
         assert_eq!(escape_for_terminal(&message), message);
-    }
-
-    #[test]
-    fn escaped_json_is_the_same_document() {
-        let stored = "é\u{1b}\u{7f}\u{85}\u{9b}31m\u{61c}\u{202e}\u{e0041}\\ \"\n";
-        let document = serde_json::to_string_pretty(&[stored]).expect("JSON");
-        let escaped = escape_json(&document);
-        assert!(
-            escaped.contains("\\u007f\\u0085\\u009b31m\\u061c\\u202e\\udb40\\udc41"),
-            "{escaped}"
-        );
-        assert!(
-            !escaped.chars().any(|character| is_invisible_formatting(character)
-                || (character.is_control() && character != '\n')),
-            "{escaped:?}"
-        );
-        assert_eq!(serde_json::from_str::<[String; 1]>(&escaped).expect("JSON"), [stored]);
     }
 }
