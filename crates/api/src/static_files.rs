@@ -5,11 +5,16 @@
 //! The pages load nothing from other hosts. `scripts/refresh-web-vendor.sh` records the source of
 //! each vendored file.
 
-use std::sync::OnceLock;
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{LazyLock, OnceLock},
+};
 
 use axum_core::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
+use include_dir::{Dir, include_dir};
 
 use crate::{
     problem::{ApiProblem, ProblemKind},
@@ -21,140 +26,58 @@ use crate::{
 pub(crate) const ASSETS_PATH: &str = "/kv-store/assets/";
 
 const HTML: &str = "text/html; charset=utf-8";
-const CSS: &str = "text/css; charset=utf-8";
-const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
-const SVG: &str = "image/svg+xml";
+const MEDIA_TYPES: [(&str, &str); 3] = [
+    (".css", "text/css; charset=utf-8"),
+    (".js", "text/javascript; charset=utf-8"),
+    (".svg", "image/svg+xml"),
+];
+/// The folders of vendored files, each with the folder in which its files are served.
+const VENDORED: [(&str, &str); 4] = [
+    ("vendor/preact/", "admin/"),
+    ("vendor/uplot/", "admin/"),
+    ("vendor/redoc/", ""),
+    ("vendor/swagger-ui/", ""),
+];
 
 /// An embedded static file.
 pub(crate) struct Asset {
-    /// The file's path relative to `ASSETS_PATH`.
-    pub(crate) name: &'static str,
     media_type: &'static str,
     pub(crate) bytes: &'static [u8],
     etag: OnceLock<HeaderValue>,
 }
 
-const fn asset(name: &'static str, media_type: &'static str, bytes: &'static [u8]) -> Asset {
-    Asset { name, media_type, bytes, etag: OnceLock::new() }
+const fn asset(media_type: &'static str, bytes: &'static [u8]) -> Asset {
+    Asset { media_type, bytes, etag: OnceLock::new() }
 }
 
-/// Defines an asset whose path in `web/` is the same as its served name.
-macro_rules! web_asset {
-    ($name:literal, $media:ident) => {
-        asset($name, $media, include_bytes!(concat!("../web/", $name)))
-    };
+/// Cargo notices a change to one of these files, but not a new file.
+static WEB: Dir<'static> = include_dir!("$CARGO_MANIFEST_DIR/web");
+
+/// The scripts, style sheets and images, by their paths relative to `ASSETS_PATH`.
+pub(crate) static ASSETS: LazyLock<BTreeMap<String, Asset>> = LazyLock::new(|| {
+    let (mut assets, mut folders) = (BTreeMap::new(), vec![&WEB]);
+    while let Some(folder) = folders.pop() {
+        folders.extend(folder.dirs());
+        assets.extend(folder.files().filter_map(|file| named_asset(file.path(), file.contents())));
+    }
+    assets
+});
+
+fn named_asset(path: &Path, bytes: &'static [u8]) -> Option<(String, Asset)> {
+    let path = path.to_str()?;
+    let (_, media_type) = MEDIA_TYPES.iter().find(|(suffix, _)| path.ends_with(suffix))?;
+    let moved = |(from, to): &(&str, &str)| Some([to, path.strip_prefix(from)?].concat());
+    Some((VENDORED.iter().find_map(moved).unwrap_or_else(|| path.into()), asset(media_type, bytes)))
 }
 
-pub(crate) static ASSETS: [Asset; 92] = [
-    web_asset!("admin/access.js", JAVASCRIPT),
-    web_asset!("admin/account.js", JAVASCRIPT),
-    web_asset!("admin/admin.css", CSS),
-    web_asset!("admin/api.js", JAVASCRIPT),
-    web_asset!("admin/batches.js", JAVASCRIPT),
-    web_asset!("admin/bytes.js", JAVASCRIPT),
-    web_asset!("admin/clipboard.js", JAVASCRIPT),
-    web_asset!("admin/collections/append-lines.js", JAVASCRIPT),
-    web_asset!("admin/collections/cells.js", JAVASCRIPT),
-    web_asset!("admin/collections/contents.js", JAVASCRIPT),
-    web_asset!("admin/collections/heads.js", JAVASCRIPT),
-    web_asset!("admin/collections/snippets.js", JAVASCRIPT),
-    web_asset!("admin/collections/table.js", JAVASCRIPT),
-    web_asset!("admin/conflict.js", JAVASCRIPT),
-    web_asset!("admin/counts.js", JAVASCRIPT),
-    web_asset!("admin/deletion.js", JAVASCRIPT),
-    web_asset!("admin/dialogs.js", JAVASCRIPT),
-    web_asset!("admin/drop.js", JAVASCRIPT),
-    web_asset!("admin/editor.js", JAVASCRIPT),
-    web_asset!("admin/entry.js", JAVASCRIPT),
-    web_asset!("admin/feed.js", JAVASCRIPT),
-    web_asset!("admin/icons.js", JAVASCRIPT),
-    web_asset!("admin/json.js", JAVASCRIPT),
-    web_asset!("admin/keys.js", JAVASCRIPT),
-    web_asset!("admin/list-model.js", JAVASCRIPT),
-    web_asset!("admin/list.js", JAVASCRIPT),
-    web_asset!("admin/main.js", JAVASCRIPT),
-    web_asset!("admin/menu.js", JAVASCRIPT),
-    web_asset!("admin/new-key.js", JAVASCRIPT),
-    web_asset!("admin/nodes.js", JAVASCRIPT),
-    web_asset!("admin/overview/charts.js", JAVASCRIPT),
-    web_asset!("admin/overview/console.js", JAVASCRIPT),
-    web_asset!("admin/overview/metrics.js", JAVASCRIPT),
-    web_asset!("admin/overview/overview.css", CSS),
-    web_asset!("admin/overview/page.js", JAVASCRIPT),
-    web_asset!("admin/overview/parts.js", JAVASCRIPT),
-    web_asset!("admin/overview/poll.js", JAVASCRIPT),
-    web_asset!("admin/overview/slow-log.js", JAVASCRIPT),
-    web_asset!("admin/overview/space.js", JAVASCRIPT),
-    web_asset!("admin/overview/usage.js", JAVASCRIPT),
-    web_asset!("admin/place.js", JAVASCRIPT),
-    asset("admin/preact.js", JAVASCRIPT, include_bytes!("../web/vendor/preact/preact.js")),
-    web_asset!("admin/previews.js", JAVASCRIPT),
-    web_asset!("admin/redis/database-select.js", JAVASCRIPT),
-    web_asset!("admin/redis/databases.js", JAVASCRIPT),
-    web_asset!("admin/redis/escapes.js", JAVASCRIPT),
-    web_asset!("admin/redis/long-names.js", JAVASCRIPT),
-    web_asset!("admin/redis/patterns.js", JAVASCRIPT),
-    web_asset!("admin/redis/separator.js", JAVASCRIPT),
-    web_asset!("admin/redis/syntax.js", JAVASCRIPT),
-    web_asset!("admin/redis/value-types.js", JAVASCRIPT),
-    web_asset!("admin/rows.js", JAVASCRIPT),
-    web_asset!("admin/shared.js", JAVASCRIPT),
-    web_asset!("admin/snippets.js", JAVASCRIPT),
-    web_asset!("admin/stored.js", JAVASCRIPT),
-    web_asset!("admin/text.js", JAVASCRIPT),
-    web_asset!("admin/tokens.js", JAVASCRIPT),
-    web_asset!("admin/transfer/csv.js", JAVASCRIPT),
-    web_asset!("admin/transfer/export-dialog.js", JAVASCRIPT),
-    web_asset!("admin/transfer/export.js", JAVASCRIPT),
-    web_asset!("admin/transfer/files.js", JAVASCRIPT),
-    web_asset!("admin/transfer/guards.js", JAVASCRIPT),
-    web_asset!("admin/transfer/import-dialog.js", JAVASCRIPT),
-    web_asset!("admin/transfer/import.js", JAVASCRIPT),
-    web_asset!("admin/transfer/items.js", JAVASCRIPT),
-    web_asset!("admin/transfer/json-import.js", JAVASCRIPT),
-    web_asset!("admin/transfer/member-cells.js", JAVASCRIPT),
-    web_asset!("admin/transfer/numbers.js", JAVASCRIPT),
-    web_asset!("admin/transfer/other-stores.js", JAVASCRIPT),
-    web_asset!("admin/transfer/skipped-rows.js", JAVASCRIPT),
-    web_asset!("admin/transfer/table-header.js", JAVASCRIPT),
-    web_asset!("admin/transfer/table-import.js", JAVASCRIPT),
-    web_asset!("admin/transfer/unknown-format.js", JAVASCRIPT),
-    web_asset!("admin/transfer/wrapped-map.js", JAVASCRIPT),
-    web_asset!("admin/tree.js", JAVASCRIPT),
-    web_asset!("admin/unsaved.js", JAVASCRIPT),
-    asset("admin/uplot.css", CSS, include_bytes!("../web/vendor/uplot/uplot.css")),
-    asset("admin/uplot.js", JAVASCRIPT, include_bytes!("../web/vendor/uplot/uplot.js")),
-    web_asset!("admin/value-actions.js", JAVASCRIPT),
-    web_asset!("admin/value-facts.js", JAVASCRIPT),
-    web_asset!("admin/value.js", JAVASCRIPT),
-    web_asset!("admin/words.js", JAVASCRIPT),
-    web_asset!("docs.js", JAVASCRIPT),
-    web_asset!("icon.svg", SVG),
-    web_asset!("index.js", JAVASCRIPT),
-    web_asset!("pages.css", CSS),
-    web_asset!("redoc.css", CSS),
-    web_asset!("redoc.js", JAVASCRIPT),
-    asset(
-        "redoc.standalone.js",
-        JAVASCRIPT,
-        include_bytes!("../web/vendor/redoc/redoc.standalone.js"),
-    ),
-    web_asset!("schema.js", JAVASCRIPT),
-    asset(
-        "swagger-ui-bundle.js",
-        JAVASCRIPT,
-        include_bytes!("../web/vendor/swagger-ui/swagger-ui-bundle.js"),
-    ),
-    asset("swagger-ui.css", CSS, include_bytes!("../web/vendor/swagger-ui/swagger-ui.css")),
-];
 /// The HTML pages that have no dynamic content.
-pub(crate) static ADMIN: Asset = asset("admin.html", HTML, include_bytes!("../web/admin.html"));
-pub(crate) static DOCS: Asset = asset("docs.html", HTML, include_bytes!("../web/docs.html"));
-pub(crate) static REDOC: Asset = asset("redoc.html", HTML, include_bytes!("../web/redoc.html"));
+pub(crate) static ADMIN: Asset = asset(HTML, include_bytes!("../web/admin.html"));
+pub(crate) static DOCS: Asset = asset(HTML, include_bytes!("../web/docs.html"));
+pub(crate) static REDOC: Asset = asset(HTML, include_bytes!("../web/redoc.html"));
 
 /// Returns the asset with the given name.
 pub(crate) fn find(name: &str) -> Option<&'static Asset> {
-    ASSETS.iter().find(|asset| asset.name == name)
+    ASSETS.get(name)
 }
 
 /// Returns the response for an asset. Browsers may cache it but must revalidate it on every use, so
@@ -223,13 +146,25 @@ mod tests {
             "admin/redis/",
             "admin/transfer/",
         ] {
-            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web").join(directory);
+            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("web").join(directory);
             let entries = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
             for entry in entries.filter(|entry| entry.file_type().unwrap().is_file()) {
                 let name = format!("{directory}{}", entry.file_name().into_string().unwrap());
                 let is_page = name.ends_with(".html");
                 assert!(is_page || find(&name).is_some(), "web/{name} is not served");
             }
+        }
+    }
+
+    #[test]
+    fn only_the_files_of_the_pages_are_served() {
+        for name in ["admin/preact.js", "admin/uplot.css", "redoc.standalone.js", "swagger-ui.css"]
+        {
+            assert!(find(name).is_some(), "{name}");
+        }
+        for name in ["vendor/uplot/uplot.js", "admin/LICENSE", "types/tsconfig.json", "admin.html"]
+        {
+            assert!(find(name).is_none(), "{name}");
         }
     }
 

@@ -167,11 +167,8 @@ mod tests {
             serde_json::to_value(<parameters::File as utoipa::PartialSchema>::schema()).unwrap();
         let listed: Vec<_> =
             schema["enum"].as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect();
-        let served: Vec<_> = static_files::ASSETS
-            .iter()
-            .map(|asset| asset.name)
-            .filter(|name| !name.contains('/'))
-            .collect();
+        let served: Vec<_> =
+            static_files::ASSETS.keys().filter(|name| !name.contains('/')).collect();
         assert_eq!(listed, served);
     }
 }

@@ -1,59 +1,62 @@
-//! An LRU cache with limits on the number of entries and their total size. Unlike common cache
-//! libraries, it never evicts a newly inserted entry before older ones. This matters because a
+//! An LRU cache with limits on the number of entries and their total size. Unlike the caches that
+//! count uses, it never evicts a newly inserted entry before older ones. This matters because a
 //! client uses a script or a cursor right after it is stored.
 
-use std::{collections::BTreeMap, hash::Hash};
+use std::hash::Hash;
 
-use foldhash::HashMap;
+use foldhash::fast::RandomState;
 
 pub(crate) struct LruCache<K, V> {
-    /// Each value with the sequence number of its last use.
-    values: HashMap<K, (V, u64)>,
-    /// The keys ordered by last use, each with the size of its value.
-    order: BTreeMap<u64, (K, usize)>,
-    uses: u64,
+    /// Each value with its size.
+    entries: lru::LruCache<K, (V, usize), RandomState>,
     bytes: usize,
     entries_max: usize,
     bytes_max: usize,
 }
 
-impl<K: Hash + Eq + Clone, V: Clone> LruCache<K, V> {
+impl<K: Hash + Eq, V: Clone> LruCache<K, V> {
     pub(crate) fn new(entries_max: usize, bytes_max: usize) -> Self {
-        Self {
-            values: HashMap::default(),
-            order: BTreeMap::new(),
-            uses: 0,
-            bytes: 0,
-            entries_max,
-            bytes_max,
-        }
+        let entries = lru::LruCache::unbounded_with_hasher(RandomState::default());
+        Self { entries, bytes: 0, entries_max, bytes_max }
     }
 
     pub(crate) fn get(&mut self, key: &K) -> Option<V> {
-        let (value, last_use) = self.values.get_mut(key)?;
-        self.uses += 1;
-        let entry = self.order.remove(&std::mem::replace(last_use, self.uses))?;
-        self.order.insert(self.uses, entry);
-        Some(value.clone())
+        self.entries.get(key).map(|(value, _)| value.clone())
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V, bytes: usize) {
-        self.remove(&key);
-        self.uses += 1;
-        self.values.insert(key.clone(), (value, self.uses));
         self.bytes += bytes;
-        self.order.insert(self.uses, (key, bytes));
-        while (self.order.len() > self.entries_max || self.bytes > self.bytes_max)
-            && let Some((_, (oldest, bytes))) = self.order.pop_first()
+        self.bytes -= self.entries.put(key, (value, bytes)).map_or(0, |(_, replaced)| replaced);
+        while (self.entries.len() > self.entries_max || self.bytes > self.bytes_max)
+            && let Some((_, (_, evicted))) = self.entries.pop_lru()
         {
-            self.values.remove(&oldest);
-            self.bytes -= bytes;
+            self.bytes -= evicted;
         }
     }
 
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
-        let (value, last_use) = self.values.remove(key)?;
-        self.bytes -= self.order.remove(&last_use).map_or(0, |(_, bytes)| bytes);
+        let (value, bytes) = self.entries.pop(key)?;
+        self.bytes -= bytes;
         Some(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn least_recently_used_entries_leave_at_either_limit() {
+        for (entries_max, bytes_max) in [(2, 100), (100, 25)] {
+            let mut cache = LruCache::new(entries_max, bytes_max);
+            for key in ["a", "a", "removed"] {
+                cache.insert(key, (), 10);
+            }
+            cache.remove(&"removed");
+            cache.insert("b", (), 10);
+            assert!(cache.get(&"a").is_some());
+            cache.insert("c", (), 10);
+            assert_eq!(["a", "b", "c"].map(|key| cache.get(&key).is_some()), [true, false, true]);
+        }
     }
 }
