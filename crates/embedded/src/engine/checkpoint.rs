@@ -10,20 +10,16 @@ use crate::{
 const NO_HARD_LINKS_MESSAGE: &str = "backups require hard links, which the file system of the \
     data directory does not support; use `kvstore export` to write all entries to a file instead";
 
-/// Rejects a checkpoint if disk space is low or the data is corrupt. A checkpoint needs space
-/// because it flushes in-memory data first and keeps the files that it links to from being freed.
-pub(crate) fn check_disk_space(engine: &impl Engine) -> Result<(), StoreError> {
-    match engine.write_availability() {
-        WriteAvailability::Available => Ok(()),
-        WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
-            Err(shortage.into())
-        }
-        WriteAvailability::Corrupt => Err(RejectionReason::DataDamaged.into()),
-    }
-}
-
-/// Creates a checkpoint. Blocks while the engine flushes its in-memory data.
+/// Creates a checkpoint. Blocks while the engine flushes its in-memory data. That flush needs disk
+/// space, and the files that the checkpoint links to cannot be freed.
 pub(crate) fn create(engine: &impl Engine) -> Result<Checkpoint, StoreError> {
+    match engine.write_availability() {
+        WriteAvailability::Available => {}
+        WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
+            return Err(shortage.into());
+        }
+        WriteAvailability::Corrupt => return Err(RejectionReason::DataDamaged.into()),
+    }
     let (Some(parent_dir), Some(identity)) = (engine.checkpoint_dir(), engine.identity()) else {
         return Err(StoreError::NotSupported("this store has no files to copy"));
     };

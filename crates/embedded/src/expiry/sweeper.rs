@@ -12,7 +12,6 @@ use std::{
         Arc, Weak,
         mpsc::{RecvTimeoutError, sync_channel},
     },
-    thread::JoinHandle,
     time::{Duration, Instant},
 };
 
@@ -24,7 +23,7 @@ use crate::{
     engine::{Engine, ExpiredEntry, ReclaimCounts},
     expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock},
     limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_PASS_ITEMS_MIN},
-    util::stop_signal::StopSignal,
+    util::stop_signal::{StopSignal, StoppableThread},
 };
 
 /// How often the search restarts from the oldest entry. A restart finds entries that were skipped
@@ -33,43 +32,25 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the sweeper checks for shutdown while it waits for the committer.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) struct ExpirySweeper {
-    signal: Arc<StopSignal>,
-    thread: Mutex<Option<JoinHandle<()>>>,
-}
-
-impl ExpirySweeper {
-    /// Starts the thread. If `interval` is `None`, no thread is started and nothing is reclaimed.
-    pub(crate) fn start<E: Engine>(
-        engine: &Arc<E>,
-        committer: &Arc<Committer>,
-        time: &Arc<StoreClock>,
-        discipline: Option<ClockDiscipline>,
-        interval: Option<Duration>,
-    ) -> std::io::Result<Self> {
-        let signal = Arc::new(StopSignal::default());
-        let mut thread = None;
-        if let Some(interval) = interval {
-            let mut sweeper =
-                SweeperThread::new(engine, committer, time, discipline, Arc::clone(&signal));
-            let run = move || {
-                while sweeper.signal.wait(interval) && sweeper.run_maintenance(interval).is_some() {
-                }
-            };
-            thread = Some(std::thread::Builder::new().name("expiry-sweeper".into()).spawn(run)?);
-        }
-        Ok(Self { signal, thread: Mutex::new(thread) })
+/// Starts the thread. If `interval` is `None`, no thread is started and nothing is reclaimed.
+pub(crate) fn start<E: Engine>(
+    engine: &Arc<E>,
+    committer: &Arc<Committer>,
+    time: &Arc<StoreClock>,
+    discipline: Option<ClockDiscipline>,
+    interval: Option<Duration>,
+) -> std::io::Result<StoppableThread> {
+    let signal = Arc::new(StopSignal::default());
+    let mut thread = None;
+    if let Some(interval) = interval {
+        let mut sweeper =
+            SweeperThread::new(engine, committer, time, discipline, Arc::clone(&signal));
+        let run = move || {
+            while sweeper.signal.wait(interval) && sweeper.run_maintenance(interval).is_some() {}
+        };
+        thread = Some(std::thread::Builder::new().name("expiry-sweeper".into()).spawn(run)?);
     }
-
-    /// Stops the thread and joins it, because it may briefly hold the engine and therefore the data
-    /// directory lock.
-    pub(crate) fn stop(&self) {
-        self.signal.stop();
-        let Some(thread) = self.thread.lock().take() else { return };
-        if thread.join().is_err() {
-            tracing::error!("the expiry sweeper panicked");
-        }
-    }
+    Ok(StoppableThread { signal, thread: Mutex::new(thread) })
 }
 
 /// The state owned by the sweeper thread.

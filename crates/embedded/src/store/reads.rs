@@ -265,7 +265,6 @@ impl<E: Engine> EngineReader<E> {
     }
 
     pub async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        checkpoint::check_disk_space(&*self.engine)?;
         let engine = Arc::clone(&self.engine);
         tokio::task::spawn_blocking(move || checkpoint::create(&*engine))
             .await

@@ -6,7 +6,6 @@
 
 use std::{
     sync::{Arc, Weak},
-    thread::JoinHandle,
     time::Duration,
 };
 
@@ -17,7 +16,7 @@ use crate::{
     commit::{committer::Committer, progress::StallDetector},
     engine::Engine,
     store::write_state::{WriteState, write_state},
-    util::stop_signal::StopSignal,
+    util::stop_signal::{StopSignal, StoppableThread},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,41 +49,24 @@ impl WriteStateLogger {
     }
 }
 
-pub(crate) struct Watchdog {
-    signal: Arc<StopSignal>,
-    thread: Mutex<Option<JoinHandle<()>>>,
-}
-
-impl Watchdog {
-    pub(crate) fn start<E: Engine>(
-        engine: &Arc<E>,
-        committer: &Arc<Committer>,
-    ) -> std::io::Result<Self> {
-        let (engine, committer) = (Arc::downgrade(engine), Arc::downgrade(committer));
-        let signal = Arc::<StopSignal>::default();
-        let stop_signal = Arc::clone(&signal);
-        let watch = move || {
-            let (mut detector, mut logger) = (
-                StallDetector::default(),
-                WriteStateLogger { logged: StoreState::Ready, healthy_checks: 0 },
-            );
-            while check(&engine, &committer, &mut detector, &mut logger)
-                && stop_signal.wait(CHECK_INTERVAL)
-            {}
-        };
-        let thread = std::thread::Builder::new().name("watchdog".into()).spawn(watch)?;
-        Ok(Self { signal, thread: Mutex::new(Some(thread)) })
-    }
-
-    /// Stops the thread and joins it, because it may briefly hold the engine and therefore the data
-    /// directory lock.
-    pub(crate) fn stop(&self) {
-        self.signal.stop();
-        let Some(thread) = self.thread.lock().take() else { return };
-        if thread.join().is_err() {
-            tracing::error!("the watchdog panicked");
-        }
-    }
+pub(crate) fn start<E: Engine>(
+    engine: &Arc<E>,
+    committer: &Arc<Committer>,
+) -> std::io::Result<StoppableThread> {
+    let (engine, committer) = (Arc::downgrade(engine), Arc::downgrade(committer));
+    let signal = Arc::<StopSignal>::default();
+    let stop_signal = Arc::clone(&signal);
+    let watch = move || {
+        let (mut detector, mut logger) = (
+            StallDetector::default(),
+            WriteStateLogger { logged: StoreState::Ready, healthy_checks: 0 },
+        );
+        while check(&engine, &committer, &mut detector, &mut logger)
+            && stop_signal.wait(CHECK_INTERVAL)
+        {}
+    };
+    let thread = std::thread::Builder::new().name("watchdog".into()).spawn(watch)?;
+    Ok(StoppableThread { signal, thread: Mutex::new(Some(thread)) })
 }
 
 /// Runs one check. Returns `false` if the store has been dropped.

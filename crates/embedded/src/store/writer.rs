@@ -10,8 +10,9 @@ use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 use crate::{
     commit::{bulk_gate::BulkGate, committer::Committer},
     engine::{Engine, WriteAvailability, WriteProposal, write_pressure::WritePressure},
-    expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock, sweeper::ExpirySweeper},
-    store::{reads::EngineReader, watchdog::Watchdog},
+    expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock, sweeper},
+    store::{reads::EngineReader, watchdog},
+    util::stop_signal::StoppableThread,
 };
 
 pub struct EngineWriter<E: Engine> {
@@ -19,8 +20,8 @@ pub struct EngineWriter<E: Engine> {
     pub committer: Arc<Committer>,
     pub time: Arc<StoreClock>,
     bulk_gate: BulkGate,
-    expiry_sweeper: ExpirySweeper,
-    watchdog: Watchdog,
+    expiry_sweeper: StoppableThread,
+    watchdog: StoppableThread,
 }
 
 impl<E: Engine> EngineWriter<E> {
@@ -35,8 +36,8 @@ impl<E: Engine> EngineWriter<E> {
         let time = Arc::new(time);
         let committer = Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time))?);
         let expiry_sweeper =
-            ExpirySweeper::start(engine, &committer, &time, discipline, reclaim_interval)?;
-        let watchdog = Watchdog::start(engine, &committer)?;
+            sweeper::start(engine, &committer, &time, discipline, reclaim_interval)?;
+        let watchdog = watchdog::start(engine, &committer)?;
         let bulk_gate = BulkGate::new(engine.time_limits().queue_wait);
         Ok(Self {
             engine: Arc::clone(engine),

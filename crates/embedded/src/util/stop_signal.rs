@@ -1,6 +1,6 @@
 //! Lets a background thread sleep until a timeout or shutdown, whichever comes first.
 
-use std::time::Duration;
+use std::{sync::Arc, thread::JoinHandle, time::Duration};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -25,5 +25,23 @@ impl StopSignal {
         let mut is_stopped = self.is_stopped.lock();
         self.changed.wait_while_for(&mut is_stopped, |is_stopped| !*is_stopped, pause);
         !*is_stopped
+    }
+}
+
+/// A thread, if one was started, and the signal that it waits for.
+pub(crate) struct StoppableThread {
+    pub(crate) signal: Arc<StopSignal>,
+    pub(crate) thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl StoppableThread {
+    /// Joins the thread, because it may hold the engine and therefore the data directory lock.
+    pub(crate) fn stop(&self) {
+        self.signal.stop();
+        let Some(thread) = self.thread.lock().take() else { return };
+        let name = thread.thread().name().unwrap_or_default().to_owned();
+        if thread.join().is_err() {
+            tracing::error!("the {name} thread panicked");
+        }
     }
 }

@@ -203,7 +203,6 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     }
 
     fn checkpoint(&self) -> Result<(Checkpoint, RecordId, Position), StoreError> {
-        checkpoint::check_disk_space(&*self.engine)?;
         let checkpoint = checkpoint::create(&*self.engine)?;
         let tip = read_only::tip::<T>(checkpoint.path())
             .map_err(|error| StoreError::Checkpoint(error.to_string()))?;
