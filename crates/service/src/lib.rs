@@ -1,7 +1,9 @@
-//! The service tier, which implements kvstore's operations with one module per operation.
+//! The service tier. Start in `entries/` with the five basic operations: [`Session::put_value`],
+//! [`Session::read_value`], [`Session::read_range`], [`Session::batch`] and
+//! [`Session::delete_value`].
 //!
-//! It enforces the rules that apply to every protocol: permissions, limits, the memory budget, and
-//! shutdown. It does not depend on HTTP or SQL. A protocol starts each request by calling
+//! This tier enforces the rules that apply to every protocol: permissions, limits, the memory
+//! budget and shutdown. It does not depend on HTTP or SQL. Each request starts with
 //! [`Service::enter`].
 
 mod access;

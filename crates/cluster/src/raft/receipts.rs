@@ -2,7 +2,8 @@
 //!
 //! The leader commits a request only in the term that its ID names, and logs a receipt with its
 //! writes. If the leader disappears, the forwarding node therefore either applies that receipt, or
-//! first applies an entry of a later term, which proves that the request will never be applied.
+//! first applies an entry of a later term, which proves that the request will never be applied. A
+//! commit therefore needs its receipts even if its writes cancel out.
 //!
 //! ```text
 //! receipt   sender (8 bytes), sequence, response (empty if it was too large)

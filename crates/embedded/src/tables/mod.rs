@@ -2,7 +2,7 @@
 //! sorted byte maps, called tables, in a directory, and does not interpret their contents (see
 //! `layout.rs`).
 //!
-//! `durable/` provides everything else for any engine: the directory lock and identity, the
+//! The layers above provide everything else for any engine: the directory lock and identity, the
 //! write-ahead log and its replay, the entry cache and write-back, expiry, idempotency, the change
 //! feed, backups and Raft snapshots. An engine therefore needs no log and no sync per write. It
 //! must provide one guarantee: **after a crash, it contains the state after some complete

@@ -1,4 +1,5 @@
-//! Measures the log that a restart would replay.
+//! Measures the log that a restart would replay, so that write-back can start a flush before those
+//! records outgrow the disk space that is reserved for recovery.
 //!
 //! The storage engine flushes when its write buffers are full. Write-back merges the changes of a
 //! key, so updates of a few keys can log far more than they add to those buffers.

@@ -65,7 +65,7 @@ pub(crate) struct RespNode {
     pub(crate) channels: Arc<Channels>,
     pub(crate) monitors: Monitors,
     pub(crate) outage: OutageMonitor,
-    /// Whether the clients must move to other nodes (`connection/planned_stop.rs`).
+    /// Whether the clients must move to other nodes (`connection/release.rs`).
     pub(crate) is_stopping: AtomicBool,
     /// The ID of the first connection. In a cluster it is random, so that the nodes' IDs differ.
     pub(crate) first_client_id: u64,
