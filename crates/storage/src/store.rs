@@ -222,7 +222,7 @@ pub trait Store: Send + Sync + 'static {
     }
 }
 
-/// The [`ClusterNode`] methods that also have an answer outside a cluster.
+/// These call the [`ClusterNode`] methods of the same name, and treat any other store as a leader.
 impl dyn Store {
     pub fn is_follower(&self) -> bool {
         self.cluster().is_some_and(ClusterNode::is_follower)

@@ -1,7 +1,7 @@
 //! One attempt of a group: it reads the declared keys, runs the jobs and commits one batch.
 //!
 //! An attempt reports outcomes, and `next_step.rs` decides what follows from them. The attempt itself
-//! chooses only where the jobs run, and where the next attempt gets its entries after a conflict.
+//! chooses just the thread for the jobs, and the source of the next attempt's reads after a conflict.
 
 use std::{sync::Arc, time::Instant};
 

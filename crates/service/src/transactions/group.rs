@@ -42,7 +42,7 @@ pub(super) struct TransactionGroup {
     in_turn: VecDeque<TransactionJob>,
 }
 
-/// What a group on busy keys passes on to the groups that it releases.
+/// The state that a group on busy keys passes on to the groups that it releases.
 #[derive(Default, Clone)]
 pub(super) struct Handover {
     pub(super) hold: Option<CommitHold>,
