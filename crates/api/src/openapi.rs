@@ -4,6 +4,7 @@
 #![cfg(test)]
 
 mod entry_fields;
+mod extra_parameters;
 mod headers;
 mod markdown;
 mod problems;
@@ -14,13 +15,16 @@ use http::Method;
 use utoipa::{
     Modify, OpenApi,
     openapi::{
-        OpenApi as Model, RefOr,
+        OpenApi as Model, RefOr, Schema,
         path::{Operation, ParameterIn},
         security::{HttpAuthScheme, HttpBuilder, SecurityScheme},
     },
 };
 
-use self::{entry_fields::AddEntryFields, shared_responses::SharedResponses};
+use self::{
+    entry_fields::AddEntryFields, extra_parameters::AddExtraParameters,
+    shared_responses::SharedResponses,
+};
 use crate::{
     operation::{ELEMENTS, KV, ROUTES, Route, with_operations},
     views,
@@ -46,7 +50,8 @@ macro_rules! define {
                     pages"),
             ),
             security(("token" = []), ()),
-            modifiers(&AddIntroduction, &AddEntryFields, &AddTokenScheme, &AddKeyInQuery, &AddHeadOperations, &AddCommonResponses),
+            modifiers(&AddIntroduction, &AddEntryFields, &DescribeRecordTypes, &AddTokenScheme, &AddKeyInQuery,
+                &AddHeadOperations, &AddExtraParameters, &AddCommonResponses),
         )]
         struct ApiDescription;
     };
@@ -67,6 +72,23 @@ impl Modify for AddIntroduction {
                 .trim_end()
                 .to_owned(),
         );
+    }
+}
+
+/// Describes the tag of `GroupRecord`, which has no field that could have a comment.
+struct DescribeRecordTypes;
+
+impl Modify for DescribeRecordTypes {
+    fn modify(&self, model: &mut Model) {
+        let record = model.components.as_mut().and_then(|all| all.schemas.get_mut("GroupRecord"));
+        let Some(RefOr::T(Schema::OneOf(record))) = record else { return };
+        for variant in &mut record.items {
+            if let RefOr::T(Schema::Object(variant)) = variant
+                && let Some(RefOr::T(Schema::Object(tag))) = variant.properties.get_mut("type")
+            {
+                tag.description = Some("The kind of record.".to_owned());
+            }
+        }
     }
 }
 

@@ -7,8 +7,18 @@ const follow = () => document.documentElement.classList.toggle("dark-mode", dark
 dark.addEventListener("change", follow);
 follow();
 
+// The first screen is for the main operations, so only the introduction's first paragraph is open.
+const spec = await shownSchema();
+spec.info.description = `${spec.info.description.replace("\n\n", "\n\n<details><summary>Conventions and errors</summary>\n\n")}\n\n</details>`;
+const main = ["put_value", "read_value", "read_range", "batch", "delete_value"];
+const rank = (item) => {
+  const index = main.indexOf(item.getIn(["operation", "operationId"]));
+  return index < 0 ? main.length : index;
+};
+
 SwaggerUIBundle({
-  spec: await shownSchema(),
+  spec,
+  operationsSorter: (one, other) => rank(one) - rank(other),
   dom_id: "#docs",
   deepLinking: true,
   docExpansion: "list",

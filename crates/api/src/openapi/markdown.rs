@@ -7,6 +7,8 @@
 // Unlike the `Value` of serde_json, this one keeps the order of fields.
 use yaml_serde::Value;
 
+use super::extra_parameters::EXTENSION;
+
 const OPERATION_MARKER: &str = "@operation ";
 /// The error statuses that the page lists once, instead of under each endpoint.
 const COMMON_ERRORS: [&str; 11] =
@@ -106,7 +108,8 @@ impl<'a> Endpoint<'a> {
                 link(original)
             );
         }
-        let parameters = items(&operation["parameters"]).map(|parameter| {
+        let parameters = items(&operation["parameters"]).chain(items(&operation[EXTENSION]));
+        let parameters = parameters.map(|parameter| {
             [
                 label(text(&parameter["name"]), parameter["required"] == true),
                 text(&parameter["in"]).to_owned(),

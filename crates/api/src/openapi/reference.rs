@@ -32,6 +32,29 @@ fn every_operation_has_an_example() {
 }
 
 #[test]
+fn every_parameter_body_schema_and_field_has_a_description() {
+    fn undescribed(path: &str, part: &serde_json::Value, missing: &mut Vec<String>) {
+        let (parent, name) = path.rsplit_once('/').unwrap();
+        let lists = ["/properties", "/parameters", "/x-parameters", "/components/schemas"];
+        let needs_one = name == "requestBody" || lists.iter().any(|list| parent.ends_with(list));
+        // The description of a nullable reference is on its first alternative.
+        let description = part.get("description").or_else(|| part.pointer("/oneOf/0/description"));
+        if needs_one && description.and_then(|text| text.as_str()).is_none_or(str::is_empty) {
+            missing.push(path.to_owned());
+        }
+        for (name, child) in part.as_object().into_iter().flatten() {
+            undescribed(&format!("{path}/{name}"), child, missing);
+        }
+        for (index, child) in part.as_array().into_iter().flatten().enumerate() {
+            undescribed(&format!("{path}/{index}"), child, missing);
+        }
+    }
+    let mut missing = Vec::new();
+    undescribed("/", &serde_json::to_value(ApiDescription::openapi()).unwrap(), &mut missing);
+    assert!(missing.is_empty(), "add a doc comment to each of {missing:#?}");
+}
+
+#[test]
 fn example_must_request_its_endpoint_and_show_output() {
     let document = document();
     let is_missing =

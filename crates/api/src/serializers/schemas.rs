@@ -23,6 +23,7 @@ pub(crate) use requests::*;
 /// A key with its value and metadata.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Entry {
+    /// The entry's key.
     #[schema(example = "user:1")]
     key: String,
     /// The value. Text is returned as a string. A JSON value is embedded as it was stored, and
@@ -44,6 +45,7 @@ pub(crate) struct Entry {
 /// `Prefer: return=minimal`, and when the response to a patch is replayed.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ListedEntry {
+    /// The entry's key.
     #[schema(example = "user:1")]
     key: String,
     /// The value, in the same format as in `Entry`.
@@ -83,7 +85,9 @@ pub(crate) struct Bytes(Vec<u8>);
 /// The result of a range delete.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct DeletedKeys {
+    /// The number of keys that this request deleted.
     deleted: u64,
+    /// Whether part of the range remains. If so, repeat the request with `next_cursor`.
     has_more: bool,
     /// The last key that was examined. Present only if `has_more` is true.
     #[schema(required = false, nullable = false)]
@@ -110,6 +114,7 @@ pub(crate) enum DoneItem {
 /// The result of a delete item.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct DeletedItem {
+    /// The item's key.
     key: String,
     /// Whether the key existed before the delete.
     deleted: bool,
@@ -118,13 +123,16 @@ pub(crate) struct DeletedItem {
 /// The result of a check item whose condition was met.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct CheckedItem {
+    /// The item's key.
     key: String,
+    /// Always true, because a failed check fails the whole batch.
     checked: bool,
 }
 
 /// A summary of a batch's result.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct MinimalAnswer {
+    /// The number of items in the batch.
     count: u64,
     /// The revision of the batch. Omitted if the batch changed nothing.
     #[schema(required = false, nullable = false)]
@@ -134,6 +142,7 @@ pub(crate) struct MinimalAnswer {
 /// The result of a restore.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct RestoreAnswer {
+    /// The number of restored entries.
     count: u64,
     /// The store's last applied revision after the restore.
     applied_revision: u64,
@@ -142,18 +151,22 @@ pub(crate) struct RestoreAnswer {
 /// The entry for each requested key in request order, or null if the key does not exist.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ManyAnswer {
+    /// One entry or null for each requested key.
     results: Vec<Option<Entry>>,
 }
 
 /// One page of a key listing.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Page {
+    /// The number of entries on this page, or the number counted with `count_only`.
     count: u64,
+    /// The entries in key order.
     results: Vec<ListedEntry>,
     /// With `delimiter`, the common prefixes of the grouped keys. Each prefix ends with the
     /// delimiter.
     #[schema(required = false, nullable = false)]
     prefixes: Option<Vec<String>>,
+    /// Whether to continue with `next_cursor`. A page can be short or empty although more follow.
     has_more: bool,
     /// The last key that was examined. Present only if `has_more` is true.
     #[schema(required = false, nullable = false)]
@@ -167,6 +180,7 @@ pub(crate) struct Page {
 /// One page of the change feed, in commit order.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Changes {
+    /// The changes, oldest first.
     changes: Vec<Change>,
     /// With `initial=true`, indicates that the client has now received all entries that existed
     /// when it started.
@@ -185,7 +199,9 @@ pub(crate) struct Changes {
 /// A change to one key.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Change {
+    /// The kind of change.
     r#type: ChangeType,
+    /// The key that changed.
     #[schema(example = "user:1")]
     key: String,
     /// The revision of the write that made the change. For an `expire`, the revision of the expired
@@ -196,8 +212,10 @@ pub(crate) struct Change {
     /// present only for a `put`.
     #[schema(example = "Ada", required = false)]
     value: Option<serde_json::Value>,
+    /// Present if the value is base64-encoded.
     #[schema(required = false, nullable = false)]
     encoding: Option<Encoding>,
+    /// The media type that the value was stored with, if any.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
     /// The URL of a large collection's elements. If it is present, `value` is only a placeholder.
@@ -205,21 +223,24 @@ pub(crate) struct Change {
     elements_url: Option<String>,
 }
 
+/// Whether a key was written, was deleted, or was removed because its TTL expired.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ChangeType {
     Put,
     Delete,
-    /// The entry was removed because its TTL expired.
     Expire,
 }
 
 /// An error response in the RFC 9457 problem details format.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Problem {
+    /// A stable identifier of the kind of error, which programs can compare.
     #[schema(example = "urn:kvstore:problem:bad-key")]
     r#type: String,
+    /// A short summary of the kind of error.
     title: String,
+    /// The HTTP status code of the response.
     status: u16,
     /// A human-readable explanation of what went wrong and what to do.
     detail: String,
@@ -246,6 +267,7 @@ pub(crate) struct Fault {
     /// A JSON pointer to the invalid part of the body.
     #[schema(example = "/items/3/ttl")]
     pointer: String,
+    /// The reason why that part is invalid.
     detail: String,
 }
 

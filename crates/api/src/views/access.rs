@@ -23,6 +23,7 @@ struct Access {
     token_required: bool,
     /// The caller's grants. A request is allowed if any grant allows it.
     grants: Vec<Grant>,
+    /// When the token expires. Omitted if it never does.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<String>,
     /// The token's rate limit, which each node enforces separately.

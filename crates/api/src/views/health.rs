@@ -27,7 +27,9 @@ pub(crate) struct Health {
     /// `storage.problem` describes.
     #[cfg_attr(test, schema(example = "healthy"))]
     status: &'static str,
+    /// The health of all nodes, as this node sees it.
     cluster: Cluster,
+    /// The state of this node's storage.
     storage: Storage,
     /// Omitted if no cache is configured.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,12 +50,17 @@ struct Cluster {
     /// Whether kvstore replicates the data. This is false with PostgreSQL because the database
     /// handles replication.
     replication_enabled: bool,
+    /// The number of nodes, including this one.
     total_nodes: u32,
+    /// The number of healthy nodes.
     healthy_nodes: u32,
+    /// The number of nodes that are not healthy.
     unhealthy_nodes: u32,
+    /// The number of nodes that must be available for writes.
     required_for_quorum: u32,
     /// Whether enough nodes are available. With PostgreSQL, one healthy node is enough.
     has_quorum: bool,
+    /// Whether this node can currently accept writes.
     can_accept_writes: bool,
     /// Whether the other nodes continue to serve requests if one node fails.
     automatic_failover_enabled: bool,
@@ -65,10 +72,10 @@ struct Cluster {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(example = "alone"))]
     role: Option<&'static str>,
-    /// This node's ID. This field and `term` are present only in a Raft cluster. `term` is the Raft
-    /// term, which increases with each election.
+    /// This node's ID. Present only in a Raft cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
+    /// The Raft term, which increases with each election. Present only in a Raft cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     term: Option<u64>,
     /// The number of additional nodes that can fail before writes become unavailable. Present only
@@ -167,20 +174,22 @@ impl Cluster {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Node {
+    /// The node's URL.
     url: String,
+    /// Whether the node is healthy.
     healthy: bool,
     /// One of the values of `storage.state`. For another node, it can also be `not_asked` (not
     /// probed yet), `silent` (not responding), or `foreign` (a different service or store
     /// responded). Other nodes are probed every two seconds.
     #[cfg_attr(test, schema(example = "ready"))]
     state: &'static str,
-    /// The node's role, with the same values as `cluster.role`. This field, `lag` (log entries that
-    /// the node has not applied yet) and `last_contact_ms` (time since its last response) are
-    /// present only in a Raft cluster.
+    /// The node's role, with the same values as `cluster.role`. Present only in a Raft cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     role: Option<&'static str>,
+    /// The number of log entries that the node has not applied yet. Present only in a Raft cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     lag: Option<u64>,
+    /// The time since the node last responded in milliseconds. Present only in a Raft cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_contact_ms: Option<u64>,
     /// Whether this node can reach the listed node. Present only in a Raft cluster.
@@ -227,8 +236,11 @@ struct Storage {
     clock_ahead_seconds: Option<i64>,
     /// The latency of a small test read in milliseconds, or null if the read failed.
     latency_ms: Option<f64>,
+    /// The revision of the last write that this node has applied.
     applied_revision: u64,
+    /// The free space on the disk of the data directory, or null on PostgreSQL.
     disk_free_bytes: Option<u64>,
+    /// The disk space that the data uses, or null if it is unknown.
     disk_used_bytes: Option<u64>,
 }
 

@@ -41,7 +41,9 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Index {
+    /// Always `kvstore`.
     name: &'static str,
+    /// The server's version.
     version: &'static str,
     /// The base URL of the API.
     api: String,

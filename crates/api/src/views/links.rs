@@ -57,7 +57,7 @@ struct Link {
     post,
     path = "/kv-store/v1/links/",
     tag = "access",
-    request_body(content = LinkBody, examples(
+    request_body(content = LinkBody, description = "The request to sign", examples(
         ("a_stream" = (summary = "A change feed for a web page", value = json!({ "path": "/kv-store/v1/changes/?prefix=todo:", "ttl": 3600 }))),
         ("download" = (summary = "A download with a file name", value = json!({ "path": "/kv-store/v1/kv/logo/?raw=true", "filename": "logo.png" }))),
     )),

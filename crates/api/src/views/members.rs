@@ -18,6 +18,7 @@ use crate::{
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Members {
+    /// All nodes of the cluster, including learners.
     members: Vec<ClusterMember>,
     /// Whether the responding node is in contact with a leader and a majority of the nodes.
     has_leader: bool,
@@ -35,6 +36,7 @@ struct ClusterMember {
     /// The node's unique ID. A replacement node has a different ID.
     #[cfg_attr(test, schema(example = "5ed9ed7b57ffa1c8"))]
     id: String,
+    /// The URL at which the other nodes reach this member.
     #[cfg_attr(test, schema(example = "http://n1:8000"))]
     url: String,
     /// `leader`, `follower`, or `learner`. A learner is still receiving data and cannot vote.
@@ -71,6 +73,7 @@ pub(crate) struct NewMember {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewLeader {
+    /// The node's ID, as the list of members shows it.
     #[cfg_attr(test, schema(example = "5ed9ed7b57ffa1c8"))]
     id: String,
 }
@@ -127,7 +130,7 @@ pub(crate) async fn read_members(
     post,
     path = "/kv-store/v1/cluster/members/",
     tag = "operation",
-    request_body(content = NewMember, examples(
+    request_body(content = NewMember, description = "The node to add", examples(
         ("added" = (summary = "Add a node", value = json!({ "url": "http://127.0.0.1:8004" }))),
     )),
     responses((status = 204, description = "The node is now a cluster member")),
@@ -186,8 +189,9 @@ pub(crate) async fn remove_member(
     post,
     path = "/kv-store/v1/cluster/leader/",
     tag = "operation",
-    request_body(content = NewLeader, examples(("chosen" = (summary = "Transfer leadership to a \
-        follower", value = json!({ "id": "5ed9ed7b57ffa1c8" }))))),
+    request_body(content = NewLeader, description = "The new leader", examples(
+        ("chosen" = (summary = "Transfer leadership to a follower", value = json!({ "id": "5ed9ed7b57ffa1c8" }))),
+    )),
     responses((status = 204, description = "The node is now the leader")),
 ))]
 pub(crate) async fn move_lead(

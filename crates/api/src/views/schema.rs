@@ -56,7 +56,6 @@ pub(crate) async fn schema(
     _: &RequestContext<'_>,
     request: Request,
 ) -> Result<Response, ApiProblem> {
-    // Declaring this parameter in the document would change the signatures of generated clients.
     let query = Query::parse(request.uri().query(), &["simplified"])?;
     let is_simplified = query.flag("simplified")?;
     let yaml =

@@ -32,6 +32,7 @@ const GRANTS_MAX: usize = 16;
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Tokens {
+    /// The tokens, without their secrets.
     tokens: Vec<Token>,
 }
 
@@ -39,6 +40,7 @@ struct Tokens {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Token {
+    /// The token's unique name.
     #[cfg_attr(test, schema(example = "metrics"))]
     name: String,
     /// The permissions of the first grant.
@@ -50,7 +52,9 @@ struct Token {
     /// The token's rate limit, which each node enforces separately.
     #[serde(skip_serializing_if = "Option::is_none")]
     requests_per_second: Option<u32>,
+    /// When the token was created.
     created_at: String,
+    /// When the token expires. Omitted if it never does.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<String>,
     /// The secret bearer token. It is returned only once, when the token is created.
@@ -195,7 +199,7 @@ pub(crate) async fn read_tokens(
     post,
     path = "/kv-store/v1/tokens/",
     tag = "access",
-    request_body(content = TokenBody, examples(
+    request_body(content = TokenBody, description = "The token's name and permissions", examples(
         ("of_an_app" = (summary = "A token for the `todo:` keys that expires after one day", value = json!({
             "name": "todo-app", "rights": ["read", "write"], "prefixes": ["todo:"], "ttl": 86400, "requests_per_second": 100,
         }))),

@@ -46,7 +46,9 @@ pub(crate) enum TextOrScore {
 /// One page of a collection.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct CollectionPage {
+    /// The key of the collection.
     key: String,
+    /// The type of the collection.
     r#type: CollectionType,
     /// The number of elements in the whole collection.
     length: u64,
@@ -55,6 +57,7 @@ pub(crate) struct CollectionPage {
     /// The highest ID that a stream has ever had. Other types do not have this field.
     #[schema(required = false, nullable = false)]
     last_id: Option<String>,
+    /// The elements on this page.
     elements: Vec<CollectionElement>,
     /// If a stream has had consumer groups, the cursor of the first page of those groups.
     #[schema(required = false, nullable = false)]
@@ -71,6 +74,7 @@ pub(crate) struct CollectionPage {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AppendBody {
+    /// The type of the collection. It must match the type of an existing collection.
     r#type: CollectionType,
     /// The elements to add. In a stream, the ID `*` lets the server assign the next ID.
     #[schema(max_items = 10_000)]
@@ -110,7 +114,9 @@ pub(crate) struct AppendBody {
 /// The result of an append.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct AppendedLength {
+    /// The key of the collection.
     key: String,
+    /// The type of the collection.
     r#type: CollectionType,
     /// The number of elements in the collection after the append.
     length: u64,
@@ -121,8 +127,40 @@ pub(crate) struct AppendedLength {
 #[derive(Serialize, ToSchema)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum GroupRecord {
-    Stream { entries_added: u64, max_deleted_entry_id: String },
-    Group { name: String, last_delivered_id: String, entries_read: Option<u64> },
-    Consumer { group: String, name: String, seen_time: u64, active_time: Option<u64> },
-    Pending { group: String, consumer: String, id: String, delivery_time: u64, deliveries: u64 },
+    Stream {
+        /// The number of entries that were ever added to the stream.
+        entries_added: u64,
+        /// The highest ID of a deleted entry.
+        max_deleted_entry_id: String,
+    },
+    Group {
+        /// The name of the group.
+        name: String,
+        /// The ID of the last entry that was delivered to the group.
+        last_delivered_id: String,
+        /// The number of entries that the group has read, or null if it is unknown.
+        entries_read: Option<u64>,
+    },
+    Consumer {
+        /// The name of the group.
+        group: String,
+        /// The name of the consumer.
+        name: String,
+        /// When the consumer last tried to read or claim entries.
+        seen_time: u64,
+        /// When the consumer last received entries, or null if it never has.
+        active_time: Option<u64>,
+    },
+    Pending {
+        /// The name of the group.
+        group: String,
+        /// The consumer that has not acknowledged the entry yet.
+        consumer: String,
+        /// The ID of the stream entry.
+        id: String,
+        /// When the entry was last delivered.
+        delivery_time: u64,
+        /// The number of times that the entry was delivered.
+        deliveries: u64,
+    },
 }

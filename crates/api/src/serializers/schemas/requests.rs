@@ -28,6 +28,7 @@ pub(crate) enum PatchBody {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MergeBody {
+    /// The fields to change. A null value removes the field.
     merge: MergePatch,
     /// The new TTL in seconds, or null to remove the expiry. If omitted, the expiry is unchanged.
     #[schema(minimum = 1, maximum = 315_360_000, required = false)]
@@ -65,6 +66,7 @@ pub(crate) struct PutBody {
     /// The value. A string is stored as text. Any other JSON value is stored as JSON, and its
     /// numbers keep their full precision.
     value: serde_json::Value,
+    /// Set to `base64` if `value` is binary data in base64.
     #[schema(required = false, nullable = false)]
     encoding: Option<Encoding>,
     /// The media type of the value.
@@ -122,6 +124,7 @@ pub(crate) enum KeepExpiry {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BatchItem {
+    /// The key to write, delete or check. A key can appear only once in a batch.
     #[schema(min_length = 1, max_length = 255, pattern = r"^[^\x00]+$")]
     key: String,
     /// The value. A string is stored as text. Any other JSON value is stored as JSON, and its
@@ -143,6 +146,7 @@ pub(crate) struct BatchItem {
     /// Set to true to check the item's condition without changing the key.
     #[schema(required = false, nullable = false)]
     check: Option<bool>,
+    /// Set to `base64` if `value` is binary data in base64.
     #[schema(required = false, nullable = false)]
     encoding: Option<Encoding>,
     /// The media type of the value.
@@ -193,6 +197,7 @@ pub(crate) enum RevisionOrTag {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BatchBody {
+    /// The operations, each on a different key.
     #[schema(min_items = 1, max_items = 10_000)]
     items: Vec<BatchItem>,
 }
@@ -205,6 +210,7 @@ pub(crate) struct RestoreBody {
     /// store, and then `applied_revision` from the previous response.
     #[schema(maximum = 9_007_199_254_740_992_i64)]
     if_applied_revision: u64,
+    /// The entries with their metadata, as an export contains them.
     #[schema(min_items = 1, max_items = 10_000)]
     items: Vec<Entry>,
 }
@@ -213,6 +219,7 @@ pub(crate) struct RestoreBody {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReadBody {
+    /// The keys, in the order in which their entries are returned.
     #[schema(max_items = 1_000)]
     keys: Vec<String>,
 }

@@ -76,7 +76,12 @@ fn try_out(
         browser.click(&format!("{block} .try-out__btn"));
     }
     for (name, value) in fields {
-        browser.paste_into(&format!("{block} tr[data-param-name='{name}'] input"), value);
+        let row = format!("{block} tr[data-param-name='{name}']");
+        if *value == "true" {
+            browser.click(&format!("{row} option[value='true']"));
+        } else {
+            browser.paste_into(&format!("{row} input"), value);
+        }
     }
     if let Some(body) = body {
         browser.paste_into(&format!("{block} textarea.body-param__text"), body);
@@ -166,6 +171,32 @@ fn swagger_ui_lists_all_operations_and_runs_them_with_a_token() {
     browser.set_color_scheme("dark");
     browser.run("scrollTo(0, 0)");
     browser.screenshot("swagger-dark");
+    drop(browser);
+    server.stop();
+}
+
+#[test]
+fn swagger_ui_opens_on_the_main_operations_and_can_try_raw_values() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start(dir.path(), &[]);
+    let browser = Browser::start();
+    browser.open(&format!("{}/kv-store/docs/", server.url));
+    browser.wait("Swagger UI", "document.querySelectorAll('.opblock').length > 0");
+    let first_screen = browser.run(
+        "return [...document.querySelectorAll('.opblock')].slice(0, 5)
+            .filter((block) => block.getBoundingClientRect().bottom <= 720)
+            .map((block) => block.id.replace('operations-values-', '')).join(' ')",
+    );
+    assert_eq!(first_screen, "put_value read_value read_range batch delete_value");
+
+    let document = r#"{"name": "Ada"}"#;
+    let raw = [("key", "user"), ("raw", "true")];
+    assert_eq!(try_out(&browser, "put_value", &raw, Some(document)), "201");
+    assert_eq!(try_out(&browser, "read_value", &raw, None), "200");
+    let shown = response_body(&browser, "read_value");
+    assert!(shown.contains(r#""name": "Ada""#) && !shown.contains("revision"), "{shown}");
+    assert_eq!(try_out(&browser, "delete_range", &[("key", "user")], None), "204");
+    assert_no_errors_or_external_requests(&browser, &server, "Swagger UI");
     drop(browser);
     server.stop();
 }
