@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use crate::{
     report,
+    results::{Cell, PartResults},
     rounds::{Contender, Rounds},
 };
 
@@ -21,24 +22,20 @@ const QUICK_ROUND: Duration = Duration::from_millis(10);
 #[derive(Debug, Args)]
 pub(crate) struct BenchSettings {
     /// Duration of a round
-    #[arg(long, value_name = "N", default_value_t = 0.5, value_parser = parse_factor)]
+    #[arg(long, value_name = "N", default_value_t = 4.0, value_parser = parse_factor)]
     seconds: f64,
 
-    /// Number of rounds per measurement, of which the median is reported
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    /// Number of rounds per measurement in each run
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
 
-    /// Multiply the data sizes of `collections`, `large`, `capped` and `archive` by this factor
+    /// Multiply the data sizes of `large` and `archive` by this factor
     #[arg(long, value_name = "N", default_value_t = 1.0, value_parser = parse_factor)]
     scale: f64,
 
     /// Only check that the benchmarks work, with little data and one very short round
     #[arg(long, conflicts_with_all = ["seconds", "rounds", "scale"])]
     quick: bool,
-
-    /// Draw peers.svg and load.svg in this directory
-    #[arg(long, value_name = "DIR")]
-    charts: Option<PathBuf>,
 
     /// Path of the kvstore binary [default: `kvstore` in the same directory as this program]
     #[arg(long, value_name = "PATH")]
@@ -51,12 +48,12 @@ pub(crate) struct Bench {
     pub(crate) round_time: Duration,
     pub(crate) is_quick: bool,
     scale: f64,
-    charts: Option<PathBuf>,
+    results: PartResults,
     dir: TempDir,
 }
 
 impl Bench {
-    pub(crate) fn new(settings: &BenchSettings) -> Result<Self> {
+    pub(crate) fn new(settings: &BenchSettings, results: &PartResults) -> Result<Self> {
         let sibling = std::env::current_exe()?.with_file_name("kvstore");
         let path = settings.server.as_ref().unwrap_or(&sibling);
         let binary = path.canonicalize().with_context(|| {
@@ -68,7 +65,6 @@ impl Bench {
             "{} is in memory, so syncs would cost nothing; set TMPDIR to a directory on a disk",
             std::env::temp_dir().display()
         );
-        settings.charts.iter().try_for_each(fs::create_dir_all)?;
         let round_time = Duration::from_secs_f64(settings.seconds);
         Ok(Self {
             binary,
@@ -76,7 +72,7 @@ impl Bench {
             round_time: if settings.quick { QUICK_ROUND } else { round_time },
             is_quick: settings.quick,
             scale: if settings.quick { 0.001 } else { settings.scale },
-            charts: settings.charts.clone(),
+            results: results.clone(),
             dir,
         })
     }
@@ -124,10 +120,19 @@ impl Bench {
         Rounds::run(contenders.into_iter().collect(), self.rounds, self.round_time)
     }
 
-    pub(crate) fn save_chart(&self, name: &str, svg: &str) -> Result<()> {
-        let Some(path) = self.charts.as_ref().map(|dir| dir.join(name)) else { return Ok(()) };
-        fs::write(&path, svg).with_context(|| format!("writing {}", path.display()))?;
-        report::paragraph(format!("The chart is in {}.", path.display()));
+    /// Prints a row, whose name must be unique within the part.
+    pub(crate) fn row(&self, name: &str, cells: impl Into<Vec<Cell>>) {
+        report::line(format!("| {name} | {} |", self.results.add(name, cells.into()).join(" | ")));
+    }
+
+    /// Compares two contenders, and prints a row with their rates and their ratio.
+    pub(crate) fn compare_and_print<'a>(
+        &self,
+        name: &str,
+        contenders: impl IntoIterator<Item = Contender<'a>>,
+    ) -> Result<()> {
+        let rounds = self.compare(contenders).with_context(|| name.to_owned())?;
+        self.row(name, rounds.comparison(0, 1));
         Ok(())
     }
 }

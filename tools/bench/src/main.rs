@@ -4,23 +4,24 @@
 //! on loopback, and sends them a `load` through their network interfaces.
 
 mod bench;
-mod charts;
 mod interrupt;
 mod load;
 mod parts;
 mod report;
+mod results;
 mod rounds;
 mod servers;
 
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::{
     bench::{Bench, BenchSettings},
     parts::BenchPart,
+    results::PartResults,
 };
 
 /// Benchmark kvstore against Valkey or Redis, Kvrocks, etcd and PostgreSQL on this machine
@@ -31,9 +32,12 @@ use crate::{
 #[derive(Debug, Parser)]
 #[command(version)]
 struct BenchCli {
-    /// The parts to run, separated by commas
-    #[arg(long, value_name = "PARTS", value_delimiter = ',', default_value = parts::DEFAULT)]
+    /// The parts to run, separated by commas [default: all]
+    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     only: Vec<BenchPart>,
+    /// Number of complete runs. The tables of each run include the rounds of the earlier runs
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
+    runs: u8,
     #[command(flatten)]
     settings: BenchSettings,
 }
@@ -53,17 +57,22 @@ fn run(cli: &BenchCli) -> Result<()> {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
-    Bench::new(&cli.settings)?.describe()?;
+    Bench::new(&cli.settings, &PartResults::default())?.describe()?;
+    let parts = if cli.only.is_empty() { BenchPart::value_variants() } else { &cli.only };
+    let parts: Vec<_> = parts.iter().map(|part| (part, PartResults::default())).collect();
     let mut failed = Vec::new();
-    for part in &cli.only {
-        report::paragraph(format!("## {part:?}"));
-        let started = std::time::Instant::now();
-        if let Err(error) = part.measure(&Bench::new(&cli.settings)?) {
-            interrupt::check()?;
-            report::paragraph(format!("**This part failed:** {error:#}"));
-            failed.push(format!("{part:?}"));
+    for run in 1..=cli.runs {
+        report::paragraph(format!("# After run {run} of {}", cli.runs));
+        for (part, results) in &parts {
+            report::paragraph(format!("## {part:?}"));
+            let started = std::time::Instant::now();
+            if let Err(error) = part.measure(&Bench::new(&cli.settings, results)?) {
+                interrupt::check()?;
+                report::paragraph(format!("**This part failed:** {error:#}"));
+                failed.push(format!("{part:?}"));
+            }
+            eprintln!("\n{part:?} took {:.1?}.", started.elapsed());
         }
-        eprintln!("\n{part:?} took {:.1?}.", started.elapsed());
     }
     ensure!(failed.is_empty(), "these parts failed: {}", failed.join(", "));
     Ok(())

@@ -21,20 +21,17 @@ pub(crate) fn table(columns: &str) {
     paragraph(format!("| {columns} |\n{}|", "|---".repeat(columns.split('|').count())));
 }
 
-pub(crate) fn row(name: &str, figures: &[f64]) {
-    let cells: Vec<_> = figures.iter().copied().map(figure).collect();
-    line(format!("| {name} | {} |", cells.join(" | ")));
-}
-
-/// Formats a number. NaN stands for a figure that was not measured, and leaves its cell empty.
+/// Rounds a number to two significant digits. NaN stands for a figure that was not measured.
 pub(crate) fn figure(number: f64) -> String {
-    if !number.is_finite() {
+    let scientific = format!("{number:.1e}");
+    let exponent = scientific.split_once('e').and_then(|(_, digits)| digits.parse::<i32>().ok());
+    let (Some(exponent), Ok(rounded)) = (exponent, scientific.parse::<f64>()) else {
         return String::new();
+    };
+    if let Ok(decimals @ 1..) = usize::try_from(1 - exponent) {
+        return format!("{rounded:.decimals$}");
     }
-    if number < 10.0 {
-        return format!("{number:.2}");
-    }
-    let mut text = format!("{number:.0}");
+    let mut text = format!("{rounded:.0}");
     for position in (1..text.len().saturating_sub(2)).rev().step_by(3) {
         text.insert(position, ',');
     }
@@ -46,8 +43,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_formatted_as_in_the_manual() {
-        let numbers = [f64::NAN, 0.604, 14.2, 999.0, 999.6, 123_456.0, 1_234_567.0];
-        assert_eq!(numbers.map(figure), ["", "0.60", "14", "999", "1,000", "123,456", "1,234,567"]);
+    fn figures_have_two_significant_digits() {
+        let small = [f64::NAN, 0.0234, 0.604, 0.996, 5.64, 9.96];
+        assert_eq!(small.map(figure), ["", "0.023", "0.60", "1.0", "5.6", "10"]);
+        let large = [14.2, 994.0, 996.0, 123_456.0, 1_264_567.0];
+        assert_eq!(large.map(figure), ["14", "990", "1,000", "120,000", "1,300,000"]);
     }
 }

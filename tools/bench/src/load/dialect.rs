@@ -1,6 +1,6 @@
 //! Expresses the same key-value workloads for kvstore's REST API, Redis and etcd's JSON gateway.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use super::{replies::WireProtocol, spec::LoadSpec};
 
@@ -21,11 +21,9 @@ pub(crate) enum Dialect {
 pub(crate) enum KeyWorkload {
     Get,
     Put,
-    /// This many reads for each write, on Zipfian keys.
-    Mix(usize),
     /// Writes batches of this many items, which cover all keys before they repeat one.
     Batch(u64),
-    /// Lists 100 entries.
+    /// Reads a range of 100 entries. Redis has no ranges, so it reads 100 keys by name.
     List,
 }
 
@@ -38,14 +36,10 @@ impl Dialect {
     ) -> Result<LoadSpec> {
         let protocol = if self == Self::Redis { WireProtocol::Redis } else { WireProtocol::Http };
         let value = self.value(value_bytes);
-        let templates = match workload {
-            KeyWorkload::Get => vec![self.get(&self.key("any", keys))],
-            KeyWorkload::Put => vec![self.put(&self.key("any", keys), &value)],
-            KeyWorkload::List => vec![self.list(&self.key("any", keys - 100))?],
-            KeyWorkload::Mix(reads) => {
-                let key = self.key("zipf", keys);
-                [vec![self.get(&key); reads], vec![self.put(&key, &value)]].concat()
-            }
+        let template = match workload {
+            KeyWorkload::Get => self.get(&self.key("any", keys)),
+            KeyWorkload::Put => self.put(&self.key("any", keys), &value),
+            KeyWorkload::List => self.list(&self.key("any", keys - 100)),
             KeyWorkload::Batch(items) => {
                 let items = if self == Self::Etcd { items.min(ETCD_BATCH_MAX) } else { items };
                 let batch = self.batch(&self.key("each", keys), &value, items.try_into()?);
@@ -53,7 +47,7 @@ impl Dialect {
                 return Ok(load.connections(BATCH_CONNECTIONS).weight(items as f64));
             }
         };
-        LoadSpec::new(protocol, &templates)
+        LoadSpec::new(protocol, &[template])
     }
 
     /// Returns the templates of a read and a write of one key.
@@ -95,14 +89,14 @@ impl Dialect {
         }
     }
 
-    fn list(self, key: &str) -> Result<String> {
-        Ok(match self {
+    fn list(self, key: &str) -> String {
+        match self {
             Self::Rest => format!("GET {BASE}/kv/?start={key}&limit=100"),
-            Self::Redis => bail!("Redis cannot list a range of keys"),
+            Self::Redis => format!("MGET{}", format!(" {key}").repeat(100)),
             Self::Etcd => {
                 format!(r#"POST /v3/kv/range {{"key":"{key}","range_end":"AA==","limit":100}}"#)
             }
-        })
+        }
     }
 
     fn batch(self, key: &str, value: &str, items: usize) -> String {

@@ -36,8 +36,6 @@ pub(crate) enum RunLimit<'a> {
 pub(crate) struct LoadSample {
     pub(crate) rate: f64,
     pub(crate) latencies_us: Histogram<u64>,
-    /// The server's CPU seconds per operation.
-    pub(crate) cpu: f64,
 }
 
 struct LoadConnection {
@@ -121,7 +119,7 @@ pub(crate) fn connect(port: u16) -> Result<TcpStream> {
 
 impl LoadSample {
     pub(crate) fn with_rate(rate: f64) -> Result<Self> {
-        Ok(Self { rate, latencies_us: Histogram::new(3)?, cpu: f64::NAN })
+        Ok(Self { rate, latencies_us: Histogram::new(3)? })
     }
 
     pub(crate) fn latency_ms(&self, percentile: f64) -> f64 {
@@ -157,13 +155,9 @@ impl LoadConnection {
         let now = Instant::now();
         let mut rest = self.input.as_slice();
         while let Some(length) = load.protocol.reply_length(rest)? {
-            let (reply, next) = rest.split_at(length);
-            rest = next;
+            rest = rest.split_at(length).1;
             let mut operation = self.pending.pop_front().context("a reply has no request")?;
-            if let Some(request) = (load.follow_up)(reply)? {
-                self.output.extend(request);
-                self.pending.push_back(operation);
-            } else if operation.replies > 1 {
+            if operation.replies > 1 {
                 operation.replies -= 1;
                 self.pending.push_front(operation);
             } else {

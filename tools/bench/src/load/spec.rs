@@ -7,9 +7,6 @@ use super::{
     template::{Draws, TextTemplate},
 };
 
-/// Inspects a reply, and returns another request if the operation needs one.
-type FollowUp = fn(&[u8]) -> Result<Option<Vec<u8>>>;
-
 #[derive(Clone)]
 pub(crate) struct LoadSpec {
     pub(crate) protocol: WireProtocol,
@@ -17,7 +14,6 @@ pub(crate) struct LoadSpec {
     pub(super) pipeline: usize,
     pub(super) weight: f64,
     pub(super) fixed_rate: Option<f64>,
-    pub(super) follow_up: FollowUp,
     operations: Vec<OperationTemplate>,
     draws: Draws,
     scratch: Vec<u8>,
@@ -48,7 +44,6 @@ impl LoadSpec {
             pipeline: 1,
             weight: 1.0,
             fixed_rate: None,
-            follow_up: |_| Ok(None),
             operations: templates.iter().map(|text| parse(text.as_ref())).collect::<Result<_>>()?,
             draws: Draws::new(),
             scratch: Vec::new(),
@@ -77,10 +72,6 @@ impl LoadSpec {
     /// Sends this many operations per second, instead of as many as possible.
     pub(crate) fn fixed_rate(self, rate: f64) -> Self {
         Self { fixed_rate: Some(rate), ..self }
-    }
-
-    pub(crate) fn follow_up(self, follow_up: FollowUp) -> Self {
-        Self { follow_up, ..self }
     }
 
     /// Appends the next operation, and returns the number of replies that it gets.

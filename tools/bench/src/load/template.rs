@@ -5,7 +5,6 @@
 //! | `<any:N>` | A random number below N |
 //! | `<same:N>` | A random number below N that stays the same within one operation |
 //! | `<each:N>` | Every number below N in turn, in scattered order |
-//! | `<zipf:N>` | A number below N, of which a few are much more frequent than the others |
 //! | `<text:N>` | N random letters and digits |
 //! | `<now>` | The result of [`now_micros`] |
 //!
@@ -114,8 +113,6 @@ fn parse_placeholder(text: &str) -> Result<TemplatePiece> {
             draws.position = (draws.position + STRIDE) % limit;
             draws.position
         },
-        // A log-uniform rank approximates Zipf's law with an exponent of 1.
-        "zipf" => |draws, limit| (limit as f64).powf(draws.random.random()) as u64 * STRIDE % limit,
         "now" => |_, _| now_micros(),
         _ => bail!("unknown placeholder <{text}>"),
     };

@@ -20,7 +20,7 @@ use crate::{
     interrupt,
     load::{BASE, Dialect, KeyWorkload, RunLimit, WireProtocol},
     report::{self, figure},
-    rounds::Rounds,
+    results::Cell,
     servers::{BenchServer, http, kvstore},
 };
 
@@ -48,18 +48,16 @@ fn throughput(bench: &Bench) -> Result<()> {
     with.fill(keys, 100)?;
     without.fill(keys, 100)?;
     with.turn(|| wait_until_archived(&with))?;
+    let load = Dialect::Rest.load(KeyWorkload::Put, keys, 100)?;
+    let rounds = bench.compare([with.contender(load.clone()), without.contender(load)])?;
     report::table("Workload | With an archive ÷ without");
-    for (name, workload) in [("GET", KeyWorkload::Get), ("PUT", KeyWorkload::Put)] {
-        let load = Dialect::Rest.load(workload, keys, 100)?;
-        let contenders = vec![with.contender(load.clone()), without.contender(load)];
-        report::row(name, &[Rounds::run(contenders, bench.rounds, bench.round_time * 2)?.ratio(1)]);
-    }
+    bench.row("PUT", [rounds.ratio(0, 1)]);
     Ok(())
 }
 
 fn restores(bench: &Bench) -> Result<()> {
     let entries = bench.scaled(500_000);
-    let writes = bench.scaled(900_000);
+    let writes = bench.scaled(300_000);
     let mut launch = kvstore::configure(bench, &[(CHANGES_KEPT_MB, "1")])?;
     let server = kvstore::start([launch.clone()])?;
     server.fill(entries, 1_000)?;
@@ -94,9 +92,9 @@ fn restores(bench: &Bench) -> Result<()> {
         figure(writes as f64),
         download(&moto, &bucket, &directory)?
     ));
-    report::table("Source | Time (s) | Relative to the baseline");
+    report::table("Source | Time (s)");
     let baseline = time_restore(&launch, &mut copy(&files, &launch.data_dir))?;
-    report::row("Baseline", &[baseline, f64::NAN]);
+    bench.row("Baseline", [Cell::Range(vec![baseline])]);
     for (name, source) in [
         ("Archive in a directory", directory.as_os_str()),
         ("Archive in S3 (moto on loopback)", OsStr::new(&location)),
@@ -104,7 +102,7 @@ fn restores(bench: &Bench) -> Result<()> {
         let mut restore = launch.command().into_std();
         restore.arg("restore").arg(source).arg("--data-dir").arg(&launch.data_dir);
         let seconds = time_restore(&launch, restore.envs(&launch.environment))?;
-        report::row(name, &[seconds, seconds / baseline]);
+        bench.row(name, [Cell::Range(vec![seconds])]);
     }
     Ok(())
 }

@@ -20,10 +20,6 @@ use crate::{
     servers::{kvstore, peers},
 };
 
-/// Each row is a method and its number of concurrent callers.
-const THREAD_ROWS: [(&str, u8); 3] = [("get", 1), ("get", 32), ("put", 1)];
-const TASK_ROWS: [(&str, u8); 3] = [("get", 1), ("get", 50), ("put", 50)];
-
 pub(super) fn measure(bench: &Bench) -> Result<()> {
     let assets = Path::new(env!("CARGO_MANIFEST_DIR")).join("assets");
     let python = |mode: &str| -> Result<Command> {
@@ -42,12 +38,12 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
     let valkey = peers::valkey(bench, &[])?;
     let ports = [single.port(WireProtocol::Http)?, valkey.port(WireProtocol::Redis)?];
 
-    report::table("Client, method, callers | Ours | Plain HTTP | Redis client | ÷ HTTP | ÷ Redis");
+    report::table("Client, method, callers | Calls/s | ÷ plain HTTP | ÷ Redis client");
     for (name, mut command, rows) in [
-        ("Python", python("threads")?, THREAD_ROWS),
-        ("asyncio", python("asyncio")?, TASK_ROWS),
-        ("Node.js", node("node")?, TASK_ROWS),
-        ("fetch", node("kvstore")?, TASK_ROWS),
+        ("Python", python("threads")?, &[("get", 1)][..]),
+        ("asyncio", python("asyncio")?, &[("get", 50)]),
+        ("Node.js", node("node")?, &[("get", 50), ("put", 50)]),
+        ("fetch", node("kvstore")?, &[("put", 50)]),
     ] {
         command.args(ports.map(|port| port.to_string())).stdin(Stdio::piped());
         let program = &LoadProgram(RefCell::new(command.stdout(Stdio::piped()).spawn()?));
@@ -57,9 +53,8 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
                 let load = format!("{library} {method} {callers}");
                 Box::new(move |time| server.turn(|| program.run(&load, time)))
             }))?;
-            let figures =
-                [rounds.rate(0), rounds.rate(1), rounds.rate(2), rounds.ratio(1), rounds.ratio(2)];
-            report::row(&format!("{name}, {method}, {callers}"), &figures);
+            let cells = [rounds.rate(0), rounds.ratio(0, 1), rounds.ratio(0, 2)];
+            bench.row(&format!("{name}, {method}, {callers}"), cells);
         }
     }
     Ok(())

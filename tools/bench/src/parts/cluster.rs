@@ -1,6 +1,6 @@
 //! Compares three kvstore nodes with three etcd members.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 
 use crate::{
     bench::Bench,
@@ -27,7 +27,7 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
                 load::run(&mut load, &[find_port(cluster, on_leader)?], RunLimit::Time(time))
             }));
         }
-        bench.compare(contenders).context(name)?.print(name);
+        bench.compare_and_print(name, contenders)?;
     }
     Ok(())
 }

@@ -7,14 +7,12 @@ use crate::{
     bench::Bench,
     load::{self, BASE, Dialect, KeyWorkload, LoadSample, LoadSpec, RunLimit, WireProtocol},
     report,
+    results::Cell,
     servers::{BenchServer, kvstore, peers},
 };
 
-const COLUMNS: &str = "Bulk requests/s | p99 of GET (ms) | p99 of PUT (ms)";
 /// Each probe has enough connections to keep its rate while replies take a second.
 const PROBE_RATE: u8 = 100;
-/// A p99 needs more requests than one round has, so a job runs this many times as long as all rounds.
-const DURATION_FACTOR: u32 = 2;
 
 pub(super) fn measure(bench: &Bench) -> Result<()> {
     let (keys, items) = (bench.count(300_000), bench.count(10_000));
@@ -26,38 +24,26 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
     let value = format!("<text:{}>", bench.count(800_000)).repeat(5);
     let upload =
         format!(r#"PUT {BASE}/kv/file:<any:20>/ {{"value":"{value}"}} Prefer: return=minimal"#);
-    let jobs = [
-        ("batches", batches(Dialect::Rest)?),
-        ("ranges", http(range)?.connections(8)),
-        ("4 MB values", http(upload)?.connections(4)),
-    ];
-    let measure_all = |name: &str, server: &BenchServer, port| -> Result<()> {
-        server.fill(keys, 100)?;
-        for (job, load) in &jobs {
-            measure_job(bench, &format!("{name}, {job}"), server, port, load.clone())?;
-        }
-        Ok(())
+    let rest_batches = batches(Dialect::Rest)?;
+    let filled = |server: BenchServer| server.fill(keys, 100).map(|_| server);
+    let on_first_node = |name: &str, server: &BenchServer, job: LoadSpec| {
+        measure_job(bench, name, server, server.port(job.protocol)?, job)
     };
-    report::table(&format!("Deployment and bulk job | {COLUMNS}"));
-    let single = kvstore::single(bench, &[])?;
-    measure_all("Single node", &single, single.port(WireProtocol::Http)?)?;
-    let cluster = kvstore::cluster(bench)?;
-    measure_all("Follower", &cluster, find_port(&cluster, false)?)?;
+
+    report::table("Server and bulk job | Bulk requests/s | p99 of reads (ms) | p99 of writes (ms)");
+    let single = filled(kvstore::single(bench, &[])?)?;
+    on_first_node("Single node, ranges", &single, http(range)?.connections(8))?;
+    on_first_node("Single node, batches", &single, rest_batches.clone())?;
+    on_first_node("Single node, 4 MB values", &single, http(upload)?.connections(4))?;
+    let valkey = filled(peers::valkey(bench, &[])?)?;
+    on_first_node(&format!("{}, batches", valkey.name), &valkey, batches(Dialect::Redis)?)?;
+    let cluster = filled(kvstore::cluster(bench)?)?;
+    let follower = find_port(&cluster, false)?;
+    measure_job(bench, "Cluster follower, batches", &cluster, follower, rest_batches.clone())?;
     drop(cluster);
     let postgres = kvstore::database_server()?;
-    let node = kvstore::on_postgres(bench, &postgres.create_database()?, 1, &[])?;
-    measure_all("PostgreSQL", &node, node.port(WireProtocol::Http)?)?;
-    drop((node, postgres));
-
-    let mut servers = vec![kvstore::single(bench, &[])?, peers::valkey(bench, &[])?];
-    servers.extend(peers::kvrocks(bench, 128)?);
-    report::table(&format!("Server under MSET | {}", COLUMNS.replace("PUT", "SET")));
-    for server in &servers {
-        server.fill(keys, 100)?;
-        let port = server.port(WireProtocol::Redis)?;
-        measure_job(bench, server.name, server, port, batches(Dialect::Redis)?)?;
-    }
-    Ok(())
+    let node = filled(kvstore::on_postgres(bench, &postgres.create_database()?, 1, &[])?)?;
+    on_first_node("PostgreSQL node, batches", &node, rest_batches)
 }
 
 fn measure_job(
@@ -76,14 +62,15 @@ fn measure_job(
         let load = LoadSpec::new(job.protocol, &[template])?;
         Ok(load.connections(PROBE_RATE.into()).fixed_rate(PROBE_RATE.into()))
     });
-    let time = RunLimit::Time(bench.round_time * u32::from(bench.rounds) * DURATION_FACTOR);
-    let mut probes = [LoadSample::with_rate(0.0)?, LoadSample::with_rate(0.0)?];
     let (get, mut put) = (get?, put?);
+    // The job runs without a break for the time of all rounds, because a p99 needs many requests.
+    let time = RunLimit::Time(bench.round_time * u32::from(bench.rounds));
+    let mut probes = [LoadSample::with_rate(0.0)?, LoadSample::with_rate(0.0)?];
     let sample = server.turn(|| {
         load::run(&mut put, &[port], RunLimit::Count(1))?;
         load::with_probes(port, [get, put], &mut probes, || load::run(&mut job, &[port], time))
     });
-    let [get, put] = probes.map(|probe| probe.latency_ms(99.0));
-    report::row(name, &[sample.context(name.to_owned())?.rate, get, put]);
+    let [get, put] = probes.map(|probe| Cell::Range(vec![probe.latency_ms(99.0)]));
+    bench.row(name, [Cell::Median(vec![sample.context(name.to_owned())?.rate]), get, put]);
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! Compares a PostgreSQL node with pgbench, which sends the statements that an application would
-//! use without kvstore. It also compares nodes with and without the Redis cache.
+//! use without kvstore. Other nodes show the effect of the Redis cache and of the change feed.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use crate::{
     bench::{Bench, output_of},
     load::{
         Dialect,
-        KeyWorkload::{Batch, Get, List, Mix, Put},
-        LoadSample, RunLimit,
+        KeyWorkload::{Get, List, Put},
+        LoadSample,
     },
     report,
     rounds::Contender,
@@ -28,7 +28,17 @@ const KEY: &str = "'key:' || lpad(:n::text, 12, '0')";
 pub(super) fn measure(bench: &Bench) -> Result<()> {
     let keys = bench.count(100_000);
     let postgres = kvstore::database_server()?;
-    let node = start_node(bench, &postgres, keys, &[])?;
+    let cache = RedisServer::start(&[])?;
+    // With a short log, the rounds pay for trimming it, as a long-running store does.
+    let short_log = ("KVSTORE_CHANGES_KEPT_MB", "1");
+    let nodes = [
+        ("", start_node(bench, &postgres, keys, "on", &[short_log])?),
+        (
+            ", with the cache",
+            start_node(bench, &postgres, keys, "on", &[short_log, ("REDIS_URL", &cache.url())])?,
+        ),
+        (", without the change feed", start_node(bench, &postgres, keys, "off", &[])?),
+    ];
     let value = "x".repeat(100);
     let rows = format!(
         "INSERT INTO plain SELECT 'key:' || lpad((n - 1)::text, 12, '0'), '{value}', 1, now() \
@@ -44,36 +54,19 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
          value = excluded.value, version = plain.version + 1, updated_at = excluded.updated_at"
     );
     report::table("Workload | kvstore | pgbench | kvstore ÷ pgbench");
-    for (name, workload, keys, statement) in [
-        ("GET, random keys", Get, keys, Some(&select)),
-        ("Listing of 100 entries", List, keys, Some(&list)),
-        ("PUT, random keys", Put, keys, Some(&upsert)),
-        ("PUT, one hot key", Put, 1, Some(&upsert)),
-        ("Items in batch writes", Batch(bench.count(1_000)), keys, None),
-    ] {
-        let mut contenders = vec![node.contender(Dialect::Rest.load(workload, keys, 100)?)];
-        contenders.extend(statement.map(|sql| pgbench(bench, &postgres, sql, keys)).transpose()?);
-        bench.compare(contenders).context(name)?.print(name);
-    }
-    drop(node);
-    compare_cache(bench, &postgres, keys)
-}
-
-fn compare_cache(bench: &Bench, postgres: &PostgresServer, keys: u64) -> Result<()> {
-    let cache = RedisServer::start(&[])?;
-    let cached = start_node(bench, postgres, keys, &[("REDIS_URL", &cache.url())])?;
-    let uncached = start_node(bench, postgres, keys, &[])?;
-    let hot_keys = keys / 10;
-    cached.run(&mut Dialect::Rest.load(Get, hot_keys, 100)?, RunLimit::Count(hot_keys * 10))?;
-    report::table("Workload | With the cache | With ÷ without");
-    for (name, workload, keys) in [
-        ("GET, 10,000 cached keys", Get, hot_keys),
-        ("95% GET, 5% PUT", Mix(19), keys),
-        ("PUT, random keys", Put, keys),
+    for (name, workload, keys, statement, variants) in [
+        ("GET of 10,000 hot keys", Get, keys / 10, &select, 2),
+        ("Ranges of 100 entries", List, keys, &list, 1),
+        ("PUT", Put, keys, &upsert, 3),
     ] {
         let load = Dialect::Rest.load(workload, keys, 100)?;
-        let rounds = bench.compare([cached.contender(load.clone()), uncached.contender(load)])?;
-        report::row(name, &[rounds.rate(0), rounds.ratio(1)]);
+        let nodes = nodes.iter().take(variants);
+        let ours = nodes.clone().map(|(_, node)| node.contender(load.clone()));
+        let contenders = std::iter::once(pgbench(bench, &postgres, statement, keys)?).chain(ours);
+        let rounds = bench.compare(contenders).context(name)?;
+        for (ours, (variant, _)) in (1..).zip(nodes) {
+            bench.row(&format!("{name}{variant}"), rounds.comparison(ours, 0));
+        }
     }
     Ok(())
 }
@@ -82,9 +75,13 @@ fn start_node(
     bench: &Bench,
     postgres: &PostgresServer,
     keys: u64,
+    changes: &str,
     settings: ServerVariables,
 ) -> Result<BenchServer> {
     let url = postgres.create_database()?;
+    let mut migrate = kvstore::configure(bench, &[])?.command().into_std();
+    migrate.args(["migrate", "--storage", "postgres", "--database-url", &url]);
+    output_of(migrate.args(["--changes", changes]))?;
     let node = kvstore::on_postgres(bench, &url, 1, settings)?;
     node.fill(keys, 100)?;
     postgres.sql(&url, "VACUUM ANALYZE kv")?;

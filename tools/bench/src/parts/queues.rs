@@ -18,51 +18,37 @@ const JOB_SCRIPT: &str = include_str!("../../assets/queue_job.lua");
 const JOB_KEYS: &str = "wait active completed delayed stalled marker events meta counter";
 /// After this many calls, the script's queues are full, and every second call finishes a job.
 const JOB_WARM_UP_CALLS: u64 = 300;
-/// A member has two random numbers, so a repeated member is practically impossible.
-const NEW_MEMBER: &str = " <any:2000000000> <any:2000000000:12>:<any:2000000000:12>";
 
 pub(super) fn measure(bench: &Bench) -> Result<()> {
     let packages = report::optional("BullMQ", installed_packages("queues-node"));
     let valkey = peers::valkey(bench, &[])?;
     let single = kvstore::single(bench, &[])?;
-    let script = valkey.load_script(JOB_SCRIPT)?;
-    let job = format!("EVALSHA {script} 9 {JOB_KEYS} <text:100> 1800000000000");
-    let lpush = LoadSpec::redis("LPUSH queue <text:100>")?;
-    let compare = |server: &BenchServer, load: LoadSpec| {
-        bench.compare([server.contender(load.clone()), valkey.contender(load)])
-    };
-    let compare_jobs = |server: &BenchServer| {
-        server.load_script(JOB_SCRIPT)?;
-        server.repeat(&job, JOB_WARM_UP_CALLS)?;
-        compare(server, LoadSpec::redis(&job)?.weight(0.5))
-    };
-
     report::table(&format!("Workload | kvstore | {0} | kvstore ÷ {0}", valkey.name));
-    compare(&single, lpush.clone().connections(1))?.print("LPUSH, one connection");
-    compare(&single, lpush.clone())?.print("LPUSH");
-    for server in [&single, &valkey] {
-        server.repeat(&format!("ZADD scores{}", NEW_MEMBER.repeat(10)), bench.count(10_000))?;
-    }
-    compare(&single, LoadSpec::redis(format!("ZADD scores{NEW_MEMBER}"))?)?.print("ZADD");
-    compare_jobs(&single)?.print("Simulated jobs");
     if let Some(packages) = packages {
         let contenders = [bullmq(bench, &single, &packages)?, bullmq(bench, &valkey, &packages)?];
-        bench.compare(contenders)?.print("BullMQ jobs");
+        bench.compare_and_print("BullMQ jobs, single node", contenders)?;
     }
 
-    let deployment = |name: &str, server: BenchServer| -> Result<()> {
-        let rows = [
-            ("LPUSH", compare(&server, lpush.clone())?),
-            ("Simulated jobs", compare_jobs(&server)?),
-        ];
-        for (load, rounds) in rows {
-            report::row(&format!("{load}, {name}"), &[rounds.rate(0), f64::NAN, rounds.ratio(1)]);
-        }
-        Ok(())
-    };
-    deployment("three-node cluster", kvstore::cluster(bench)?)?;
+    let cluster = kvstore::cluster(bench)?;
     let postgres = kvstore::database_server()?;
-    deployment("PostgreSQL", kvstore::on_postgres(bench, &postgres.create_database()?, 1, &[])?)
+    let node = kvstore::on_postgres(bench, &postgres.create_database()?, 1, &[])?;
+    let servers = [&valkey, &single, &cluster, &node];
+    let script = valkey.load_script(JOB_SCRIPT)?;
+    let job = format!("EVALSHA {script} 9 {JOB_KEYS} <text:100> 1800000000000");
+    for server in servers {
+        server.load_script(JOB_SCRIPT)?;
+        server.repeat(&job, JOB_WARM_UP_CALLS)?;
+    }
+    for (name, load) in [
+        ("LPUSH", LoadSpec::redis("LPUSH queue <text:100>")?),
+        ("Simulated jobs", LoadSpec::redis(&job)?.weight(0.5)),
+    ] {
+        let rounds = bench.compare(servers.map(|server| server.contender(load.clone())))?;
+        for (ours, deployment) in (1..).zip(["single node", "cluster", "PostgreSQL"]) {
+            bench.row(&format!("{name}, {deployment}"), rounds.comparison(ours, 0));
+        }
+    }
+    Ok(())
 }
 
 /// Starts a queue and a worker in Node.js. They wait while their server is paused.

@@ -1,19 +1,16 @@
-//! Creates a Linux cgroup (version 1 or 2) for a server under test, with a memory limit and an
-//! optional limit on disk read IOPS. The cgroup is removed on drop, so its processes must have
-//! exited by then.
+//! Creates a Linux cgroup (version 1 or 2) that limits the memory of a server under test. The cgroup
+//! is removed on drop, so its processes must have exited by then.
 
 use std::{
     ffi::OsString,
     fs,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 
 const ROOT: &str = "/sys/fs/cgroup";
 const MEMBERSHIPS: &str = "/proc/self/cgroup";
-const BLKIO_READS: &str = "blkio.throttle.read_iops_device";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CgroupVersion {
@@ -26,32 +23,18 @@ enum CgroupVersion {
 pub(crate) struct Cgroup {
     version: CgroupVersion,
     dir: PathBuf,
-    /// The I/O controller, or the error from setting it up. The error is reported only if a read
-    /// limit is requested.
-    disk: Result<IoController>,
-}
-
-/// The I/O controller of the cgroup.
-#[derive(Debug)]
-struct IoController {
-    /// The cgroup's directory for this controller. In version 1, each controller has a separate
-    /// hierarchy.
-    dir: PathBuf,
-    /// The device number, as `major:minor`.
-    device: String,
 }
 
 impl Cgroup {
-    /// Creates a cgroup with the given memory limit. Reads can later be limited on the disk that
-    /// contains `directory`.
+    /// Creates a cgroup with the given memory limit.
     ///
     /// # Errors
     /// Fails if the memory controller is missing or not writable.
-    pub(crate) fn create(name: &str, limit_bytes: u64, directory: &Path) -> Result<Self> {
+    pub(crate) fn create(name: &str, limit_bytes: u64) -> Result<Self> {
         let (version, parent) = find_controller("memory", "memory.limit_in_bytes")?;
-        let name = format!("kvstore-bench-{}-{name}", std::process::id());
-        let dir = create_cgroup_dir(&parent, &name)?;
-        let group = Self { version, disk: IoController::new(directory, &name, version, &dir), dir };
+        let dir = parent.join(format!("kvstore-bench-{}-{name}", std::process::id()));
+        fs::create_dir(&dir).with_context(|| format!("creating the cgroup {}", dir.display()))?;
+        let group = Self { version, dir };
         match version {
             CgroupVersion::One => {
                 group.write("memory.limit_in_bytes", &limit_bytes.to_string())?;
@@ -66,39 +49,11 @@ impl Cgroup {
         Ok(group)
     }
 
-    /// Limits the read IOPS of the processes in the cgroup. `None` removes the limit.
-    ///
-    /// # Errors
-    /// Fails if the I/O controller is missing or not writable.
-    pub(crate) fn limit_disk_reads(&self, per_second: Option<u64>) -> Result<()> {
-        let IoController { dir, device } =
-            self.disk.as_ref().map_err(|error| anyhow!("{error:#}"))?;
-        let (file, limit) = match self.version {
-            CgroupVersion::One => (BLKIO_READS, format!("{device} {}", per_second.unwrap_or(0))),
-            CgroupVersion::Two => (
-                "io.max",
-                format!(
-                    "{device} riops={}",
-                    per_second.map_or_else(|| "max".to_owned(), |reads| reads.to_string())
-                ),
-            ),
-        };
-        let path = dir.join(file);
-        fs::write(&path, &limit).with_context(|| format!("writing {limit:?} to {}", path.display()))
-    }
-
     /// Returns a wrapper command that joins the cgroup before it executes the program, so that all
     /// of the program's memory is counted.
-    pub(crate) fn wrapper(&self) -> [OsString; 5] {
-        let script = r#"echo $$ > "$0" && echo $$ > "$1" && shift && exec "$@""#;
-        let disk_dir = self.disk.as_ref().map_or(&self.dir, |disk| &disk.dir);
-        [
-            "sh".into(),
-            "-c".into(),
-            script.into(),
-            self.dir.join("cgroup.procs").into(),
-            disk_dir.join("cgroup.procs").into(),
-        ]
+    pub(crate) fn wrapper(&self) -> [OsString; 4] {
+        let script = r#"echo $$ > "$0" && exec "$@""#;
+        ["sh".into(), "-c".into(), script.into(), self.dir.join("cgroup.procs").into()]
     }
 
     /// Returns the number of processes in the cgroup that the OOM killer has killed.
@@ -125,36 +80,9 @@ impl Cgroup {
 
 impl Drop for Cgroup {
     fn drop(&mut self) {
-        let disk_dir =
-            self.disk.as_ref().ok().map(|disk| &disk.dir).filter(|dir| **dir != self.dir);
-        for dir in [Some(&self.dir), disk_dir].into_iter().flatten() {
-            if let Err(error) = fs::remove_dir(dir) {
-                eprintln!("the cgroup {} could not be removed: {error}", dir.display());
-            }
+        if let Err(error) = fs::remove_dir(&self.dir) {
+            eprintln!("the cgroup {} could not be removed: {error}", self.dir.display());
         }
-    }
-}
-
-impl IoController {
-    /// Sets up the I/O controller for the cgroup `name`, whose memory controller is at
-    /// `memory_dir`.
-    fn new(
-        directory: &Path,
-        name: &str,
-        version: CgroupVersion,
-        memory_dir: &Path,
-    ) -> Result<Self> {
-        let device = block_device(directory)?;
-        let dir = match version {
-            CgroupVersion::One => {
-                create_cgroup_dir(&find_controller("blkio", BLKIO_READS)?.1, name)?
-            }
-            CgroupVersion::Two => {
-                find_controller("io", BLKIO_READS)?;
-                memory_dir.to_owned()
-            }
-        };
-        Ok(Self { dir, device })
     }
 }
 
@@ -189,32 +117,6 @@ fn own_cgroup<'a>(memberships: &'a str, controller: &str) -> Option<&'a str> {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
         controllers.split(',').any(|name| name == controller).then_some(path)
     })
-}
-
-fn create_cgroup_dir(parent: &Path, name: &str) -> Result<PathBuf> {
-    let dir = parent.join(name);
-    fs::create_dir(&dir).with_context(|| format!("creating the cgroup {}", dir.display()))?;
-    Ok(dir)
-}
-
-/// Returns the block device that contains `directory`, as `major:minor`. Limits apply to whole
-/// disks, so a partition is resolved to its disk.
-fn block_device(directory: &Path) -> Result<String> {
-    let device = fs::metadata(directory)?.dev();
-    let sysfs_path = PathBuf::from(format!(
-        "/sys/dev/block/{}:{}",
-        rustix::fs::major(device),
-        rustix::fs::minor(device)
-    ));
-    let mut dir = sysfs_path
-        .canonicalize()
-        .with_context(|| format!("{} is not on a block device", directory.display()))?;
-    if dir.join("partition").exists() {
-        dir.pop();
-    }
-    let number = fs::read_to_string(dir.join("dev"))
-        .with_context(|| format!("reading the device number of {}", dir.display()))?;
-    Ok(number.trim().to_owned())
 }
 
 fn field(text: &str, name: &str) -> Option<u64> {

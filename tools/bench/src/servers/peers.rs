@@ -1,12 +1,15 @@
 //! Starts the servers that kvstore is compared with. Kvrocks and etcd are optional.
 
-use std::{path::Path, process::Command};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use anyhow::{Context, Result};
 use kvstore_testkit::{ChildProcess, free_port};
 
 use super::{
-    http,
+    Cgroup, http,
     kvstore::ServerVariables,
     server::{BenchNode, BenchServer},
 };
@@ -32,12 +35,13 @@ pub(crate) fn valkey(bench: &Bench, environment: ServerVariables) -> Result<Benc
     start_like_redis(bench, name, command)
 }
 
-pub(crate) fn kvrocks(bench: &Bench, cache_mib: u64) -> Result<Option<BenchServer>> {
-    let Some(mut command) = report::optional("Kvrocks", command("kvrocks")) else {
-        return Ok(None);
-    };
+pub(crate) fn kvrocks(bench: &Bench, cgroup: &Cgroup) -> Result<Option<BenchServer>> {
+    let Some(path) = report::optional("Kvrocks", locate("kvrocks")) else { return Ok(None) };
+    let [shell, arguments @ ..] = cgroup.wrapper();
+    let mut command = command(&shell.to_string_lossy())?;
+    command.args(arguments).arg(path);
     command.args(["--rocksdb.write_options.sync", "yes"]);
-    command.args(["--rocksdb.block_cache_size", &cache_mib.to_string()]);
+    command.args(["--rocksdb.block_cache_size", "64"]);
     start_like_redis(bench, "Kvrocks", command).map(Some)
 }
 
@@ -62,10 +66,13 @@ pub(crate) fn etcd(bench: &Bench, members: usize, keys: u64) -> Result<Option<Be
 
 /// Returns a command that ignores the user's settings, and is killed if this process dies.
 pub(crate) fn command(program: &str) -> Result<Command> {
-    let path = find_program(program).with_context(|| format!("{program} is not on the PATH"))?;
     let mut command = Command::new("setpriv");
-    command.env_clear().arg("--pdeathsig=KILL").arg(path);
+    command.env_clear().arg("--pdeathsig=KILL").arg(locate(program)?);
     Ok(command)
+}
+
+fn locate(program: &str) -> Result<PathBuf> {
+    find_program(program).with_context(|| format!("{program} is not on the PATH"))
 }
 
 fn start_like_redis(

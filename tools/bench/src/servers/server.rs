@@ -116,10 +116,7 @@ impl BenchServer {
 
     pub(crate) fn run(&self, load: &mut LoadSpec, limit: RunLimit) -> Result<LoadSample> {
         let ports = self.ports(load.protocol)?;
-        let cpu_before = self.cpu_seconds()?;
-        let mut sample = self.turn(|| load::run(load, &ports, limit)).context(self.name)?;
-        sample.cpu = (self.cpu_seconds()? - cpu_before) / sample.latencies_us.len() as f64;
-        Ok(sample)
+        self.turn(|| load::run(load, &ports, limit)).context(self.name)
     }
 
     pub(crate) fn contender(&self, mut load: LoadSpec) -> Contender<'_> {
