@@ -1,7 +1,7 @@
 // Documents and uploads over the REST API, and a watcher of the documents.
 
 import { createHash, randomBytes } from "node:crypto";
-import { KvStore } from "../../../clients/js/kvstore.js";
+import { KvStore } from "../../../clients/js/node.js";
 import { Deliveries, atRate, supervise, violation } from "./load.mjs";
 
 const kv = KvStore.fromEnv();
