@@ -31,3 +31,24 @@ jobs:
           name: packages
           path: target/package
           if-no-files-found: error
+
+  # This is a separate job, so that the build and its dependencies never have write access.
+  draft:
+    if: github.ref_type == 'tag'
+    needs: packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages
+      - run: sha256sum --check SHA256SUMS
+      - run: |
+          changelog=$GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/CHANGELOG.md
+          gh release create "$GITHUB_REF_NAME" ./* --draft --verify-tag --title "kvstore ${GITHUB_REF_NAME#v}" \
+            --notes "The [changelog]($changelog) describes this version and the steps to upgrade to it."
