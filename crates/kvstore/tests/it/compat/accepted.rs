@@ -41,7 +41,7 @@ pub(super) fn assert_only_accepted_differences(recording: &str, found: &[String]
         new.is_empty(),
         "This breaks programs that were written for an earlier version. If the change is \
          intentional, add these lines to crates/kvstore/tests/compat/accepted.txt under \
-         their reason, and document the change in docs/operations/upgrading.md:\n\
+         their reason, and document the change in the upgrade notes of CHANGELOG.md:\n\
          {}",
         new.join("\n")
     );
