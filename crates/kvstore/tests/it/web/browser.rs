@@ -184,7 +184,7 @@ fn swagger_ui_opens_on_the_main_operations_and_can_try_raw_values() {
     browser.wait("Swagger UI", "document.querySelectorAll('.opblock').length > 0");
     let first_screen = browser.run(
         "return [...document.querySelectorAll('.opblock')].slice(0, 5)
-            .filter((block) => block.getBoundingClientRect().bottom <= 720)
+            .filter((block) => block.getBoundingClientRect().bottom <= innerHeight)
             .map((block) => block.id.replace('operations-values-', '')).join(' ')",
     );
     assert_eq!(first_screen, "put_value read_value read_range batch delete_value");
