@@ -9,7 +9,7 @@ SHIPPED = $(dir $(BIN))$(shell PATH="$(PATH)" rustc --print host-tuple)/dist/kvs
 RUN_TESTS = scripts/python.sh -Bu scripts/tests/run.py $@
 # The seed of test-random and fuzz-api. Set it on the command line to repeat a run.
 SEED := $(shell echo $$RANDOM$$RANDOM)
-# Options for a benchmark, such as `make bench ARGS="--only traffic --seconds 2"`.
+# Options for the server, a benchmark or the soak test, as in `make run ARGS="--redis-listen 6380"`.
 ARGS :=
 
 .DEFAULT_GOAL := help
@@ -54,10 +54,10 @@ release: ## Build the packages from a clean checkout, then install and test each
 
 soak: shipped ## Run an application on a cluster for an hour while nodes fail, and chart the run
 	$(RELEASE) -p kvstore-torture
-	$(BIN)/kvstore-torture soak --binary $(SHIPPED) --svg $(BIN)/soak.svg
+	$(BIN)/kvstore-torture soak --binary $(SHIPPED) --svg $(BIN)/soak.svg $(ARGS)
 
-run: build ## Serve on http://127.0.0.1:8000 with the data in ./kvstore-data
-	exec $(BIN)/kvstore serve
+run: build ## Serve on http://127.0.0.1:8000 with the data in ./kvstore-data, or with the options in ARGS
+	exec $(BIN)/kvstore serve $(ARGS)
 
 test: deps-test ## Run the unit tests, and the quick tests of all three deployments
 	@$(RUN_TESTS)
@@ -90,26 +90,23 @@ reference: deps ## Regenerate docs/reference and crates/api/openapi.json from th
 	UPDATE_REFERENCE=1 cargo test --locked -p kvstore -p kvstore-api --lib --bins reference::
 
 # Valkey (valkey-server) and Kvrocks (kvrocks) are measured if they are on the PATH.
-BENCH = $(BIN)/kvstore-bench --server $(SHIPPED) --charts $(BIN)
-bench: shipped ## Measure both protocols and all three deployments against their peers
+BENCH = $(BIN)/kvstore-bench --server $(SHIPPED)
+bench: shipped ## Measure every figure of docs/benchmarks.md twice
 	$(BENCH) $(ARGS)
 
-bench-redis: shipped ## Compare application traffic and single commands with Valkey and Kvrocks
-	$(BENCH) --only traffic,commands $(ARGS)
+bench-redis: shipped ## Compare the traffic of Redis applications with Valkey
+	$(BENCH) --only traffic $(ARGS)
 
 bench-postgres: shipped ## Measure PostgreSQL nodes, their cache and their change feed
 	$(BENCH) --only postgres,feed $(ARGS)
 
-bench-queues: shipped ## Compare job queues with Valkey, and large collections with small ones
-	$(BENCH) --only queues,collections $(ARGS)
+bench-queues: shipped ## Compare job queues with Valkey
+	$(BENCH) --only queues $(ARGS)
 
-bench-large: shipped ## Compare a bulk load, and data larger than the cache, with Kvrocks
+bench-large: shipped ## Compare a bulk load, and data larger than memory, with Kvrocks
 	$(BENCH) --only large $(ARGS)
 
-bench-load: bench-large
-
-bench-capped: shipped ## Measure data that is three times as large as the server's memory limit
-	$(BENCH) --only capped $(ARGS)
+bench-load bench-capped: bench-large
 
 bench-archive: shipped ## Measure restores, and throughput with archiving enabled
 	$(BENCH) --only archive $(ARGS)

@@ -93,7 +93,7 @@ luau_unit require "$luau"/{Config,Require}/src/*.cpp
 luau_unit vm "$luau"/VM/src/!(lveclib).cpp
 luau_unit extras "$luau"/{Custom/src/*,VM/src/lveclib}.cpp
 
-say "compiling RocksDB $version and Luau, once for this machine: about 3 minutes on 2 cores; this machine has $(nproc)"
+say "compiling RocksDB $version and Luau, once for this machine: 3 to 7 minutes on 2 cores; this machine has $(nproc)"
 started=$SECONDS
 compile() {
     "${@:2}" "$1" -o "${1%.cc}.o" || exit 255

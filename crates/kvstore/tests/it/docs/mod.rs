@@ -1,6 +1,7 @@
 //! Checks that the documentation and the examples work as written.
 
 mod application;
+mod blocks;
 mod debian;
 pub(crate) mod prometheus;
 pub(crate) mod proxied;

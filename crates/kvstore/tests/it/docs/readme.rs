@@ -6,6 +6,9 @@
 //! with `$ ` is a command, and the lines below it are its expected output. The address
 //! `127.0.0.1:8000` is replaced with the address of the test server.
 //!
+//! The command `make run` replaces that server with one that has the options from the Makefile, and
+//! that uses a free port instead of the Redis port 6380.
+//!
 //! To skip a block, put the comment `<!-- not run: reason -->` directly before it. Each test limits
 //! the number of skipped blocks.
 //!
@@ -17,18 +20,20 @@ use std::{
     process::Command,
 };
 
+use kvstore_testkit::free_port;
 use tempfile::TempDir;
 
+use super::blocks::{DocumentedCommand, blocks, documented_commands};
 use crate::{
     clients::libraries,
-    support::running::{ServerProcess, run, text},
+    support::running::{ServerProcess, expect_exit, free_address, kvstore, run, text},
 };
 
 /// The allowed languages of code blocks. A block with any other language fails the test, because it
 /// could contain commands that are never run.
 const BLOCK_LANGUAGES: &[&str] = &["sh", "python", "javascript", "console", "json", "text", "toml"];
-const SKIP_MARKER: &str = "<!-- not run: ";
 const DOCUMENTED_ADDRESS: &str = "127.0.0.1:8000";
+const DOCUMENTED_REDIS_PORT: &str = " 6380";
 const SECOND_SERVER_MARKER: &str = "<!-- test: second server -->";
 const SECOND_URL: &str = "http://127.0.0.1:8001";
 /// A number that is followed by one of these units is not compared, because it is a measurement
@@ -42,120 +47,13 @@ const PROBLEM_MARKER: &str = "\"type\":\"urn:kvstore:problem:";
 /// The time limit for one block. After it, `timeout` kills the block and its child processes.
 const BLOCK_TIMEOUT_SECONDS: &str = "180";
 
-/// A fenced code block.
-#[derive(Debug)]
-struct FencedCodeBlock {
-    kind: String,
-    /// The 1-based line number of the opening fence.
-    line: usize,
-    body: String,
-    /// The reason why the block is skipped, if it is.
-    skip_reason: Option<String>,
-    /// Whether only blank lines separate this block from the previous one.
-    follows_previous: bool,
-}
-
-fn blocks(document: &str) -> Vec<FencedCodeBlock> {
-    let mut blocks: Vec<FencedCodeBlock> = Vec::new();
-    let (mut open, mut skip_reason, mut follows_previous) = (false, None, false);
-    for (index, line) in document.lines().enumerate() {
-        let fence = line.trim_start().strip_prefix("```");
-        match (open, fence) {
-            (true, Some(_)) => (open, follows_previous) = (false, true),
-            (true, None) => {
-                let block = blocks.last_mut().expect("an open block");
-                block.body.push_str(line);
-                block.body.push('\n');
-            }
-            (false, Some(kind)) => {
-                open = true;
-                blocks.push(FencedCodeBlock {
-                    kind: kind.trim().to_owned(),
-                    line: index + 1,
-                    body: String::new(),
-                    skip_reason: skip_reason.take(),
-                    follows_previous,
-                });
-            }
-            (false, None) if line.trim().is_empty() => {}
-            (false, None) => {
-                skip_reason = line
-                    .trim()
-                    .strip_prefix(SKIP_MARKER)
-                    .and_then(|rest| rest.strip_suffix(" -->"))
-                    .map(str::to_owned);
-                follows_previous = false;
-            }
-        }
-    }
-    assert!(!open, "the last block is not closed");
-    blocks
-}
-
-/// A documented command and its expected output.
-#[derive(Debug, PartialEq, Eq)]
-struct DocumentedCommand {
-    line: usize,
-    command: String,
-    expected_output: Option<String>,
-    /// Whether the expected output includes stderr, as it does in a `console` block.
-    includes_stderr: bool,
-}
-
-fn documented_commands(blocks: &[FencedCodeBlock]) -> Vec<DocumentedCommand> {
-    let mut all = Vec::new();
-    for (index, block) in blocks.iter().enumerate().filter(|(_, block)| block.skip_reason.is_none())
-    {
-        let command = match block.kind.as_str() {
-            "sh" => Some(block.body.clone()),
-            "python" => Some(format!("python3 - <<'END'\n{}END\n", block.body)),
-            "javascript" => {
-                Some(format!("node --input-type=module - <<'END'\n{}END\n", block.body))
-            }
-            _ => None,
-        };
-        if let Some(command) = command {
-            let next = blocks.get(index + 1).filter(|next| {
-                next.follows_previous && matches!(next.kind.as_str(), "json" | "text")
-            });
-            let expected_output = next.map(|next| next.body.clone());
-            all.push(DocumentedCommand {
-                line: block.line,
-                command,
-                expected_output,
-                includes_stderr: false,
-            });
-        } else if block.kind == "console" {
-            let mut expected_output = None::<&mut String>;
-            for (line, printed) in block.body.lines().enumerate() {
-                if let Some(command) = printed.strip_prefix("$ ") {
-                    let line = block.line + line + 1;
-                    all.push(DocumentedCommand {
-                        line,
-                        command: command.to_owned(),
-                        expected_output: Some(String::new()),
-                        includes_stderr: true,
-                    });
-                    expected_output =
-                        all.last_mut().and_then(|documented| documented.expected_output.as_mut());
-                } else {
-                    let expected_output =
-                        expected_output.as_mut().expect("a console block begins with a command");
-                    expected_output.push_str(printed);
-                    expected_output.push('\n');
-                }
-            }
-        }
-    }
-    all
-}
-
 /// The environment in which a document's commands run. It consists of a temporary directory with
 /// the binary under `target/release`, and a server whose data is in that directory. It inherits no
 /// settings from this machine except the `PATH`.
 struct DocSandbox {
     dir: TempDir,
     server: ServerProcess,
+    redis_port: String,
 }
 
 /// The file that preserves the `PATH` from one command to the next, as a terminal session would.
@@ -177,7 +75,21 @@ impl DocSandbox {
         std::fs::write(dir.path().join(SAVED_PATH_FILE), path.into_encoded_bytes())
             .expect("the PATH is saved");
         let server = ServerProcess::start(&dir.path().join("kvstore-data"), &[]);
-        Self { dir, server }
+        let redis_port = format!(" {}", free_port().expect("a port"));
+        Self { dir, server, redis_port }
+    }
+
+    /// Stops the server, and starts the one that this `make run` command would start.
+    fn restart(self, command: &str) -> Self {
+        let command = command.replace(DOCUMENTED_REDIS_PORT, &self.redis_port);
+        let mut make = Command::new("bash");
+        make.args(["-c", &command]).env("MAKEFLAGS", "--dry-run").current_dir(repository());
+        let recipe = expect_exit(&run(make, b""), 0);
+        let options = recipe.lines().find_map(|line| Some(line.split_once("/kvstore serve")?.1));
+        let mut serve = kvstore(&["serve", "--listen", &free_address()]);
+        serve.args(options.expect("a server").split_whitespace()).current_dir(self.dir.path());
+        self.server.stop();
+        Self { server: ServerProcess::start_command(serve), ..self }
     }
 
     /// Makes the JavaScript and Python clients available as if they were installed.
@@ -203,6 +115,7 @@ impl DocSandbox {
     /// documented.
     fn check_command(&self, documented: &DocumentedCommand) -> Option<String> {
         let line = documented.command.replace(DOCUMENTED_ADDRESS, self.address());
+        let line = line.replace(DOCUMENTED_REDIS_PORT, &self.redis_port);
         let line = if documented.includes_stderr { format!("{{ {line}\n}} 2>&1") } else { line };
         let path_file = self.dir.path().join(SAVED_PATH_FILE);
         let line = format!("{line}\nprintf %s \"$PATH\" >'{}'", path_file.display());
@@ -309,7 +222,7 @@ pub(super) fn run_document(name: &str, document: &str, on_path: bool) -> (Vec<St
             )
         })
         .collect();
-    let sandbox = DocSandbox::new(on_path);
+    let mut sandbox = DocSandbox::new(on_path);
     if document.contains("kvstore_client") || document.contains("@kvstore/client") {
         sandbox.install_clients();
     }
@@ -322,10 +235,17 @@ pub(super) fn run_document(name: &str, document: &str, on_path: bool) -> (Vec<St
             example.command = example.command.replace(SECOND_URL, &second.url);
         }
     }
-    failures.extend(documented.iter().filter_map(|documented| {
-        let failure = sandbox.check_command(documented)?;
-        Some(format!("{name}:{}: {}\n{failure}", documented.line, documented.command.trim_end()))
-    }));
+    for example in &documented {
+        if example.command.starts_with("make run") {
+            sandbox = sandbox.restart(&example.command);
+        } else if let Some(failure) = sandbox.check_command(example) {
+            failures.push(format!(
+                "{name}:{}: {}\n{failure}",
+                example.line,
+                example.command.trim_end()
+            ));
+        }
+    }
     let skipped: Vec<_> =
         blocks.iter().filter_map(|block| Some((block.line, block.skip_reason.as_ref()?))).collect();
     report(name, documented.len(), &skipped);
@@ -336,12 +256,17 @@ pub(super) fn run_document(name: &str, document: &str, on_path: bool) -> (Vec<St
     (failures, skipped.len())
 }
 
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
 /// Asserts that a document's examples work. The limits ensure that the test cannot pass merely
-/// because examples were removed or skipped.
+/// because examples were removed or skipped. Names that are joined by ` + ` form one document.
 #[track_caller]
 fn assert_examples_work(name: &str, on_path: bool, min_examples: usize, max_skipped: usize) {
-    let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
-    let document = std::fs::read_to_string(&path).expect("the document exists");
+    let read =
+        |name| std::fs::read_to_string(repository().join(name)).expect("the document exists");
+    let document: String = name.split(" + ").map(read).collect();
     assert!(
         documented_commands(&blocks(&document)).len() >= min_examples,
         "{name} has fewer runnable examples than expected"
@@ -355,13 +280,13 @@ fn assert_examples_work(name: &str, on_path: bool, min_examples: usize, max_skip
 }
 
 #[test]
-fn readme_examples_work() {
-    assert_examples_work("README.md", false, 2, 1);
+fn tutorial_examples_work() {
+    assert_examples_work("docs/getting-started.md", false, 15, 1);
 }
 
 #[test]
-fn tutorial_examples_work() {
-    assert_examples_work("docs/getting-started.md", true, 10, 2);
+fn readme_examples_work_and_the_tutorial_works_after_them() {
+    assert_examples_work("README.md + docs/getting-started.md", false, 21, 2);
 }
 
 #[test]
