@@ -83,8 +83,8 @@ pub(crate) struct ReadOptions {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct PutParameters {
-    /// The TTL in seconds, or `keep` to retain the current expiry. Use this parameter when the
-    /// request body is the raw value.
+    /// The TTL in seconds, or `keep` to retain the current expiry. This parameter is only for a raw
+    /// body, because a JSON body has its own `ttl` field.
     #[param(inline, required = false, nullable = false)]
     ttl: Option<TtlOrKeep>,
 }
@@ -125,15 +125,15 @@ pub(crate) struct RangeOptions {
     /// range, so a page may be empty. Continue with `next_cursor` while `has_more` is true.
     #[param(required = false, nullable = false)]
     contains: Option<String>,
-    /// Group keys like directories. Keys that contain this delimiter after the prefix are collapsed
-    /// into one item of `prefixes`, which ends at the delimiter.
+    /// Group keys like directories. Keys that continue past the first delimiter after the prefix
+    /// are collapsed into one item of `prefixes`. A key that ends at that delimiter stays an entry.
     #[param(required = false, nullable = false)]
     delimiter: Option<String>,
     /// With `delimiter`, return only `prefixes` and omit the entries.
     #[param(required = false, nullable = false)]
     folders_only: Option<bool>,
-    /// The maximum number of entries and prefixes on the page. The default and the upper limit are
-    /// both 10,000.
+    /// The maximum number of entries and prefixes on the page. The default is 10,000, and larger
+    /// values are reduced to that limit.
     #[param(minimum = 1, example = 100, required = false, nullable = false)]
     limit: Option<usize>,
     /// The `next_cursor` from the previous page.
@@ -269,7 +269,7 @@ pub(crate) struct WriteHeaders {
         nullable = false
     )]
     if_match: Option<String>,
-    /// Write only if the key does not exist. The value must be `*`.
+    /// Fail with 412 if the key exists. The value must be `*`.
     #[param(rename = "If-None-Match", pattern = r"^\*$", required = false, nullable = false)]
     if_none_match: Option<String>,
     /// Write only if the key has not been modified since this date, for example

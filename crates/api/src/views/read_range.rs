@@ -25,7 +25,7 @@ use crate::{
     state::RequestContext,
 };
 
-/// List keys
+/// List a range of keys
 ///
 /// Returns one page of entries, sorted by the bytes of their keys. If `has_more` is true, the
 /// response contains `next_cursor`, and the next page starts after that key. With `contains`, a
