@@ -5,9 +5,6 @@
 use serde_json::json;
 use utoipa::{Modify, openapi::OpenApi as Model};
 
-use super::operation_mut;
-use crate::operation::ROUTES;
-
 pub(super) const EXTENSION: &str = "x-parameters";
 
 const RAW_BODY: &str = "Set to true to store a JSON body unchanged, instead of its `value` field.";
@@ -44,8 +41,10 @@ pub(super) struct AddExtraParameters;
 
 impl Modify for AddExtraParameters {
     fn modify(&self, model: &mut Model) {
-        for route in ROUTES {
-            let Some(operation) = operation_mut(model, route) else { continue };
+        let items = model.paths.paths.values_mut();
+        for operation in
+            items.flat_map(|item| [&mut item.get, &mut item.put, &mut item.delete]).flatten()
+        {
             let parameters: Vec<_> = PARAMETERS
                 .iter()
                 .filter(|[id, ..]| operation.operation_id.as_deref() == Some(id))
