@@ -25,7 +25,7 @@ use crate::summary::{TestReport, print_line};
 /// Options for the `soak` subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct SoakCommand {
-    /// Duration of the load. Resource use needs about 15 minutes to level off, so a run that is
+    /// Duration of the load. Resource use grows most in the first 15 minutes, so a run that is
     /// much shorter than the default can exceed the limits on growth.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(8..=10_080))]
     minutes: u64,
