@@ -20,8 +20,16 @@ pub(crate) const DIRTY_BYTES_MAX: u64 = 8 << 20;
 /// A flush starts once this much of the log has been written back. The rest of [`LOG_BYTES_MAX`] is
 /// for the set that crosses this limit, and for the writes that arrive during the flush.
 pub(crate) const UNFLUSHED_LOG_BYTES_MAX: u64 = LOG_BYTES_MAX - 3 * DIRTY_BYTES_MAX;
-/// A log record with this many keys is a bulk write, which mostly bypasses the entry cache.
+/// A log record with this many keys is a bulk write, which rarely evicts cached entries.
 pub(crate) const BULK_RECORD_KEYS_MIN: usize = 64;
+/// The entry cache has one shard for this much of its guaranteed memory, which is four segments.
+pub(crate) const CACHE_SHARD_BYTES_MIN: u64 = 1 << 20;
+/// A shard has at most this size, because the addresses of its records have 32 bits.
+pub(crate) const CACHE_SHARD_BYTES_MAX: u64 = 2 << 30;
+/// The maximum number of shards. Each resize of the entry cache visits all of them.
+pub(crate) const CACHE_SHARDS_MAX: u64 = 1_024;
+/// An entry is not cached if cleaning this many segments has not made room for it.
+pub(crate) const CLEANED_SEGMENTS_MAX: usize = 4;
 /// A larger value enters the entry cache only if it is read repeatedly.
 pub(crate) const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
 /// The number of large values whose first read is remembered.

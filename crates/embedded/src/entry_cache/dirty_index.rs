@@ -18,13 +18,13 @@ use super::key_state::CachedKeyState;
 const IDLE_STRIPE_CAPACITY: usize = 100;
 
 pub(crate) enum EntryCacheLookup {
-    Hit(Arc<CachedKeyState>),
+    Hit(CachedKeyState),
     /// The ticket allows the caller to fill the cache from the storage engine.
     Miss(FillTicket),
 }
 
 impl EntryCacheLookup {
-    pub(super) fn hit(self) -> Option<Arc<CachedKeyState>> {
+    pub(super) fn hit(self) -> Option<CachedKeyState> {
         match self {
             Self::Hit(state) => Some(state),
             Self::Miss(_) => None,
@@ -79,7 +79,7 @@ impl<L: StripeLock> DirtyIndex<L> {
         self.stripe(key).with(|stripe| match stripe.dirty.get(key) {
             Some(state) => {
                 update_cache(state);
-                EntryCacheLookup::Hit(Arc::clone(state))
+                EntryCacheLookup::Hit(CachedKeyState::clone(state))
             }
             None => EntryCacheLookup::Miss(FillTicket {
                 writes: stripe.writes,

@@ -1,104 +1,130 @@
 //! Decides which entries stay in memory. The callers keep them consistent with the store.
 //!
-//! Small entries are in a sharded cache. A large value might not fit into a shard, so those values
-//! have a separate cache with a fixed share of the memory. It admits a value at its second read.
+//! Small entries are packed into the segment cache, and each reader gets a copy. Large values are
+//! shared with their readers, so they have a separate cache with a fixed share of the memory. It
+//! admits a value at its second read.
 
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
-use kvstore_types::Key;
+use kvstore_types::{Header, Key, Projection};
 use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
 
-use super::key_state::CachedKeyState;
+use super::{
+    key_state::CachedKeyState,
+    packed_state::PackedState,
+    segment_cache::{CacheAdmission, SegmentCache},
+};
 use crate::limits::{LARGE_VALUE_CANDIDATES_MAX, SMALL_VALUE_BYTES_MAX};
 
-/// The approximate memory overhead of an entry, excluding its key and value.
-const ENTRY_OVERHEAD_BYTES: usize = 200;
-/// The share of the cache for small entries that were used more than once.
-const HOT_FRACTION: f64 = 0.875;
+/// The approximate memory overhead of a large value, excluding its key and its bytes.
+const LARGE_OVERHEAD_BYTES: usize = 300;
 
 pub(super) struct HotEntries {
-    small: Cache<Key, Arc<CachedKeyState>, ByteWeighter, RandomState>,
+    small: SegmentCache,
     large: Cache<Key, Arc<CachedKeyState>, ByteWeighter, RandomState>,
     /// The keys of the large values that were recently offered once.
     candidates: Cache<Key, ()>,
+    /// The part of the capacity that is left to the dirty entries.
+    dirty_bytes: u64,
 }
 
 impl HotEntries {
-    /// Leaves a part of `budget_bytes` unused, because dirty entries may not be in this cache.
-    pub(super) fn new(budget_bytes: u64) -> Self {
+    /// Creates a cache that may always use `guaranteed_bytes`.
+    pub(super) fn new(guaranteed_bytes: u64) -> Self {
+        let dirty_bytes = guaranteed_bytes / 16;
+        let large_bytes = guaranteed_bytes / 16 * 3;
+        let options = OptionsBuilder::new()
+            .estimated_items_capacity(LARGE_VALUE_CANDIDATES_MAX)
+            .weight_capacity(large_bytes)
+            .shards(1)
+            .build()
+            .expect("both capacities are set");
+
         Self {
-            small: cache(
-                OptionsBuilder::new()
-                    .estimated_items_capacity(usize::try_from(budget_bytes >> 10).unwrap_or(1))
-                    .weight_capacity(budget_bytes / 4 * 3)
-                    .hot_allocation(HOT_FRACTION),
-            ),
-            large: cache(
-                OptionsBuilder::new()
-                    .estimated_items_capacity(LARGE_VALUE_CANDIDATES_MAX)
-                    .weight_capacity(budget_bytes / 16 * 3)
-                    .shards(1),
+            small: SegmentCache::new(guaranteed_bytes - large_bytes - dirty_bytes),
+            large: Cache::with_options(
+                options,
+                ByteWeighter,
+                RandomState::default(),
+                Default::default(),
             ),
             candidates: Cache::new(LARGE_VALUE_CANDIDATES_MAX),
+            dirty_bytes,
         }
     }
 
+    /// Returns a key's state. With [`Projection::Header`], its value may be empty.
     #[inline]
-    pub(super) fn get_small(&self, key: &str) -> Option<Arc<CachedKeyState>> {
-        self.small.get(key)
+    pub(super) fn get(&self, key: &Key, projection: Projection) -> Option<CachedKeyState> {
+        let unpack = |packed: &[u8]| PackedState::parse(packed)?.unpack(projection);
+        let small = self.small.get(key.as_bytes(), unpack);
+        small.or_else(|| self.large.get(key).map(Arc::unwrap_or_clone))
     }
 
-    /// Like [`Self::get_small`], but does not count as a use.
-    pub(super) fn peek_small(&self, key: &Key) -> Option<Arc<CachedKeyState>> {
-        self.small.peek(key)
+    /// Returns the state of a small entry, unless its value exceeds `value_bytes_max`.
+    #[inline]
+    pub(super) fn get_small(&self, key: &str, value_bytes_max: usize) -> Option<CachedKeyState> {
+        self.small.get(key.as_bytes(), |packed| {
+            let state = PackedState::parse(packed)?;
+            if state.value_len() > value_bytes_max {
+                return None;
+            }
+            state.unpack(Projection::Full)
+        })
     }
 
-    pub(super) fn get_large(&self, key: &Key) -> Option<Arc<CachedKeyState>> {
-        self.large.get(key)
+    /// Returns the header of a small entry, or `Some(None)` if the key is known to be missing. This
+    /// does not count as a use.
+    pub(super) fn peek_small_header(&self, key: &Key) -> Option<Option<Header>> {
+        self.small.peek(key.as_bytes(), |packed| Some(PackedState::parse(packed)?.header()))
+    }
+
+    pub(super) fn has_large(&self, key: &Key) -> bool {
+        self.large.contains_key(key)
     }
 
     /// Offers a state that a reader did not find here.
-    pub(super) fn offer(&self, key: &Key, state: Arc<CachedKeyState>) {
+    pub(super) fn offer(&self, key: &Key, state: &CachedKeyState) {
         if state.value_len() <= SMALL_VALUE_BYTES_MAX {
-            self.small.insert(key.clone(), state);
+            self.put_small(key, state, CacheAdmission::Always);
         } else if self.candidates.remove(key).is_some() {
-            self.large.insert(key.clone(), state);
+            self.large.insert(key.clone(), Arc::new(state.clone()));
         } else {
             self.candidates.insert(key.clone(), ());
         }
     }
 
     /// Replaces or removes the cached state of a key that was written. If the key is not cached,
-    /// `admits` decides whether a small entry is added.
-    pub(super) fn update(&self, key: &Key, state: &Arc<CachedKeyState>, admits: bool) {
+    /// `admission` decides whether a small entry is added.
+    pub(super) fn update(&self, key: &Key, state: &Arc<CachedKeyState>, admission: CacheAdmission) {
         let is_large = state.value_len() > SMALL_VALUE_BYTES_MAX;
-        match self.large.contains_key(key) {
+        match self.has_large(key) {
             true if is_large => self.large.insert(key.clone(), Arc::clone(state)),
             true => drop(self.large.remove(key)),
             false => {}
         }
+
         if is_large || state.entry.is_none() {
-            self.small.remove(key);
-        } else if admits || self.small.contains_key(key) {
-            // This counts as a use, so keys that are written once do not evict frequent ones.
-            self.small.insert(key.clone(), Arc::clone(state));
+            self.small.remove(key.as_bytes());
+        } else {
+            self.put_small(key, state, admission);
         }
     }
 
-    /// Returns whether small entries can be added without evicting others.
-    pub(super) fn has_free_space(&self) -> bool {
-        self.small.weight() < self.small.capacity() / 8 * 7
+    /// Gives the small entries all of `capacity_bytes` that the others do not use.
+    pub(super) fn resize(&self, capacity_bytes: u64) {
+        self.small.resize(capacity_bytes.saturating_sub(self.large.weight() + self.dirty_bytes));
     }
 
-    pub(super) fn weight(&self) -> u64 {
-        self.small.weight() + self.large.weight()
+    pub(super) fn bytes(&self) -> u64 {
+        self.small.bytes() + self.large.weight()
     }
-}
 
-fn cache(options: &OptionsBuilder) -> Cache<Key, Arc<CachedKeyState>, ByteWeighter, RandomState> {
-    let options = options.build().expect("both capacities are set");
-    Cache::with_options(options, ByteWeighter, RandomState::default(), Default::default())
+    fn put_small(&self, key: &Key, state: &CachedKeyState, admission: CacheAdmission) {
+        let prefix = PackedState::prefix(state);
+        self.small.put(key.as_bytes(), [&prefix, state.value_bytes()], admission);
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -106,6 +132,6 @@ struct ByteWeighter;
 
 impl Weighter<Key, Arc<CachedKeyState>> for ByteWeighter {
     fn weight(&self, key: &Key, state: &Arc<CachedKeyState>) -> u64 {
-        (key.as_bytes().len() + state.value_len() + ENTRY_OVERHEAD_BYTES) as u64
+        (key.as_bytes().len() + state.value_len() + LARGE_OVERHEAD_BYTES) as u64
     }
 }

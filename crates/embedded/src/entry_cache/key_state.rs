@@ -1,6 +1,6 @@
 //! The state of one key, which the entry cache and the write-back queue share.
 
-use kvstore_types::{Entry, Header, Key, Projection, Timestamp, Value};
+use kvstore_types::{Entry, Header, Key, Projection, Timestamp, Value, ValueParts};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CachedEntry {
@@ -9,7 +9,7 @@ pub(crate) struct CachedEntry {
 }
 
 /// The cached state of a key, which is either its entry or the fact that it does not exist.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CachedKeyState {
     /// The key has had this state at least since this log record.
     pub(crate) record: u64,
@@ -30,20 +30,22 @@ impl CachedKeyState {
         self.entry.as_ref().map_or(0, |cached| cached.value.len())
     }
 
+    /// Returns the bytes of the value, which are empty if the key does not exist.
+    pub(crate) fn value_bytes(&self) -> &[u8] {
+        self.entry.as_ref().map_or(&[], |cached| &cached.value.bytes)
+    }
+
     /// Returns the entry, or `None` if it was deleted or has expired.
     #[inline(always)]
-    pub(crate) fn live_entry(
-        &self,
+    pub(crate) fn into_live_entry(
+        self,
         key: &Key,
         projection: Projection,
         now: Timestamp,
     ) -> Option<Entry> {
-        let cached = self.entry.as_ref().filter(|cached| cached.header.is_live(now))?;
-        Some(Entry {
-            key: key.clone(),
-            header: cached.header,
-            media_type: cached.value.media_type.clone(),
-            value: (projection == Projection::Full).then(|| cached.value.bytes.clone()),
-        })
+        let CachedEntry { header, value } = self.entry.filter(|it| it.header.is_live(now))?;
+        let ValueParts { bytes, media_type } = value.into_parts();
+        let value = (projection == Projection::Full).then_some(bytes);
+        Some(Entry { key: key.clone(), header, media_type, value })
     }
 }

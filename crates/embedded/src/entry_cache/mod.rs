@@ -5,12 +5,14 @@
 //! [`HotEntries`] holds the entries that are likely to be used again, and may evict any of them at
 //! any time. All changes of one log record become visible together.
 //!
-//! A bulk write updates the hot entries that it overwrites, but does not add its new keys. A load
-//! therefore evicts almost nothing.
+//! A bulk write updates the hot entries that it overwrites, but adds its other keys only to free
+//! space. A load therefore evicts almost nothing.
 
 pub(crate) mod dirty_index;
 mod hot_entries;
 pub(crate) mod key_state;
+mod packed_state;
+mod segment_cache;
 
 use std::{
     hash::BuildHasher,
@@ -22,21 +24,21 @@ use std::{
 
 use foldhash::fast::FixedState;
 use kvstore_storage::EngineError;
-use kvstore_types::{Header, Key, Value};
+use kvstore_types::{Header, Key, Projection, Value};
 use parking_lot::{RwLock, RwLockWriteGuard};
-use smallvec::SmallVec;
 
 use self::{
     dirty_index::{DirtyIndex, EntryCacheLookup, FillTicket},
     hot_entries::HotEntries,
     key_state::CachedKeyState,
+    segment_cache::CacheAdmission,
 };
 use crate::{engine::ReadTier, limits::BULK_RECORD_KEYS_MIN, util::mapped};
 
 const STRIPES: usize = 1_024;
-/// A load may repeat a key, so a bulk write admits only keys with at least this version.
+/// A load may repeat a key, so a bulk write evicts only for keys with at least this version.
 const BULK_ADMISSION_VERSION_MIN: u64 = 4;
-/// A full cache admits such a key at one in this many of its bulk updates.
+/// It does so at one in this many updates, which soon admits every key that changes frequently.
 const BULK_UPDATES_PER_ADMISSION: u64 = 8;
 
 pub(crate) struct EntryCache {
@@ -51,10 +53,11 @@ pub(crate) struct EntryCache {
 }
 
 impl EntryCache {
-    /// Creates a cache for a storage engine whose last log record is `record`.
-    pub(crate) fn new(capacity_bytes: u64, record: u64) -> Self {
+    /// Creates a cache for a storage engine whose last log record is `record`. It may always use
+    /// `guaranteed_bytes`.
+    pub(crate) fn new(guaranteed_bytes: u64, record: u64) -> Self {
         Self {
-            hot: HotEntries::new(capacity_bytes),
+            hot: HotEntries::new(guaranteed_bytes),
             dirty: DirtyIndex::new(STRIPES),
             write_lock: RwLock::new(()),
             visible: AtomicU64::new(record),
@@ -63,12 +66,17 @@ impl EntryCache {
         }
     }
 
-    /// Looks up a key.
+    /// Looks up a key. With [`Projection::Header`], the value of a hit may be empty.
     ///
     /// # Errors
     /// Returns [`EngineError::WouldBlock`] if `tier` does not allow waiting for a write of the key.
-    pub(crate) fn find(&self, key: &Key, tier: ReadTier) -> Result<EntryCacheLookup, EngineError> {
-        let found = self.latest(key);
+    pub(crate) fn find(
+        &self,
+        key: &Key,
+        projection: Projection,
+        tier: ReadTier,
+    ) -> Result<EntryCacheLookup, EngineError> {
+        let found = self.latest(key, projection);
         match &found {
             EntryCacheLookup::Hit(state) => {
                 if state.record > self.visible_record() {
@@ -87,44 +95,44 @@ impl EntryCache {
         Ok(found)
     }
 
-    /// Looks up keys and then calls `snapshot`, with no write in between. A snapshot of the storage
-    /// engine therefore has the matching state of each key that missed. This may block.
+    /// Calls `snapshot`, and then looks up each key as the iterator reaches it. Writes wait until
+    /// the iterator is dropped, so a snapshot of the storage engine has the matching state of each
+    /// key that misses. This may block.
     pub(crate) fn find_all<S>(
         &self,
         keys: &[Key],
         snapshot: impl FnOnce() -> S,
-    ) -> (Vec<Option<Arc<CachedKeyState>>>, S) {
-        let _no_writes = self.write_lock.read();
-        (keys.iter().map(|key| self.latest(key).hit()).collect(), snapshot())
+    ) -> (impl Iterator<Item = Option<CachedKeyState>>, S) {
+        let no_writes = self.write_lock.read();
+        let snapshot = snapshot();
+
+        let states = keys.iter().map(move |key| {
+            let _held = &no_writes;
+            self.latest(key, Projection::Full).hit()
+        });
+        (states, snapshot)
     }
 
-    /// Looks up keys in order, and stops at the first one that is not hot or whose value exceeds
-    /// `value_bytes_max`.
-    pub(crate) fn find_while_cached(
-        &self,
-        keys: &[&str],
-        value_bytes_max: usize,
-    ) -> SmallVec<[Arc<CachedKeyState>; 4]> {
-        let find = |key: &&str| {
-            self.hot.get_small(key).filter(|state| {
-                state.record <= self.visible_record() && state.value_len() <= value_bytes_max
-            })
-        };
-        let mut found = SmallVec::with_capacity(keys.len());
-        found.extend(keys.iter().map_while(find));
-        self.hits.increment(found.len() as u64);
-        found
+    /// Returns the state of a key if it is hot and its value has at most `value_bytes_max`.
+    #[inline]
+    pub(crate) fn find_hot(&self, key: &str, value_bytes_max: usize) -> Option<CachedKeyState> {
+        let state = self.hot.get_small(key, value_bytes_max)?;
+        (state.record <= self.visible_record()).then_some(state)
     }
 
     /// Returns a key's header without counting as an access. The header may belong to a write that
     /// is still in progress.
     pub(crate) fn peek_header(&self, key: &Key) -> Option<Option<Header>> {
-        self.peek(key).hit().map(|state| state.header())
+        let dirty_header = || Some(self.dirty.find(key, |_| ()).hit()?.header());
+        self.hot.peek_small_header(key).or_else(dirty_header)
     }
 
     /// Returns a ticket for filling the cache if the key is not cached.
     pub(crate) fn ticket_if_missing(&self, key: &Key) -> Option<FillTicket> {
-        match self.peek(key) {
+        if self.hot.peek_small_header(key).is_some() || self.hot.has_large(key) {
+            return None;
+        }
+        match self.dirty.find(key, |_| ()) {
             EntryCacheLookup::Hit(_) => None,
             EntryCacheLookup::Miss(ticket) => Some(ticket),
         }
@@ -133,21 +141,15 @@ impl EntryCache {
     /// Caches an entry read from the storage engine, or the fact that the key does not exist,
     /// unless the key may have been written since the ticket was issued.
     pub(crate) fn fill(&self, ticket: &FillTicket, key: &Key, entry: Option<(Header, Value)>) {
-        let state = Arc::new(CachedKeyState::new(ticket.record, entry));
-        self.dirty.fill(key, ticket, || self.hot.offer(key, state));
+        let state = CachedKeyState::new(ticket.record, entry);
+        self.dirty.fill(key, ticket, || self.hot.offer(key, &state));
     }
 
     /// Starts adding a record that changes this many keys. The changes become visible together when
     /// the returned guard is dropped.
     pub(crate) fn begin_write(&self, record: u64, key_count: usize) -> CacheWrite<'_> {
-        let admission = if key_count < BULK_RECORD_KEYS_MIN {
-            CacheAdmission::All
-        } else if self.hot.has_free_space() {
-            CacheAdmission::Updates
-        } else {
-            CacheAdmission::SomeUpdates
-        };
-        CacheWrite { cache: self, record, admission, _guard: self.write_lock.write() }
+        let is_bulk = key_count >= BULK_RECORD_KEYS_MIN;
+        CacheWrite { cache: self, record, is_bulk, _guard: self.write_lock.write() }
     }
 
     pub(crate) fn visible_record(&self) -> u64 {
@@ -164,44 +166,22 @@ impl EntryCache {
         self.dirty.mark_written(key, state);
     }
 
-    /// Returns the approximate size of the hot entries in bytes.
-    pub(crate) fn weight(&self) -> u64 {
-        self.hot.weight()
+    /// Returns the memory that the hot entries use.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.hot.bytes()
+    }
+
+    /// Sets the capacity, but never below the guaranteed size. This may block while it evicts.
+    pub(crate) fn resize(&self, capacity_bytes: u64) {
+        self.hot.resize(capacity_bytes);
     }
 
     /// Returns the latest state of a key, which may not be visible yet.
     #[inline]
-    fn latest(&self, key: &Key) -> EntryCacheLookup {
-        let hot = self.hot.get_small(key.as_str()).or_else(|| self.hot.get_large(key));
-        let admit = |state: &_| self.hot.offer(key, Arc::clone(state));
-        hot.map_or_else(|| self.dirty.find(key, admit), EntryCacheLookup::Hit)
-    }
-
-    fn peek(&self, key: &Key) -> EntryCacheLookup {
-        self.hot.peek_small(key).map_or_else(|| self.dirty.find(key, |_| ()), EntryCacheLookup::Hit)
-    }
-}
-
-/// Which of a record's keys become hot entries.
-#[derive(Debug, Clone, Copy)]
-enum CacheAdmission {
-    All,
-    /// The keys that have been updated several times.
-    Updates,
-    /// A sample of those keys, which soon includes every key that is updated frequently.
-    SomeUpdates,
-}
-
-impl CacheAdmission {
-    fn includes(self, key: &Key, version: u64) -> bool {
-        match self {
-            Self::All => true,
-            Self::Updates => version >= BULK_ADMISSION_VERSION_MIN,
-            Self::SomeUpdates => {
-                let turn = || FixedState::default().hash_one(key).wrapping_add(version);
-                version >= BULK_ADMISSION_VERSION_MIN
-                    && turn().is_multiple_of(BULK_UPDATES_PER_ADMISSION)
-            }
+    fn latest(&self, key: &Key, projection: Projection) -> EntryCacheLookup {
+        match self.hot.get(key, projection) {
+            Some(state) => EntryCacheLookup::Hit(state),
+            None => self.dirty.find(key, |state| self.hot.offer(key, state)),
         }
     }
 }
@@ -209,22 +189,37 @@ impl CacheAdmission {
 pub(crate) struct CacheWrite<'a> {
     cache: &'a EntryCache,
     record: u64,
-    admission: CacheAdmission,
+    is_bulk: bool,
     _guard: RwLockWriteGuard<'a, ()>,
 }
 
 impl CacheWrite<'_> {
     /// Stores the new state of a key.
     pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<CachedKeyState> {
-        let admits = entry.is_some_and(|(header, _)| self.admission.includes(key, header.version));
+        let admission = self.admission(key, entry.map_or(0, |(header, _)| header.version));
         let entry = entry.map(|(header, value)| {
             // Copy the value, because a slice of the request would keep the entire body and its
             // memory reservation alive.
             (header, Value::from_stored(mapped::copy(&value.bytes), value.media_type.clone()))
         });
+
         let state = Arc::new(CachedKeyState::new(self.record, entry));
-        self.cache.dirty.write(key, &state, || self.cache.hot.update(key, &state, admits));
+        self.cache.dirty.write(key, &state, || self.cache.hot.update(key, &state, admission));
         state
+    }
+
+    fn admission(&self, key: &Key, version: u64) -> CacheAdmission {
+        if !self.is_bulk {
+            return CacheAdmission::Always;
+        }
+
+        let turn = FixedState::default().hash_one(key).wrapping_add(version);
+        if version >= BULK_ADMISSION_VERSION_MIN && turn.is_multiple_of(BULK_UPDATES_PER_ADMISSION)
+        {
+            CacheAdmission::Always
+        } else {
+            CacheAdmission::IntoFreeSpace
+        }
     }
 }
 

@@ -9,6 +9,8 @@ use super::*;
 use crate::limits::SMALL_VALUE_BYTES_MAX;
 
 const CAPACITY: u64 = 4 << 20;
+/// The cache cannot hold this many keys, even if they do not exist.
+const OTHER_KEYS: usize = 150_000;
 
 /// A cache in front of a map that stands for the storage engine.
 struct CachedMap {
@@ -63,14 +65,15 @@ impl CachedMap {
 
     /// Asserts that a read finds the latest write, and returns whether the read was a hit.
     fn read(&self, key: &Key) -> bool {
-        let (found, is_hit) = match self.cache.find(key, ReadTier::Disk).expect("a result") {
-            EntryCacheLookup::Hit(state) => (state.entry.clone(), true),
-            EntryCacheLookup::Miss(ticket) => {
-                let stored = self.stored.get(key).and_then(|state| state.entry.clone());
-                self.cache.fill(&ticket, key, stored.clone().map(|it| (it.header, it.value)));
-                (stored, false)
-            }
-        };
+        let (found, is_hit) =
+            match self.cache.find(key, Projection::Full, ReadTier::Disk).expect("a result") {
+                EntryCacheLookup::Hit(state) => (state.entry, true),
+                EntryCacheLookup::Miss(ticket) => {
+                    let stored = self.stored.get(key).and_then(|state| state.entry.clone());
+                    self.cache.fill(&ticket, key, stored.clone().map(|it| (it.header, it.value)));
+                    (stored, false)
+                }
+            };
         let latest = self.latest.get(key).cloned().unwrap_or_default();
         assert!(found == latest.entry, "{key} is stale");
         assert!(self.cache.peek_header(key).is_none_or(|header| header == latest.header()));
@@ -82,7 +85,7 @@ impl CachedMap {
     }
 
     fn fill_with_other_keys(&self) {
-        for key in keys("other", 40_000) {
+        for key in keys("other", OTHER_KEYS) {
             self.read(&key);
         }
     }
@@ -111,7 +114,7 @@ proptest! {
                 3 | 4 => map.write_back(usize::MAX),
                 _ => drop(map.read(&keys[key])),
             }
-            prop_assert!(map.cache.weight() <= CAPACITY);
+            prop_assert!(map.cache.bytes() <= CAPACITY);
         }
     }
 }
@@ -133,19 +136,25 @@ fn one_off_writes_do_not_evict_frequently_written_keys() {
 }
 
 #[test]
-fn bulk_load_leaves_the_cache_unchanged() {
+fn bulk_load_fills_free_space_and_evicts_nothing() {
     for batch_size in [BULK_RECORD_KEYS_MIN, 1_024, 32_768] {
-        let mut map = CachedMap::new();
-        let hot = keys("hot", 100);
-        hot.chunks(1).for_each(|key| map.store(key, 100));
-        let weight = map.cache.weight();
-        for batch in keys("load", 32_768).chunks(batch_size) {
-            map.write(batch, Some(200));
-            assert_eq!(map.uncached_count(batch), 0, "dirty keys must be in memory");
-            map.write_back(usize::MAX);
-            assert_eq!(map.uncached_count(batch), batch_size);
+        for value_len in [0, 200] {
+            let mut map = CachedMap::new();
+            let hot = keys("hot", 100);
+            hot.chunks(1).for_each(|key| map.store(key, 100));
+
+            let load = keys("load", 65_536);
+            for batch in load.chunks(batch_size) {
+                map.write(batch, Some(value_len));
+                assert_eq!(map.uncached_count(batch), 0, "dirty keys must be in memory");
+                map.write_back(usize::MAX);
+            }
+
+            assert_eq!(map.uncached_count(&hot), 0);
+            assert_eq!(map.uncached_count(&load[..5_000]), 0);
+            assert_eq!(map.uncached_count(&load[60_000..]), 5_536);
+            assert!(map.cache.bytes() <= CAPACITY);
         }
-        assert_eq!((map.cache.weight(), map.uncached_count(&hot)), (weight, 0));
     }
 }
 
@@ -153,6 +162,7 @@ fn bulk_load_leaves_the_cache_unchanged() {
 fn reads_before_write_back_make_a_key_hot() {
     for (count, length) in [(BULK_RECORD_KEYS_MIN, 100), (1, 512 << 10)] {
         let mut map = CachedMap::new();
+        map.fill_with_other_keys();
         let keys = keys("key", count);
         map.write(&keys, Some(length));
         assert!(map.read(&keys[0]) && map.read(&keys[0]));
@@ -177,7 +187,7 @@ fn large_values_are_cached_without_evicting_small_entries() {
     for length in [SMALL_VALUE_BYTES_MAX + 1, 300 << 10, 700 << 10] {
         let mut map = CachedMap::new();
         map.fill_with_other_keys();
-        let small = keys("other", 40_000);
+        let small = keys("other", OTHER_KEYS);
         let uncached = map.uncached_count(&small);
         for large in keys("large", 20).chunks(1) {
             map.store(large, length);
@@ -186,7 +196,7 @@ fn large_values_are_cached_without_evicting_small_entries() {
             assert!(map.read(&large[0]), "an update keeps the value in the cache");
         }
         assert_eq!(map.uncached_count(&small), uncached, "values of {length} bytes");
-        assert!(map.cache.weight() <= CAPACITY);
+        assert!(map.cache.bytes() <= CAPACITY);
     }
 }
 
@@ -197,11 +207,19 @@ fn changes_of_one_record_become_visible_atomically() {
     let pending_write = cache.begin_write(1, 2);
     pending_write.put(&keys[0], None);
     assert!(
-        matches!(cache.find(&keys[0], ReadTier::Memory), Err(EngineError::WouldBlock)),
+        matches!(
+            cache.find(&keys[0], Projection::Full, ReadTier::Memory),
+            Err(EngineError::WouldBlock)
+        ),
         "the other key of the record is not cached yet"
     );
     std::thread::scope(|scope| {
-        let is_hit = |key| matches!(cache.find(key, ReadTier::Disk), Ok(EntryCacheLookup::Hit(_)));
+        let is_hit = |key| {
+            matches!(
+                cache.find(key, Projection::Full, ReadTier::Disk),
+                Ok(EntryCacheLookup::Hit(_))
+            )
+        };
         let reader = scope.spawn({
             let keys = &keys;
             move || keys.iter().all(is_hit)

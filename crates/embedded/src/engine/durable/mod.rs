@@ -458,7 +458,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
             ("engine_wal_bytes_total", log.written_bytes() as f64),
             ("engine_wal_syncs_total", log.syncs() as f64),
             ("changes_kept_seconds", log.retained_duration().as_secs_f64()),
-            ("entry_cache_bytes", database.cache.weight() as f64),
+            ("entry_cache_bytes", database.cache.bytes() as f64),
             ("idempotency_bytes", database.idempotency_bytes() as f64),
             ("disk_free_bytes", self.context.space.free_bytes() as f64),
             ("disk_used_bytes", self.used_bytes.load(Ordering::Relaxed) as f64),

@@ -137,7 +137,7 @@ impl<'a> PageBuilder<'a> {
         if self.is_full() {
             return Ok(ControlFlow::Break(ScanStop::PageFull));
         }
-        if let Some(entry) = state.live_entry(key, self.scan.projection, self.now) {
+        if let Some(entry) = state.clone().into_live_entry(key, self.scan.projection, self.now) {
             if !self.reserve(key, entry.header.value_len)? {
                 return Ok(ControlFlow::Break(ScanStop::PageFull));
             }

@@ -40,26 +40,16 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         now: Timestamp,
         visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Option<usize> {
-        let found = self.cache.find_while_cached(keys, INLINE_VALUE_BYTES_MAX);
-        let values = || {
-            found.iter().map(|cached_state| {
-                cached_state
-                    .entry
-                    .as_ref()
-                    .filter(|cached| cached.header.is_live(now))
-                    .map(|cached| &*cached.value)
-            })
-        };
-        // Load all values into the CPU cache before visiting them, so that the CPU waits for their
-        // cache misses in parallel. The first byte, byte 64 and the last byte cover every cache
-        // line of a short value.
-        let touch = |bytes: &Bytes| {
-            [0, 64, bytes.len().wrapping_sub(1)]
-                .iter()
-                .fold(0, |all, at| all ^ bytes.get(*at).unwrap_or(&0))
-        };
-        std::hint::black_box(values().flatten().fold(0, |all, value| all ^ touch(&value.bytes)));
-        values().all(visit).then_some(found.len())
+        for (visited, key) in keys.iter().enumerate() {
+            let Some(state) = self.cache.find_hot(key, INLINE_VALUE_BYTES_MAX) else {
+                return Some(visited);
+            };
+            let live = state.entry.as_ref().filter(|cached| cached.header.is_live(now));
+            if !visit(live.map(|cached| &*cached.value)) {
+                return None;
+            }
+        }
+        Some(keys.len())
     }
 
     /// Reads one entry. For a value over 4 KiB, memory is reserved from `budget` before the read
@@ -72,9 +62,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         tier: ReadTier,
         budget: &Budget,
     ) -> Result<Option<Entry>, EngineError> {
-        let ticket = match self.cache.find(key, tier)? {
+        let ticket = match self.cache.find(key, projection, tier)? {
             EntryCacheLookup::Hit(known) => {
-                let Some(mut entry) = known.live_entry(key, projection, now) else {
+                let Some(mut entry) = known.into_live_entry(key, projection, now) else {
                     return Ok(None);
                 };
                 if let Some(value) = entry.value.take() {

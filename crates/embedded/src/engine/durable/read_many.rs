@@ -25,7 +25,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let (cached, (snapshot, position)) =
             self.cache.find_all(keys, || (self.storage.snapshot(), self.position()));
         let view = ReadView { storage: &self.storage, snapshot, mode: ReadMode::Cached };
-        view.get_many(keys, &cached, now.max(position.stamp), budget, |entry| {
+        view.get_many(keys, cached, now.max(position.stamp), budget, |entry| {
             self.fill_cache_if_out_of_line(entry, ReadTier::Disk);
         })
     }
@@ -44,9 +44,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let mut reservation = ResponseReservation::new(budget);
         let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
-            let (entry, last_change) = match self.cache.find(key, tier)? {
+            let (entry, last_change) = match self.cache.find(key, Projection::Full, tier)? {
                 EntryCacheLookup::Hit(state) => {
-                    (state.live_entry(key, Projection::Full, now), state.record)
+                    let record = state.record;
+                    (state.into_live_entry(key, Projection::Full, now), record)
                 }
                 EntryCacheLookup::Miss(_) if self.storage.lacks_entry(key.as_bytes()) => {
                     (None, self.cache.last_change(key))

@@ -1,8 +1,6 @@
 //! Reads and decodes the records in the storage engine. The callers are responsible for the entry
 //! cache and for changes that have not been written back.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
 use kvstore_types::{Entry, Key, Projection, Timestamp};
@@ -71,28 +69,32 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
     }
 
     /// Returns the entry of each key. `known` has one element per key, and a key is read from the
-    /// snapshot only if its element is `None`. `on_read` sees each entry that comes from there.
+    /// snapshot only if its element is `None`. `known` is dropped before the first of those reads.
+    /// `on_read` sees each entry that comes from the snapshot.
     pub(super) fn get_many(
         &self,
         keys: &[Key],
-        known: &[Option<Arc<CachedKeyState>>],
+        known: impl Iterator<Item = Option<CachedKeyState>>,
         now: Timestamp,
         budget: &Budget,
         on_read: impl Fn(&Entry),
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         let mut reservation = ResponseReservation::new(budget);
         let mut entries = Vec::with_capacity(keys.len());
+        let mut is_known = Vec::with_capacity(keys.len());
         let mut unknown = Vec::new();
         for (key, state) in keys.iter().zip(known) {
-            let found =
-                state.as_ref().and_then(|state| state.live_entry(key, Projection::Full, now));
+            is_known.push(state.is_some());
+            unknown.extend(state.is_none().then_some(key));
+
+            let found = state.and_then(|state| state.into_live_entry(key, Projection::Full, now));
             if let Some(entry) = &found {
                 reservation.reserve(key, entry.header.value_len)?;
             }
             entries.push(found);
-            unknown.extend(state.is_none().then_some(key));
         }
-        let mut gaps = entries.iter_mut().zip(known).filter(|(_, state)| state.is_none());
+
+        let mut gaps = entries.iter_mut().zip(is_known).filter(|(_, is_known)| !is_known);
         for_each_record(self.storage, &unknown, Some(&self.snapshot), self.mode, |key, record| {
             if let Some((gap, _)) = gaps.next()
                 && let Some(record) = record.filter(|record| record.header.is_live(now))

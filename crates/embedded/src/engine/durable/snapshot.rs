@@ -92,8 +92,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
 impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
     fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let dirty: Vec<_> = keys.iter().map(|key| self.dirty.get(key).cloned()).collect();
-        self.view.get_many(keys, &dirty, self.now, self.budget, |_| ())
+        let dirty = keys.iter().map(|key| self.dirty.get(key).map(Arc::as_ref).cloned());
+        self.view.get_many(keys, dirty, self.now, self.budget, |_| ())
     }
 
     fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {

@@ -143,12 +143,17 @@ fn concurrent_readers_of_a_cached_value_reserve_it_once() {
 }
 
 #[test]
-fn new_keys_of_a_bulk_load_are_not_cached() {
+fn bulk_load_into_a_new_store_is_cached() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let engine = open(dir.path());
-    test_keys(0..1_000).chunks(100).for_each(|keys| put_all(&engine, keys, vec![1; 100]));
+    let keys = test_keys(0..1_000);
+    keys.chunks(100).for_each(|keys| put_all(&engine, keys, vec![1; 100]));
     engine.flush().expect("a flush");
-    assert_eq!(engine.database.load().cache.weight(), 0);
+
+    for key in &keys {
+        let found = engine.get(key, Projection::Full, START, ReadTier::Cache).expect("a hit");
+        assert_eq!(found.and_then(|entry| entry.value), Some(vec![1; 100].into()));
+    }
 }
 
 /// These updates never fill a write buffer.

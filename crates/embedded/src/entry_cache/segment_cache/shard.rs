@@ -1,0 +1,236 @@
+//! The index and the eviction policy of one shard.
+
+use std::{
+    hash::BuildHasher,
+    sync::atomic::{AtomicU8, Ordering},
+};
+
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
+
+use super::ring::{NewRecord, RecordAddress, SEGMENT_BYTES, SegmentRing, StoredRecord};
+use crate::limits::CLEANED_SEGMENTS_MAX;
+
+/// Each use lets a record survive this many more cleanings.
+const CHANCES_PER_USE: u8 = 2;
+/// A low limit lets a new working set replace an old one quickly.
+const CHANCES_MAX: u8 = 4;
+
+pub(super) struct Shard {
+    ring: SegmentRing,
+    index: HashTable<IndexSlot>,
+    hasher: RandomState,
+    /// The size of the records that the index refers to. The others are garbage.
+    live_bytes: usize,
+}
+
+struct IndexSlot {
+    address: RecordAddress,
+    /// The number of cleanings that the record will survive without another use.
+    chances: AtomicU8,
+}
+
+/// The records that stay in the cache when their segment is cleaned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Survivors {
+    All,
+    RecentlyUsed,
+}
+
+impl Shard {
+    pub(super) fn new(hasher: RandomState) -> Self {
+        Self { ring: SegmentRing::default(), index: HashTable::new(), hasher, live_bytes: 0 }
+    }
+
+    #[inline]
+    pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<&[u8]> {
+        let (slot, record) = self.find(hash, key)?;
+        slot.record_use();
+        Some(record.payload)
+    }
+
+    #[inline]
+    pub(super) fn peek(&self, hash: u64, key: &[u8]) -> Option<&[u8]> {
+        self.find(hash, key).map(|(_, record)| record.payload)
+    }
+
+    /// Adds a key that the shard does not have.
+    pub(super) fn insert(&mut self, hash: u64, record: NewRecord<'_>, capacity: u64) {
+        self.append(hash, record, 0, capacity);
+    }
+
+    /// Replaces the payload of a key. Returns `false` if the shard does not have the key.
+    pub(super) fn replace(&mut self, hash: u64, record: NewRecord<'_>, capacity: u64) -> bool {
+        let Some((slot, _)) = self.find(hash, record.key) else { return false };
+        let chances = slot.record_use();
+
+        if self.ring.overwrite(slot.address, record).is_none() {
+            self.remove(hash, record.key);
+            self.append(hash, record, chances, capacity);
+        }
+        true
+    }
+
+    pub(super) fn remove(&mut self, hash: u64, key: &[u8]) {
+        let Some((slot, record)) = self.find(hash, key) else { return };
+        let address = slot.address;
+        self.live_bytes -= record.size();
+
+        if let Ok(entry) = self.index.find_entry(hash, |slot| slot.address == address) {
+            entry.remove();
+        }
+    }
+
+    pub(super) fn evict_from_oldest_segment(&mut self) {
+        self.clean_oldest_segment(Survivors::RecentlyUsed);
+    }
+
+    /// Makes sure that cleaning frees memory at once. If all records were in use, it would otherwise
+    /// copy each of them several times before it evicted the first one.
+    pub(super) fn age_until_half_is_unused(&mut self) {
+        while self.index.iter().filter(|slot| slot.is_unused()).count() < self.index.len() / 2 {
+            self.index.iter_mut().for_each(IndexSlot::age);
+        }
+    }
+
+    /// Returns whether the shard stays within `capacity` if it adds a record and evicts nothing.
+    pub(super) fn fits(&self, record: NewRecord<'_>, capacity: u64) -> bool {
+        let segment_bytes = if self.ring.has_room_for(record) { 0 } else { SEGMENT_BYTES };
+        // The record may double the size of the index.
+        let index_bytes = self.index.allocation_size();
+        self.allocated_bytes() + u64::from(segment_bytes) + index_bytes as u64 <= capacity
+    }
+
+    pub(super) fn exceeds(&self, capacity: u64) -> bool {
+        self.segment_count() > 1 && self.allocated_bytes() > capacity
+    }
+
+    pub(super) fn segment_count(&self) -> usize {
+        self.ring.segment_count()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        (self.ring.bytes() + self.index.allocation_size()) as u64
+    }
+
+    /// Returns whether another segment fits. The first one always does.
+    fn can_grow(&self, capacity: u64) -> bool {
+        self.segment_count() == 0 || self.allocated_bytes() + u64::from(SEGMENT_BYTES) <= capacity
+    }
+
+    fn allocated_bytes(&self) -> u64 {
+        self.segment_count() as u64 * u64::from(SEGMENT_BYTES) + self.index.allocation_size() as u64
+    }
+
+    #[inline]
+    fn find(&self, hash: u64, key: &[u8]) -> Option<(&IndexSlot, StoredRecord<'_>)> {
+        self.index.iter_hash(hash).find_map(|slot| {
+            let record = self.ring.get(slot.address)?;
+            (record.key == key).then_some((slot, record))
+        })
+    }
+
+    fn append(&mut self, hash: u64, record: NewRecord<'_>, chances: u8, capacity: u64) {
+        if self.index.len() == self.index.capacity() {
+            self.rebuild_index();
+        }
+        if !self.make_room(record, capacity) {
+            return;
+        }
+
+        let Some(address) = self.ring.append(record) else { return };
+        self.live_bytes += record.size();
+        let slot = IndexSlot { address, chances: AtomicU8::new(chances) };
+        self.index.insert_unique(hash, slot, |slot| slot.hash(&self.ring, &self.hasher));
+    }
+
+    /// Returns whether the record may be appended. The work is limited, because an async worker may
+    /// be doing it or waiting for it.
+    fn make_room(&mut self, record: NewRecord<'_>, capacity: u64) -> bool {
+        for _ in 0..CLEANED_SEGMENTS_MAX {
+            if self.ring.has_room_for(record) {
+                return true;
+            } else if self.has_much_garbage() {
+                self.clean_oldest_segment(Survivors::All);
+            } else if self.can_grow(capacity) {
+                return true;
+            } else {
+                self.clean_oldest_segment(Survivors::RecentlyUsed);
+            }
+        }
+        self.ring.has_room_for(record) || self.can_grow(capacity)
+    }
+
+    /// From this share on, collecting the garbage copies at most three bytes for each that it frees.
+    const fn has_much_garbage(&self) -> bool {
+        self.live_bytes < self.ring.bytes() / 4 * 3
+    }
+
+    fn clean_oldest_segment(&mut self, survivors: Survivors) {
+        let Some(segment) = self.ring.remove_oldest() else { return };
+
+        for (address, record) in segment.records() {
+            let hash = self.hasher.hash_one(record.key);
+            // A record that was replaced or removed has no slot.
+            let Ok(mut entry) = self.index.find_entry(hash, |slot| slot.address == address) else {
+                continue;
+            };
+
+            let slot = entry.get_mut();
+            let survives = survivors == Survivors::All || !slot.is_unused();
+            if survivors == Survivors::RecentlyUsed {
+                slot.age();
+            }
+
+            if survives && let Some(moved) = self.ring.append(record.to_new()) {
+                slot.address = moved;
+            } else {
+                entry.remove();
+                self.live_bytes -= record.size();
+            }
+        }
+
+        if self.index.len() < self.index.capacity() / 4 {
+            self.rebuild_index();
+        }
+    }
+
+    /// Sizes the table for its records. On its own, it would never shrink, and the markers that
+    /// evictions leave behind would make it grow until it is less than half full.
+    fn rebuild_index(&mut self) {
+        let slot_hash = |slot: &IndexSlot| slot.hash(&self.ring, &self.hasher);
+        let mut rebuilt = HashTable::with_capacity(self.index.len() + self.index.len() / 4 + 1);
+        for slot in self.index.drain() {
+            rebuilt.insert_unique(slot_hash(&slot), slot, slot_hash);
+        }
+        self.index = rebuilt;
+    }
+}
+
+impl IndexSlot {
+    /// Returns the new number of chances. Concurrent uses may count as one, which is harmless.
+    #[inline]
+    fn record_use(&self) -> u8 {
+        let before = self.chances.load(Ordering::Relaxed);
+        let after = (before + CHANCES_PER_USE).min(CHANCES_MAX);
+        // Readers of a busy key should not keep writing to its slot.
+        if after != before {
+            self.chances.store(after, Ordering::Relaxed);
+        }
+        after
+    }
+
+    fn is_unused(&self) -> bool {
+        self.chances.load(Ordering::Relaxed) == 0
+    }
+
+    fn age(&mut self) {
+        let chances = self.chances.get_mut();
+        *chances = chances.saturating_sub(1);
+    }
+
+    fn hash(&self, ring: &SegmentRing, hasher: &RandomState) -> u64 {
+        let record = ring.get(self.address).expect("each slot refers to a record in the ring");
+        hasher.hash_one(record.key)
+    }
+}
