@@ -1,5 +1,5 @@
-//! The memory budget. This module divides `--memory-mb` among its uses and provides a byte
-//! semaphore for in-flight data.
+//! A byte semaphore for in-flight data, which keeps requests within their share of the memory
+//! budget.
 //!
 //! Memory is reserved before data is read and released after the data has been sent. A
 //! `Reservation` travels with the data that it accounts for, and `ReservedRead` pairs the two so
@@ -13,41 +13,6 @@ use std::sync::{
 
 use bytes::Bytes;
 use kvstore_types::keep_alive;
-
-/// How the memory budget is divided, in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MemoryPlan {
-    /// RocksDB's block cache, which also accounts for the write buffers.
-    pub block_cache: u64,
-    /// The part of `block_cache` that write buffers may use.
-    pub write_buffers: u64,
-    pub entry_cache: u64,
-    /// In-flight request bodies, queued batches, commit groups and pages.
-    pub in_flight: u64,
-    /// The part of `in_flight` that responses may use. This limit prevents clients that do not read
-    /// their responses from blocking writes.
-    pub responses: u64,
-}
-
-impl MemoryPlan {
-    /// Divides the budget into a quarter for in-flight data, an eighth for the entry cache, and
-    /// half for RocksDB. The remaining eighth is left unassigned. Up to 64 MiB of RocksDB's half is
-    /// kept back for process overhead such as threads, compaction buffers and the allocator.
-    #[must_use]
-    pub const fn from_mb(memory_mb: u64) -> Self {
-        let total = memory_mb << 20;
-        let process = if total / 8 < 64 << 20 { total / 8 } else { 64 << 20 };
-        let block_cache = total / 2 - process;
-        let in_flight = total / 4;
-        Self {
-            block_cache,
-            write_buffers: block_cache / 2,
-            entry_cache: total / 8,
-            in_flight,
-            responses: in_flight / 4 * 3,
-        }
-    }
-}
 
 /// Reservations up to this size may also use the headroom for small requests.
 const SMALL_REQUEST_BYTES: u64 = 64 << 10;
@@ -103,6 +68,12 @@ impl Budget {
     #[must_use]
     pub fn used(&self) -> u64 {
         self.0.used.load(Ordering::Relaxed)
+    }
+
+    /// Like [`Self::used`], but for the outermost budget if this is a sub-budget.
+    #[must_use]
+    pub fn total_used(&self) -> u64 {
+        self.0.parent.as_ref().map_or_else(|| self.used(), Self::total_used)
     }
 
     /// Returns the limit in bytes, excluding the headroom for small requests.
@@ -234,6 +205,7 @@ mod tests {
         assert!(child.reserve(SMALL_REQUEST_BYTES + 1).is_none());
         assert_eq!((child.used(), parent.used()), (MIB / 2, MIB / 2));
         let rest = parent.reserve(MIB / 2).unwrap();
+        assert_eq!(child.total_used(), MIB);
         drop(reservation);
         assert!(parent.reserve(MIB / 2).is_some());
         let _more = parent.reserve(MIB / 4).unwrap();

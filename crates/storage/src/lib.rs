@@ -22,6 +22,7 @@ pub mod job_health;
 pub mod limits;
 pub mod long_work;
 mod maintenance;
+mod memory_plan;
 pub mod metrics;
 pub mod mutant;
 pub mod permissions;
@@ -52,7 +53,7 @@ pub use backup::{
     location::{EnclosingDir, find_enclosing_dir},
     writer::publish_backup,
 };
-pub use budget::{Budget, MemoryPlan, Reservation, ReservedRead};
+pub use budget::{Budget, Reservation, ReservedRead};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use cluster::{ClusterStatus, MemberRole, MemberStatus, MembershipChange};
 pub use cluster_node::ClusterNode;
@@ -62,6 +63,7 @@ pub use error::{DiskShortage, EngineError, OpenError, StoreError};
 pub use forwarding::{ForwardTopic, ForwardedRequest, WriteGate};
 pub use hold_time::hold_time;
 pub use maintenance::Maintenance;
+pub use memory_plan::MemoryPlan;
 pub use metrics::describe_metrics;
 pub use position::Position;
 pub use private_dir::{create_private_dir, remove_world_access};

@@ -51,7 +51,7 @@ pub(super) struct KeyFilter {
 impl KeyFilter {
     pub(super) fn new(resources: &Arc<SharedResources>) -> Arc<Self> {
         // The filter of a replaced database may have borrowed memory.
-        resources.lend_cache_memory(0);
+        resources.block_cache.set_key_filter_bytes(0);
         Arc::new(Self {
             resources: Arc::clone(resources),
             bloom: RwLock::default(),
@@ -93,7 +93,7 @@ impl KeyFilter {
         }
         let table_bytes = property(db, ENTRIES, "rocksdb.live-sst-files-size");
         let keys = property(db, ENTRIES, "rocksdb.estimate-num-keys");
-        let wanted = FilterSize::for_keys(keys, self.resources.key_filter_bytes_max());
+        let wanted = FilterSize::for_keys(keys, self.resources.block_cache.key_filter_bytes_max());
         let current = self.bloom.read().as_ref().map(|bloom| bloom.size());
         if table_bytes >= KEY_FILTER_TABLE_BYTES_MIN
             && misses >= table_bytes / SCANNED_BYTES_PER_LOOKUP
@@ -116,7 +116,7 @@ impl KeyFilter {
     fn replace(&self, bloom: Option<Arc<BloomFilter>>) {
         // The memory is freed after the lock is released.
         let _previous = std::mem::replace(&mut *self.bloom.write(), bloom);
-        self.resources.lend_cache_memory(self.bytes());
+        self.resources.block_cache.set_key_filter_bytes(self.bytes());
     }
 }
 

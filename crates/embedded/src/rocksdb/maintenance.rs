@@ -17,12 +17,13 @@ use rocksdb::{DB, Error};
 
 use super::{
     backpressure::CompactionThrottle,
+    block_cache::BlockCache,
     column_families::{BLOB_BYTES, VALUES, property},
     corruption::CorruptionState,
     damage::KnownDamage,
     file_set::FileSet,
     key_filter::KeyFilter,
-    options::BLOB_BYTES_MIN,
+    options::{BLOB_BYTES_MIN, SharedResources},
     reclaim::{Reclaimer, Urgency},
     working_space::WorkingSpace,
 };
@@ -57,6 +58,7 @@ impl Maintenance {
         corruption: &Arc<CorruptionState>,
         directory: &DataDirectory,
         key_filter: &Arc<KeyFilter>,
+        resources: &Arc<SharedResources>,
     ) -> io::Result<Self> {
         space.update(db, &damage);
         // The sizes of values that were deleted before this startup are unknown, so assume that
@@ -84,7 +86,10 @@ impl Maintenance {
             requests,
             threads: Vec::new(),
         };
-        this.spawn("working-space", move |reclaimer| measure(reclaimer, &throttle))?;
+        let resources = Arc::clone(resources);
+        this.spawn("working-space", move |reclaimer| {
+            measure(reclaimer, &throttle, &resources.block_cache)
+        })?;
         this.spawn("reclaimer", move |reclaimer| reclaim(reclaimer, &written_bytes, &received))?;
         let key_filter = Arc::clone(key_filter);
         this.spawn("key-filter", move |reclaimer| {
@@ -163,12 +168,17 @@ impl Drop for Maintenance {
     }
 }
 
-fn measure(Reclaimer { db, space, damage, stop, .. }: &Reclaimer, throttle: &CompactionThrottle) {
+fn measure(
+    Reclaimer { db, space, damage, stop, .. }: &Reclaimer,
+    throttle: &CompactionThrottle,
+    block_cache: &BlockCache,
+) {
     let mut pause = TICK;
     while stop.wait(pause) {
         let started = Instant::now();
         space.update(db, damage);
         throttle.measure(db, space.backlog_percent());
+        block_cache.measure_metadata(db);
         // Listing the files of a large database takes a while.
         pause = (started.elapsed() * 20).clamp(TICK, 8 * TICK);
     }

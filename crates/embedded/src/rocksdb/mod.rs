@@ -3,6 +3,7 @@
 
 mod backpressure;
 mod blob_checksums;
+mod block_cache;
 mod check;
 mod column_families;
 mod corruption;

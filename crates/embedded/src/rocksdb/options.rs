@@ -12,11 +12,14 @@ use std::{
 
 use kvstore_storage::MemoryPlan;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Env,
-    LogLevel, LruCacheOptions, Options, WriteBufferManager, WriteOptions, statistics::StatsLevel,
+    BlockBasedIndexType, BlockBasedOptions, ColumnFamilyDescriptor, DBCompressionType, Env,
+    LogLevel, Options, WriteBufferManager, WriteOptions, statistics::StatsLevel,
 };
 
-use super::column_families::{COLUMN_FAMILIES, ENTRIES, VALUES};
+use super::{
+    block_cache::BlockCache,
+    column_families::{COLUMN_FAMILIES, ENTRIES, VALUES},
+};
 use crate::{
     disk::{
         file_system::keeps_preallocated,
@@ -51,7 +54,7 @@ const INSERT_HINT: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.Ca
 /// The resources that all generations of one engine share, so that replacing a database does not
 /// double memory use.
 pub(crate) struct SharedResources {
-    pub(crate) cache: Cache,
+    pub(super) block_cache: BlockCache,
     plan: MemoryPlan,
     pub(super) files: SstFileOptions,
     pub(crate) write_buffers: WriteBufferManager,
@@ -115,12 +118,12 @@ impl SstFileOptions {
 impl SharedResources {
     pub(crate) fn new(plan: MemoryPlan, files: SstFileOptions) -> Result<Self, rocksdb::Error> {
         let env = start_compaction_threads(files.sizes().concurrent)?;
-        let cache = block_cache(plan.block_cache);
+        let block_cache = BlockCache::new(plan.block_cache);
         // Disable the manager's own write stalls (see `backpressure.rs`).
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             bytes(plan.write_buffers),
             false,
-            cache.clone(),
+            block_cache.cache.clone(),
         );
         let column_family_options = Options::default().get_options_from_string(INSERT_HINT)?;
         let mut options = Options::default();
@@ -163,16 +166,7 @@ impl SharedResources {
         options.set_max_log_file_size(1 << 20);
         options.enable_statistics();
         options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
-        Ok(Self { cache, plan, files, write_buffers, options, column_family_options })
-    }
-
-    pub(super) const fn key_filter_bytes_max(&self) -> u64 {
-        self.plan.block_cache / 6
-    }
-
-    /// Sets how much of the block cache's memory the key filter uses.
-    pub(super) fn lend_cache_memory(&self, lent_bytes: u64) {
-        self.cache.clone().set_capacity(bytes(self.plan.block_cache - lent_bytes));
+        Ok(Self { block_cache, plan, files, write_buffers, options, column_family_options })
     }
 
     /// Returns options under which a corrupt SST file fails only the reads that need it.
@@ -191,7 +185,7 @@ impl SharedResources {
 
     fn column_family_options(&self, name: &str) -> Options {
         let mut table = BlockBasedOptions::default();
-        table.set_block_cache(&self.cache);
+        table.set_block_cache(&self.block_cache.cache);
         // Charge filters and indexes to the cache too, so that one budget covers everything.
         table.set_cache_index_and_filter_blocks(true);
         table.set_cache_index_and_filter_blocks_with_high_priority(true);
@@ -253,7 +247,7 @@ impl SharedResources {
             options.set_enable_blob_files(true);
             options.set_min_blob_size(BLOB_BYTES_MIN);
             options.set_blob_compression_type(DBCompressionType::Lz4);
-            options.set_blob_cache(&self.cache);
+            options.set_blob_cache(&self.block_cache.cache);
             options.set_enable_blob_gc(true);
             // `reclaim.rs` raises the cutoff while it relocates blobs.
             options.set_blob_gc_age_cutoff(0.0);
@@ -294,20 +288,6 @@ fn start_compaction_threads(count: u64) -> Result<Env, rocksdb::Error> {
         });
     });
     Ok(env)
-}
-
-/// Creates a block cache with large shards, because each shard evicts independently even if others
-/// are empty. By default, RocksDB creates shards as small as half a megabyte. The write buffer
-/// manager charges its memory to the cache with placeholder entries, and just two of them would
-/// fill such a shard and leave no room for data blocks.
-fn block_cache(capacity: u64) -> Cache {
-    const SHARD_BYTES_MIN: u64 = 8 << 20;
-    const SHARD_BITS_MAX: u32 = 6;
-    let shards = (capacity / SHARD_BYTES_MIN).clamp(1, 1 << SHARD_BITS_MAX);
-    let mut options = LruCacheOptions::default();
-    options.set_capacity(bytes(capacity));
-    options.set_num_shard_bits(shards.ilog2().cast_signed());
-    Cache::new_lru_cache_opts(&options)
 }
 
 fn bytes(count: u64) -> usize {

@@ -45,8 +45,8 @@ pub(super) fn collect(db: &DB, resources: &SharedResources, throttled_us: u64) -
     stats.extend([
         ("engine_stall_seconds_total", (stalled_us / 1_000_000) as f64),
         ("engine_stall_microseconds_total", stalled_us as f64),
-        ("engine_block_cache_bytes", resources.cache.get_usage() as f64),
-        ("engine_block_cache_pinned_bytes", resources.cache.get_pinned_usage() as f64),
+        ("engine_block_cache_bytes", resources.block_cache.cache.get_usage() as f64),
+        ("engine_block_cache_pinned_bytes", resources.block_cache.cache.get_pinned_usage() as f64),
         ("engine_running_compactions", db_property("rocksdb.num-running-compactions")),
         ("engine_running_flushes", db_property("rocksdb.num-running-flushes")),
         ("engine_write_stopped", db_property("rocksdb.is-write-stopped")),

@@ -125,7 +125,17 @@ impl StorageEngine for RocksStorage {
         let maintenance = corruption
             .description()
             .is_none()
-            .then(|| Maintenance::start(&db, space, damage, &corruption, directory, &key_filter))
+            .then(|| {
+                Maintenance::start(
+                    &db,
+                    space,
+                    damage,
+                    &corruption,
+                    directory,
+                    &key_filter,
+                    &resources,
+                )
+            })
             .transpose()
             .map_err(|error| OpenError::Other(error.to_string()))?;
         Ok(Self { maintenance, key_filter, db, resources, corruption })
@@ -289,6 +299,14 @@ impl StorageEngine for RocksStorage {
     fn used_bytes(&self) -> u64 {
         property_sum(&self.db, "rocksdb.total-sst-files-size")
             + property(&self.db, VALUES, BLOB_BYTES)
+    }
+
+    fn required_memory(&self) -> u64 {
+        self.resources.block_cache.required_bytes()
+    }
+
+    fn limit_memory(&self, bytes: u64) {
+        self.resources.block_cache.set_limit(bytes);
     }
 
     fn working_bytes(&self) -> u64 {

@@ -152,6 +152,16 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
     /// Returns the approximate size of the engine's files. Must not block.
     fn used_bytes(&self) -> u64;
 
+    /// Returns the memory that the engine needs now for its write buffers, indexes and filters. The
+    /// entry cache borrows the rest of `config.memory.block_cache`.
+    fn required_memory(&self) -> u64 {
+        u64::MAX
+    }
+
+    /// Sets the memory that the engine may use, including [`Self::required_memory`]. This is called
+    /// many times per second.
+    fn limit_memory(&self, _bytes: u64) {}
+
     /// Returns the free disk space that the engine's background work needs. Must not block.
     fn working_bytes(&self) -> u64 {
         0

@@ -11,6 +11,7 @@ pub(crate) mod database;
 mod delete_expired;
 mod flush;
 mod idempotency;
+mod memory_sharing;
 mod page;
 mod prefetch;
 mod read;
@@ -49,6 +50,7 @@ use parking_lot::{Mutex, MutexGuard};
 use self::{
     archive_source::EngineArchiveSource,
     database::{DatabaseGeneration, EngineContext, stored_tip},
+    memory_sharing::MemorySharing,
 };
 use crate::{
     commit::restore::restore,
@@ -95,8 +97,9 @@ type BuildDatabase<'a, T> =
     dyn FnMut(T, &EngineContext) -> Result<DatabaseGeneration<T>, OpenError> + 'a;
 
 pub struct DurableEngine<T: StorageEngine> {
-    // Must be dropped first, so that the thread exits before the data directory is unlocked.
+    // These must be dropped first, so that their threads exit before the directory is unlocked.
     _write_back: WriteBack,
+    _memory_sharing: MemorySharing,
     pub(crate) database: Arc<ArcSwap<DatabaseGeneration<T>>>,
     /// Held by every call that writes.
     write_lock: Mutex<()>,
@@ -186,8 +189,10 @@ impl<T: StorageEngine> DurableEngine<T> {
         let used_bytes = used_bytes_at(&config.data_dir).into();
         let database = Arc::new(ArcSwap::from_pointee(database));
         let write_back = WriteBack::start(&database, &context.signal).map_err(unusable)?;
+        let memory_sharing = MemorySharing::start(&database, config).map_err(unusable)?;
         Ok(Self {
             _write_back: write_back,
+            _memory_sharing: memory_sharing,
             database,
             write_lock: Mutex::new(()),
             context,

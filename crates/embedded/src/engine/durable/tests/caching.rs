@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicBool;
 
+use kvstore_storage::{Budget, MemoryPlan};
 use kvstore_types::{Item, Mutation};
 
 use super::{
@@ -50,7 +51,8 @@ fn reads_of_several_keys_see_whole_batches_in_order() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let mut config = EmbeddedConfig::new(dir.path());
     // Entries are evicted and written back all the time.
-    config.memory.entry_cache = 256 << 10;
+    config.memory =
+        MemoryPlan { entry_cache: 256 << 10, block_cache: 1 << 20, spare: 0, ..config.memory };
     let engine = RocksEngine::open(&config).expect("a store");
     let keys = test_keys(0..100);
     let is_done = AtomicBool::new(false);
@@ -124,7 +126,7 @@ fn repeatedly_read_value_is_served_without_a_copy() {
 #[test]
 fn concurrent_readers_of_a_cached_value_reserve_it_once() {
     let dir = tempfile::TempDir::new().expect("a directory");
-    let budget = kvstore_storage::Budget::new(48 << 20);
+    let budget = Budget::new(48 << 20);
     let config = EmbeddedConfig { budget: budget.clone(), ..EmbeddedConfig::new(dir.path()) };
     let engine = RocksEngine::open(&config).expect("a store");
     let read =
@@ -153,6 +155,39 @@ fn bulk_load_into_a_new_store_is_cached() {
     for key in &keys {
         let found = engine.get(key, Projection::Full, START, ReadTier::Cache).expect("a hit");
         assert_eq!(found.and_then(|entry| entry.value), Some(vec![1; 100].into()));
+    }
+}
+
+#[test]
+fn entries_borrow_unused_memory_and_return_it_to_requests() {
+    const MIB: u64 = 1 << 20;
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let memory = MemoryPlan { spare: 32 * MIB, ..MemoryPlan::from_mb(64) };
+    let requests = Budget::new(memory.in_flight);
+    let budget = requests.sub_budget(memory.responses);
+    let engine =
+        RocksEngine::open(&EmbeddedConfig { memory, budget, ..EmbeddedConfig::new(dir.path()) });
+    let engine = engine.expect("a store");
+
+    let keys = test_keys(0..20_000);
+    keys.chunks(500).for_each(|keys| put_all(&engine, keys, vec![1; 4_000]));
+    engine.flush().expect("a flush");
+
+    let database = engine.database.load();
+    let cached_mib = || database.cache.bytes() / MIB;
+    let wait_until = |what, condition: &dyn Fn() -> bool| {
+        kvstore_testkit::wait_until(what, Duration::from_secs(60), || Ok(condition()))
+            .expect("in time");
+    };
+    for _ in 0..2 {
+        wait_until("reads fill the borrowed memory", &|| {
+            keys.chunks(100).for_each(|keys| engine.warm_cache(keys).expect("a read"));
+            cached_mib() > 48
+        });
+        assert!(cached_mib() < memory.shared_bytes(0) / MIB);
+
+        let _upload = requests.reserve(memory.in_flight).expect("memory");
+        wait_until("the memory is returned", &|| cached_mib() < 32);
     }
 }
 

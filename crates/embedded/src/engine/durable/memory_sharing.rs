@@ -1,0 +1,75 @@
+//! Shares memory between the entry cache and the storage engine, by one rule that has no state.
+//!
+//! Requests and write buffers take what they need, up to their limits. The storage engine keeps its
+//! indexes and filters cached. Entries may use all the rest, and the engine caches data blocks in
+//! whatever the entries leave.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use arc_swap::ArcSwap;
+use kvstore_storage::{Budget, MemoryPlan};
+use parking_lot::Mutex;
+
+use super::database::DatabaseGeneration;
+use crate::{
+    config::EmbeddedConfig,
+    tables::StorageEngine,
+    util::stop_signal::{StopSignal, StoppableThread},
+};
+
+/// How often the rule is applied while the entry cache has borrowed memory. A burst of uploads needs
+/// several times as long to use up the memory that is never lent.
+const INTERVAL_WHILE_BORROWING: Duration = Duration::from_millis(10);
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// The thread that applies the rule. Evicting takes too long to do it in a request.
+pub(super) struct MemorySharing(StoppableThread);
+
+impl MemorySharing {
+    pub(super) fn start<T: StorageEngine>(
+        database: &Arc<ArcSwap<DatabaseGeneration<T>>>,
+        config: &EmbeddedConfig,
+    ) -> std::io::Result<Self> {
+        let database = Arc::clone(database);
+        let plan = config.memory;
+        let budget = config.budget.clone();
+        let signal = Arc::<StopSignal>::default();
+        let stop = Arc::clone(&signal);
+
+        let work = move || {
+            let mut interval = Duration::ZERO;
+            while stop.wait(interval) {
+                let entry_bytes = database.load().share_memory(&plan, &budget);
+                let is_borrowing = entry_bytes > plan.entry_cache;
+                interval = if is_borrowing { INTERVAL_WHILE_BORROWING } else { INTERVAL };
+            }
+        };
+        let thread = std::thread::Builder::new().name("memory-sharing".into()).spawn(work)?;
+        Ok(Self(StoppableThread { signal, thread: Mutex::new(Some(thread)) }))
+    }
+}
+
+impl Drop for MemorySharing {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Resizes both caches, and returns the memory that the entries use afterward.
+    pub(super) fn share_memory(&self, plan: &MemoryPlan, budget: &Budget) -> u64 {
+        let in_flight_bytes = budget.total_used() + self.dirty_bytes.load(Ordering::Relaxed);
+        let shared_bytes = plan.shared_bytes(in_flight_bytes);
+
+        let required_bytes = self.storage.required_memory().min(plan.block_cache);
+        self.cache.resize(shared_bytes - required_bytes);
+
+        let entry_bytes = self.cache.bytes();
+        let left_bytes = shared_bytes.saturating_sub(entry_bytes);
+        self.storage.limit_memory(left_bytes.clamp(required_bytes, plan.block_cache));
+        entry_bytes
+    }
+}

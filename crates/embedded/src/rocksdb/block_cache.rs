@@ -1,0 +1,146 @@
+//! RocksDB's block cache, which shrinks when the key filter or the entry cache needs its memory.
+//!
+//! The write buffers are charged to it too. It always has room for the indexes and filters of the
+//! SST files, up to its limit, because a lookup would otherwise load several blocks instead of one.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use rocksdb::{Cache, DB, LruCacheOptions};
+
+use super::column_families::{COLUMN_FAMILIES, property_sum};
+
+/// This fraction of the limit is always available for data blocks.
+const DATA_BLOCKS_DIVISOR: u64 = 12;
+
+pub(super) struct BlockCache {
+    pub(super) cache: Cache,
+    bytes_max: u64,
+    size: Mutex<BlockCacheSize>,
+    /// The size of all indexes and filters.
+    metadata_bytes: AtomicU64,
+    /// The size of the SST files when `metadata_bytes` was measured.
+    measured_table_bytes: AtomicU64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct BlockCacheSize {
+    limit_bytes: u64,
+    /// The part of the limit that the key filter uses.
+    key_filter_bytes: u64,
+}
+
+impl BlockCache {
+    /// Creates a cache with large shards, because each shard evicts independently even if others
+    /// are empty. By default, RocksDB creates shards as small as half a megabyte. The write buffer
+    /// manager charges its memory to the cache with placeholder entries, and just two of them would
+    /// fill such a shard and leave no room for data blocks.
+    pub(super) fn new(bytes_max: u64) -> Self {
+        const SHARD_BYTES_MIN: u64 = 16 << 20;
+        const SHARD_BITS_MAX: u32 = 6;
+        let shards = (bytes_max / SHARD_BYTES_MIN).clamp(1, 1 << SHARD_BITS_MAX);
+
+        let mut options = LruCacheOptions::default();
+        options.set_capacity(usize::try_from(bytes_max).unwrap_or(usize::MAX));
+        options.set_num_shard_bits(shards.ilog2().cast_signed());
+        Self {
+            cache: Cache::new_lru_cache_opts(&options),
+            bytes_max,
+            size: Mutex::new(BlockCacheSize { limit_bytes: bytes_max, key_filter_bytes: 0 }),
+            metadata_bytes: AtomicU64::new(0),
+            measured_table_bytes: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) const fn key_filter_bytes_max(&self) -> u64 {
+        self.bytes_max / 6
+    }
+
+    /// Returns the lowest limit at which lookups stay fast.
+    pub(super) fn required_bytes(&self) -> u64 {
+        let key_filter_bytes = self.size.lock().key_filter_bytes;
+        // The write buffers count as pinned.
+        let pinned_bytes = self.cache.get_pinned_usage() as u64;
+        // RocksDB protects indexes and filters from data blocks in only half of the cache.
+        let metadata_bytes = 2 * self.metadata_bytes.load(Ordering::Relaxed);
+
+        key_filter_bytes + pinned_bytes + metadata_bytes + self.bytes_max / DATA_BLOCKS_DIVISOR
+    }
+
+    pub(super) fn set_limit(&self, limit_bytes: u64) {
+        self.resize(|size| size.limit_bytes = limit_bytes);
+    }
+
+    pub(super) fn set_key_filter_bytes(&self, bytes: u64) {
+        self.resize(|size| {
+            // The limit grows with the filter, so that the cache keeps its blocks until the entry
+            // cache has made room.
+            let growth = bytes.saturating_sub(size.key_filter_bytes);
+            size.limit_bytes = (size.limit_bytes + growth).min(self.bytes_max);
+            size.key_filter_bytes = bytes;
+        });
+    }
+
+    /// Measures the indexes and filters again if the SST files have grown or shrunk noticeably.
+    /// Measuring visits every file while it holds RocksDB's lock.
+    pub(super) fn measure_metadata(&self, db: &DB) {
+        let table_bytes = property_sum(db, "rocksdb.live-sst-files-size");
+        let measured = self.measured_table_bytes.load(Ordering::Relaxed);
+        if table_bytes.abs_diff(measured) <= measured / 16 {
+            return;
+        }
+
+        let bytes = COLUMN_FAMILIES.iter().filter_map(|name| metadata_bytes(db, name)).sum();
+        self.metadata_bytes.store(bytes, Ordering::Relaxed);
+        self.measured_table_bytes.store(table_bytes, Ordering::Relaxed);
+    }
+
+    fn resize(&self, change: impl FnOnce(&mut BlockCacheSize)) {
+        let mut size = self.size.lock();
+        let before = *size;
+        change(&mut size);
+
+        if *size != before {
+            let capacity = size.limit_bytes.saturating_sub(size.key_filter_bytes);
+            self.cache.clone().set_capacity(usize::try_from(capacity).unwrap_or(usize::MAX));
+        }
+    }
+}
+
+/// Returns the size of a column family's indexes and filters, or `None` if a file is unreadable.
+fn metadata_bytes(db: &DB, column_family: &str) -> Option<u64> {
+    let family = db.cf_handle(column_family)?;
+    let properties = db.property_value_cf(family, "rocksdb.aggregated-table-properties").ok()??;
+
+    let size_of = |name: &str| -> Option<u64> {
+        let property = properties.split("; ").find(|property| property.starts_with(name))?;
+        property.rsplit_once('=')?.1.parse().ok()
+    };
+    Some(size_of("index block size")? + size_of("filter block size")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_storage::MemoryPlan;
+
+    use super::*;
+    use crate::rocksdb::options::{SharedResources, SstFileOptions};
+
+    #[test]
+    fn required_memory_grows_with_indexes_and_filters() {
+        const KEYS: u64 = 100_000;
+        let dir = tempfile::TempDir::new().unwrap();
+        let resources =
+            SharedResources::new(MemoryPlan::from_mb(512), SstFileOptions::default()).unwrap();
+        let families = resources.column_family_descriptors();
+        let db = DB::open_cf_descriptors(&resources.options, dir.path(), families).unwrap();
+        (0..KEYS).for_each(|number| db.put(number.to_be_bytes(), [0; 100]).unwrap());
+        db.flush().unwrap();
+
+        let before = resources.block_cache.required_bytes();
+        resources.block_cache.measure_metadata(&db);
+        let bytes_per_key = (resources.block_cache.required_bytes() - before) as f64 / KEYS as f64;
+        // The filter alone has ten bits for each key.
+        assert!((2.5..5.0).contains(&bytes_per_key), "{bytes_per_key} bytes");
+    }
+}

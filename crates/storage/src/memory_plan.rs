@@ -1,0 +1,75 @@
+//! Divides `--memory-mb` among its uses.
+//!
+//! Each use has a share that it can always get. Cached entries also borrow what the others do not
+//! need at the moment, so a store that mostly reads spends most of its budget on them.
+
+/// The memory for the program itself, its threads, compaction buffers and the allocator.
+const PROCESS_BYTES: u64 = 64 << 20;
+
+/// How the memory budget is divided, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryPlan {
+    /// The limit for RocksDB's block cache, which also accounts for the write buffers and the key
+    /// filter.
+    pub block_cache: u64,
+    /// The part of `block_cache` that write buffers may use.
+    pub write_buffers: u64,
+    /// The size below which the entry cache never has to shrink.
+    pub entry_cache: u64,
+    /// In-flight request bodies, queued batches, commit groups and pages.
+    pub in_flight: u64,
+    /// The part of `in_flight` that responses may use. This limit prevents clients that do not read
+    /// their responses from blocking writes.
+    pub responses: u64,
+    /// The memory that the caches may borrow while no data is in flight.
+    pub spare: u64,
+}
+
+impl MemoryPlan {
+    /// Divides the budget into a quarter for in-flight data, an eighth for copies of that data, an
+    /// eighth for the entry cache, and half for RocksDB. The process overhead comes out of RocksDB's
+    /// half, but takes at most an eighth of the budget.
+    #[must_use]
+    pub fn from_mb(memory_mb: u64) -> Self {
+        let total = memory_mb << 20;
+        let block_cache = total / 2 - PROCESS_BYTES.min(total / 8);
+        let entry_cache = total / 8;
+        let in_flight = total / 4;
+
+        // An eighth is never lent, so that a burst can start while the caches are still shrinking.
+        let assigned = block_cache + entry_cache + PROCESS_BYTES + total / 8;
+        Self {
+            block_cache,
+            write_buffers: block_cache / 2,
+            entry_cache,
+            in_flight,
+            responses: in_flight / 4 * 3,
+            spare: total.saturating_sub(assigned),
+        }
+    }
+
+    /// Returns the memory that the entry cache and the storage engine may use together. In-flight
+    /// data counts twice, because it is copied on its way to or from the disk.
+    #[must_use]
+    pub const fn shared_bytes(&self, in_flight_bytes: u64) -> u64 {
+        let borrowed = self.spare.saturating_sub(in_flight_bytes.saturating_mul(2));
+        self.entry_cache + self.block_cache + borrowed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn caches_return_what_they_borrowed_before_requests_reach_their_limit() {
+        for (memory_mb, idle_mb, busy_mb) in
+            [(64, 32, 32), (128, 64, 64), (256, 160, 128), (512, 384, 256), (4_096, 3_520, 2_496)]
+        {
+            let plan = MemoryPlan::from_mb(memory_mb);
+            assert_eq!(plan.shared_bytes(0) >> 20, idle_mb);
+            assert_eq!(plan.shared_bytes(plan.in_flight / 2) >> 20, busy_mb);
+            assert_eq!(plan.shared_bytes(u64::MAX) >> 20, busy_mb);
+        }
+    }
+}
