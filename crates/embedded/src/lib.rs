@@ -25,8 +25,9 @@ mod write_back;
 pub use config::{ChangeRetention, EmbeddedConfig};
 pub use data_dir::{TokenPolicy, data_directory::DataDirectory};
 pub use engine::{
-    ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier,
-    ReclaimCounts, WriteAvailability, WriteProposal, write_pressure::WritePressure,
+    ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PartialPrefetch,
+    PrefetchedHeaders, ReadTier, ReclaimCounts, WriteAvailability, WriteProposal,
+    write_pressure::WritePressure,
 };
 pub use limits::CHECK_MEMORY_MB;
 pub use log::change_feed::ChangeFeed;

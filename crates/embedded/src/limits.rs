@@ -36,10 +36,12 @@ pub(crate) const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const LARGE_VALUE_CANDIDATES_MAX: usize = 1_024;
 /// A bulk write waits for its turn at most this many times as long as a write may stay queued.
 pub(crate) const BULK_QUEUE_WAITS_MAX: u32 = 6;
-/// Large batches are prefetched one at a time, so each divides its lookups among this many threads.
-pub(crate) const PREFETCH_THREADS_MAX: usize = 8;
+/// The lookups of one request are divided among at most this many reader threads.
+pub(crate) const DIVIDED_LOOKUP_THREADS_MAX: usize = 8;
 /// Each of those threads looks up at least this many keys.
-pub(crate) const PREFETCH_THREAD_KEYS_MIN: usize = 1_000;
+pub(crate) const DIVIDED_LOOKUP_KEYS_MIN: usize = 8;
+/// When a key of a pipeline is not cached, this many of its keys are loaded together.
+pub(crate) const READ_AHEAD_KEYS_MAX: usize = 64;
 /// How long a commit group may run before the node reports that writes are stalled.
 pub(crate) const WRITE_STALL_SECONDS: u64 = 30;
 /// How long shutdown waits for a running commit group once no client is waiting for its outcome.

@@ -126,11 +126,17 @@ pub fn describe_metrics() {
         "How far the store clock, which timestamps writes and expires entries, is ahead of the \
          system clock. The value is negative if the store clock is behind."
     );
-    describe_counter!("kvstore_entry_cache_hits_total", "Reads served from the entry cache.");
-    describe_counter!("kvstore_entry_cache_misses_total", "Reads that missed the entry cache.");
+    describe_counter!(
+        "kvstore_entry_cache_hits_total",
+        "Keys that were read without a lookup in the storage engine."
+    );
+    describe_counter!(
+        "kvstore_entry_cache_misses_total",
+        "Keys that were not in the entry cache when they were read."
+    );
     describe_gauge!(
         "kvstore_entry_cache_bytes",
-        "Size of the entry cache, which keeps recently used entries in memory."
+        "Memory used by the entry cache, which keeps recently used entries."
     );
     describe_gauge!(
         "kvstore_idempotency_bytes",

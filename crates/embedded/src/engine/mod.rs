@@ -8,6 +8,7 @@
 pub(crate) mod applied_state;
 pub(crate) mod checkpoint;
 pub(crate) mod durable;
+mod prefetched;
 pub(crate) mod read_tier;
 pub(crate) mod reference_model;
 pub(crate) mod replica;
@@ -19,7 +20,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use foldhash::HashMap;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, CompactionReporter, DiskShortage, EngineError, Position,
     ReservedRead, SpaceClass, TimeLimits,
@@ -29,8 +29,11 @@ use kvstore_types::{
     Revision, Timestamp, Value, WriteBatch,
 };
 
-pub use self::read_tier::ReadTier;
 use self::write_pressure::WritePressure;
+pub use self::{
+    prefetched::{PartialPrefetch, PrefetchedHeaders},
+    read_tier::ReadTier,
+};
 use crate::log::change_feed::ChangeFeed;
 
 /// A write batch that is submitted to an engine.
@@ -41,21 +44,6 @@ pub struct WriteProposal {
     /// wait for the disk.
     pub headers: Option<PrefetchedHeaders>,
     pub class: SpaceClass,
-}
-
-/// The stored headers of a batch's keys as of a specific revision.
-#[derive(Debug, Clone)]
-pub struct PrefetchedHeaders {
-    /// The database generation that the headers were read from. Installing a snapshot starts a new
-    /// generation.
-    pub generation: u64,
-    /// `headers` reflects all changes up to this revision, and possibly later ones.
-    pub as_of: Revision,
-    /// The stored header of each item's key, including expired entries.
-    pub headers: Vec<Option<Header>>,
-    /// The current values of the keys that the batch patches. Each value carries a reservation for
-    /// the memory that applying its patch needs, and releases it on drop.
-    pub values: HashMap<Key, Value>,
 }
 
 impl WriteProposal {
@@ -199,6 +187,11 @@ pub trait Engine: Send + Sync + 'static {
         Some(0)
     }
 
+    /// Returns the keys that [`Self::warm_cache`] would have to look up. Does not block.
+    fn uncached_keys(&self, _keys: &[Key]) -> Vec<Key> {
+        Vec::new()
+    }
+
     /// Loads keys into the entry cache, if the engine has one. May block.
     fn warm_cache(&self, _keys: &[Key]) -> Result<(), EngineError> {
         Ok(())
@@ -209,7 +202,27 @@ pub trait Engine: Send + Sync + 'static {
         &self,
         batch: &WriteBatch,
         tier: ReadTier,
-    ) -> Result<PrefetchedHeaders, EngineError>;
+    ) -> Result<PrefetchedHeaders, EngineError> {
+        let mut partial = self.start_prefetch(batch, tier)?;
+        let keys = partial.take_missing_keys();
+        let found = if keys.is_empty() { Vec::new() } else { self.stored_headers(&keys, tier)? };
+        Ok(partial.complete(found))
+    }
+
+    /// The first step of [`Self::prefetch`], which leaves out the headers that are not cached.
+    fn start_prefetch(
+        &self,
+        batch: &WriteBatch,
+        tier: ReadTier,
+    ) -> Result<PartialPrefetch, EngineError>;
+
+    /// The second step of [`Self::prefetch`], which a caller may divide among threads. It returns
+    /// the header of each key in the storage engine, even if the entry has expired.
+    fn stored_headers(
+        &self,
+        keys: &[Key],
+        tier: ReadTier,
+    ) -> Result<Vec<Option<Header>>, EngineError>;
 
     /// Reads several keys from one snapshot. Expiry is evaluated at `now` or at the time of the
     /// snapshot's last write, whichever is later, because that write may depend on an entry having

@@ -48,8 +48,6 @@ pub(crate) struct EntryCache {
     write_lock: RwLock<()>,
     /// The last record whose changes are visible.
     visible: AtomicU64,
-    hits: metrics::Counter,
-    misses: metrics::Counter,
 }
 
 impl EntryCache {
@@ -61,8 +59,6 @@ impl EntryCache {
             dirty: DirtyIndex::new(STRIPES),
             write_lock: RwLock::new(()),
             visible: AtomicU64::new(record),
-            hits: metrics::counter!("kvstore_entry_cache_hits_total"),
-            misses: metrics::counter!("kvstore_entry_cache_misses_total"),
         }
     }
 
@@ -77,20 +73,14 @@ impl EntryCache {
         tier: ReadTier,
     ) -> Result<EntryCacheLookup, EngineError> {
         let found = self.latest(key, projection);
-        match &found {
-            EntryCacheLookup::Hit(state) => {
-                if state.record > self.visible_record() {
-                    if tier != ReadTier::Disk {
-                        return Err(EngineError::WouldBlock);
-                    }
-                    // Wait for the write to finish, because its other keys may still be missing.
-                    drop(self.write_lock.read());
-                }
-                self.hits.increment(1);
+        if let EntryCacheLookup::Hit(state) = &found
+            && state.record > self.visible_record()
+        {
+            if tier != ReadTier::Disk {
+                return Err(EngineError::WouldBlock);
             }
-            // Count misses only at this tier, because one read may try several tiers.
-            EntryCacheLookup::Miss(_) if tier == ReadTier::Cache => self.misses.increment(1),
-            EntryCacheLookup::Miss(_) => {}
+            // Wait for the write to finish, because its other keys may still be missing.
+            drop(self.write_lock.read());
         }
         Ok(found)
     }

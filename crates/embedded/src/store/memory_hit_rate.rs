@@ -2,16 +2,17 @@
 //! to a disk reader thread.
 //!
 //! An in-memory lookup that misses the block cache has already done most of the work of a read, and
-//! the reader thread then repeats that work. If the data is much larger than memory, almost every
-//! lookup misses, and it is cheaper to skip the attempt. So when the hit rate is low, only an
+//! the reader thread then repeats that work. So unless almost all attempts succeed, only an
 //! occasional read still tries memory.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use kvstore_storage::EngineError;
+
 /// The fixed-point representation of a 100% hit rate.
 const ONE: u32 = 1 << 16;
-/// Below this hit rate, trying memory first is not worthwhile.
-const MIN_HIT_RATE: u32 = ONE / 3;
+/// Below this hit rate, too many reads would search the storage engine twice.
+const MIN_HIT_RATE: u32 = ONE / 8 * 7;
 /// Each lookup moves the average by `1 / WEIGHT` of the difference.
 const WEIGHT: i64 = 32;
 /// While the hit rate is low, one in this many reads still tries memory, so that an improvement is
@@ -32,14 +33,28 @@ impl Default for MemoryHitRate {
 }
 
 impl MemoryHitRate {
+    /// Runs an in-memory read if it is likely to succeed, and otherwise returns `WouldBlock`.
     #[inline]
-    pub(crate) fn should_try_memory(&self) -> bool {
+    pub(crate) fn attempt<T>(
+        &self,
+        read: impl FnOnce() -> Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
+        if !self.should_try_memory() {
+            return Err(EngineError::WouldBlock);
+        }
+        let result = read();
+        self.record(!matches!(result, Err(EngineError::WouldBlock)));
+        result
+    }
+
+    #[inline]
+    fn should_try_memory(&self) -> bool {
         self.rate.load(Ordering::Relaxed) >= MIN_HIT_RATE
             || self.skipped.fetch_add(1, Ordering::Relaxed) % SAMPLE_INTERVAL == SAMPLE_INTERVAL - 1
     }
 
     #[inline]
-    pub(crate) fn record(&self, is_hit: bool) {
+    fn record(&self, is_hit: bool) {
         let rate = i64::from(self.rate.load(Ordering::Relaxed));
         let target = if is_hit { i64::from(ONE) } else { 0 };
         let step = (target - rate) / WEIGHT;
@@ -50,6 +65,27 @@ impl MemoryHitRate {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn few_reads_search_twice_at_any_hit_rate() {
+        const READS: u32 = 100_000;
+        for hit_percent in [0, 20, 40, 50, 70, 80, 90, 100] {
+            let hit_rate = MemoryHitRate::default();
+            let mut random = 1_u32;
+            let mut failed_attempts = 0;
+            for _ in 0..READS {
+                random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+                let _ = hit_rate.attempt(|| {
+                    if (random >> 8) % 100 < hit_percent {
+                        return Ok(());
+                    }
+                    failed_attempts += 1;
+                    Err(EngineError::WouldBlock)
+                });
+            }
+            assert!(failed_attempts < READS / 20, "{failed_attempts} at {hit_percent}%");
+        }
+    }
 
     #[test]
     fn memory_is_skipped_while_the_hit_rate_is_low() {

@@ -1,6 +1,7 @@
 //! The standalone [`Store`], which combines the read path (`reads.rs`) and the write path
 //! (`writer.rs`) over any [`Engine`].
 
+mod cache_counters;
 mod memory_hit_rate;
 mod reader_threads;
 pub(crate) mod reads;

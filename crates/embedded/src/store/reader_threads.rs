@@ -16,6 +16,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::try_join_all;
 use kvstore_storage::{
     EngineError, RejectionReason, StoreError,
     limits::{READ_QUEUE_MAX, READ_WAIT_MS_MAX},
@@ -23,7 +24,10 @@ use kvstore_storage::{
 use parking_lot::{Condvar, Mutex};
 use tokio::{sync::oneshot, time::timeout};
 
-use crate::util::fifo::Fifo;
+use crate::{
+    limits::{DIVIDED_LOOKUP_KEYS_MIN, DIVIDED_LOOKUP_THREADS_MAX},
+    util::fifo::Fifo,
+};
 
 /// A read job. It returns the number of bytes that it loaded.
 type ReadJob = Box<dyn FnOnce() -> u64 + Send>;
@@ -98,6 +102,31 @@ impl ReaderThreads {
             Err(_) => Err(RejectionReason::ReadTimeout.into()),
         }
     }
+
+    /// Divides the lookups of some keys among the idle threads, so that their disk reads overlap.
+    /// Returns the result of each part in order. A busy pool gets only one job, so dividing never
+    /// fills the queue.
+    pub(crate) async fn run_divided<K: Send + Sync + 'static, T: Send + 'static>(
+        &self,
+        keys: Vec<K>,
+        look_up: impl Fn(&[K]) -> Result<T, EngineError> + Send + Sync + 'static,
+    ) -> Result<Vec<T>, StoreError> {
+        let count = keys.len();
+        let useful_threads = (count / DIVIDED_LOOKUP_KEYS_MIN).min(DIVIDED_LOOKUP_THREADS_MAX);
+        let threads = useful_threads.min(self.0.state.lock().idle_threads()).max(1);
+
+        let shared = Arc::new((keys, look_up));
+        let parts = (0..threads).map(|part| {
+            let range = count * part / threads..count * (part + 1) / threads;
+            let shared = Arc::clone(&shared);
+            let job = move || {
+                let (keys, look_up) = &*shared;
+                look_up(keys.get(range).unwrap_or_default())
+            };
+            self.run(|_| 0, job)
+        });
+        try_join_all(parts).await
+    }
 }
 
 /// A handle to a queued read. Dropping it removes the read from the queue.
@@ -132,6 +161,11 @@ impl ReaderThreadQueue {
         let job = self.jobs.remove(number);
         self.lifo_reads = (self.lifo_reads + LIFO_READS_PER_ABANDONED).min(self.jobs.len());
         job
+    }
+
+    /// Returns the number of threads that no queued read is going to occupy.
+    fn idle_threads(&self) -> usize {
+        (self.asleep.len() + usize::from(self.waking)).saturating_sub(self.jobs.len())
     }
 
     fn next(&mut self) -> Option<ReadJob> {
@@ -252,6 +286,26 @@ mod tests {
                 .await
                 .expect("the reads should run concurrently")
                 .expect("no error");
+        }
+    }
+
+    #[tokio::test]
+    async fn lookups_are_divided_among_idle_threads_and_keep_their_order() {
+        for (threads, keys, parts) in [(16, 15, 1), (16, 16, 2), (16, 1_001, 8), (3, 100, 3)] {
+            let readers = ReaderThreads::start("test", threads).expect("threads");
+            while readers.0.state.lock().idle_threads() < threads {
+                kvstore_testkit::pause().await;
+            }
+
+            // No part can finish before all of them have started.
+            let barrier = std::sync::Barrier::new(parts);
+            let divided = readers.run_divided(Vec::from_iter(0..keys), move |part| {
+                barrier.wait();
+                Ok(part.to_vec())
+            });
+            let found = divided.await.expect("the parts should run concurrently");
+            assert_eq!(found.len(), parts);
+            assert_eq!(found.concat(), Vec::from_iter(0..keys));
         }
     }
 

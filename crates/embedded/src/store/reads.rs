@@ -5,6 +5,9 @@
 //! This module must not depend on the write path or the clock. Each read receives the store clock
 //! time at which to evaluate expiry.
 
+mod prefetch;
+mod several_keys;
+
 use std::{
     future::ready,
     sync::Arc,
@@ -15,21 +18,23 @@ use async_trait::async_trait;
 use futures_util::future::Either;
 use kvstore_storage::{
     Checkpoint, CompactionReporter, EngineError, NO_CHANGE_FEED, ReservedRead, StartedRead,
-    StoreError, StoreSnapshot, WriteSize,
+    StoreError, StoreSnapshot,
 };
 use kvstore_types::{
     Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp,
-    WriteBatch,
 };
 
 use crate::{
-    engine::{Engine, EngineSnapshot, PrefetchedHeaders, ReadTier, checkpoint},
+    engine::{Engine, EngineSnapshot, ReadTier, checkpoint},
     limits::{
-        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_LOOKUP_KEYS_MAX, INLINE_READ_ENTRIES_MAX,
-        LOOKUP_KEYS_MAX, READ_THREADS, SCAN_CACHED_RECORDS_MAX, SCAN_THREADS,
+        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_READ_ENTRIES_MAX, READ_THREADS,
+        SCAN_CACHED_RECORDS_MAX, SCAN_THREADS,
     },
     log::change_feed::{MatchingRecords, WatcherWakeup},
-    store::{memory_hit_rate::MemoryHitRate, reader_threads::ReaderThreads},
+    store::{
+        cache_counters::CacheCounters, memory_hit_rate::MemoryHitRate,
+        reader_threads::ReaderThreads,
+    },
 };
 
 pub struct EngineReader<E: Engine> {
@@ -48,6 +53,9 @@ pub struct EngineReader<E: Engine> {
     read_hits: MemoryHitRate,
     many_hits: MemoryHitRate,
     scan_hits: MemoryHitRate,
+    /// Writes have their own rate, because RocksDB's filters recognize a new key without the disk.
+    prefetch_hits: MemoryHitRate,
+    counters: CacheCounters,
 }
 
 impl<E: Engine> EngineReader<E> {
@@ -60,7 +68,6 @@ impl<E: Engine> EngineReader<E> {
         let pages = ReaderThreads::start("pager", SCAN_THREADS)?;
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
         let tokens = ReaderThreads::start("tokens", 1)?;
-        let (read_hits, many_hits, scan_hits) = Default::default();
         Ok(Self {
             engine,
             reads,
@@ -69,21 +76,12 @@ impl<E: Engine> EngineReader<E> {
             pages,
             changes,
             tokens,
-            read_hits,
-            many_hits,
-            scan_hits,
+            read_hits: MemoryHitRate::default(),
+            many_hits: MemoryHitRate::default(),
+            scan_hits: MemoryHitRate::default(),
+            prefetch_hits: MemoryHitRate::default(),
+            counters: CacheCounters::new(),
         })
-    }
-
-    /// Attempts a single-key read without blocking.
-    fn read_from_memory<T>(
-        &self,
-        read: impl Fn(ReadTier) -> Result<T, EngineError>,
-    ) -> Result<T, EngineError> {
-        match read(ReadTier::Cache) {
-            Err(EngineError::WouldBlock) => try_memory(&self.read_hits, || read(ReadTier::Memory)),
-            cached => cached,
-        }
     }
 
     async fn read_from_disk<T: Send + 'static>(
@@ -96,33 +94,6 @@ impl<E: Engine> EngineReader<E> {
         readers.run(size, move || read(&engine)).await
     }
 
-    /// Reads the headers and values that a batch needs before it is queued, so that the committer
-    /// does not have to wait for the disk.
-    pub(crate) async fn prefetch(
-        &self,
-        batch: &Arc<WriteBatch>,
-    ) -> Result<PrefetchedHeaders, StoreError> {
-        let from_memory = if batch.items().len() <= INLINE_LOOKUP_KEYS_MAX {
-            self.read_from_memory(|tier| self.engine.prefetch(batch, tier))
-        } else if batch.items().len() <= INLINE_READ_ENTRIES_MAX {
-            self.engine.prefetch(batch, ReadTier::Cache)
-        } else {
-            Err(EngineError::WouldBlock)
-        };
-        match from_memory {
-            Err(EngineError::WouldBlock) => {
-                let is_small = WriteSize::of(batch, batch.weight()) == WriteSize::Small;
-                let readers = if is_small { &self.reads } else { &self.prefetches };
-                let batch = Arc::clone(batch);
-                self.read_from_disk(readers, prefetched_bytes, move |engine| {
-                    engine.prefetch(&batch, ReadTier::Disk)
-                })
-                .await
-            }
-            from_memory => from_memory.map_err(StoreError::from),
-        }
-    }
-
     #[inline(always)]
     pub fn read<'a>(
         &'a self,
@@ -130,12 +101,21 @@ impl<E: Engine> EngineReader<E> {
         projection: Projection,
         now: Timestamp,
     ) -> StartedRead<'a> {
-        match self.read_from_memory(|tier| self.engine.get(key, projection, now, tier)) {
-            Err(EngineError::WouldBlock) => {
-                Either::Right(Box::pin(self.read_key_from_disk(key, projection, now)))
-            }
-            from_memory => Either::Left(ready(from_memory.map_err(StoreError::from))),
+        let read = |tier| self.engine.get(key, projection, now, tier);
+        let (from_memory, misses) = match read(ReadTier::Cache) {
+            Err(EngineError::WouldBlock) => (self.read_hits.attempt(|| read(ReadTier::Memory)), 1),
+            cached => (cached, 0),
+        };
+
+        if matches!(from_memory, Err(EngineError::WouldBlock)) {
+            // The miss counts only if the caller goes on to wait for it.
+            return Either::Right(Box::pin(async move {
+                self.counters.record(1, 1);
+                self.read_key_from_disk(key, projection, now).await
+            }));
         }
+        self.counters.record(1, misses);
+        Either::Left(ready(from_memory.map_err(StoreError::from)))
     }
 
     async fn read_key_from_disk(
@@ -152,85 +132,13 @@ impl<E: Engine> EngineReader<E> {
         .await
     }
 
-    /// Passes each key's value to the visitor. `now` is called again after each wait, because an
-    /// entry may be renewed or expire during the wait.
-    pub async fn read_each(
-        &self,
-        mut keys: &[&str],
-        now: impl Fn() -> Timestamp,
-        visit: &mut kvstore_storage::ValueVisitor<'_>,
-    ) -> Result<(), StoreError> {
-        // The number of keys at the end of `keys` that `warm_cache` has not loaded yet.
-        let mut unwarmed_count = keys.len();
-        while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
-            let Some(unvisited @ [key, rest @ ..]) = keys.get(visited..) else { break };
-            let Ok(key) = Key::new(key) else {
-                visit(None);
-                break;
-            };
-            let read = |tier| self.engine.get(&key, Projection::Full, now(), tier);
-            let entry = match self.read_from_memory(read) {
-                // Load this key and the following ones with one thread switch and one lookup.
-                Err(EngineError::WouldBlock) if (2..=unwarmed_count).contains(&unvisited.len()) => {
-                    keys = unvisited;
-                    unwarmed_count = unvisited.len().saturating_sub(LOOKUP_KEYS_MAX);
-                    self.warm_cache(unvisited).await?;
-                    continue;
-                }
-                Err(EngineError::WouldBlock) => {
-                    self.read_key_from_disk(&key, Projection::Full, now()).await?
-                }
-                from_memory => from_memory?,
-            };
-            if !visit(entry.and_then(Entry::into_value).as_ref()) || rest.is_empty() {
-                break;
-            }
-            keys = rest;
-        }
-        Ok(())
-    }
-
-    /// Loads the first keys into the entry cache.
-    async fn warm_cache(&self, keys: &[&str]) -> Result<(), StoreError> {
-        let keys: Vec<Key> =
-            keys.iter().take(LOOKUP_KEYS_MAX).filter_map(|key| Key::new(key).ok()).collect();
-        let warm = move |engine: &E| {
-            // Ignore an error here, because it could belong to any of the keys. It is reported when
-            // the affected key is read on its own.
-            let _ = engine.warm_cache(&keys);
-            Ok(())
-        };
-        self.read_from_disk(&self.reads, |()| 0, warm).await
-    }
-
-    pub async fn read_many(
-        &self,
-        keys: &[Key],
-        now: Timestamp,
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        if keys.len() <= INLINE_READ_ENTRIES_MAX {
-            let from_memory = match self.engine.get_many_from_memory(keys, now, ReadTier::Cache) {
-                Err(EngineError::WouldBlock) => try_memory(&self.many_hits, || {
-                    self.engine.get_many_from_memory(keys, now, ReadTier::Memory)
-                }),
-                cached => cached,
-            };
-            if !matches!(from_memory, Err(EngineError::WouldBlock)) {
-                return from_memory.map_err(StoreError::from);
-            }
-        }
-        let keys = keys.to_vec();
-        self.read_from_disk(&self.scans, reserved_bytes, move |engine| engine.get_many(&keys, now))
-            .await
-    }
-
     pub async fn read_range(
         &self,
         scan: &RangeQuery,
         now: Timestamp,
     ) -> Result<ReservedRead<Page>, StoreError> {
         let from_memory = if scan.limit <= INLINE_READ_ENTRIES_MAX {
-            try_memory(&self.scan_hits, || self.engine.read_range(scan, now, ReadTier::Memory))
+            self.scan_hits.attempt(|| self.engine.read_range(scan, now, ReadTier::Memory))
         } else {
             Err(EngineError::WouldBlock)
         };
@@ -372,25 +280,8 @@ fn value_bytes(entry: &Option<Entry>) -> u64 {
     entry.as_ref().and_then(|entry| entry.value.as_ref()).map_or(0, |value| value.len() as u64 * 3)
 }
 
-/// Like [`value_bytes`], for the values that were prefetched for patches.
-fn prefetched_bytes(read: &PrefetchedHeaders) -> u64 {
-    read.values.values().map(|value| value.len() as u64 * 3).sum()
-}
-
 fn reserved_bytes<T>(read: &ReservedRead<T>) -> u64 {
     read.reservation.bytes()
-}
-
-fn try_memory<T>(
-    hit_rate: &MemoryHitRate,
-    read: impl FnOnce() -> Result<T, EngineError>,
-) -> Result<T, EngineError> {
-    if !hit_rate.should_try_memory() {
-        return Err(EngineError::WouldBlock);
-    }
-    let result = read();
-    hit_rate.record(!matches!(result, Err(EngineError::WouldBlock)));
-    result
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kvstore_storage::{EngineError, Position, ReservedRead};
 use kvstore_types::{
-    Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
-    WriteBatch,
+    Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Timestamp, WriteBatch,
 };
 use tokio::{
     sync::{Mutex, Semaphore},
@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::engine::{
-    Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier, ReclaimCounts, WriteProposal,
+    Engine, EngineStats, ExpiredEntry, PartialPrefetch, ReadTier, ReclaimCounts, WriteProposal,
     reference_model::MemoryEngine,
 };
 
@@ -71,7 +71,8 @@ impl Engine for SlowDisk {
     fn expired_entries(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> { self.inner.expired_entries(after, now, limit) }
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> { self.inner.set_stamp(stamp, meta) }
     fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError> { self.inner.get(key, projection, now, tier) }
-    fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> { self.inner.prefetch(batch, tier) }
+    fn start_prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PartialPrefetch, EngineError> { self.inner.start_prefetch(batch, tier) }
+    fn stored_headers(&self, keys: &[Key], tier: ReadTier) -> Result<Vec<Option<Header>>, EngineError> { self.inner.stored_headers(keys, tier) }
     fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> { self.inner.get_many(keys, now) }
     fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<ReservedRead<Page>, EngineError> { self.inner.read_range(scan, now, tier) }
     fn position(&self) -> Position { self.inner.position() }

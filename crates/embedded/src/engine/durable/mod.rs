@@ -42,8 +42,8 @@ use kvstore_storage::{
     ReservedRead, SpaceClass, TimeLimits,
 };
 use kvstore_types::{
-    Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
-    WriteBatch,
+    Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Timestamp, WriteBatch,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -65,7 +65,7 @@ use crate::{
     },
     engine::{
         ArchiveRoleFn, DiskUsage, Engine, EngineSnapshot, EngineStats, ExpiredEntry,
-        PrefetchedHeaders, ReadTier, ReclaimCounts, WriteAvailability, WriteProposal,
+        PartialPrefetch, ReadTier, ReclaimCounts, WriteAvailability, WriteProposal,
         write_pressure::WritePressure,
     },
     log::{
@@ -294,16 +294,28 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         self.database.load().visit_cached(keys, now, visit)
     }
 
+    fn uncached_keys(&self, keys: &[Key]) -> Vec<Key> {
+        self.database.load().uncached_keys(keys)
+    }
+
     fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
         self.database.load().warm_cache(keys)
     }
 
-    fn prefetch(
+    fn start_prefetch(
         &self,
         batch: &WriteBatch,
         tier: ReadTier,
-    ) -> Result<PrefetchedHeaders, EngineError> {
-        self.database.load().prefetch(batch, tier, &self.context.config.budget)
+    ) -> Result<PartialPrefetch, EngineError> {
+        self.database.load().start_prefetch(batch, tier, &self.context.config.budget)
+    }
+
+    fn stored_headers(
+        &self,
+        keys: &[Key],
+        tier: ReadTier,
+    ) -> Result<Vec<Option<Header>>, EngineError> {
+        self.database.load().stored_headers(keys, tier)
     }
 
     fn get_many(

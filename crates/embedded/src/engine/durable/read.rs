@@ -117,13 +117,20 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Some(value)
     }
 
+    pub(super) fn uncached_keys(&self, keys: &[Key]) -> Vec<Key> {
+        keys.iter().filter(|key| self.ticket_for_lookup(key).is_some()).cloned().collect()
+    }
+
+    /// Returns a ticket if only a lookup in the storage engine can find the state of a key.
+    fn ticket_for_lookup(&self, key: &Key) -> Option<FillTicket> {
+        let ticket = self.cache.ticket_if_missing(key)?;
+        (!self.storage.lacks_entry(key.as_bytes())).then_some(ticket)
+    }
+
     /// Loads the keys that are not cached yet with one batched lookup.
     pub(super) fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
-        let (keys, tickets): (Vec<&Key>, Vec<FillTicket>) = keys
-            .iter()
-            .filter(|key| !self.storage.lacks_entry(key.as_bytes()))
-            .filter_map(|key| Some((key, self.cache.ticket_if_missing(key)?)))
-            .unzip();
+        let (keys, tickets): (Vec<&Key>, Vec<FillTicket>) =
+            keys.iter().filter_map(|key| Some((key, self.ticket_for_lookup(key)?))).unzip();
         let mut tickets = tickets.iter();
         for_each_record(&self.storage, &keys, None, ReadMode::Cached, |key, record| {
             tickets.next().and_then(|ticket| self.fill_cache(ticket, key, record.as_ref()));

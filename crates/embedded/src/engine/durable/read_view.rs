@@ -1,6 +1,8 @@
 //! Reads and decodes the records in the storage engine. The callers are responsible for the entry
 //! cache and for changes that have not been written back.
 
+use std::borrow::Borrow;
+
 use bytes::Bytes;
 use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
 use kvstore_types::{Entry, Key, Projection, Timestamp};
@@ -127,16 +129,15 @@ pub(super) fn decode_record<'a>(
 /// Calls `visit` with the record of each key in order, even if the record has expired.
 pub(super) fn for_each_record<T: StorageEngine>(
     storage: &T,
-    keys: &[&Key],
+    keys: &[impl Borrow<Key>],
     snapshot: Option<&T::Snapshot<'_>>,
     mode: ReadMode,
     mut visit: impl FnMut(&Key, Option<EntryRecord<'_>>) -> Result<(), EngineError>,
 ) -> Result<(), EngineError> {
     for keys in keys.chunks(LOOKUP_KEYS_MAX) {
-        let bytes: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
-        for (key, stored) in
-            keys.iter().zip(storage.get_many(Table::Entries, &bytes, snapshot, mode)?)
-        {
+        let keys = keys.iter().map(Borrow::borrow);
+        let bytes: Vec<&[u8]> = keys.clone().map(Key::as_bytes).collect();
+        for (key, stored) in keys.zip(storage.get_many(Table::Entries, &bytes, snapshot, mode)?) {
             visit(key, decode_record(key, stored.as_deref())?)?;
         }
     }

@@ -21,11 +21,11 @@ pub(super) struct MemoryContents {
 
 impl MemoryContents {
     pub(super) fn headers(&self, batch: &WriteBatch) -> Vec<Option<Header>> {
-        batch
-            .items()
-            .iter()
-            .map(|item| self.entries.get(&item.key).map(|(header, _)| *header))
-            .collect()
+        batch.items().iter().map(|item| self.header(&item.key)).collect()
+    }
+
+    pub(super) fn header(&self, key: &Key) -> Option<Header> {
+        self.entries.get(key).map(|(header, _)| *header)
     }
 
     pub(super) fn apply(&mut self, batch: &WriteBatch, proposed_stamp: Timestamp) -> Outcome {

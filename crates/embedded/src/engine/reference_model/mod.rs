@@ -19,7 +19,8 @@ use parking_lot::RwLock;
 
 use self::contents::{MemoryContents, value_len};
 use crate::engine::{
-    Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier, ReclaimCounts, WriteProposal,
+    Engine, EngineStats, ExpiredEntry, PartialPrefetch, PrefetchedHeaders, ReadTier, ReclaimCounts,
+    WriteProposal,
 };
 
 #[derive(Debug, Default)]
@@ -138,18 +139,28 @@ impl Engine for MemoryEngine {
         Ok(Some(entry))
     }
 
-    fn prefetch(
+    fn start_prefetch(
         &self,
         batch: &WriteBatch,
         _tier: ReadTier,
-    ) -> Result<PrefetchedHeaders, EngineError> {
+    ) -> Result<PartialPrefetch, EngineError> {
         let contents = self.contents.read();
-        Ok(PrefetchedHeaders {
+        let known = PrefetchedHeaders {
             generation: 0,
             as_of: contents.position.revision,
             headers: contents.headers(batch),
             values: HashMap::default(),
-        })
+        };
+        Ok(PartialPrefetch::new(known, Vec::new()))
+    }
+
+    fn stored_headers(
+        &self,
+        keys: &[Key],
+        _tier: ReadTier,
+    ) -> Result<Vec<Option<Header>>, EngineError> {
+        let contents = self.contents.read();
+        Ok(keys.iter().map(|key| contents.header(key)).collect())
     }
 
     fn get_many(

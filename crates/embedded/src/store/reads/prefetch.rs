@@ -1,0 +1,84 @@
+//! Reads the headers and values that a batch needs before it is queued, so that the committer does
+//! not have to wait for the disk.
+
+use std::sync::Arc;
+
+use kvstore_storage::{EngineError, StoreError, WriteSize};
+use kvstore_types::{Key, WriteBatch};
+
+use super::EngineReader;
+use crate::{
+    engine::{Engine, PartialPrefetch, PrefetchedHeaders, ReadTier},
+    limits::{INLINE_LOOKUP_KEYS_MAX, INLINE_READ_ENTRIES_MAX},
+    store::reader_threads::ReaderThreads,
+};
+
+impl<E: Engine> EngineReader<E> {
+    pub(crate) async fn prefetch(
+        &self,
+        batch: &Arc<WriteBatch>,
+    ) -> Result<PrefetchedHeaders, StoreError> {
+        if batch.items().len() > INLINE_LOOKUP_KEYS_MAX {
+            return Box::pin(self.prefetch_on_several_threads(batch)).await;
+        }
+
+        let prefetch = |tier| self.engine.prefetch(batch, tier);
+        let from_memory = match prefetch(ReadTier::Cache) {
+            Err(EngineError::WouldBlock) => {
+                self.prefetch_hits.attempt(|| prefetch(ReadTier::Memory))
+            }
+            cached => cached,
+        };
+        if !matches!(from_memory, Err(EngineError::WouldBlock)) {
+            return from_memory.map_err(StoreError::from);
+        }
+
+        let pool = self.pool_for(batch);
+        let batch = Arc::clone(batch);
+        let prefetch = move |engine: &E| engine.prefetch(&batch, ReadTier::Disk);
+        self.read_from_disk(pool, prefetched_bytes, prefetch).await
+    }
+
+    async fn prefetch_on_several_threads(
+        &self,
+        batch: &Arc<WriteBatch>,
+    ) -> Result<PrefetchedHeaders, StoreError> {
+        let mut partial = self.start_prefetch(batch).await?;
+        let keys = partial.take_missing_keys();
+        if keys.is_empty() {
+            return Ok(partial.complete([]));
+        }
+
+        let engine = Arc::clone(&self.engine);
+        let look_up = move |keys: &[Key]| engine.stored_headers(keys, ReadTier::Disk);
+        let parts = self.pool_for(batch).run_divided(keys, look_up).await?;
+        Ok(partial.complete(parts.into_iter().flatten()))
+    }
+
+    async fn start_prefetch(&self, batch: &Arc<WriteBatch>) -> Result<PartialPrefetch, StoreError> {
+        if batch.items().len() <= INLINE_READ_ENTRIES_MAX {
+            match self.engine.start_prefetch(batch, ReadTier::Cache) {
+                Err(EngineError::WouldBlock) => {}
+                from_memory => return from_memory.map_err(StoreError::from),
+            }
+        }
+
+        let pool = self.pool_for(batch);
+        let batch = Arc::clone(batch);
+        let start = move |engine: &E| engine.start_prefetch(&batch, ReadTier::Disk);
+        self.read_from_disk(pool, |partial| prefetched_bytes(&partial.known), start).await
+    }
+
+    fn pool_for(&self, batch: &WriteBatch) -> &ReaderThreads {
+        match WriteSize::of(batch, batch.weight()) {
+            WriteSize::Small => &self.reads,
+            _ => &self.prefetches,
+        }
+    }
+}
+
+/// Estimates the memory used to read the values for patches. Each exists three times: as a disk
+/// block, decompressed, and as a copy.
+fn prefetched_bytes(read: &PrefetchedHeaders) -> u64 {
+    read.values.values().map(|value| value.len() as u64 * 3).sum()
+}

@@ -1,0 +1,146 @@
+//! Reads of several keys. The keys that are not cached are first loaded into the entry cache by
+//! several threads at once, so the read itself needs neither the disk nor a snapshot that those
+//! threads share.
+
+use std::sync::Arc;
+
+use kvstore_storage::{EngineError, ReservedRead, StoreError, ValueVisitor};
+use kvstore_types::{Entry, Key, Projection, Timestamp, ValueParts};
+
+use super::{EngineReader, reserved_bytes};
+use crate::{
+    engine::{Engine, ReadTier},
+    limits::{INLINE_READ_ENTRIES_MAX, READ_AHEAD_KEYS_MAX},
+    store::reader_threads::ReaderThreads,
+};
+
+impl<E: Engine> EngineReader<E> {
+    /// Reads keys from one snapshot.
+    pub async fn read_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        let read_inline = |tier| {
+            if keys.len() > INLINE_READ_ENTRIES_MAX {
+                return Err(EngineError::WouldBlock);
+            }
+            self.engine.get_many_from_memory(keys, now, tier)
+        };
+
+        let mut result = read_inline(ReadTier::Cache);
+        let uncached = match result {
+            Err(EngineError::WouldBlock) => self.engine.uncached_keys(keys),
+            _ => Vec::new(),
+        };
+        self.counters.record(keys.len(), uncached.len());
+
+        if !uncached.is_empty() && keys.len() <= INLINE_READ_ENTRIES_MAX {
+            result = self.many_hits.attempt(|| read_inline(ReadTier::Memory));
+        }
+        if !uncached.is_empty() && matches!(result, Err(EngineError::WouldBlock)) {
+            self.warm_cache(&self.scans, uncached).await?;
+            result = read_inline(ReadTier::Cache);
+        }
+        if !matches!(result, Err(EngineError::WouldBlock)) {
+            return result.map_err(StoreError::from);
+        }
+
+        // The read is long, or it has a large value or a key that keeps changing.
+        let keys = keys.to_vec();
+        self.read_from_disk(&self.scans, reserved_bytes, move |engine| engine.get_many(&keys, now))
+            .await
+    }
+
+    /// Passes each key's value to the visitor. `now` is called again after each wait, because an
+    /// entry may be renewed or expire during the wait.
+    pub async fn read_each(
+        &self,
+        keys: &[&str],
+        now: impl Fn() -> Timestamp,
+        visit: &mut ValueVisitor<'_>,
+    ) -> Result<(), StoreError> {
+        let mut visited = 0;
+        let mut count_and_visit = |value: Option<&ValueParts>| {
+            visited += 1;
+            visit(value)
+        };
+
+        let mut misses = 0;
+        let result = self.visit_values(keys, now, &mut count_and_visit, &mut misses).await;
+        self.counters.record(visited, misses);
+        result
+    }
+
+    async fn visit_values(
+        &self,
+        mut keys: &[&str],
+        now: impl Fn() -> Timestamp,
+        visit: &mut ValueVisitor<'_>,
+        misses: &mut usize,
+    ) -> Result<(), StoreError> {
+        // The number of keys at the end of `keys` that no read-ahead has covered yet.
+        let mut uncovered_count = keys.len();
+        while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
+            let Some(unvisited @ [key, rest @ ..]) = keys.get(visited..) else { break };
+            let Ok(key) = Key::new(key) else {
+                visit(None);
+                break;
+            };
+
+            let read = |tier| self.engine.get(&key, Projection::Full, now(), tier);
+            let mut result = read(ReadTier::Cache);
+            let is_covered = unvisited.len() > uncovered_count;
+            if matches!(result, Err(EngineError::WouldBlock)) && !is_covered {
+                *misses += 1;
+                result = self.read_hits.attempt(|| read(ReadTier::Memory));
+            }
+
+            let entry = match result {
+                Err(EngineError::WouldBlock) if !is_covered && !rest.is_empty() => {
+                    *misses += self.read_ahead(unvisited).await?.saturating_sub(1);
+                    uncovered_count = unvisited.len().saturating_sub(READ_AHEAD_KEYS_MAX);
+                    keys = unvisited;
+                    continue;
+                }
+                Err(EngineError::WouldBlock) => {
+                    self.read_key_from_disk(&key, Projection::Full, now()).await?
+                }
+                from_memory => from_memory?,
+            };
+
+            if !visit(entry.and_then(Entry::into_value).as_ref()) || rest.is_empty() {
+                break;
+            }
+            keys = rest;
+        }
+        Ok(())
+    }
+
+    /// Loads the first keys into the entry cache, and returns how many of them were not cached.
+    async fn read_ahead(&self, keys: &[&str]) -> Result<usize, StoreError> {
+        let first = keys.iter().take(READ_AHEAD_KEYS_MAX);
+        let first: Vec<Key> = first.filter_map(|key| Key::new(key).ok()).collect();
+        let uncached = self.engine.uncached_keys(&first);
+
+        let count = uncached.len();
+        if count > 0 {
+            self.warm_cache(&self.reads, uncached).await?;
+        }
+        Ok(count)
+    }
+
+    async fn warm_cache(&self, pool: &ReaderThreads, mut keys: Vec<Key>) -> Result<(), StoreError> {
+        // Neighboring keys share blocks, so they should be in the same lookup.
+        keys.sort_unstable();
+
+        let engine = Arc::clone(&self.engine);
+        let warm = move |keys: &[Key]| {
+            // Ignore an error here, because it could belong to any of the keys. It is reported when
+            // the affected key is read.
+            let _ = engine.warm_cache(keys);
+            Ok(())
+        };
+        pool.run_divided(keys, warm).await.map(drop)
+    }
+}
