@@ -28,7 +28,7 @@ use crate::{
         rejections,
         uploads::Uploads,
     },
-    collections::check_inline_head,
+    collections::{SharedPages, check_inline_head},
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     transactions::state::TransactionState,
 };
@@ -78,6 +78,7 @@ pub struct Service {
     pub(crate) watcher_permits: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
     pub(crate) collections: CollectionSettings,
+    pub(crate) shared_pages: Arc<SharedPages>,
     pub(crate) transactions: Arc<TransactionState>,
     slow_log: Arc<SlowLog>,
     low_space: Arc<LowSpacePolicy>,
@@ -94,6 +95,8 @@ impl Service {
         if let Some(cluster) = store.cluster() {
             cluster.set_write_gate(transactions.clone());
         }
+
+        let collections = CollectionSettings::default();
         Self {
             store,
             limits,
@@ -108,7 +111,8 @@ impl Service {
             others: OtherNodes::default(),
             watcher_permits: Arc::new(Semaphore::new(limits.watchers_max)),
             stopping: CancellationToken::new(),
-            collections: CollectionSettings::default(),
+            collections,
+            shared_pages: Arc::new(SharedPages::new(collections.shared_pages_bytes)),
             transactions,
             slow_log: Arc::default(),
             low_space: Arc::default(),
@@ -131,7 +135,8 @@ impl Service {
     /// Sets the settings of collections.
     #[must_use]
     pub fn with_collection_settings(self, collections: CollectionSettings) -> Self {
-        Self { collections, ..self }
+        let shared_pages = Arc::new(SharedPages::new(collections.shared_pages_bytes));
+        Self { collections, shared_pages, ..self }
     }
 
     /// Sets the duration from which a request is slow.

@@ -16,6 +16,8 @@ pub struct MemoryPlan {
     pub write_buffers: u64,
     /// The size below which the entry cache never has to shrink.
     pub entry_cache: u64,
+    /// The checked pages of collections that reads share.
+    pub shared_pages: u64,
     /// In-flight request bodies, queued batches, commit groups and pages.
     pub in_flight: u64,
     /// The part of `in_flight` that responses may use. This limit prevents clients that do not read
@@ -34,14 +36,16 @@ impl MemoryPlan {
         let total = memory_mb << 20;
         let block_cache = total / 2 - PROCESS_BYTES.min(total / 8);
         let entry_cache = total / 8;
+        let shared_pages = total / 256;
         let in_flight = total / 4;
 
         // An eighth is never lent, so that a burst can start while the caches are still shrinking.
-        let assigned = block_cache + entry_cache + PROCESS_BYTES + total / 8;
+        let assigned = block_cache + entry_cache + shared_pages + PROCESS_BYTES + total / 8;
         Self {
             block_cache,
             write_buffers: block_cache / 2,
             entry_cache,
+            shared_pages,
             in_flight,
             responses: in_flight / 4 * 3,
             spare: total.saturating_sub(assigned),
@@ -64,7 +68,7 @@ mod tests {
     #[test]
     fn caches_return_what_they_borrowed_before_requests_reach_their_limit() {
         for (memory_mb, idle_mb, busy_mb) in
-            [(64, 32, 32), (128, 64, 64), (256, 160, 128), (512, 384, 256), (4_096, 3_520, 2_496)]
+            [(64, 32, 32), (128, 64, 64), (256, 159, 128), (512, 382, 256), (4_096, 3_504, 2_496)]
         {
             let plan = MemoryPlan::from_mb(memory_mb);
             assert_eq!(plan.shared_bytes(0) >> 20, idle_mb);

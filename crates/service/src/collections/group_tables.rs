@@ -185,7 +185,8 @@ impl PageStore for OpenTable<'_, '_> {
 
     fn read(&mut self, number: u64) -> Result<Option<TreePage>, ViewError> {
         if let Some(head) = self.groups.stream.head.groups.filter(|_| number != ROOT_PAGE) {
-            return self.groups.view.read_page(head.tree, number, KEY_BYTES);
+            let stream = &self.groups.stream.key;
+            return self.groups.view.read_page(stream, head.tree, number, KEY_BYTES);
         }
         if self.table.checked_root.is_none() {
             self.table.checked_root = TreePage::decode(self.table.root.clone(), KEY_BYTES);

@@ -201,8 +201,14 @@ impl Collection {
         field: &[u8],
     ) -> Result<Option<Bytes>, ViewError> {
         let Some(sort_key) = self.sort_key_of(view, field)? else { return Ok(None) };
-        let rank = self.rank_of(view, sort_key)?;
-        let element = self.get(view, rank)?;
+        let element = match self.head.paged() {
+            Some(head) => self.paged(view, *head).element_at(sort_key)?,
+            None => {
+                let rank = self.rank_of(view, sort_key)?;
+                self.get(view, rank)?
+            }
+        };
+
         let value = element.fields().nth(1).filter(|_| element.member(self.kind) == field);
         value.map(Some).ok_or_else(|| view.inconsistent_parts(&self.key))
     }

@@ -40,6 +40,7 @@ mod prefetch;
 mod requests;
 mod scan;
 mod settings;
+mod shared_pages;
 mod split_heads;
 mod staging;
 #[cfg(test)]
@@ -68,6 +69,7 @@ pub(crate) use self::{
         AFTER_PARTS, BEFORE_PARTS, TreeId, is_part, is_staged_head, name_record_key,
         name_record_keys,
     },
+    shared_pages::{HeadState, SharedPages, UnsharedPages},
     split_heads::SplitHeads,
     watched::{AssembledPage, WatchedDocuments},
 };

@@ -84,6 +84,18 @@ impl TreePage {
         &self.0.bytes
     }
 
+    /// Returns a copy that keeps no larger buffer or memory reservation alive.
+    pub(super) fn detached(&self) -> Self {
+        let IndexedPage { bytes, offsets, count } = &*self.0;
+        let bytes = Bytes::copy_from_slice(bytes);
+        Self(Arc::new(IndexedPage { bytes, offsets: offsets.clone(), count: *count }))
+    }
+
+    /// Returns the memory for the cells and their offsets.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.size() + self.0.offsets.capacity() * size_of::<u32>()
+    }
+
     pub(super) fn level(&self) -> u8 {
         self.bytes().first().copied().unwrap_or_default()
     }

@@ -1,10 +1,11 @@
 //! Keeps the tree pages that a view has read or written. All commands that share the view then
 //! check a page and build its key only once.
 
-use kvstore_types::CollectionKind;
+use kvstore_types::{CollectionKind, Key};
 
 use super::{
     committed_pages::CommittedPages, head::CollectionHead, page::TreePage, part_keys::TreeId,
+    shared_pages::PageVersion,
 };
 use crate::{TransactionView, ViewError, limits::CHECKED_PAGES_MAX};
 
@@ -25,9 +26,10 @@ impl TransactionView {
         }
     }
 
-    /// Returns `None` if the page is missing or malformed.
+    /// Reads a page of a tree that `head` owns. Returns `None` if the page is missing or malformed.
     pub(super) fn read_page(
         &mut self,
+        head: &Key,
         tree: TreeId,
         number: u64,
         key_bytes: usize,
@@ -35,13 +37,30 @@ impl TransactionView {
         if let Some(page) = self.parts.pages.get(&(tree, number)).map(|(_, page)| page.clone()) {
             return self.check_time().map(|()| Some(page));
         }
+
+        let version = self.shareable_head(head).map(|head| PageVersion { tree, number, head });
+        if let Some(page) = version.and_then(|version| self.shared_pages().get(&version)) {
+            return self.check_time().map(|()| Some(page));
+        }
+
         let key = tree.part_key(number);
-        let page = self.read_part(&key)?.and_then(|bytes| TreePage::decode(bytes, key_bytes));
+        let Some(page) = self.read_part(&key)?.and_then(|bytes| TreePage::decode(bytes, key_bytes))
+        else {
+            return Ok(None);
+        };
+
+        // A large tree has too many leaves for any one of them to be needed again soon.
+        if let Some(version) = version
+            && page.level() > 0
+            && self.parts.unshared_pages.len() < CHECKED_PAGES_MAX
+        {
+            self.parts.unshared_pages.push((version, page.clone()));
+        }
         if self.parts.pages.len() >= CHECKED_PAGES_MAX {
             self.parts.pages.clear();
         }
-        self.parts.pages.extend(page.clone().map(|page| ((tree, number), (key, page))));
-        Ok(page)
+        self.parts.pages.insert((tree, number), (key, page.clone()));
+        Ok(Some(page))
     }
 
     /// Stores a page, or deletes it if `page` is `None`.

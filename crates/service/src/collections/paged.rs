@@ -156,6 +156,15 @@ impl PagedElements<'_> {
         Ok((rank, cell.and_then(|cell| self.parse(cell))))
     }
 
+    /// Returns the element with a sort key that the index has named, and that no other element has.
+    pub(super) fn element_at(&mut self, sort_key: u128) -> Result<Element, ViewError> {
+        let next_key = self.encode_sort_key(sort_key.wrapping_add(1));
+        let cell = self.tree().last_before(self, &next_key)?;
+
+        let cell = cell.and_then(|cell| self.parse(cell)).filter(|it| it.sort_key() == sort_key);
+        self.load(cell.ok_or_else(|| self.inconsistency())?)
+    }
+
     /// Gives a member that is stored in its page a new sort key. `to` is its rank afterward.
     pub(super) fn move_member(
         &mut self,
@@ -312,7 +321,7 @@ impl PageStore for PagedElements<'_> {
     type Error = ViewError;
 
     fn read(&mut self, number: u64) -> Result<Option<TreePage>, ViewError> {
-        self.view.read_page(self.head.tree, number, sort_key_bytes(self.kind))
+        self.view.read_page(self.key, self.head.tree, number, sort_key_bytes(self.kind))
     }
 
     fn write(&mut self, number: u64, page: Option<TreePage>) -> Result<(), ViewError> {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kvstore_types::limits::HASH_DOCUMENT_KB_MAX_DEFAULT;
+use kvstore_storage::MemoryPlan;
+use kvstore_types::limits::{HASH_DOCUMENT_KB_MAX_DEFAULT, MEMORY_MB_DEFAULT};
 
 use crate::limits::{
     COLLECT_INTERVAL_MS_DEFAULT, COLLECTION_PAGE_BYTES_DEFAULT, INLINE_HEAD_BYTES_DEFAULT,
@@ -17,6 +18,8 @@ pub struct CollectionSettings {
     pub hash_document_bytes_max: usize,
     /// The size at which a page splits. Tests use small pages to get deep trees.
     pub page_bytes: usize,
+    /// The memory for the checked pages that reads share.
+    pub shared_pages_bytes: u64,
     /// The time between two rounds of the garbage collector.
     pub collect_every: Duration,
 }
@@ -26,6 +29,7 @@ impl Default for CollectionSettings {
         Self {
             hash_document_bytes_max: HASH_DOCUMENT_KB_MAX_DEFAULT << 10,
             page_bytes: COLLECTION_PAGE_BYTES_DEFAULT,
+            shared_pages_bytes: MemoryPlan::from_mb(MEMORY_MB_DEFAULT).shared_pages,
             collect_every: Duration::from_millis(COLLECT_INTERVAL_MS_DEFAULT),
         }
     }

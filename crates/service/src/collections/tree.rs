@@ -190,6 +190,24 @@ impl CountedTree {
         Ok((rank + index as u64, page.cell(index).map(|cell| page.bytes().slice_ref(cell))))
     }
 
+    /// Returns the last cell whose sort key is less than `key`. Unlike [`Self::seek`], this always
+    /// ends in the leaf of that cell, and it computes no rank.
+    pub(super) fn last_before<S: PageStore>(
+        &self,
+        store: &mut S,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, S::Error> {
+        let mut page = self.root(store)?;
+        loop {
+            let Some(index) = page.find_key(key).checked_sub(1) else { return Ok(None) };
+            let cell = page.cell(index).ok_or_else(|| store.inconsistency())?;
+            if page.level() == 0 {
+                return Ok(Some(page.bytes().slice_ref(cell)));
+            }
+            page = self.child(store, &page, ChildRef::from_cell(cell))?;
+        }
+    }
+
     /// Removes a range of ranks, which may be empty, and inserts `cell` in its place. The caller
     /// must keep the sort keys in order. After an error, the writes must be rolled back.
     pub(super) fn splice<S: PageStore>(

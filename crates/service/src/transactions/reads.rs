@@ -174,6 +174,7 @@ impl Service {
             value_bytes_max: limits.value_bytes_max,
             written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
             collections: self.collections,
+            shared_pages: Arc::clone(&self.shared_pages),
             time_limits: limits.time,
         };
         TransactionView::new(resources, Arc::clone(caller), self.store_clock(), keys)

@@ -40,7 +40,7 @@ use super::{
 use crate::{
     Caller, CollectionSettings, DeletionAudit, LongName, Permission, ServiceError,
     change_feed::messages,
-    collections::{CheckedPages, is_paged_head, is_part},
+    collections::{CheckedPages, SharedPages, is_paged_head, is_part},
     limits::UNRESERVED_BYTES_MAX,
 };
 
@@ -82,6 +82,7 @@ pub(super) struct ViewResources {
     pub(super) value_bytes_max: usize,
     pub(super) written_bytes_max: usize,
     pub(super) collections: CollectionSettings,
+    pub(super) shared_pages: Arc<SharedPages>,
     pub(super) time_limits: &'static TimeLimits,
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use foldhash::{HashMap, HashSet};
 use kvstore_types::Key;
 
-use crate::collections::{CheckedPages, SplitHeads, TreeId};
+use crate::collections::{CheckedPages, SplitHeads, TreeId, UnsharedPages};
 
 #[derive(Default)]
 pub(crate) struct PartState {
@@ -22,6 +22,7 @@ pub(crate) struct PartState {
     pub(super) fetched: (HashMap<Key, Option<Bytes>>, usize),
     /// Includes pending writes, so a rollback clears it.
     pub(crate) pages: CheckedPages,
+    pub(crate) unshared_pages: UnsharedPages,
     pub(crate) split_heads: SplitHeads,
     /// The trees that were created in this view, so the store has none of their parts.
     pub(crate) new_trees: HashSet<TreeId>,

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use super::{TransactionView, is_paged_entry};
 use crate::{
     CollectionSettings, ServiceError, TransactionValue, ViewError,
-    collections::{TreeId, is_part},
+    collections::{HeadState, SharedPages, TreeId, is_part},
     limits::{
         PART_CACHE_BYTES_MAX, PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX,
         SLOW_READS_BEFORE_PREFETCH,
@@ -86,6 +86,20 @@ impl TransactionView {
     /// Returns the entry that was read for a key.
     pub(crate) fn stored_entry(&self, key: &Key) -> Option<&Entry> {
         self.find_slot(key)?.entry()
+    }
+
+    pub(crate) fn shared_pages(&self) -> &SharedPages {
+        &self.resources.shared_pages
+    }
+
+    /// Returns the state of a head, if it alone determines the pages that this view sees. That is
+    /// not so for a view with writes, or if the store can show a new head before its parts.
+    pub(crate) fn shareable_head(&self, key: &Key) -> Option<HeadState> {
+        let only_reads = !self.is_transaction() && self.written_keys == 0;
+        if !only_reads || !self.resources.store.capabilities().common_snapshot {
+            return None;
+        }
+        self.stored_entry(key).map(|entry| HeadState::of(&entry.header))
     }
 
     pub(crate) fn read_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {

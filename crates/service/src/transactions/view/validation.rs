@@ -71,8 +71,18 @@ impl TransactionView {
         keys.filter(|key| !is_part(key.as_str())).cloned().collect()
     }
 
-    /// Returns whether the parts that were read since the last call belong to their heads.
+    /// Returns whether the parts that were read since the last call belong to their heads. If they
+    /// do, their inner pages are shared with later reads.
     pub(in crate::transactions) async fn validate_parts(&mut self) -> Result<bool, ServiceError> {
+        let pages = std::mem::take(&mut self.parts.unshared_pages);
+        let is_valid = self.are_heads_unchanged().await?;
+        if is_valid {
+            self.resources.shared_pages.share(pages);
+        }
+        Ok(is_valid)
+    }
+
+    async fn are_heads_unchanged(&mut self) -> Result<bool, ServiceError> {
         let mut is_valid = self.torn.is_empty() && self.parts.incomplete.get().is_none();
         if is_valid && std::mem::take(&mut self.parts.needs_validation) {
             let guards = self.slots.iter().filter(|slot| {
