@@ -90,6 +90,9 @@ pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
 pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
 /// A transaction starts to read local parts in batches after this many reads from the disk.
 pub(crate) const SLOW_READS_BEFORE_PREFETCH: u32 = 16;
+/// A read stays on its async worker while it waits for this many parts. It starts again after each
+/// of them, so a read that needs more moves to a thread.
+pub(crate) const AWAITED_PARTS_MAX: u32 = 4;
 /// A short read is attempted this many times before it takes a snapshot, which costs much more.
 pub(crate) const INLINE_READ_ATTEMPTS_MAX: usize = 3;
 /// The number of members that are looked up in a remote store at once.

@@ -1,7 +1,7 @@
 //! Optimistic transactions, and the life of a Redis command.
 //!
 //! `resp` collects the commands that have arrived on a connection. If none of them writes, they run
-//! as a read without locks, which starts again on a thread if a page is not in memory (`reads.rs`).
+//! as a read without locks, which starts again after it has waited for a page (`reads.rs`).
 //! Plain puts of unlocked keys go straight to the store. Anything else becomes one *job*: a closure,
 //! and the keys that it declares.
 //!

@@ -48,15 +48,22 @@ impl Session<'_> {
         view: &mut TransactionView,
         mut read: impl FnMut(&mut TransactionView) -> T,
     ) -> Result<InlineRead<T>, ServiceError> {
-        for attempt in 1.. {
+        let mut attempt = 0;
+        loop {
             view.begin_read();
             let result = read(view);
             if view.interruption.take().is_some() {
+                drop(result);
+                if Box::pin(view.fetch_awaited_part()).await? {
+                    continue;
+                }
                 return Ok(InlineRead::Unfinished(ReadObstacle::NeedsThread(ReadPool::Parts)));
             }
             if view.validate_parts().await? {
                 return Ok(InlineRead::Finished(result));
             }
+
+            attempt += 1;
             let keys = view.keys();
             if attempt >= INLINE_READ_ATTEMPTS_MAX
                 || keys.len() > READ_KEYS_MAX

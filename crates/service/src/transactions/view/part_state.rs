@@ -17,6 +17,8 @@ pub(crate) struct PartState {
     pub(crate) has_read_large_element: bool,
     /// The number of reads for which the running job had to wait.
     pub(super) slow_reads: u32,
+    /// The part whose absence from memory has interrupted the view on an async worker.
+    pub(super) awaited: Option<Key>,
     pub(super) accesses: u32,
     /// Parts that were prefetched or read from a remote store, and their total size.
     pub(super) fetched: (HashMap<Key, Option<Bytes>>, usize),

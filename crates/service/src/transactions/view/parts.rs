@@ -17,7 +17,7 @@ use crate::{
     CollectionSettings, ServiceError, TransactionValue, ViewError,
     collections::{HeadState, SharedPages, TreeId, is_part},
     limits::{
-        PART_CACHE_BYTES_MAX, PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX,
+        AWAITED_PARTS_MAX, PART_CACHE_BYTES_MAX, PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX,
         SLOW_READS_BEFORE_PREFETCH,
     },
     transactions::slot::{KeySlot, ReadDependency},
@@ -122,6 +122,20 @@ impl TransactionView {
         let value = self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value);
         self.cache_part(key.clone(), value.clone());
         Ok(value)
+    }
+
+    /// Waits for the part that has interrupted a read, so that the read can run again on its async
+    /// worker. Returns `false` if the read needs a thread instead.
+    pub(in crate::transactions) async fn fetch_awaited_part(&mut self) -> Result<bool, StoreError> {
+        let Some(key) = self.parts.awaited.take() else { return Ok(false) };
+        if self.parts.slow_reads > AWAITED_PARTS_MAX {
+            return Ok(false);
+        }
+
+        let store = &self.resources.store;
+        let entry = store.start_read(&key, Projection::Full, self.consistency).await?;
+        self.cache_part(key.clone(), entry.and_then(|entry| entry.value));
+        Ok(self.has_part(&key))
     }
 
     /// Returns the pending write of a part, in which `None` is a delete.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use kvstore_storage::{RejectionReason, ReservedRead, StoreError, reserve_for_entry};
+use kvstore_storage::{RejectionReason, ReservedRead, StartedRead, StoreError, reserve_for_entry};
 use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
 use tokio::runtime::Handle;
 
@@ -152,11 +152,17 @@ impl TransactionView {
         let is_small = |entry: &Option<Entry>| {
             entry.iter().flat_map(|entry| &entry.value).all(|v| v.len() <= INLINE_READ_BYTES_MAX)
         };
-        let entry = match self.reads_locally.then(|| (&mut read).now_or_never()).flatten() {
+        // A stale read that has not finished at once needs the disk, and polling it would queue it.
+        let may_be_ready = self.reads_locally
+            && (self.consistency != Consistency::Stale || matches!(read, StartedRead::Left(_)));
+        let entry = match may_be_ready.then(|| (&mut read).now_or_never()).flatten() {
             Some(Ok(entry)) if self.is_on_thread() || is_small(&entry) => entry,
             Some(result) => block_on(&self.runtime, &mut self.interruption, async { result })?,
             None => {
                 self.parts.slow_reads += 1;
+                if self.reads_locally && self.runtime.is_none() && is_part(key.as_str()) {
+                    self.parts.awaited = Some(key.clone());
+                }
                 block_on(&self.runtime, &mut self.interruption, read)?
             }
         };
