@@ -4,11 +4,12 @@
 import { POLL_MS } from "./poll.js";
 
 /** @typedef {Map<string, number>} Samples The keys are series, including their labels. */
-/** @typedef {"http" | "redis" | "httpLatency" | "redisLatency" | "rejected" | "redisErrors"} Measure */
+/** @typedef {"http" | "redis" | "httpLatency" | "redisLatency" | "rejected" | "redisErrors" | "cacheHits" | "cacheMisses"} Measure */
 /** @typedef {{time: number, reasons?: string[], isOtherProcess?: boolean} & Partial<Record<Measure, number | null>>} Point */
 /** @typedef {{samples: Samples, points: Point[]}} History */
 
 const KEPT_SECONDS = 600;
+const HIT_RATE_SECONDS = 60;
 /** After a longer pause, as in a hidden tab, the charts show a gap instead of an average. */
 const GAP_SECONDS = (10 * POLL_MS) / 1000;
 /** Probes and the monitoring requests of this page are not application traffic. */
@@ -73,6 +74,9 @@ function measure(before, after, seconds) {
     redisLatency: percentile99(increases("redis_run_duration_seconds")),
     rejected: rate(rejections),
     redisErrors: rate(commands.filter(([series]) => series.includes('result="error"'))),
+    // A node has either an entry cache or, on PostgreSQL, a Redis cache.
+    cacheHits: rate([...increases("entry_cache_hits_total"), ...increases("cache_hits_total")]),
+    cacheMisses: rate([...increases("entry_cache_misses_total"), ...increases("cache_misses_total")]),
     reasons: rejections.map(([series]) => /reason="(\w+)"/u.exec(series)?.[1] ?? series),
   };
 }
@@ -89,4 +93,17 @@ export function record(history, text, time) {
   const points = history?.points.filter((point) => point.time > time - KEPT_SECONDS && point.time < time) ?? [];
   const seconds = time - (points.at(-1)?.time ?? -Infinity);
   return { samples, points: [...points, { time, ...(history && seconds < GAP_SECONDS && measure(history.samples, samples, seconds)) }] };
+}
+
+/**
+ * Returns the share of the last minute's reads that the cache has served, or null if there were none.
+ * @param {Point[]} points
+ * @returns {number | null}
+ */
+export function cacheHitRate(points) {
+  const now = points.at(-1)?.time ?? 0;
+  const recent = points.filter((point) => point.time > now - HIT_RATE_SECONDS);
+  const hits = recent.reduce((sum, point) => sum + (point.cacheHits ?? 0), 0);
+  const misses = recent.reduce((sum, point) => sum + (point.cacheMisses ?? 0), 0);
+  return hits + misses > 0 ? hits / (hits + misses) : null;
 }

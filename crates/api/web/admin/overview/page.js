@@ -8,22 +8,23 @@ import { html } from "../preact.js";
 import { ago, counted, duration, size } from "../words.js";
 import { Charts } from "./charts.js";
 import { Console } from "./console.js";
-import { record } from "./metrics.js";
-import { Forbidden } from "./parts.js";
+import { cacheHitRate, record } from "./metrics.js";
+import { Forbidden, percent } from "./parts.js";
 import { usePoll } from "./poll.js";
 import { SlowLog } from "./slow-log.js";
 import { Space } from "./space.js";
 
-/** @import { History, Samples } from "./metrics.js" */
+/** @import { History, Point, Samples } from "./metrics.js" */
 /**
  * @typedef {object} Health
  * @property {{backend: string, problem?: string, disk_used_bytes?: number, disk_free_bytes?: number}} storage
+ * @property {object} [cache]
  * @property {{replication_enabled: boolean, total_nodes: number, healthy_nodes: number, has_quorum: boolean, role: string}} cluster
  * @property {{behind_seconds: number, last_snapshot_at: string | null, problem: string | null}} [archive]
  */
 /** @typedef {{value: unknown, detail?: string, isBad?: boolean}} Fact */
 
-/** @type {Record<string, (health: Health, samples?: Samples) => Fact>} */
+/** @type {Record<string, (health: Health, samples?: Samples, points?: Point[]) => Fact>} */
 const FACTS = {
   Disk({ storage: { backend, disk_used_bytes: used, disk_free_bytes: free } }, samples) {
     const value = used == null ? "–" : size(used);
@@ -35,6 +36,15 @@ const FACTS = {
     const resident = samples?.get("process_resident_memory_bytes");
     if (!resident) return { value: "–", detail: has("metrics") ? "" : "Needs the metrics permission" };
     return { value: size(resident), detail: counted(samples?.get("kvstore_connections") ?? 0, "open connection") };
+  },
+  "Cache hit rate"({ storage, cache }, samples, points = []) {
+    if (!has("metrics")) return { value: "–", detail: "Needs the metrics permission" };
+    const isPostgres = storage.backend === "postgres";
+    if (isPostgres && !cache) return { value: "Off", detail: "No Redis cache" };
+
+    const rate = cacheHitRate(points);
+    const detail = isPostgres ? "Redis cache" : `${size(samples?.get("kvstore_entry_cache_bytes") ?? 0)} cached`;
+    return { value: rate === null ? "–" : percent(rate), detail };
   },
   Nodes({ storage, cluster: { replication_enabled: isCluster, healthy_nodes: healthy, total_nodes: total, has_quorum: hasQuorum, role } }) {
     if (storage.backend === "postgres") return { value: "This node", detail: "Others may share its database" };
@@ -62,7 +72,7 @@ const readMetrics = async (history, signal) => record(history, has("metrics") ? 
 export function Overview({ health }) {
   const { value: history, error } = usePoll(readMetrics, []);
   const facts = Object.entries(FACTS).map(([title, describe]) => {
-    const { value, detail, isBad } = health ? describe(health, history?.samples) : { value: "–" };
+    const { value, detail, isBad } = health ? describe(health, history?.samples, history?.points) : { value: "–" };
     return html`<div class="panel"><dt>${title}</dt><dd><strong class=${isBad ? "bad" : ""}>${value}</strong>${detail}</dd></div>`;
   });
   return html`<main class="overview">

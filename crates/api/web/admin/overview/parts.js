@@ -10,6 +10,9 @@ import { visible } from "../words.js";
 /** Formats a number such as "12.3K". */
 export const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 }).format;
 
+/** Formats a fraction such as "99.5%". */
+export const percent = new Intl.NumberFormat("en", { style: "percent", maximumFractionDigits: 1 }).format;
+
 /**
  * @param {number} seconds
  * @returns {string}

@@ -98,6 +98,44 @@ fn page_shows_space_growth_and_slow_clients_with_markup_as_text() {
 }
 
 #[test]
+fn page_shows_the_cache_hit_rate_of_the_last_minute() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start(dir.path(), &["--redis-listen", "127.0.0.1:0"]);
+    let mut wire = RespClient::connect(&server);
+    let browser = open_overview(&server);
+
+    // A key that was never read is a miss.
+    let mut numbers = 0..;
+    eventually("the page shows the misses", || {
+        let keys = numbers.by_ref().take(100).map(|number| format!(" key:{number}"));
+        wire.query(&format!("MGET{}", keys.collect::<String>()));
+        browser.run(
+            "const titles = [...document.querySelectorAll('.summary dt')];
+             const title = titles.find((title) => title.innerText === 'Cache hit rate');
+             return parseFloat(title?.nextElementSibling.innerText) < 10",
+        ) == true
+    });
+
+    let rates = browser.run(
+        r"return import('../assets/admin/overview/metrics.js').then(({ record, cacheHitRate }) =>
+          ['kvstore_entry_cache', 'kvstore_cache'].map((name) => {
+            const text = (hits, misses) => `${name}_hits_total ${hits}\n${name}_misses_total ${misses}`;
+            let history = record(undefined, text(500, 500), 0);
+            const rates = [];
+            for (let time = 2; time <= 62; time += 2) {
+              history = record(history, text(530, 510), time);
+              rates.push(cacheHitRate(history.points));
+            }
+            return [rates[0], rates.at(-2), rates.at(-1)];
+          }))",
+    );
+    assert_eq!(rates, json!([[0.75, 0.75, null], [0.75, 0.75, null]]));
+    assert_no_errors_or_external_requests(&browser, &server, "");
+    drop((browser, wire));
+    server.stop();
+}
+
+#[test]
 fn growing_queue_is_listed_before_longer_collections() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = ServerProcess::start(dir.path(), &["--redis-listen", "127.0.0.1:0"]);
