@@ -13,7 +13,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help root-access micromamba deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-generators test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help root-access micromamba deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -102,6 +102,9 @@ bench-postgres: shipped ## Measure PostgreSQL nodes, their cache and their chang
 
 bench-queues: shipped ## Compare job queues with Valkey
 	$(BENCH) --only queues $(ARGS)
+
+bench-million: shipped ## Compare a million keys, and collections of that size, with Valkey and Kvrocks
+	$(BENCH) --only million $(ARGS)
 
 bench-large: shipped ## Compare a bulk load, and data larger than memory, with Kvrocks
 	$(BENCH) --only large $(ARGS)

@@ -42,7 +42,7 @@ fn measure_in(bench: &Bench, [ours, theirs]: &[Cgroup; 2]) -> Result<()> {
     let mut launch = kvstore::configure(bench, &[("KVSTORE_MEMORY_MB", "256")])?;
     launch.wrapper = ours.wrapper().into();
     let mut servers = vec![kvstore::start([launch])?.paused()?];
-    servers.extend(peers::kvrocks(bench, theirs)?);
+    servers.extend(peers::kvrocks(bench, Some(theirs))?);
     let contenders = |workload: KeyWorkload| -> Result<Vec<Contender>> {
         let load = |server: &BenchServer| server.dialect.load(workload, keys, VALUE_BYTES);
         servers.iter().map(|server| Ok(server.contender(load(server)?))).collect()

@@ -6,6 +6,7 @@ mod cluster;
 mod feed;
 mod http;
 mod large;
+mod million;
 mod neighbors;
 mod postgres;
 mod queues;
@@ -29,6 +30,8 @@ pub(crate) enum BenchPart {
     Traffic,
     /// Job queues in each deployment
     Queues,
+    /// A million keys, and collections with a million members
+    Million,
     /// Data larger than memory, which needs permission to create a cgroup
     Large,
     /// Three nodes, compared with etcd
@@ -51,6 +54,7 @@ impl BenchPart {
             Self::Neighbors => neighbors::measure(bench),
             Self::Traffic => traffic::measure(bench),
             Self::Queues => queues::measure(bench),
+            Self::Million => million::measure(bench),
             Self::Large => large::measure(bench),
             Self::Cluster => cluster::measure(bench),
             Self::Postgres => postgres::measure(bench),

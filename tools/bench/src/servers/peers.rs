@@ -35,13 +35,19 @@ pub(crate) fn valkey(bench: &Bench, environment: ServerVariables) -> Result<Benc
     start_like_redis(bench, name, command)
 }
 
-pub(crate) fn kvrocks(bench: &Bench, cgroup: &Cgroup) -> Result<Option<BenchServer>> {
+/// Starts Kvrocks. In a cgroup, it gets a block cache that fits the memory limit.
+pub(crate) fn kvrocks(bench: &Bench, cgroup: Option<&Cgroup>) -> Result<Option<BenchServer>> {
     let Some(path) = report::optional("Kvrocks", locate("kvrocks")) else { return Ok(None) };
-    let [shell, arguments @ ..] = cgroup.wrapper();
-    let mut command = command(&shell.to_string_lossy())?;
-    command.args(arguments).arg(path);
+    let mut command = match cgroup.map(Cgroup::wrapper) {
+        Some([shell, arguments @ ..]) => {
+            let mut command = command(&shell.to_string_lossy())?;
+            command.args(arguments).arg(path).args(["--rocksdb.block_cache_size", "64"]);
+            command
+        }
+        None => command("kvrocks")?,
+    };
+
     command.args(["--rocksdb.write_options.sync", "yes"]);
-    command.args(["--rocksdb.block_cache_size", "64"]);
     start_like_redis(bench, "Kvrocks", command).map(Some)
 }
 
