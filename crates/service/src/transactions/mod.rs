@@ -80,6 +80,8 @@ mod manager;
 mod next_step;
 mod reads;
 mod returning_clients;
+#[cfg(test)]
+mod shared_page_tests;
 mod slot;
 pub(crate) mod state;
 #[cfg(test)]

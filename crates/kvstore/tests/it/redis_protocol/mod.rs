@@ -5,6 +5,7 @@ mod backends;
 mod bad_input;
 pub(crate) mod collections;
 mod differential;
+mod entry_cache;
 mod extremes;
 mod flush;
 mod hashes;

@@ -13,7 +13,11 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::support::running::{ServerProcess, expect_exit};
+use crate::support::{
+    collections::{metric, succeed},
+    resp_client::{LISTEN, RespClient},
+    running::{ServerProcess, eventually, expect_exit},
+};
 
 const CONNECTIONS: usize = 256;
 const BODY_BYTES: usize = 64 << 20;
@@ -139,6 +143,49 @@ fn sequential_large_batches_stay_within_the_memory_budget() {
         peak_mb <= MEMORY_MB + SLACK_MB,
         "the server used {peak_mb} MiB with a budget of {MEMORY_MB} MiB"
     );
+    server.stop();
+}
+
+/// Writes and reads more values than the cache can hold, until they have half of the budget.
+fn fill_cache(server: &ServerProcess, value_bytes: usize) {
+    const KEYS_PER_COMMAND: usize = 200;
+    let mut wire = RespClient::connect(server);
+    let value = "v".repeat(value_bytes);
+    let commands = (360 << 20) / value_bytes / KEYS_PER_COMMAND;
+    let keys =
+        |command| (0..KEYS_PER_COMMAND).map(move |it| format!(" {value_bytes}:{command}:{it}"));
+
+    for command in 0..commands {
+        let pairs: String = keys(command).map(|key| format!("{key} {value}")).collect();
+        succeed(&mut wire, &format!("MSET{pairs}"));
+    }
+    eventually("entries have half of the budget", || {
+        for command in 0..commands {
+            succeed(&mut wire, &format!("MGET{}", keys(command).collect::<String>()));
+        }
+        metric(server, "kvstore_entry_cache_bytes") >> 20 >= MEMORY_MB / 2
+    });
+}
+
+/// Evicted entries must really free their memory, both for entries of another size and for requests.
+#[test]
+fn full_cache_makes_room_for_other_entries_and_for_uploads() {
+    let dir = TempDir::new().expect("a directory");
+    let budget = ["--memory-mb", &MEMORY_MB.to_string()];
+    let server = ServerProcess::start(&dir.path().join("data"), &[&LISTEN[..], &budget].concat());
+    let peak_mb = || server.peak_memory_kib() >> 10;
+    for value_bytes in [3_000, 1_000] {
+        fill_cache(&server, value_bytes);
+        assert!(peak_mb() <= MEMORY_MB, "{} MiB with values of {value_bytes} bytes", peak_mb());
+    }
+
+    let body = body();
+    thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| [(); 2].map(|()| send(&server, &body)));
+        }
+    });
+    assert!(peak_mb() <= MEMORY_MB + SLACK_MB, "the server used {} MiB", peak_mb());
     server.stop();
 }
 
