@@ -2,8 +2,12 @@
 //!
 //! The write buffers are charged to it too. It always has room for the indexes and filters of the
 //! SST files, up to its limit, because a lookup would otherwise load several blocks instead of one.
+//!
+//! While the cache is *squeezed* below its limit, the entries that lookups find are cached anyway,
+//! and their blocks would be evicted before anyone needs them again. Only a sample of the lookups
+//! then adds blocks, which is enough to bring in the indexes and filters.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rocksdb::{Cache, DB, LruCacheOptions};
@@ -12,11 +16,17 @@ use super::column_families::{COLUMN_FAMILIES, property_sum};
 
 /// This fraction of the limit is always available for data blocks.
 const DATA_BLOCKS_DIVISOR: u64 = 12;
+/// One in this many lookups adds its blocks to a squeezed cache.
+const LOOKUPS_PER_FILL: u32 = 16;
 
 pub(super) struct BlockCache {
     pub(super) cache: Cache,
     bytes_max: u64,
     size: Mutex<BlockCacheSize>,
+    is_squeezed: AtomicBool,
+    lookups: AtomicU32,
+    /// The most memory that blocks have had since they were last dropped.
+    peak_block_bytes: AtomicU64,
     /// The size of all indexes and filters.
     metadata_bytes: AtomicU64,
     /// The size of the SST files when `metadata_bytes` was measured.
@@ -47,6 +57,9 @@ impl BlockCache {
             cache: Cache::new_lru_cache_opts(&options),
             bytes_max,
             size: Mutex::new(BlockCacheSize { limit_bytes: bytes_max, key_filter_bytes: 0 }),
+            is_squeezed: AtomicBool::new(false),
+            lookups: AtomicU32::new(0),
+            peak_block_bytes: AtomicU64::new(0),
             metadata_bytes: AtomicU64::new(0),
             measured_table_bytes: AtomicU64::new(0),
         }
@@ -68,7 +81,21 @@ impl BlockCache {
     }
 
     pub(super) fn set_limit(&self, limit_bytes: u64) {
+        let is_squeezed = limit_bytes < self.bytes_max;
+        self.is_squeezed.store(is_squeezed, Ordering::Relaxed);
         self.resize(|size| size.limit_bytes = limit_bytes);
+
+        let block_bytes = self.block_bytes();
+        let peak_bytes = self.peak_block_bytes.fetch_max(block_bytes, Ordering::Relaxed);
+        if is_squeezed && peak_bytes > block_bytes + self.bytes_max / DATA_BLOCKS_DIVISOR {
+            self.drop_data_blocks();
+        }
+    }
+
+    /// Returns whether the next lookup of a key should add its blocks to the cache.
+    pub(super) fn admits_lookup(&self) -> bool {
+        !self.is_squeezed.load(Ordering::Relaxed)
+            || self.lookups.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOOKUPS_PER_FILL)
     }
 
     pub(super) fn set_key_filter_bytes(&self, bytes: u64) {
@@ -101,9 +128,35 @@ impl BlockCache {
         change(&mut size);
 
         if *size != before {
-            let capacity = size.limit_bytes.saturating_sub(size.key_filter_bytes);
-            self.cache.clone().set_capacity(usize::try_from(capacity).unwrap_or(usize::MAX));
+            self.set_capacity(size.capacity());
         }
+    }
+
+    /// Evicting some blocks leaves holes in the allocator's pages, which only other blocks can use.
+    /// Evicting all of them frees the pages. The indexes and filters are the last to be evicted.
+    fn drop_data_blocks(&self) {
+        let size = self.size.lock();
+        let kept_bytes =
+            self.cache.get_pinned_usage() as u64 + self.metadata_bytes.load(Ordering::Relaxed);
+        self.set_capacity(kept_bytes.min(size.capacity()));
+        self.set_capacity(size.capacity());
+
+        self.peak_block_bytes.store(self.block_bytes(), Ordering::Relaxed);
+    }
+
+    /// Returns the memory of the blocks that can be evicted.
+    fn block_bytes(&self) -> u64 {
+        self.cache.get_usage().saturating_sub(self.cache.get_pinned_usage()) as u64
+    }
+
+    fn set_capacity(&self, bytes: u64) {
+        self.cache.clone().set_capacity(usize::try_from(bytes).unwrap_or(usize::MAX));
+    }
+}
+
+impl BlockCacheSize {
+    const fn capacity(self) -> u64 {
+        self.limit_bytes.saturating_sub(self.key_filter_bytes)
     }
 }
 

@@ -52,6 +52,19 @@ impl RocksStorage {
         self.maintenance.as_ref().filter(|_| self.corruption.description().is_none())
     }
 
+    fn lookup_options(
+        &self,
+        table: Table,
+        snapshot: Option<&Snapshot<'_>>,
+        mode: ReadMode,
+    ) -> ReadOptions {
+        let is_entry = table == Table::Entries && mode == ReadMode::Cached;
+        if is_entry && !self.resources.block_cache.admits_lookup() {
+            return read_options(snapshot, ReadMode::Uncached);
+        }
+        read_options(snapshot, mode)
+    }
+
     /// Counts a lookup that a better key filter would have saved.
     fn count_miss(
         &self,
@@ -179,7 +192,7 @@ impl StorageEngine for RocksStorage {
             .get_pinned_cf_opt(
                 column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?,
                 key,
-                &read_options(snapshot, mode),
+                &self.lookup_options(table, snapshot, mode),
             )
             .map_err(|error| {
                 self.read_error(error, matches!(table, Table::Values).then_some(key))
@@ -206,7 +219,12 @@ impl StorageEngine for RocksStorage {
         }
         let family = column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?;
         self.db
-            .batched_multi_get_cf_opt(family, keys, false, &read_options(snapshot, mode))
+            .batched_multi_get_cf_opt(
+                family,
+                keys,
+                false,
+                &self.lookup_options(table, snapshot, mode),
+            )
             .into_iter()
             .map(|result| {
                 let found = result.map_err(|error| self.read_error(error, None))?;

@@ -68,7 +68,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         self.cache.resize(shared_bytes - required_bytes);
 
         let entry_bytes = self.cache.bytes();
-        let left_bytes = shared_bytes.saturating_sub(entry_bytes);
+        // The blocks make way early, because they need more memory than RocksDB counts.
+        let left_bytes =
+            shared_bytes.saturating_sub(entry_bytes + entry_bytes.saturating_sub(plan.entry_cache));
         self.storage.limit_memory(left_bytes.clamp(required_bytes, plan.block_cache));
         entry_bytes
     }
