@@ -87,7 +87,7 @@ impl HotEntries {
     /// Offers a state that a reader did not find here.
     pub(super) fn offer(&self, key: &Key, state: &CachedKeyState) {
         if state.value_len() <= SMALL_VALUE_BYTES_MAX {
-            self.put_small(key, state, CacheAdmission::Always);
+            self.put_small(key, state, CacheAdmission::FirstUse);
         } else if self.candidates.remove(key).is_some() {
             self.large.insert(key.clone(), Arc::new(state.clone()));
         } else {

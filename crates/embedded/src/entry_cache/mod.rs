@@ -25,7 +25,7 @@ use std::{
 use foldhash::fast::FixedState;
 use kvstore_storage::EngineError;
 use kvstore_types::{Header, Key, Projection, Value};
-use parking_lot::{RwLock, RwLockWriteGuard};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::{
     dirty_index::{DirtyIndex, EntryCacheLookup, FillTicket},
@@ -85,22 +85,9 @@ impl EntryCache {
         Ok(found)
     }
 
-    /// Calls `snapshot`, and then looks up each key as the iterator reaches it. Writes wait until
-    /// the iterator is dropped, so a snapshot of the storage engine has the matching state of each
-    /// key that misses. This may block.
-    pub(crate) fn find_all<S>(
-        &self,
-        keys: &[Key],
-        snapshot: impl FnOnce() -> S,
-    ) -> (impl Iterator<Item = Option<CachedKeyState>>, S) {
-        let no_writes = self.write_lock.read();
-        let snapshot = snapshot();
-
-        let states = keys.iter().map(move |key| {
-            let _held = &no_writes;
-            self.latest(key, Projection::Full).hit()
-        });
-        (states, snapshot)
+    /// Makes writes wait until the returned guard is dropped. This may block.
+    pub(crate) fn pause_writes(&self) -> PausedWrites<'_> {
+        PausedWrites { cache: self, _guard: self.write_lock.read() }
     }
 
     /// Returns the state of a key if it is hot and its value has at most `value_bytes_max`.
@@ -176,6 +163,19 @@ impl EntryCache {
     }
 }
 
+pub(crate) struct PausedWrites<'a> {
+    cache: &'a EntryCache,
+    _guard: RwLockReadGuard<'a, ()>,
+}
+
+impl PausedWrites<'_> {
+    /// Looks up a key. After a miss, the storage engine has the key's state. An earlier snapshot
+    /// may not have it, because write-back continues.
+    pub(crate) fn find(&self, key: &Key) -> Option<CachedKeyState> {
+        self.cache.latest(key, Projection::Full).hit()
+    }
+}
+
 pub(crate) struct CacheWrite<'a> {
     cache: &'a EntryCache,
     record: u64,
@@ -200,13 +200,14 @@ impl CacheWrite<'_> {
 
     fn admission(&self, key: &Key, version: u64) -> CacheAdmission {
         if !self.is_bulk {
-            return CacheAdmission::Always;
+            // The version shows a repeated use even if the key has been evicted in between.
+            return if version > 1 { CacheAdmission::Reused } else { CacheAdmission::FirstUse };
         }
 
         let turn = FixedState::default().hash_one(key).wrapping_add(version);
         if version >= BULK_ADMISSION_VERSION_MIN && turn.is_multiple_of(BULK_UPDATES_PER_ADMISSION)
         {
-            CacheAdmission::Always
+            CacheAdmission::Reused
         } else {
             CacheAdmission::IntoFreeSpace
         }

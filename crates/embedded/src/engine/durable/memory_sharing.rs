@@ -67,10 +67,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let required_bytes = self.storage.required_memory().min(plan.block_cache);
         self.cache.resize(shared_bytes - required_bytes);
 
+        // Borrowed memory counts twice here, because blocks need more memory than RocksDB counts.
         let entry_bytes = self.cache.bytes();
-        // The blocks make way early, because they need more memory than RocksDB counts.
-        let left_bytes =
-            shared_bytes.saturating_sub(entry_bytes + entry_bytes.saturating_sub(plan.entry_cache));
+        let borrowed_bytes = entry_bytes.saturating_sub(plan.entry_cache);
+        let left_bytes = shared_bytes.saturating_sub(entry_bytes + borrowed_bytes);
         self.storage.limit_memory(left_bytes.clamp(required_bytes, plan.block_cache));
         entry_bytes
     }

@@ -6,7 +6,7 @@ use kvstore_types::{Entry, Key, Projection, Timestamp};
 
 use super::{
     database::DatabaseGeneration,
-    read_view::{ReadView, decode_record},
+    read_view::{PartialRead, ReadView, decode_record},
 };
 use crate::{
     engine::ReadTier,
@@ -22,12 +22,15 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         now: Timestamp,
         budget: &Budget,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let (cached, (snapshot, position)) =
-            self.cache.find_all(keys, || (self.storage.snapshot(), self.position()));
+        let paused = self.cache.pause_writes();
+        let now = now.max(self.position().stamp);
+        let read = PartialRead::new(keys, now, budget, |key| paused.find(key))?;
+        // The snapshot must be taken after the misses, and before the next write.
+        let snapshot = self.storage.snapshot();
+        drop(paused);
+
         let view = ReadView { storage: &self.storage, snapshot, mode: ReadMode::Cached };
-        view.get_many(keys, cached, now.max(position.stamp), budget, |entry| {
-            self.fill_cache_if_out_of_line(entry, ReadTier::Disk);
-        })
+        view.get_many(read, |entry| self.fill_cache_if_out_of_line(entry, ReadTier::Disk))
     }
 
     /// Reads the keys one by one, which is consistent if none of them has changed since the read

@@ -70,35 +70,18 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         Ok(mapped::copy(&stored))
     }
 
-    /// Returns the entry of each key. `known` has one element per key, and a key is read from the
-    /// snapshot only if its element is `None`. `known` is dropped before the first of those reads.
-    /// `on_read` sees each entry that comes from the snapshot.
+    /// Completes a read with the keys that were not in memory. `on_read` sees each of their entries.
     pub(super) fn get_many(
         &self,
-        keys: &[Key],
-        known: impl Iterator<Item = Option<CachedKeyState>>,
-        now: Timestamp,
-        budget: &Budget,
+        read: PartialRead<'_>,
         on_read: impl Fn(&Entry),
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let mut reservation = ResponseReservation::new(budget);
-        let mut entries = Vec::with_capacity(keys.len());
-        let mut is_known = Vec::with_capacity(keys.len());
-        let mut unknown = Vec::new();
-        for (key, state) in keys.iter().zip(known) {
-            is_known.push(state.is_some());
-            unknown.extend(state.is_none().then_some(key));
+        let PartialRead { mut entries, mut reservation, unknown, now } = read;
+        let (keys, indexes): (Vec<&Key>, Vec<usize>) = unknown.into_iter().unzip();
 
-            let found = state.and_then(|state| state.into_live_entry(key, Projection::Full, now));
-            if let Some(entry) = &found {
-                reservation.reserve(key, entry.header.value_len)?;
-            }
-            entries.push(found);
-        }
-
-        let mut gaps = entries.iter_mut().zip(is_known).filter(|(_, is_known)| !is_known);
-        for_each_record(self.storage, &unknown, Some(&self.snapshot), self.mode, |key, record| {
-            if let Some((gap, _)) = gaps.next()
+        let mut indexes = indexes.into_iter();
+        for_each_record(self.storage, &keys, Some(&self.snapshot), self.mode, |key, record| {
+            if let Some(gap) = indexes.next().and_then(|index| entries.get_mut(index))
                 && let Some(record) = record.filter(|record| record.header.is_live(now))
             {
                 reservation.reserve(key, record.header.value_len)?;
@@ -107,6 +90,43 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
             Ok(())
         })?;
         Ok(reservation.attach(entries))
+    }
+}
+
+/// A read of several keys that has only the entries that are in memory so far.
+pub(super) struct PartialRead<'a> {
+    entries: Vec<Option<Entry>>,
+    reservation: ResponseReservation,
+    /// The keys that must be read from the storage engine, with their indexes in `entries`.
+    unknown: Vec<(&'a Key, usize)>,
+    now: Timestamp,
+}
+
+impl<'a> PartialRead<'a> {
+    /// `find` may copy a value, so each entry is reserved before the next key is looked up.
+    pub(super) fn new(
+        keys: &'a [Key],
+        now: Timestamp,
+        budget: &Budget,
+        find: impl Fn(&Key) -> Option<CachedKeyState>,
+    ) -> Result<Self, EngineError> {
+        let mut reservation = ResponseReservation::new(budget);
+        let mut entries = Vec::with_capacity(keys.len());
+        let mut unknown = Vec::new();
+
+        for key in keys {
+            let state = find(key);
+            if state.is_none() {
+                unknown.push((key, entries.len()));
+            }
+
+            let found = state.and_then(|state| state.into_live_entry(key, Projection::Full, now));
+            if let Some(entry) = &found {
+                reservation.reserve(key, entry.header.value_len)?;
+            }
+            entries.push(found);
+        }
+        Ok(Self { entries, reservation, unknown, now })
     }
 }
 

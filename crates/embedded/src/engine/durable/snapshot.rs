@@ -12,7 +12,7 @@ use super::{
     database::DatabaseGeneration,
     page::{DirtyKeyOverlay, PageBuilder, covers},
     read::read_mode,
-    read_view::ReadView,
+    read_view::{PartialRead, ReadView},
 };
 use crate::{
     engine::{EngineSnapshot, ReadTier},
@@ -92,8 +92,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
 impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
     fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let dirty = keys.iter().map(|key| self.dirty.get(key).map(Arc::as_ref).cloned());
-        self.view.get_many(keys, dirty, self.now, self.budget, |_| ())
+        let find_dirty = |key: &Key| self.dirty.get(key).map(Arc::as_ref).cloned();
+        self.view.get_many(PartialRead::new(keys, self.now, self.budget, find_dirty)?, |_| ())
     }
 
     fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {

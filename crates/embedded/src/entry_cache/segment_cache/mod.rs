@@ -24,7 +24,10 @@ use std::{
 use foldhash::fast::RandomState;
 use parking_lot::RwLock;
 
-use self::{ring::NewRecord, shard::Shard};
+use self::{
+    ring::NewRecord,
+    shard::{CHANCES_PER_USE, Shard},
+};
 use crate::limits::{CACHE_SHARD_BYTES_MAX, CACHE_SHARD_BYTES_MIN, CACHE_SHARDS_MAX};
 
 pub(super) struct SegmentCache {
@@ -35,10 +38,13 @@ pub(super) struct SegmentCache {
     shard_capacity: AtomicU64,
 }
 
-/// Whether a key that is not cached yet may displace others.
+/// How a key that is not cached yet competes with the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CacheAdmission {
-    Always,
+    /// The key is evicted at the next cleaning of its segment, unless it is used again.
+    FirstUse,
+    /// The key starts with one use.
+    Reused,
     /// The key may only use guaranteed memory that is free. It therefore evicts nothing, not even
     /// later when the cache has to shrink.
     IntoFreeSpace,
@@ -84,8 +90,12 @@ impl SegmentCache {
         if shard.replace(hash, record, capacity) {
             return;
         }
-        if admission == CacheAdmission::Always || shard.fits(record, self.guaranteed_shard_bytes) {
-            shard.insert(hash, record, capacity);
+        match admission {
+            CacheAdmission::IntoFreeSpace if !shard.fits(record, self.guaranteed_shard_bytes) => {}
+            CacheAdmission::IntoFreeSpace | CacheAdmission::FirstUse => {
+                shard.insert(hash, record, 0, capacity);
+            }
+            CacheAdmission::Reused => shard.insert(hash, record, CHANCES_PER_USE, capacity),
         }
     }
 

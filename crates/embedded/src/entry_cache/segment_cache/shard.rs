@@ -12,7 +12,7 @@ use super::ring::{NewRecord, RecordAddress, SEGMENT_BYTES, SegmentRing, StoredRe
 use crate::limits::CLEANED_SEGMENTS_MAX;
 
 /// Each use lets a record survive this many more cleanings.
-const CHANCES_PER_USE: u8 = 2;
+pub(super) const CHANCES_PER_USE: u8 = 2;
 /// A low limit lets a new working set replace an old one quickly.
 const CHANCES_MAX: u8 = 4;
 
@@ -55,8 +55,18 @@ impl Shard {
     }
 
     /// Adds a key that the shard does not have.
-    pub(super) fn insert(&mut self, hash: u64, record: NewRecord<'_>, capacity: u64) {
-        self.append(hash, record, 0, capacity);
+    pub(super) fn insert(&mut self, hash: u64, record: NewRecord<'_>, chances: u8, capacity: u64) {
+        if self.index.len() == self.index.capacity() {
+            self.rebuild_index();
+        }
+        if !self.make_room(record, capacity) {
+            return;
+        }
+
+        let Some(address) = self.ring.append(record) else { return };
+        self.live_bytes += record.size();
+        let slot = IndexSlot { address, chances: AtomicU8::new(chances) };
+        self.index.insert_unique(hash, slot, |slot| slot.hash(&self.ring, &self.hasher));
     }
 
     /// Replaces the payload of a key. Returns `false` if the shard does not have the key.
@@ -66,7 +76,7 @@ impl Shard {
 
         if self.ring.overwrite(slot.address, record).is_none() {
             self.remove(hash, record.key);
-            self.append(hash, record, chances, capacity);
+            self.insert(hash, record, chances, capacity);
         }
         true
     }
@@ -128,20 +138,6 @@ impl Shard {
             let record = self.ring.get(slot.address)?;
             (record.key == key).then_some((slot, record))
         })
-    }
-
-    fn append(&mut self, hash: u64, record: NewRecord<'_>, chances: u8, capacity: u64) {
-        if self.index.len() == self.index.capacity() {
-            self.rebuild_index();
-        }
-        if !self.make_room(record, capacity) {
-            return;
-        }
-
-        let Some(address) = self.ring.append(record) else { return };
-        self.live_bytes += record.size();
-        let slot = IndexSlot { address, chances: AtomicU8::new(chances) };
-        self.index.insert_unique(hash, slot, |slot| slot.hash(&self.ring, &self.hasher));
     }
 
     /// Returns whether the record may be appended. The work is limited, because an async worker may

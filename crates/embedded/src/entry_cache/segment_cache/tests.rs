@@ -21,7 +21,7 @@ fn put_all(cache: &SegmentCache, numbers: Range<u32>, length: usize, admission: 
 fn read_all(cache: &SegmentCache, numbers: Range<u32>, length: usize) {
     for number in numbers {
         if cache.get(&key(number), |_| Some(())).is_none() {
-            put_all(cache, number..number + 1, length, Always);
+            put_all(cache, number..number + 1, length, FirstUse);
         }
     }
 }
@@ -54,7 +54,7 @@ proptest! {
                 2..9 => {
                     let prefix = step.to_le_bytes();
                     let rest = vec![step as u8; [0, 1, 100, 4_000, 66_000, 66_000][choice]];
-                    let admission = if action == 2 { IntoFreeSpace } else { Always };
+                    let admission = if action == 2 { IntoFreeSpace } else { FirstUse };
                     cache.put(&key, [&prefix, &rest], admission);
                     latest.insert(key, [&prefix[..], &rest].concat());
                 }
@@ -71,17 +71,20 @@ proptest! {
 #[test]
 fn record_needs_little_memory_beyond_its_key_and_payload() {
     for length in [8, 200, 2_000] {
-        let cache = SegmentCache::new(4 * MIB);
-        cache.resize(16 * MIB);
+        let cache = SegmentCache::new(MIB);
+        cache.resize(4 * MIB);
         let record_bytes = key(0).len() + length;
-        let count = (48 * MIB) as usize / (record_bytes + 30);
-        put_all(&cache, 0..count as u32, length, Always);
+        let count = (12 * MIB) as usize / (record_bytes + 30);
+        put_all(&cache, 0..count as u32, length, FirstUse);
 
-        assert!(cache.bytes() <= 16 * MIB);
+        assert!(cache.bytes() <= 4 * MIB);
         let overhead =
             cache.bytes() as usize / cached_count(&cache, 0..count as u32) - record_bytes;
         assert!(overhead <= 34, "{overhead} bytes for payloads of {length}");
-        assert!(cache.bytes() > 14 * MIB, "only {} bytes are in use", cache.bytes());
+
+        // The capacity is rounded down to whole segments, of which the newest may be almost empty.
+        let usable_segments = (4 * MIB / u64::from(ring::SEGMENT_BYTES)) - 2;
+        assert!(cache.bytes() > usable_segments * (250 << 10), "only {} bytes", cache.bytes());
     }
 }
 
@@ -103,14 +106,15 @@ fn shrinking_frees_memory_and_keeps_the_keys_in_use() {
 #[test]
 fn new_working_set_replaces_the_old_one_whatever_their_sizes() {
     for (old_length, new_length) in [(200, 200), (20, 5_000), (5_000, 20)] {
-        let cache = SegmentCache::new(4 * MIB);
+        let cache = SegmentCache::new(MIB);
+        cache.resize(4 * MIB);
         let count = |length: usize| (3 * MIB as usize / (length + 50)) as u32;
         (0..3).for_each(|_| read_all(&cache, 0..count(old_length), old_length));
 
         let new = 1_000_000..1_000_000 + count(new_length);
-        (0..3).for_each(|_| read_all(&cache, new.clone(), new_length));
-        let cached = cached_count(&cache, new.clone());
-        assert!(cached > new.len() * 9 / 10, "{cached} of {new:?} with {new_length} bytes");
+        // The old records have four chances, and each pass cleans their segments at least once.
+        (0..5).for_each(|_| read_all(&cache, new.clone(), new_length));
+        assert_eq!(cached_count(&cache, new.clone()), new.len(), "{new_length} bytes");
     }
 }
 
@@ -118,9 +122,9 @@ fn new_working_set_replaces_the_old_one_whatever_their_sizes() {
 fn replaced_records_neither_grow_the_cache_nor_evict_others() {
     let cache = SegmentCache::new(MIB);
     cache.resize(64 * MIB);
-    put_all(&cache, 0..2_000, 200, Always);
+    put_all(&cache, 0..2_000, 200, FirstUse);
 
-    (0..20_000).for_each(|step| put_all(&cache, 0..1, 1_000 + step % 2, Always));
+    (0..20_000).for_each(|step| put_all(&cache, 0..1, 1_000 + step % 2, FirstUse));
     assert_eq!(cached_count(&cache, 0..2_000), 2_000);
     assert!(cache.bytes() < MIB, "{} bytes", cache.bytes());
 }
@@ -129,7 +133,7 @@ fn replaced_records_neither_grow_the_cache_nor_evict_others() {
 fn free_space_ends_at_the_guaranteed_capacity() {
     let cache = SegmentCache::new(2 * MIB);
     cache.resize(16 * MIB);
-    put_all(&cache, 0..1_000, 200, Always);
+    put_all(&cache, 0..1_000, 200, FirstUse);
     put_all(&cache, 1_000..50_000, 200, IntoFreeSpace);
     let cached = cached_count(&cache, 0..50_000);
     assert!(cached > 3_000);
