@@ -1,9 +1,18 @@
 //! Counts the hits and misses of the entry cache. Each key of a read counts once, however many
 //! attempts the read needs.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::limits::{READ_AHEAD_KEYS_MAX, READ_THREADS};
+
+/// A client may never read the keys that were loaded for it, so their number is limited.
+const DEFERRED_MISSES_MAX: usize = READ_THREADS * READ_AHEAD_KEYS_MAX;
+
 pub(super) struct CacheCounters {
     hits: metrics::Counter,
     misses: metrics::Counter,
+    /// The keys that pipelines have loaded ahead, but have not read yet.
+    deferred_misses: AtomicUsize,
 }
 
 impl CacheCounters {
@@ -11,7 +20,22 @@ impl CacheCounters {
         Self {
             hits: metrics::counter!("kvstore_entry_cache_hits_total"),
             misses: metrics::counter!("kvstore_entry_cache_misses_total"),
+            deferred_misses: AtomicUsize::new(0),
         }
+    }
+
+    /// Like [`Self::record`], for a part of a pipeline. It may have loaded more keys than it has
+    /// read. Those count as misses in a later part, which finds them in the cache.
+    pub(super) fn record_pipeline(&self, keys: usize, loaded: usize) {
+        let mut misses = loaded;
+        if self.deferred_misses.load(Ordering::Relaxed) > 0 {
+            misses += self.deferred_misses.swap(0, Ordering::Relaxed).min(DEFERRED_MISSES_MAX);
+        }
+
+        if misses > keys {
+            self.deferred_misses.fetch_add(misses - keys, Ordering::Relaxed);
+        }
+        self.record(keys, misses.min(keys));
     }
 
     /// Counts a read of `keys` keys, of which `misses` needed the storage engine.

@@ -217,9 +217,8 @@ pub(crate) struct ServerSettings {
     /// The minimum is 64. You can also specify a unit, as in 512M or 2G. If the cgroup (container)
     /// has a memory limit below 1 GiB, the default is half of that limit.
     ///
-    /// The budget is divided in fixed proportions. Of 512 MiB, RocksDB gets 192 MiB, requests and
-    /// responses get 128 MiB, and a cache of recently used entries gets 64 MiB. The rest is
-    /// headroom.
+    /// Of 512 MiB, requests and responses may use 128 MiB, and RocksDB may use 192 MiB. A cache of
+    /// recently used entries can always use 64 MiB, and borrows what the others do not need.
     #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
     #[arg(help_heading = LIMITS)]
     pub(crate) memory_mb: u64,

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     engine::ReadTier,
     entry_cache::dirty_index::{EntryCacheLookup, FillTicket},
+    limits::SMALL_VALUE_BYTES_MAX,
     log::commit_record::is_out_of_line,
     tables::{ReadMode, StorageEngine, Table, layout::EntryRecord},
 };
@@ -131,11 +132,24 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     pub(super) fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
         let (keys, tickets): (Vec<&Key>, Vec<FillTicket>) =
             keys.iter().filter_map(|key| Some((key, self.ticket_for_lookup(key)?))).unzip();
+
         let mut tickets = tickets.iter();
+        let mut out_of_line = Vec::new();
         for_each_record(&self.storage, &keys, None, ReadMode::Cached, |key, record| {
             tickets.next().and_then(|ticket| self.fill_cache(ticket, key, record.as_ref()));
+
+            let value_len = record.map_or(0, |record| record.header.value_len);
+            if is_out_of_line(value_len) && value_len <= SMALL_VALUE_BYTES_MAX as u64 {
+                out_of_line.push(key.clone());
+            }
             Ok(())
-        })
+        })?;
+
+        // Only one of these values is in memory at a time, so they need no reservation.
+        for key in &out_of_line {
+            self.get_out_of_line(key, Timestamp::ZERO, ReadTier::Disk, &Budget::default())?;
+        }
+        Ok(())
     }
 
     /// Reads an entry whose value is stored out of line. The record and the value must come from

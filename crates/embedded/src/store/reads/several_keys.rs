@@ -68,7 +68,7 @@ impl<E: Engine> EngineReader<E> {
 
         let mut misses = 0;
         let result = self.visit_values(keys, now, &mut count_and_visit, &mut misses).await;
-        self.counters.record(visited, misses);
+        self.counters.record_pipeline(visited, misses);
         result
     }
 

@@ -60,6 +60,33 @@ fn each_key_is_one_miss_at_its_first_read_and_one_hit_at_its_second() {
     server.stop();
 }
 
+/// The replies fill the socket's buffer many times, so the pipeline is read in many parts.
+#[test]
+fn cold_pipeline_of_long_values_counts_each_key_once() {
+    const COUNT: usize = 200;
+    for value_bytes in [1_000, 2_500, 10_000] {
+        let dir = TempDir::new().expect("a directory");
+        let value = "v".repeat(value_bytes);
+        let server = ServerProcess::start(dir.path(), &LISTEN);
+        let pairs = each("a", COUNT, " ", &format!("KEY {value}"));
+        succeed(&mut RespClient::connect(&server), &format!("MSET {pairs}"));
+        server.stop();
+
+        let server = ServerProcess::start(dir.path(), &LISTEN);
+        let mut wire = RespClient::connect(&server);
+        let misses = || metric(&server, "kvstore_entry_cache_misses_total");
+        let hits = || metric(&server, "kvstore_entry_cache_hits_total");
+        let misses_before = misses();
+        let hits_before = hits();
+
+        assert!(wire.query(&each("a", COUNT, "; ", "GET KEY")) == each("a", COUNT, "; ", &value));
+        assert_eq!(misses() - misses_before, COUNT as u64, "{value_bytes} bytes");
+        // The server's own reads of its tokens are hits.
+        assert!(hits() - hits_before < COUNT as u64 / 4, "{value_bytes} bytes");
+        server.stop();
+    }
+}
+
 #[test]
 fn batch_finds_the_version_of_each_key_that_it_overwrites() {
     let dir = TempDir::new().expect("a directory");
