@@ -1,6 +1,6 @@
 //! Decides which entries stay in memory. The callers keep them consistent with the store.
 //!
-//! Small entries are packed into the segment cache, and each reader gets a copy. Large values are
+//! Small entries are packed into the segment cache, and each reader copies them. Large values are
 //! shared with their readers, so they have a separate cache with a fixed share of the memory. It
 //! admits a value at its second read.
 

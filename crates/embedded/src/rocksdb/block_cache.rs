@@ -1,6 +1,6 @@
 //! RocksDB's block cache, which shrinks when the key filter or the entry cache needs its memory.
 //!
-//! The write buffers are charged to it too. It always has room for the indexes and filters of the
+//! The write buffers are charged to it too. It always has space for the indexes and filters of the
 //! SST files, up to its limit, because a lookup would otherwise load several blocks instead of one.
 //!
 //! While the cache is *squeezed* below its limit, the entries that lookups find are cached anyway,
@@ -44,7 +44,7 @@ impl BlockCache {
     /// Creates a cache with large shards, because each shard evicts independently even if others
     /// are empty. By default, RocksDB creates shards as small as half a megabyte. The write buffer
     /// manager charges its memory to the cache with placeholder entries, and just two of them would
-    /// fill such a shard and leave no room for data blocks.
+    /// fill such a shard and leave no space for data blocks.
     pub(super) fn new(bytes_max: u64) -> Self {
         const SHARD_BYTES_MIN: u64 = 16 << 20;
         const SHARD_BITS_MAX: u32 = 6;
@@ -193,7 +193,7 @@ mod tests {
         let before = resources.block_cache.required_bytes();
         resources.block_cache.measure_metadata(&db);
         let bytes_per_key = (resources.block_cache.required_bytes() - before) as f64 / KEYS as f64;
-        // The filter alone has ten bits for each key.
+        // Ten bits for each key belong to the filter.
         assert!((2.5..5.0).contains(&bytes_per_key), "{bytes_per_key} bytes");
     }
 }

@@ -108,7 +108,7 @@ impl<E: Engine> EngineReader<E> {
         };
 
         if matches!(from_memory, Err(EngineError::WouldBlock)) {
-            // The miss counts only if the caller goes on to wait for it.
+            // The miss counts only if the caller waits for the result.
             return Either::Right(Box::pin(async move {
                 self.counters.record(1, 1);
                 self.read_key_from_disk(key, projection, now).await

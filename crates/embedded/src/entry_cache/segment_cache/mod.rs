@@ -1,7 +1,7 @@
 //! A log-structured cache of byte strings, whose memory is known exactly and can be given back.
 //!
 //! Each shard appends its records to a ring of equally large segments, and finds them through a
-//! hash table. To make room, it *cleans* its oldest segment: the records that were used recently
+//! hash table. To free space, it *cleans* its oldest segment: the records that were used recently
 //! move to the newest segment, and the others are evicted. This is the CLOCK policy, applied to one
 //! segment at a time.
 //!
@@ -80,7 +80,7 @@ impl SegmentCache {
     }
 
     /// Stores a payload, which is given in two parts. Replacing a payload counts as a use. If no
-    /// room can be made quickly, the key is not cached afterward.
+    /// space can be freed quickly, the key is not cached afterward.
     pub(super) fn put(&self, key: &[u8], payload: [&[u8]; 2], admission: CacheAdmission) {
         let hash = self.hasher.hash_one(key);
         let record = NewRecord { key, payload };

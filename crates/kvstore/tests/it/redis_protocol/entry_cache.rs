@@ -8,7 +8,7 @@ use crate::support::{
     running::ServerProcess,
 };
 
-/// These counts lie on both sides of the limits at which a request is read or divided differently.
+/// These counts are on both sides of the limits at which a request is read or divided differently.
 const COUNTS: [usize; 6] = [2, 16, 17, 100, 129, 900];
 
 /// Returns a store with enough keys for each count, after a restart that has emptied its caches.

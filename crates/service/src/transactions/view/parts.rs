@@ -92,7 +92,7 @@ impl TransactionView {
         &self.resources.shared_pages
     }
 
-    /// Returns the state of a head, if it alone determines the pages that this view sees. That is
+    /// Returns the state of a head, if it fully determines the pages that this view sees. That is
     /// not so for a view with writes, or if the store can show a new head before its parts.
     pub(crate) fn shareable_head(&self, key: &Key) -> Option<HeadState> {
         let only_reads = !self.is_transaction() && self.written_keys == 0;
