@@ -19,8 +19,8 @@ use crate::{
     },
 };
 
-fn terms(harness: &TestCluster) -> [Option<f64>; 3] {
-    ALL.map(|node| harness.metric(node, "kvstore_cluster_term"))
+fn terms(harness: &TestCluster) -> [u64; 3] {
+    ALL.map(|node| harness.term(node))
 }
 
 #[test]

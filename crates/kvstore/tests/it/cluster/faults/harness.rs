@@ -115,6 +115,11 @@ impl TestCluster {
         self.server(node).http_get("/kv-store/v1/health/")
     }
 
+    /// Returns a node's current term. The metric is only a sample, which may predate the election.
+    pub(super) fn term(&self, node: usize) -> u64 {
+        self.server(node).health("/cluster/term").as_u64().expect("a term")
+    }
+
     pub(super) fn metric(&self, node: usize, name: &str) -> Option<f64> {
         self.server(node).metric(name)
     }

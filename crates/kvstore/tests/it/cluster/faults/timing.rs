@@ -9,16 +9,12 @@ use crate::support::{
 fn slow_disk_is_reported_but_causes_no_leader_change() {
     let harness = TestCluster::stopped(Some(3_000)).start_cluster(&[]);
     let [leader, first, second] = harness.roles();
+    let term = harness.term(leader);
     harness.slow_syncs(leader, 1_700);
     [first, second].into_iter().for_each(|follower| harness.slow_syncs(follower, 400));
-    let term = harness.metric(first, "kvstore_cluster_term");
     (0..16).for_each(|_| harness.put(first, "k"));
-    assert_eq!(
-        harness.metric(first, "kvstore_cluster_term"),
-        term,
-        "{}",
-        harness.server(leader).log()
-    );
+    assert_eq!(harness.term(first), term, "{}", harness.server(leader).log());
+    assert_eq!(harness.metric(first, "kvstore_cluster_term"), Some(term as f64));
     assert!(
         harness.status_of(leader, first).contains("--election-timeout-ms (currently 3000)"),
         "{}",
