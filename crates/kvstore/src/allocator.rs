@@ -10,11 +10,15 @@
 use std::{
     alloc::System,
     ffi::{c_int, c_long},
+    io, thread,
+    time::{Duration, Instant},
 };
 
 // Linking mimalloc replaces the C library's `malloc`, which is slow to release memory when many
 // threads allocate and free concurrently.
 use mimalloc as _;
+
+use crate::resources;
 
 /// Reaches mimalloc through `malloc`. `mimalloc::MiMalloc` would request an alignment for every
 /// block, which takes a slower path.
@@ -23,9 +27,13 @@ static ALLOCATOR: System = System;
 
 /// The value of `mi_option_purge_delay` in `mimalloc.h`.
 const OPTION_PURGE_DELAY: c_int = 15;
-/// How long freed memory is kept for reuse. With the default of one second, the retained memory can
-/// exceed the memory budget.
-const PURGE_DELAY_MS: c_long = 10;
+/// How long freed memory is kept for reuse if memory is scarce. With a longer delay, the retained
+/// memory can exceed the memory budget.
+const SHORT_PURGE_DELAY: Duration = Duration::from_millis(10);
+/// How long the server keeps freed memory otherwise. Reusing it saves a page fault for each 4 KiB.
+const LONG_PURGE_DELAY: Duration = Duration::from_secs(1);
+/// How often the server checks whether memory has become scarce.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The value of `mi_option_allow_thp`, which enables transparent huge pages. A few live bytes can
 /// keep an entire 2 MiB huge page resident.
@@ -33,12 +41,13 @@ const OPTION_ALLOW_THP: c_int = 43;
 
 #[expect(
     unsafe_code,
-    reason = "mimalloc options can only be set through its C API or environment variables"
+    reason = "the mimalloc crate has no safe API for options or for releasing memory"
 )]
 // SAFETY: The signatures match `mimalloc.h`. The functions accept any argument, because mimalloc
 // ignores unknown options.
 unsafe extern "C" {
     safe fn mi_option_set_default(option: c_int, value: c_long);
+    safe fn mi_collect(force: bool);
     #[cfg(test)]
     safe fn mi_option_get(option: c_int) -> c_long;
     #[cfg(test)]
@@ -47,14 +56,45 @@ unsafe extern "C" {
     safe fn mi_is_in_heap_region(block: *const u8) -> bool;
 }
 
-/// Configures the allocator to release freed memory quickly, unless `MIMALLOC_PURGE_DELAY`
-/// overrides the delay. Call this before any large allocation.
+/// Configures the allocator to release freed memory quickly. Call this before any large allocation.
 pub(crate) fn configure() {
-    mi_option_set_default(OPTION_PURGE_DELAY, PURGE_DELAY_MS);
+    set_purge_delay(SHORT_PURGE_DELAY);
     mi_option_set_default(OPTION_ALLOW_THP, 0);
     // mimalloc requests huge pages during its initialization, before any option can be set, so
     // disable them for the whole process. If this fails, the process only uses more memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
+/// Starts a thread that releases freed memory for as long as the process runs. Memory is scarce
+/// while the process uses more than three quarters of `budget_bytes`.
+///
+/// A server cannot rely on mimalloc's own timer. In version 3.3.2, the timer stops for good if one
+/// thread frees memory just as another one finds nothing to release.
+pub(crate) fn start_purging(budget_bytes: u64) -> io::Result<()> {
+    let scarce_bytes = budget_bytes / 4 * 3;
+    thread::Builder::new().name("memory-purge".into()).spawn(move || purge(scarce_bytes))?;
+
+    set_purge_delay(LONG_PURGE_DELAY);
+    Ok(())
+}
+
+fn purge(scarce_bytes: u64) -> ! {
+    let mut purged_at = Instant::now();
+    loop {
+        let is_scarce = resources::resident_bytes().is_none_or(|bytes| bytes > scarce_bytes);
+        if is_scarce || purged_at.elapsed() >= LONG_PURGE_DELAY {
+            mi_collect(true);
+            purged_at = Instant::now();
+        }
+
+        thread::sleep(if is_scarce { SHORT_PURGE_DELAY } else { CHECK_INTERVAL });
+    }
+}
+
+/// Sets mimalloc's own timer, unless `MIMALLOC_PURGE_DELAY` overrides it.
+fn set_purge_delay(delay: Duration) {
+    let millis = c_long::try_from(delay.as_millis()).unwrap_or(c_long::MAX);
+    mi_option_set_default(OPTION_PURGE_DELAY, millis);
 }
 
 #[cfg(test)]
@@ -85,9 +125,6 @@ mod tests {
             (1_000, 1)
         );
         configure();
-        assert_eq!(
-            (mi_option_get(OPTION_PURGE_DELAY), mi_option_get(OPTION_ALLOW_THP)),
-            (PURGE_DELAY_MS, 0)
-        );
+        assert_eq!((mi_option_get(OPTION_PURGE_DELAY), mi_option_get(OPTION_ALLOW_THP)), (10, 0));
     }
 }

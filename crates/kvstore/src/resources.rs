@@ -1,5 +1,4 @@
-//! Manages process-level resources: the open file limit, the umask, and the resident memory
-//! reported in metrics.
+//! Manages process-level resources: the open file limit, the umask, and the resident memory.
 
 use rustix::{
     fs::Mode,

@@ -25,6 +25,7 @@ use super::{
     token_file,
 };
 use crate::{
+    allocator,
     error::FatalError,
     exit::Exit,
     resources,
@@ -51,6 +52,8 @@ pub(crate) fn serve(settings: ServerSettings, unknown: &[String]) -> anyhow::Res
     }
     resources::raise_open_file_limit();
     resources::keep_files_private();
+    allocator::start_purging(settings.memory_mb << 20)
+        .context("failed to start the server threads")?;
     let metrics = telemetry::start_metrics()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("kvstore")

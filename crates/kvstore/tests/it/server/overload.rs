@@ -146,6 +146,22 @@ fn sequential_large_batches_stay_within_the_memory_budget() {
     server.stop();
 }
 
+/// mimalloc's timer can stop, which the long delay imitates.
+#[test]
+fn freed_memory_is_released_without_the_allocators_timer() {
+    let dir = TempDir::new().expect("a directory");
+    let stopped_timer = [("MIMALLOC_PURGE_DELAY", "3600000")];
+    let server = ServerProcess::start_with(&dir.path().join("data"), &[], &stopped_timer);
+    assert_eq!(send(&server, &body()), Some(200));
+
+    let resident_bytes = || metric(&server, "process_resident_memory_bytes");
+    let peak_bytes = server.peak_memory_kib() << 10;
+    eventually("the memory of the batch is released", || {
+        (1..peak_bytes - BODY_BYTES as u64).contains(&resident_bytes())
+    });
+    server.stop();
+}
+
 /// Writes and reads more values than the cache can hold, until they have half of the budget.
 fn fill_cache(server: &ServerProcess, value_bytes: usize) {
     const KEYS_PER_COMMAND: usize = 200;
