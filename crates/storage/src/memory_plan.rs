@@ -5,6 +5,8 @@
 
 /// The memory for the program itself, its threads, compaction buffers and the allocator.
 const PROCESS_BYTES: u64 = 64 << 20;
+/// With a small budget, the process has fewer and smaller buffers.
+const PROCESS_BYTES_MIN: u64 = 32 << 20;
 
 /// How the memory budget is divided, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +42,8 @@ impl MemoryPlan {
         let in_flight = total / 4;
 
         // An eighth is never lent, so that a burst can start while the caches are still shrinking.
-        let assigned = block_cache + entry_cache + shared_pages + PROCESS_BYTES + total / 8;
+        let process = (total / 4).clamp(PROCESS_BYTES_MIN, PROCESS_BYTES);
+        let assigned = block_cache + entry_cache + shared_pages + process + total / 8;
         Self {
             block_cache,
             write_buffers: block_cache / 2,
@@ -68,7 +71,7 @@ mod tests {
     #[test]
     fn caches_return_what_they_borrowed_before_requests_reach_their_limit() {
         for (memory_mb, idle_mb, busy_mb) in
-            [(64, 32, 32), (128, 64, 64), (256, 159, 128), (512, 382, 256), (4_096, 3_504, 2_496)]
+            [(64, 32, 32), (128, 79, 64), (256, 159, 128), (512, 382, 256), (4_096, 3_504, 2_496)]
         {
             let plan = MemoryPlan::from_mb(memory_mb);
             assert_eq!(plan.shared_bytes(0) >> 20, idle_mb);
