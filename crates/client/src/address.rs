@@ -3,7 +3,7 @@
 
 use kvstore_types::Key;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use url::{Host, Url};
+use url::Url;
 
 /// Encodes everything except the unreserved characters of RFC 3986, including slashes, so that
 /// proxies have nothing to rewrite.
@@ -77,10 +77,6 @@ impl ServerAddress {
 
     pub(crate) fn is_encrypted(&self) -> bool {
         self.0.starts_with("https:")
-    }
-
-    pub(crate) fn host(&self) -> Option<Host<String>> {
-        Url::parse(&self.0).ok()?.host().map(|host| host.to_owned())
     }
 
     pub(crate) fn as_str(&self) -> &str {

@@ -139,7 +139,7 @@ impl Client {
         let proxy = options
             .proxy
             .as_ref()
-            .filter(|proxy| address.is_encrypted() && !proxy.is_bypassed_for(address.host()));
+            .filter(|proxy| address.is_encrypted() && !proxy.is_bypassed_for(address.as_str()));
         let (proxy, proxy_address) = proxy.map(HttpsProxy::resolve).transpose()?.unzip();
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.map_err(AddressError::Authorities)?)

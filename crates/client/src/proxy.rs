@@ -1,6 +1,6 @@
-//! The proxy for `https://` servers and the hosts that bypass it. The rules match curl's, except
-//! that loopback addresses always bypass the proxy, because they would refer to the proxy's own
-//! machine.
+//! The proxy for `https://` servers and the hosts that bypass it. All clients follow the same rules,
+//! which extend those of curl. Loopback addresses always bypass the proxy, because they would refer
+//! to the proxy's own machine.
 
 use std::net::IpAddr;
 
@@ -19,29 +19,30 @@ pub struct HttpsProxy {
 impl HttpsProxy {
     /// Creates a proxy setting from a URL or `host:port`. `except` lists the hosts that bypass the
     /// proxy, separated by commas or spaces. Each is a domain name (including its subdomains), an
-    /// IP address, a network such as `10.0.0.0/8`, or `*`.
+    /// IP address, a network such as `10.0.0.0/8`, or `*`. A name or an address may have a port.
     #[must_use]
     pub fn new(url: &str, except: &str) -> Self {
         let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
         Self {
             url,
             except: except
-                .split([',', ' '])
+                .split([',', ' ', '\t', '\r', '\n'])
                 .filter(|host| !host.is_empty())
                 .map(str::to_ascii_lowercase)
                 .collect(),
         }
     }
 
-    /// Returns whether connections to `host` bypass the proxy.
-    pub(crate) fn is_bypassed_for(&self, host: Option<Host<String>>) -> bool {
-        host.is_some_and(|host| {
-            is_loopback(&host)
-                || self
-                    .except
-                    .iter()
-                    .any(|except| except == "*" || matches_exception(&host, except))
-        })
+    /// Returns whether connections to the server at `url` bypass the proxy.
+    pub(crate) fn is_bypassed_for(&self, url: &str) -> bool {
+        let Ok(url) = Url::parse(url) else { return false };
+        let Some(host) = url.host().map(|host| host.to_owned()) else { return false };
+
+        is_loopback(&host)
+            || self
+                .except
+                .iter()
+                .any(|entry| matches_entry(&host, url.port_or_known_default(), entry))
     }
 
     /// Returns the proxy for `reqwest`, and its address for display, without any password from the
@@ -65,11 +66,22 @@ fn is_loopback(host: &Host<String>) -> bool {
     }
 }
 
+/// Returns whether one entry of the list of exceptions covers a server.
+fn matches_entry(host: &Host<String>, port: Option<u16>, entry: &str) -> bool {
+    let entry = entry.rsplit("://").next().unwrap_or(entry).trim_end_matches('/');
+
+    // The last group of an IPv6 address is not a port, unless the address is in brackets.
+    match entry.rsplit_once(':').filter(|(name, _)| !name.contains(':') || name.ends_with(']')) {
+        Some((name, digits)) => digits.parse().ok() == port && matches_exception(host, name),
+        None => entry == "*" || matches_exception(host, entry),
+    }
+}
+
 /// Returns whether a host equals an exception, is one of its subdomains, or is in its network.
 fn matches_exception(host: &Host<String>, except: &str) -> bool {
     let address: IpAddr = match host {
         Host::Domain(name) => {
-            let (name, except) = (name.trim_end_matches('.'), except.trim_matches('.'));
+            let (name, except) = (name.trim_end_matches('.'), except.trim_matches(['*', '.']));
             return name
                 .strip_suffix(except)
                 .is_some_and(|before| before.is_empty() || before.ends_with('.'));
@@ -99,40 +111,23 @@ fn address_bits(address: IpAddr) -> (u128, u32) {
 mod tests {
     use super::*;
 
-    fn is_bypassed_for(except: &str, host: &str) -> bool {
-        HttpsProxy::new("proxy:3128", except)
-            .is_bypassed_for(Some(Host::parse(host).expect("a host")))
-    }
-
     #[test]
-    fn exceptions_match_domains_subdomains_addresses_and_networks() {
-        for (except, host) in [
-            ("*", "any.example"),
-            ("example.org", "example.org"),
-            ("other, Example.org", "kv.example.org"),
-            (".example.org other", "kv.example.org"),
-            ("10.0.0.1", "10.0.0.1"),
-            ("", "localhost"),
-            ("", "kv.localhost."),
-            ("", "127.8.0.1"),
-            ("", "[::ffff:127.0.0.1]"),
-            ("10.0.0.0/8", "10.1.2.3"),
-            ("0.0.0.0/0", "10.1.2.3"),
-            ("", "[::1]"),
-            ("fd00::/8", "[fd12::1]"),
-        ] {
-            assert!(is_bypassed_for(except, host), "{except:?} should match {host}");
+    fn exceptions_follow_the_table_that_all_clients_share() {
+        #[derive(serde::Deserialize)]
+        struct Case {
+            no_proxy: String,
+            direct: Vec<String>,
+            proxied: Vec<String>,
         }
-        for (except, host) in [
-            ("", "localhost.example"),
-            ("example.org", "notexample.org"),
-            ("kv.example.org", "example.org"),
-            ("10.0.0.0/8", "11.1.2.3"),
-            ("10.0.0.0/99", "10.1.2.3"),
-            ("127.0.0.1", "notlocalhost"),
-            ("::/0", "10.1.2.3"),
-        ] {
-            assert!(!is_bypassed_for(except, host), "{except:?} should not match {host}");
+
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/tests/no_proxy.json");
+        let cases: Vec<Case> = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+        for Case { no_proxy, direct, proxied } in cases {
+            let proxy = HttpsProxy::new("proxy:3128", &no_proxy);
+            for host in direct.iter().chain(&proxied) {
+                let is_bypassed = proxy.is_bypassed_for(&format!("https://{host}"));
+                assert_eq!(is_bypassed, direct.contains(host), "{host} with {no_proxy:?}");
+            }
         }
     }
 
