@@ -11,7 +11,7 @@ permissions:
 jobs:
   packages:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     container:
       image: rust:1.95-bookworm
       # The tests mount file systems and boot systemd.
@@ -25,6 +25,7 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
+      - run: rustup component add llvm-tools
       - run: make release
       - uses: actions/upload-artifact@v4
         with:

@@ -11,8 +11,9 @@ mod report;
 mod results;
 mod rounds;
 mod servers;
+mod training;
 
-use std::process::ExitCode;
+use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
@@ -38,6 +39,10 @@ struct BenchCli {
     /// Number of complete runs. The tables of each run include the rounds of the earlier runs
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
     runs: u8,
+    /// Measure nothing, but run the training loads of profile-guided optimization. The server must
+    /// be instrumented, and writes its profile to this directory
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["only", "runs"])]
+    train: Option<PathBuf>,
     #[command(flatten)]
     settings: BenchSettings,
 }
@@ -57,6 +62,11 @@ fn run(cli: &BenchCli) -> Result<()> {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
+
+    if let Some(dir) = &cli.train {
+        return training::train(&Bench::new(&cli.settings, &PartResults::default())?, dir);
+    }
+
     Bench::new(&cli.settings, &PartResults::default())?.describe()?;
     let parts = if cli.only.is_empty() { BenchPart::value_variants() } else { &cli.only };
     let parts: Vec<_> = parts.iter().map(|part| (part, PartResults::default())).collect();
