@@ -14,9 +14,9 @@ use std::{
     time::Instant,
 };
 
-use axum_core::extract::Request;
-use futures_util::FutureExt;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum_core::{body::Body, extract::Request};
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use http_body::Body as _;
 use kvstore_service::{
     Budget, Caller, RejectionReason, ResourceDemand, Service, Session, long_work,
@@ -34,8 +34,8 @@ use crate::{
     request_id::{self, X_REQUEST_ID},
     request_log::{self, RequestLogEntry},
     response::Response,
-    slow_requests,
-    state::ApiState,
+    signed_url, slow_requests,
+    state::{ApiState, Delivery},
     urls::{self, NoRoute},
     views,
 };
@@ -54,7 +54,7 @@ impl HttpApp {
     /// already be set. Metrics are sent to the recorder that is installed at the time of this call.
     #[must_use]
     pub fn new(service: Service, options: ApiOptions) -> Self {
-        let api = ApiState::new(service, options);
+        let api = ApiState::new(service, options, handle_call);
         Self { cors: api.origins.cors(), api: Arc::new(api), peer: None }
     }
 
@@ -104,9 +104,11 @@ impl HttpApp {
         {
             return upgrade;
         }
-        let Some(cors) = &self.cors else { return handle(&self.api, self.peer, request).await };
+        let Some(cors) = &self.cors else {
+            return handle(&self.api, self.peer, Delivery::Direct, request).await;
+        };
         let inner = tower::service_fn(async |request| {
-            Ok::<_, Infallible>(handle(&self.api, self.peer, request).await)
+            Ok::<_, Infallible>(handle(&self.api, self.peer, Delivery::Direct, request).await)
         });
         match cors.layer(inner).oneshot(request).await {
             Ok(response) => response,
@@ -115,8 +117,27 @@ impl HttpApp {
     }
 }
 
+fn handle_call(
+    api: Arc<ApiState>,
+    peer: Option<SocketAddr>,
+    call: Request,
+) -> BoxFuture<'static, Response> {
+    Box::pin(async move {
+        let is_head = call.method() == Method::HEAD;
+        let response = handle(&api, peer, Delivery::InList, call).await;
+
+        // For a direct request, hyper removes the body.
+        if is_head { response.map(|_| Body::empty()) } else { response }
+    })
+}
+
 /// Handles one request and converts any error or panic into a response.
-async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> Response {
+async fn handle(
+    api: &Arc<ApiState>,
+    peer: Option<SocketAddr>,
+    delivery: Delivery,
+    request: Request,
+) -> Response {
     let route = urls::operation(request.method(), request.uri());
     let trace = RequestTrace {
         operation: *route.as_ref().unwrap_or(&Operation::Unknown),
@@ -126,7 +147,7 @@ async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> R
     };
     let is_redis = request.uri().path().starts_with(REDIS)
         || (route.is_err() && urls::is_meant_for_redis(&request));
-    let result = catch_panic(check_and_dispatch(api, peer, &trace, route, request)).await;
+    let result = catch_panic(check_and_dispatch(api, peer, delivery, &trace, route, request)).await;
     trace.finish(api, result.map_err(|problem| problem.with_error_field(is_redis)))
 }
 
@@ -193,12 +214,60 @@ impl RequestTrace {
 
 /// Validates, authenticates and admits a request, and then calls its handler.
 async fn check_and_dispatch(
-    api: &ApiState,
+    api: &Arc<ApiState>,
     peer: Option<SocketAddr>,
+    delivery: Delivery,
     trace: &RequestTrace,
     route: Result<Operation, NoRoute>,
     mut request: Request,
 ) -> Result<Response, ApiProblem> {
+    check_framing(&request, trace.operation)?;
+    if delivery == Delivery::InList {
+        check_call(&request, trace.operation)?;
+    }
+
+    api.hosts.check(request.version(), request.uri(), request.headers())?;
+    let needs_origin_check =
+        route.as_ref().unwrap_or(&Operation::Unknown).needs_origin_check(request.method());
+    if needs_origin_check && !api.needs_token {
+        api.origins.check(request.headers())?;
+    }
+
+    let (caller, signed_url) = match &route {
+        Ok(operation) if operation.is_public() => (Arc::clone(Caller::anonymous()), None),
+        _ => api.authenticate(&mut request, trace.operation)?,
+    };
+    if let Some(log_entry) = &trace.log_entry {
+        let _ = log_entry.caller.set(Arc::clone(&caller));
+    }
+
+    let session = admit(api, &caller, trace.operation)?;
+    let operation = route.map_err(|no_route| no_route_problem(no_route, &request))?;
+    let context = api.with_session(session.with_client(peer), &caller, peer, delivery);
+
+    let uri = request.uri().clone();
+    let is_long = || context.has_large_body.load(Ordering::Relaxed);
+    let result = long_work::run(is_long, pin!(views::call(&context, operation, request))).await;
+
+    // Redis commands and the calls of a list are logged under their own names. Usage scans are slow
+    // by design, and would displace the requests of applications.
+    if operation.can_be_shed()
+        && !matches!(operation, Operation::ReadUsage | Operation::Calls)
+        && !uri.path().starts_with(REDIS)
+    {
+        let key = || context.body_key.get().cloned().or(slow_requests::key_of(operation, &uri));
+        trace.log_if_slow(&context.session, peer, key);
+    }
+
+    let mut response = result?;
+    if let Some(signed_url) = signed_url {
+        signed_url.add_headers(&mut response);
+    }
+    Ok(response)
+}
+
+/// Rejects a request that the connection must not carry, regardless of its caller.
+fn check_framing(request: &Request, operation: Operation) -> Result<(), ApiProblem> {
     if !request.body().is_end_stream() && has_unsupported_transfer_coding(request.headers()) {
         return Err(ApiProblem::new(
             ProblemKind::BadRequest,
@@ -207,9 +276,7 @@ async fn check_and_dispatch(
         )
         .close());
     }
-    if request.extensions().get::<ProbesOnly>().is_some()
-        && !route.as_ref().is_ok_and(|operation| operation.is_probe())
-    {
+    if request.extensions().get::<ProbesOnly>().is_some() && !operation.is_probe() {
         return Err(ApiProblem::from(RejectionReason::TooManyConnections).close());
     }
     if request.headers().len() > HEADERS_MAX {
@@ -219,48 +286,39 @@ async fn check_and_dispatch(
         );
         return Err(ApiProblem::new(ProblemKind::HeadersTooLarge, detail).close());
     }
-    api.hosts.check(request.version(), request.uri(), request.headers())?;
-    let needs_origin_check =
-        route.as_ref().unwrap_or(&Operation::Unknown).needs_origin_check(request.method());
-    if needs_origin_check && !api.needs_token {
-        api.origins.check(request.headers())?;
-    }
-    let (caller, signed_url) = match &route {
-        Ok(operation) if operation.is_public() => (Arc::clone(Caller::anonymous()), None),
-        _ => api.authenticate(&mut request, trace.operation)?,
+    Ok(())
+}
+
+/// Rejects a call that cannot be part of a list. One without a route gets its usual error later.
+fn check_call(call: &Request, operation: Operation) -> Result<(), ApiProblem> {
+    let detail = if signed_url::has_signature(call.uri()) {
+        "A list of calls cannot contain a signed URL. Send it as its own request."
+    } else if operation != Operation::Unknown && !operation.can_be_combined() {
+        "A list of calls can only read and write data. Send this operation as its own request."
+    } else {
+        return Ok(());
     };
-    if let Some(log_entry) = &trace.log_entry {
-        let _ = log_entry.caller.set(Arc::clone(&caller));
-    }
+    Err(ApiProblem::new(ProblemKind::BadRequest, detail))
+}
+
+fn admit<'a>(
+    api: &'a ApiState,
+    caller: &'a Caller,
+    operation: Operation,
+) -> Result<Session<'a>, ApiProblem> {
     // Memory for the body is reserved later, as the body arrives.
-    let demand = if trace.operation.can_be_shed() {
+    let demand = if operation.can_be_shed() {
         ResourceDemand::Entries { bytes: 0 }
     } else {
         ResourceDemand::Control
     };
-    let session = api
-        .service
-        .enter(&caller, demand)
-        .map_err(|error| ApiProblem::from(error).close_if_overloaded())?;
-    let operation = route.map_err(|no_route| no_route_problem(no_route, &request))?;
-    let (context, uri) =
-        (api.with_session(session.with_client(peer), &caller, peer), request.uri().clone());
-    let is_long = || context.has_large_body.load(Ordering::Relaxed);
-    let result = long_work::run(is_long, pin!(views::call(&context, operation, request))).await;
-    // Redis commands are logged under their own names. Usage scans are slow by design, and would
-    // displace the requests of applications.
-    if operation.can_be_shed()
-        && operation != Operation::ReadUsage
-        && !uri.path().starts_with(REDIS)
-    {
-        let key = || context.body_key.get().cloned().or(slow_requests::key_of(operation, &uri));
-        trace.log_if_slow(&context.session, peer, key);
+    // The calls of a list count toward the rate limit, and not the list itself.
+    let rate_cost = usize::from(operation != Operation::Calls);
+
+    match api.service.enter_group(caller, rate_cost, demand) {
+        Ok((session, _)) => Ok(session),
+        Err(error) => Err(ApiProblem::from(error).close_if_overloaded()),
     }
-    let mut response = result?;
-    if let Some(signed_url) = signed_url {
-        signed_url.add_headers(&mut response);
-    }
-    Ok(response)
 }
 
 fn no_route_problem(no_route: NoRoute, request: &Request) -> ApiProblem {

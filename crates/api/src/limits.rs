@@ -34,6 +34,13 @@ pub(crate) const REDIS_ARGUMENTS_MAX: usize = 250_000;
 /// The memory that each of those needs in addition to its bytes.
 pub(crate) const REDIS_ARGUMENT_BYTES: usize = 32;
 
+/// The maximum number of calls in one list.
+pub(crate) const CALLS_MAX: usize = 128;
+/// The maximum size of that list. Each call in it also has the usual limit for its own body.
+pub(crate) const CALLS_BODY_BYTES_MAX: usize = 4 << 20;
+/// The memory that is reserved for each call before it runs. This covers a typical response.
+pub(crate) const CALL_MEMORY_BYTES: u64 = 2 << 10;
+
 /// The default number of elements in one page of a collection.
 pub(crate) const ELEMENTS_DEFAULT: usize = 100;
 /// The default number of changes in one response.

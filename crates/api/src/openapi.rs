@@ -26,7 +26,7 @@ use self::{
     shared_responses::SharedResponses,
 };
 use crate::{
-    operation::{ELEMENTS, KV, ROUTES, Route, with_operations},
+    operation::{ELEMENTS, KV, REDIS, ROUTES, Route, with_operations},
     views,
 };
 
@@ -203,6 +203,12 @@ impl Route {
     /// `?key=`.
     fn has_key(&self) -> bool {
         self.path == KV || self.path == ELEMENTS || self.path.ends_with("/{key}/")
+    }
+
+    fn takes_idempotency_key(&self) -> bool {
+        self.operation.is_write()
+            && self.operation != crate::operation::Operation::Calls
+            && !self.path.starts_with(REDIS)
     }
 }
 

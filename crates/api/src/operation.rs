@@ -94,6 +94,7 @@ macro_rules! with_operations {
             Redoc        redoc         Document  [GET "/kv-store/redoc/", HEAD "/kv-store/redoc/"]           [BadQuery, PreconditionFailed]
             Asset        asset         Document  [GET "/kv-store/assets/{file}", HEAD "/kv-store/assets/{file}"]  [BadQuery, PreconditionFailed, UnknownPath]
             Index        index         Document  [GET "/", HEAD "/"]                                         []
+            Calls        calls         Write     [POST "/kv-store/v1/calls/"]                                [UnknownPath]
         }
     };
 }
@@ -156,6 +157,12 @@ impl Operation {
     /// Returns whether the operation is rejected when too many requests are in flight.
     pub(crate) const fn can_be_shed(self) -> bool {
         matches!(self.class(), OperationClass::Read | OperationClass::Write)
+    }
+
+    /// Returns whether the operation may be part of a list of calls, which excludes whatever waits,
+    /// streams or administers the store.
+    pub(crate) const fn can_be_combined(self) -> bool {
+        self.can_be_shed() && !matches!(self, Self::Calls | Self::Restore | Self::ReadUsage)
     }
 
     /// Returns whether the request needs CSRF protection because it changes something or is

@@ -24,6 +24,8 @@ pub struct ApiOptions {
     pub redis_uses_tls: bool,
     /// Runs the commands that are sent to `/redis/`. Without it, those requests get 501.
     pub redis_commands: Option<Arc<dyn RedisCommandRunner>>,
+    /// Whether `/calls/` is served. Otherwise, it gets 404.
+    pub accepts_calls: bool,
     /// The origins whose pages may read responses. An empty list disables CORS, and `*` allows
     /// every origin.
     pub cors_origins: Vec<String>,
@@ -54,6 +56,7 @@ impl Default for ApiOptions {
             redis_listen: None,
             redis_uses_tls: false,
             redis_commands: None,
+            accepts_calls: true,
             cors_origins: Vec::new(),
             node_url: "http://127.0.0.1:8000/kv-store/v1".to_owned(),
             render_metrics: Arc::new(String::new),

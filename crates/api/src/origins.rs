@@ -19,7 +19,7 @@ use crate::{
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(7_200);
 
 /// A W3C Fetch Metadata header. Browsers omit it over plain HTTP, except for loopback addresses.
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+pub(crate) const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The origins whose pages may call the API.
 #[derive(Debug, Clone)]

@@ -239,6 +239,17 @@ impl ApiProblem {
         .cause(format!("a handler panicked: {message}"))
     }
 
+    /// Creates the problem for a list of calls that have run, but whose responses cannot be sent.
+    pub(crate) fn responses_lost() -> Self {
+        let mut problem = Self::new(
+            ProblemKind::OutcomeUnknown,
+            "The calls have run, but there is not enough memory for their responses. Repeat them \
+             separately, with the same idempotency keys.",
+        );
+        problem.0.reason = Some(RejectionReason::MemoryFull);
+        problem.outcome_unknown()
+    }
+
     /// Logs the internal cause, if there is one. Rejections are logged at a limited rate.
     pub(crate) fn log(&self, request_id: &str, operation: &str) {
         if let Some(cause) = &self.0.cause {

@@ -65,6 +65,11 @@ pub(crate) fn split_last_parameter<'a>(
     Some((target.strip_suffix(last)?.strip_suffix(['?', '&'])?, last.strip_prefix(parameter)?))
 }
 
+/// Returns whether any query parameter is a signature.
+pub(crate) fn has_signature(uri: &Uri) -> bool {
+    uri.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with(SIGNATURE)))
+}
+
 /// A parsed signed URL.
 pub(crate) struct SignedUrl {
     /// The request URI without the signature and file name parameters.

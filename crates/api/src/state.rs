@@ -7,13 +7,27 @@ use std::{
     sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
+use axum_core::extract::Request;
+use futures_util::future::BoxFuture;
 use kvstore_service::{Caller, Service, Session};
 use kvstore_types::Key;
 
 use crate::{
     allowed_hosts::AllowedHosts, metrics::RequestMetrics, options::ApiOptions,
-    origins::AllowedOrigins, readiness::ReadinessTracker,
+    origins::AllowedOrigins, readiness::ReadinessTracker, response::Response,
 };
+
+/// Passes one call of a list through the middleware.
+pub(crate) type CallHandler =
+    fn(Arc<ApiState>, Option<SocketAddr>, Request) -> BoxFuture<'static, Response>;
+
+/// How a request reached the server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    Direct,
+    /// The request is one of the calls in a `POST /calls/`.
+    InList,
+}
 
 /// The context of one request.
 pub(crate) struct RequestContext<'a> {
@@ -24,10 +38,16 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) body_key: OnceLock<Key>,
     /// Set once a large body has arrived. The rest of the request then counts as long work.
     pub(crate) has_large_body: AtomicBool,
-    shared: &'a ApiState,
+    pub(crate) delivery: Delivery,
+    shared: &'a Arc<ApiState>,
 }
 
 impl RequestContext<'_> {
+    /// Handles a call from this request's list like a request of the same client.
+    pub(crate) fn handle_call(&self, call: Request) -> BoxFuture<'static, Response> {
+        (self.call_handler)(Arc::clone(self.shared), self.peer, call)
+    }
+
     pub(crate) fn set_body_key(&self, key: Option<&Key>) {
         if let Some(key) = key {
             self.body_key.get_or_init(|| key.clone());
@@ -54,21 +74,30 @@ pub(crate) struct ApiState {
     pub(crate) readiness: ReadinessTracker,
     /// Whether the server has a root token and therefore requires authentication.
     pub(crate) needs_token: bool,
+    call_handler: CallHandler,
 }
 
 impl ApiState {
     /// Creates the context for an admitted request.
     pub(crate) fn with_session<'a>(
-        &'a self,
+        self: &'a Arc<Self>,
         session: Session<'a>,
         caller: &'a Arc<Caller>,
         peer: Option<SocketAddr>,
+        delivery: Delivery,
     ) -> RequestContext<'a> {
-        let (body_key, has_large_body) = (OnceLock::new(), AtomicBool::new(false));
-        RequestContext { session, caller, peer, body_key, has_large_body, shared: self }
+        RequestContext {
+            session,
+            caller,
+            peer,
+            body_key: OnceLock::new(),
+            has_large_body: AtomicBool::new(false),
+            delivery,
+            shared: self,
+        }
     }
 
-    pub(crate) fn new(service: Service, options: ApiOptions) -> Self {
+    pub(crate) fn new(service: Service, options: ApiOptions, call_handler: CallHandler) -> Self {
         let needs_token = service.token_cache().has_root();
         Self {
             service,
@@ -78,6 +107,7 @@ impl ApiState {
             metrics: RequestMetrics::new(),
             readiness: ReadinessTracker::new(),
             needs_token,
+            call_handler,
         }
     }
 }

@@ -5,6 +5,7 @@ mod access;
 mod archive;
 mod backup;
 mod batch;
+mod calls;
 mod changes;
 mod compaction;
 mod delete_range;
@@ -32,10 +33,10 @@ mod usage;
 use axum_core::extract::Request;
 
 pub(crate) use self::{
-    access::*, archive::*, backup::*, batch::*, changes::*, compaction::*, delete_range::*,
-    delete_value::*, elements::*, health::*, index::*, links::*, members::*, metrics::*, pages::*,
-    patch_value::*, probes::*, put_value::*, read_many::*, read_range::*, read_value::*, redis::*,
-    restore::*, schema::*, slow_log::*, tokens::*, usage::*,
+    access::*, archive::*, backup::*, batch::*, calls::*, changes::*, compaction::*,
+    delete_range::*, delete_value::*, elements::*, health::*, index::*, links::*, members::*,
+    metrics::*, pages::*, patch_value::*, probes::*, put_value::*, read_many::*, read_range::*,
+    read_value::*, redis::*, restore::*, schema::*, slow_log::*, tokens::*, usage::*,
 };
 use crate::{
     operation::{Operation, with_operations},

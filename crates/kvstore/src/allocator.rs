@@ -78,6 +78,7 @@ pub(crate) fn start_purging(budget_bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
+#[expect(clippy::disallowed_methods, reason = "no event announces that memory was freed")]
 fn purge(scarce_bytes: u64) -> ! {
     let mut purged_at = Instant::now();
     loop {

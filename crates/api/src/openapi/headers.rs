@@ -6,7 +6,7 @@ use utoipa::openapi::{
     path::Operation as OpenApiOperation,
 };
 
-use crate::operation::{ELEMENTS, Operation, REDIS, Route};
+use crate::operation::{ELEMENTS, Operation, Route};
 
 /// The name, description and example of each response header.
 #[rustfmt::skip]
@@ -92,9 +92,8 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
         // from the middleware.
         (is_write && is_single_key, &["KV-Key"]),
         (
-            is_write
+            route.takes_idempotency_key()
                 && !is_range_delete
-                && !route.path.starts_with(REDIS)
                 && (!is_problem || (route.method == Method::DELETE && status == 404)),
             &["Idempotency-Replayed"],
         ),

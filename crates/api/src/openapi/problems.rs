@@ -13,7 +13,7 @@ use utoipa::openapi::{
 };
 
 use crate::{
-    operation::{Operation, REDIS, Route, with_operations},
+    operation::{Operation, Route, with_operations},
     problem::{ProblemKind, TYPE_PREFIX},
 };
 
@@ -67,7 +67,7 @@ fn kinds(openapi_operation: &OpenApiOperation, route: &Route) -> Vec<ProblemKind
         (route.has_key(), &[ProblemKind::BadKey]),
         (openapi_operation.request_body.is_some(), BODY_PROBLEMS),
         (operation.is_write(), WRITE_PROBLEMS),
-        (operation.is_write() && !route.path.starts_with(REDIS), CONDITION_PROBLEMS),
+        (route.takes_idempotency_key(), CONDITION_PROBLEMS),
         (true, own_problems(operation)),
     ];
     groups

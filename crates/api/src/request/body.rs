@@ -11,6 +11,7 @@ use std::{
 
 use axum_core::body::Body;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http::{HeaderMap, header};
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt;
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 use crate::{
     limits::{BODY_COPIES, BODY_PROGRESS_BYTES},
     problem::{ApiProblem, ProblemKind},
-    state::RequestContext,
+    state::{Delivery, RequestContext},
 };
 
 /// The maximum initial capacity of a body buffer, unless more than this has already arrived.
@@ -41,9 +42,21 @@ pub(crate) struct ReceivedBody<'a> {
     upload: Upload<'a>,
     /// The size that the reservation does not exceed.
     memory_max: u64,
+    delivery: Delivery,
 }
 
 impl ReceivedBody<'_> {
+    /// Resizes the reservation. The cap keeps a body that just fit the budget from being rejected
+    /// for its overhead.
+    async fn reserve(&mut self, bytes: u64) -> Result<(), ApiProblem> {
+        let resize = self.upload.resize(bytes.min(self.memory_max));
+        match self.delivery {
+            Delivery::Direct => Ok(resize.await?),
+            // A call must not wait for memory that the other calls of its list hold until it ends.
+            Delivery::InList => Ok(resize.now_or_never().ok_or(RejectionReason::MemoryFull)??),
+        }
+    }
+
     /// Returns the bytes and the reservation, which also covers the values parsed from them.
     pub(crate) fn into_parts(self) -> (Vec<u8>, Reservation) {
         (self.bytes, self.upload.finish())
@@ -57,17 +70,13 @@ impl ReceivedBody<'_> {
     /// # Errors
     /// Returns 503 if the memory budget is exhausted. Nothing has been written at that point.
     pub(crate) async fn into_batch_reservation(
-        self,
+        mut self,
         items: usize,
         batch_bytes: usize,
     ) -> Result<Reservation, ApiProblem> {
-        let Self { bytes, mut upload, memory_max } = self;
-        drop(bytes);
-        let needed = peak_memory(batch_bytes) + (items * ITEM_OVERHEAD_BYTES) as u64;
-        // Cap the reservation so that a body that just fit the budget is not rejected for its
-        // per-item overhead.
-        upload.resize(needed.min(memory_max)).await?;
-        Ok(upload.finish())
+        self.bytes = Vec::new();
+        self.reserve(peak_memory(batch_bytes) + (items * ITEM_OVERHEAD_BYTES) as u64).await?;
+        Ok(self.upload.finish())
     }
 }
 
@@ -114,7 +123,12 @@ pub(super) async fn receive_with_allowance<'a>(
     }
     // The largest value must get back into a server whose budget is never completely free.
     let memory_max = if allowance == 0 { budget } else { budget / 8 * 7 };
-    let mut received = ReceivedBody { bytes: Vec::new(), memory_max, upload: api.session.upload() };
+    let mut received = ReceivedBody {
+        bytes: Vec::new(),
+        memory_max,
+        upload: api.session.upload(),
+        delivery: api.delivery,
+    };
     let mut deadlines = UploadDeadlines::new(api);
     while let Some(data) = next_data(api, &mut body, &received.upload, &deadlines).await? {
         let length = received.bytes.len() + data.len();
@@ -124,11 +138,7 @@ pub(super) async fn receive_with_allowance<'a>(
         if length as u64 > bytes_max {
             return Err(over_budget(api));
         }
-        received
-            .upload
-            .resize(peak_memory(length).min(memory_max))
-            .await
-            .map_err(|error| ApiProblem::from(error).close())?;
+        received.reserve(peak_memory(length)).await.map_err(ApiProblem::close)?;
         // A small body usually arrives in one chunk. For a large body, the buffer never grows
         // beyond twice the bytes received.
         let additional = if received.bytes.is_empty() {
@@ -248,8 +258,11 @@ pub(super) fn too_large(limit: BodyLimit, declared: Option<u64>) -> ApiProblem {
         Some(length) => format!("The body has {length} bytes; the limit is {bytes} ({name})."),
         None => format!("The body exceeds the limit of {bytes} bytes ({name})."),
     };
-    let setting = if name == "max_value_bytes" { "--max-value-bytes" } else { "--max-body-bytes" };
-    log_setting_once(setting, &detail);
+    match name {
+        "max_value_bytes" => log_setting_once("--max-value-bytes", &detail),
+        "max_body_bytes" => log_setting_once("--max-body-bytes", &detail),
+        _ => {}
+    }
     ApiProblem::new(ProblemKind::TooLarge, detail).close()
 }
 

@@ -27,7 +27,7 @@ const PAGED_HEAD_START: &[u8] = b"{\"tree\":";
 const CHUNK_BYTES: usize = 64 << 10;
 /// The number of value bytes that are encoded at a time. It is a multiple of three so that base64
 /// segments can be joined without padding.
-const SEGMENT_BYTES: usize = 48 << 10;
+pub(super) const SEGMENT_BYTES: usize = 48 << 10;
 
 /// The start of an entry in the change feed.
 const PUT_CHANGE_PREFIX: &[u8] = b"{\"type\":\"put\",";

@@ -198,6 +198,25 @@ impl<'de> Visitor<'de> for ElementsVisitor {
     }
 }
 
+/// Returns all fields of an object in their order, or `None` unless each value is a string.
+pub(crate) fn string_fields(text: &str) -> Option<Vec<(JsonString<'_>, JsonString<'_>)>> {
+    serde_json::Deserializer::from_str(text).deserialize_map(StringFieldsVisitor).ok()
+}
+
+struct StringFieldsVisitor;
+
+impl<'de> Visitor<'de> for StringFieldsVisitor {
+    type Value = Vec<(JsonString<'de>, JsonString<'de>)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect()
+    }
+}
+
 /// Parses a field as `T`, or records an error that describes the expected type.
 pub(crate) fn field<'a, T: Deserialize<'a>>(
     raw: &'a RawValue,

@@ -3,6 +3,8 @@
 
 pub(crate) mod append_body;
 pub(crate) mod batch_items;
+pub(crate) mod call_results;
+pub(crate) mod calls_body;
 pub(crate) mod entry;
 mod entry_metadata;
 pub(crate) mod examples;

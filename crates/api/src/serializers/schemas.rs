@@ -9,6 +9,7 @@
     reason = "these types are only read by the macros that generate the OpenAPI document"
 )]
 
+mod calls;
 mod collections;
 mod redis;
 mod requests;
@@ -16,6 +17,7 @@ mod requests;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+pub(crate) use calls::*;
 pub(crate) use collections::*;
 pub(crate) use redis::*;
 pub(crate) use requests::*;

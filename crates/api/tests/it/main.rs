@@ -14,6 +14,7 @@ mod attachments;
 mod backup;
 mod bad_input;
 mod batches;
+mod calls;
 mod conditions;
 mod django_clients;
 mod documents;

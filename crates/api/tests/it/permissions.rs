@@ -139,6 +139,7 @@ const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
         r#"{"items":[{"key":"a/n","increment":1,"initial_ttl":60}]}"#,
         RequiredPermission::ReadAndWrite,
     ),
+    ("POST /kv-store/v1/calls/", "/calls/", "", r#"{"calls":[]}"#, RequiredPermission::Nothing),
     ("POST /kv-store/v1/read/", "/read/", "", r#"{"keys":["a/1"]}"#, RequiredPermission::Read),
     ("POST /kv-store/v1/read/", "", "/read/", r#"{"keys":["a/1","b"]}"#, RequiredPermission::Read),
     (

@@ -343,6 +343,7 @@ fn api_options(
         allowed_hosts: settings.allowed_hosts.clone(),
         listen: address,
         redis_uses_tls: settings.scheme() == "https",
+        accepts_calls: !settings.disable_calls,
         cors_origins: settings.cors_origins.clone(),
         node_url: settings.node_url.clone().unwrap_or_else(|| {
             format!("{}://{}/kv-store/v1", settings.scheme(), banner::local_client_address(address))

@@ -397,6 +397,13 @@ pub(crate) struct ServerSettings {
     #[arg(long, env = "KVSTORE_REDIS_PROTECT_DB0", value_parser = clap::builder::BoolishValueParser::new(), help_heading = ACCESS)]
     pub(crate) redis_protect_db0: bool,
 
+    /// Turn off `POST /kv-store/v1/calls/`, which carries several requests in one
+    ///
+    /// Set this if a proxy restricts paths or methods, because its rules cannot see the requests
+    /// inside. The clients then send those requests separately.
+    #[arg(long, env = "KVSTORE_DISABLE_CALLS", value_parser = clap::builder::BoolishValueParser::new(), help_heading = ACCESS)]
+    pub(crate) disable_calls: bool,
+
     /// Comma-separated host names or patterns to accept in the Host header
     ///
     /// Loopback and the listen address are always accepted. A server without a token responds to
