@@ -5,6 +5,8 @@ const abortCallbacks = new WeakMap();
 
 /** Cancels the client's own requests. It stands in for an AbortSignal, which is slow to create and to abort. */
 export class Cancellation {
+  /** Each CommonJS entry point has its own copy of this class, so `instanceof` cannot identify it. */
+  isCancellation = true;
   aborted = false;
   /** @type {Set<() => void>} */
   callbacks = new Set();
@@ -27,7 +29,7 @@ export class Cancellation {
  */
 export function onAbort(signal, callback) {
   if (!signal) return undefined;
-  if (signal instanceof Cancellation) {
+  if ("isCancellation" in signal) {
     signal.callbacks.add(callback);
     return () => signal.callbacks.delete(callback);
   }

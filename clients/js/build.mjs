@@ -21,7 +21,8 @@ function join(path, joined = new Set(), declared = new Set()) {
     .replaceAll("\r\n", "\n")
     .replace(IMPORT, (_, members, from) => {
       // The entry points must share their classes, so the default one is never copied into another.
-      if (!from.startsWith("./") || from === "./kvstore.js") return `const ${members.replaceAll(" as ", ": ")} = require("${from}");\n`;
+      // `var` lets several modules import the same name.
+      if (!from.startsWith("./") || from === "./kvstore.js") return `var ${members.replaceAll(" as ", ": ")} = require("${from}");\n`;
       if (!joined.has(from)) imported += `${join(from, joined, declared).text}\n`;
       return "";
     })

@@ -12,13 +12,13 @@ const COMBINED_KEYS_MAX = 128;
 const UPGRADE_CHECK_MS = 60_000;
 
 /**
- * @typedef {{ signal: Cancellation, timeoutMs: number, retries: number }} CallOptions
+ * @typedef {{ signal?: Cancellation | AbortSignal, timeoutMs: number, retries: number }} CallOptions
  * @typedef {import("./kvstore.js").KvError} Failure
  * @typedef {{ key: string, resolve: (wire: unknown) => void, reject: (error: unknown) => void, isDone: boolean, unlisten?: () => void }} Get
  * @typedef {object} Reader
  * @property {(key: string, options: CallOptions) => Promise<unknown>} readOne
  * @property {(keys: string[], options: CallOptions) => Promise<{ results: unknown[] }>} readMany
- * @property {(send: () => void) => void} defer Runs a function after the other gets of this iteration.
+ * @property {import("./send-order.js").SendOrder} order
  * @property {number} [combinesAfter] The time before which gets are not combined.
  */
 
@@ -42,13 +42,15 @@ export class CombinedGets {
    */
   get(key, signal, timeoutMs, retries) {
     signal?.throwIfAborted();
+    if (this.#reader.combinesAfter && performance.now() < this.#reader.combinesAfter) return this.#reader.readOne(key, { signal, timeoutMs, retries });
+
     // A number is a much faster key than a string.
     const limits = retries === Infinity ? timeoutMs : `${timeoutMs} ${retries}`;
     const latest = this.#groups.get(limits);
     if (latest?.isOpen) return latest.join(key, signal);
     const group = new GetGroup(this.#reader, timeoutMs, retries);
     this.#groups.set(limits, group);
-    this.#reader.defer(() => {
+    this.#reader.order.turn().then(() => {
       if (this.#groups.get(limits) === group) this.#groups.delete(limits);
       group.send();
     });
@@ -58,7 +60,8 @@ export class CombinedGets {
 
 class GetGroup {
   #reader;
-  #end;
+  #timeoutMs;
+  #end = 0;
   #retries;
   /** @type {Get[]} */
   #gets = [];
@@ -66,6 +69,11 @@ class GetGroup {
   /** Ends the group's requests when no get needs them. */
   #unneeded = new Cancellation();
   #isSeparated = false;
+  /** @type {Promise<void> | undefined} */
+  #together;
+  #startRepeats = () => {};
+  /** @type {Promise<void>} A callback of this promise runs in the asynchronous context of the get that added it. */
+  #separated = new Promise((resolve) => (this.#startRepeats = resolve));
 
   /**
    * @param {Reader} reader
@@ -74,7 +82,7 @@ class GetGroup {
    */
   constructor(reader, timeoutMs, retries) {
     this.#reader = reader;
-    this.#end = performance.now() + timeoutMs;
+    this.#timeoutMs = timeoutMs;
     this.#retries = retries;
   }
 
@@ -93,13 +101,15 @@ class GetGroup {
       /** @type {Get} */
       const get = { key, resolve, reject, isDone: false, unlisten: undefined };
       if (signal) get.unlisten = onAbort(signal, () => this.#finish(get).reject(signal.reason));
-      this.#gets.push(get);
+      if (this.#gets.push(get) > 1) this.#separated.then(() => this.#readAlone(get));
     });
   }
 
   /** @returns {Promise<void>} */
   async send() {
-    if (this.#gets.length - this.#doneCount > 1 && performance.now() >= (this.#reader.combinesAfter ?? 0)) await this.#readTogether();
+    // The time starts here, because the program may have blocked for longer than the timeout between two gets.
+    this.#end = performance.now() + this.#timeoutMs;
+    if (this.#gets.length - this.#doneCount > 1) await (this.#together = this.#readTogether());
     this.#separate();
   }
 
@@ -135,14 +145,24 @@ class GetGroup {
   #separate() {
     if (this.#isSeparated || this.#unneeded.aborted) return;
     this.#isSeparated = true;
-    for (const get of this.#gets) {
-      if (get.isDone) continue;
-      const options = { signal: this.#unneeded, timeoutMs: this.#leftMs(), retries: this.#retries };
-      this.#reader.readOne(get.key, options).then(
-        (wire) => this.#finish(get).resolve(wire),
-        (error) => this.#finish(get).reject(error),
-      );
-    }
+
+    // The group itself runs in the context of its first get.
+    this.#readAlone(this.#gets[0]);
+    this.#startRepeats();
+  }
+
+  /** @param {Get} get */
+  #readAlone(get) {
+    if (get.isDone) return;
+    const options = { signal: this.#unneeded, timeoutMs: this.#leftMs(), retries: this.#retries };
+    this.#reader.readOne(get.key, options).then(
+      (wire) => this.#finish(get).resolve(wire),
+      async (error) => {
+        // The shared request may still succeed.
+        if (error?.isRetryable) await this.#together;
+        this.#finish(get).reject(error);
+      },
+    );
   }
 
   /**

@@ -216,7 +216,7 @@ export interface StoreOptions extends Omit<CallOptions, "signal"> {
   fetch?: (url: string, init: any) => Promise<any>;
   /** Return every value that is not a JSON document as bytes, even if it is valid text. */
   asBytes?: boolean;
-  /** Sends concurrent gets in one request. By default, only `@kvstore/client/node` does so. */
+  /** Sends concurrent gets in one request, and in `@kvstore/client/node` other calls too. It is on there by default, unless `fetch` is set. */
   combineGets?: boolean;
 }
 
@@ -278,7 +278,7 @@ export class KvStore {
    * Returns a key's value. On a miss, one caller computes and stores it while the others wait for up to `waitMs` (60,000).
    * A miss returns the same as a hit, so `T` should be a JSON type. For example, a Date is returned as a string.
    */
-  cached<T extends Value>(key: string, options: { ttl?: number; waitMs?: number; signal?: AbortSignal }, compute: () => T | Promise<T>): Promise<T>;
+  cached<T extends Value>(key: string, options: { ttl?: number; waitMs?: number; leaseTtl?: number; signal?: AbortSignal }, compute: () => T | Promise<T>): Promise<T>;
   /** A job queue with delays and retries. */
   queue<T = any>(name: string, options?: QueueOptions): Queue<T>;
   /** Returns a rate limiter that allows each visitor `limit` hits in any `windowMs`. The default key prefix is `limit:`. */

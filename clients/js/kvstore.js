@@ -6,6 +6,7 @@ import { cached, lease } from "./lease.js";
 import { Limiter } from "./limiter.js";
 import { CALL, NO_READ, callOptions, check, checkCount, checkKey, checkRevision, checkWhole } from "./options.js";
 import { Queue } from "./queue.js";
+import { SendOrder } from "./send-order.js";
 import { BASE, Transport, baseOf, withQuery } from "./transport.js";
 import { Entry, bytesOf, entryOf, optionalTtl, toJson, wireCondition, wireItem, wireTtl, wireValue } from "./values.js";
 import { live, watch } from "./watch.js";
@@ -21,6 +22,7 @@ const RANGE = ["prefix", "contains", "start", "end"];
 const LIST = [...RANGE, "reverse", "keysOnly", "limit", ...CALL];
 const STORE = ["token", "timeoutMs", "retries", "fetch", "asBytes", "combineGets"];
 const absent = "key-not-found";
+const GETS = { isWrite: false, expects: "results", travelsAlone: true };
 const CONDITION = ["ifRevision", "ifAbsent", "ifPresent"];
 /** `node.js` replaces these defaults through a static property. Next.js ties each `fetch` to one page, so its gets must stay separate. */
 const RUNTIME = Symbol.for("kvstore.runtime");
@@ -32,12 +34,15 @@ export class KvStore {
 
   constructor(url, options = {}) {
     options = check(options, STORE);
-    const { connect, defer, combineGets } = new.target[RUNTIME] ?? FETCH_RUNTIME;
-    this.#transport = new Transport(url ?? "http://127.0.0.1:8000", options, connect);
-    if (options.combineGets ?? combineGets) {
-      const readMany = (keys, call) =>
-        this.#transport.send("POST", "read/?snapshot=false", { body: JSON.stringify({ keys }), isWrite: false, expects: "results" }, call);
-      this.#gets = new CombinedGets({ readOne: (key, call) => this.#read(key, call), readMany, defer });
+    const { connect, defer, combineGets, CombinedCalls } = new.target[RUNTIME] ?? FETCH_RUNTIME;
+    // A program's own `fetch` may add the credentials of whoever calls it, so its calls must not share a request.
+    const order = (options.combineGets ?? (combineGets && !options.fetch)) ? new SendOrder(defer) : undefined;
+    const runtime = options.fetch ? { order } : { order, connect, CombinedCalls };
+    this.#transport = new Transport(url ?? "http://127.0.0.1:8000", options, runtime);
+
+    if (order) {
+      const readMany = (keys, call) => this.#transport.send("POST", "read/?snapshot=false", { ...GETS, body: JSON.stringify({ keys }) }, call);
+      this.#gets = new CombinedGets({ readOne: (key, call) => this.#read(key, call), readMany, order });
     }
   }
 
@@ -215,7 +220,7 @@ export class KvStore {
   }
 
   async cached(key, options, compute) {
-    options = check(options, ["ttl", "waitMs", "signal"]);
+    options = check(options, ["ttl", "waitMs", "leaseTtl", "signal"]);
     if (typeof compute !== "function") throw new TypeError("cached takes a key, options and a function");
     return cached(this, key, options, compute, this.#transport.asBytes);
   }
@@ -264,7 +269,7 @@ export class KvStore {
 
   /** @type {(key: string, options: object) => Promise<unknown>} */
   #read(key, options) {
-    return this.#transport.send("GET", pathOf(key), { absent }, options);
+    return this.#transport.send("GET", pathOf(key), { absent, travelsAlone: true }, options);
   }
 
   async #sign(path, options) {

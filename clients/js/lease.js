@@ -6,6 +6,8 @@ import { fitKey } from "./helper-keys.js";
 import { NO_READ, URGENT } from "./options.js";
 import { valueAsRead, wireTtl } from "./values.js";
 
+/** A waiter's pauses double from the first to the longest, so it returns soon after a short computation too. */
+const FIRST_POLL_MS = 5;
 const POLL_MS_MAX = 1000;
 const LEASE_SUFFIX = ":lease";
 const DEFAULT_TTL = 30;
@@ -18,31 +20,38 @@ const AS_HOLDER = { [URGENT]: true, [NO_READ]: true };
  */
 
 export async function lease(kv, key, { ttl, waitMs = 0, value = "held", signal }, work) {
-  ttl = wireTtl(ttl ?? DEFAULT_TTL);
-  if (ttl === "keep") throw new TypeError("the ttl of a lease must be a number of seconds");
+  ttl = leaseSeconds(ttl);
   const end = performance.now() + waitMs;
-  for (;;) {
-    const held = await acquireOrPause(kv, key, { value, ttl, end, signal });
+  for (let attempt = 0; ; attempt++) {
+    const held = await acquireOrPause(kv, key, { value, ttl, end, attempt, signal });
     if (held) return hold(kv, key, ttl, held, work);
   }
 }
 
 /** The value of a key; where it is absent, one caller computes it while the others wait. */
-export async function cached(kv, key, { ttl, waitMs = 60_000, signal }, compute, asBytes) {
+export async function cached(kv, key, { ttl, waitMs = 60_000, leaseTtl, signal }, compute, asBytes) {
+  leaseTtl = leaseSeconds(leaseTtl);
   const get = () => kv.get(key, { signal });
   const fill = async () => (await get()) ?? { value: valueAsRead(await kv.put(key, await compute(), { ttl, signal }), asBytes) };
   const end = performance.now() + waitMs;
-  for (;;) {
+  for (let attempt = 0; ; attempt++) {
     const entry = await get();
     if (entry) return entry.value;
     const leaseKey = fitKey(key, LEASE_SUFFIX.length) + LEASE_SUFFIX;
-    const held = await acquireOrPause(kv, leaseKey, { value: "held", ttl: DEFAULT_TTL, end, signal });
-    if (held) return (await hold(kv, leaseKey, DEFAULT_TTL, held, fill)).value;
+    const held = await acquireOrPause(kv, leaseKey, { value: "held", ttl: leaseTtl, end, attempt, signal });
+    if (held) return (await hold(kv, leaseKey, leaseTtl, held, fill)).value;
   }
 }
 
-/** @type {(kv: KvStore, key: string, options: { value: unknown, ttl: number, end: number, signal?: AbortSignal }) => Promise<Held | undefined>} */
-async function acquireOrPause(kv, key, { value, ttl, end, signal }) {
+/** @type {(ttl?: number) => number} */
+function leaseSeconds(ttl) {
+  const seconds = wireTtl(ttl ?? DEFAULT_TTL);
+  if (seconds === "keep") throw new TypeError("the ttl of a lease must be a number of seconds");
+  return seconds;
+}
+
+/** @type {(kv: KvStore, key: string, options: { value: unknown, ttl: number, end: number, attempt: number, signal?: AbortSignal }) => Promise<Held | undefined>} */
+async function acquireOrPause(kv, key, { value, ttl, end, attempt, signal }) {
   let sent = performance.now();
   const isLast = sent >= end;
   let revision;
@@ -56,7 +65,8 @@ async function acquireOrPause(kv, key, { value, ttl, end, signal }) {
     return { revision, until: sent + ttl * 1000 };
   } catch (error) {
     if (!(error instanceof ConditionFailed) || (isLast && !revision)) throw error;
-    await sleep(Math.min(POLL_MS_MAX * Math.random(), end - performance.now()), signal);
+    const pause = Math.min(FIRST_POLL_MS * 2 ** attempt, POLL_MS_MAX) * Math.random();
+    await sleep(Math.min(pause, end - performance.now()), signal);
   }
 }
 

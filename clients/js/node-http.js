@@ -1,42 +1,93 @@
 /** Sends requests with `node:http`, which costs a fraction of `fetch`. It never retries, redirects or changes a URL's encoding. */
 
+import { Buffer } from "node:buffer";
 import { Agent as HttpAgent, globalAgent, request as httpRequest } from "node:http";
 import { Agent as HttpsAgent, request as httpsRequest } from "node:https";
+import { isIP } from "node:net";
 import { urlToHttpOptions } from "node:url";
-import { createGunzip } from "node:zlib";
+import { gunzipSync } from "node:zlib";
+
+import { bypassesProxy } from "./no-proxy.js";
 
 /** An older idle connection is closed, because a NAT gateway or a load balancer may have dropped it silently. */
 const IDLE_MS_MAX = 5000;
+const IDLE_CHECK_MS = 1000;
 /** All clients share the connections, so a client needs no closing. Each client limits its own requests. */
 const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS_MAX, maxFreeSockets: Infinity };
-const HTTP = { request: httpRequest, agent: new HttpAgent(AGENT_OPTIONS) };
-const HTTPS = { request: httpsRequest, agent: new HttpsAgent(AGENT_OPTIONS) };
+
+/** @type {WeakMap<object, number>} When each connection last became idle. Unlike a monotonic clock, `Date` runs during a suspend. */
+const idleSince = new WeakMap();
+let idleCheckedAt = 0;
+
+const HTTP = { request: httpRequest, agent: recordingIdleTimes(new HttpAgent(AGENT_OPTIONS)) };
+const HTTPS = { request: httpsRequest, agent: recordingIdleTimes(new HttpsAgent(AGENT_OPTIONS)) };
 
 /**
  * @typedef {{ method: string, headers: Record<string, string | number>, body?: string | Uint8Array }} Init
- * @typedef {{ status?: number, headers: { get: (name: string) => unknown }, text: string }} Received
- * @typedef {(url: string, init: Init, needsNewConnection: boolean) => { response: Promise<Received>, cancel: () => void }} Start
+ * @typedef {{ status?: number, headers: { get: (name: string) => unknown }, text: string, json?: unknown }} Received
+ * @typedef {{ response: Promise<Received>, cancel: () => void, isRepeated?: boolean }} Started
+ * @typedef {{ needsNewConnection?: boolean, reusesAddress?: boolean }} Connection
+ * @typedef {(url: string, init: Init, connection: Connection) => Started} Start
  */
 
 /**
  * Returns the function that starts a request, or undefined if `fetch` must send it through the environment's proxy.
  * @param {string} base
- * @param {boolean} isLoopback
  * @returns {Start | undefined}
  */
-export function connect(base, isLoopback) {
-  if (!isLoopback && (process.env.NODE_USE_ENV_PROXY === "1" || Reflect.get(globalAgent, "options")?.proxyEnv)) return undefined;
+export function connect(base) {
   const server = new URL(base);
+  if (usesProxy(server)) return undefined;
+
   const { hostname, port, protocol } = urlToHttpOptions(server);
   const { request, agent } = protocol === "https:" ? HTTPS : HTTP;
   const pathStart = server.origin.length;
-  return (url, { method, headers, body }, needsNewConnection) => {
-    const outgoing = request({ hostname, port, method, headers, path: url.slice(pathStart), agent: needsNewConnection ? false : agent });
+  /** @type {string | undefined} */
+  let lastAddress;
+
+  return (url, { method, headers, body }, { needsNewConnection, reusesAddress }) => {
+    closeOldConnections();
+
+    // A lookup waits for the thread pool of Node.js, which the program's own work may fill.
+    const lookup = reusesAddress && lastAddress ? lookupOf(lastAddress) : undefined;
+    const path = url.slice(pathStart);
+    const options = { hostname, port, method, headers, path, lookup, autoSelectFamily: true, agent: needsNewConnection ? false : agent };
+    const outgoing = request(options);
     // Some firewalls reject requests without this header.
     outgoing.setHeader("User-Agent", "kvstore-client");
     outgoing.setHeader("Accept-Encoding", "gzip");
+    outgoing.on("response", ({ socket }) => (lastAddress = socket.remoteAddress));
+
     return { response: receive(outgoing.end(body)), cancel: () => outgoing.destroy(new Error("the request was canceled")) };
   };
+}
+
+/** @type {(server: URL) => boolean} */
+function usesProxy(server) {
+  const variables = process.env.NODE_USE_ENV_PROXY === "1" ? process.env : Reflect.get(globalAgent, "options")?.proxyEnv;
+  return Boolean(variables) && !bypassesProxy(server, variables.no_proxy || variables.NO_PROXY || "");
+}
+
+/** @type {(address: string) => import("node:net").LookupFunction} */
+function lookupOf(address) {
+  const family = isIP(address);
+  return (_, { all }, done) => process.nextTick(() => (all ? done(null, [{ address, family }]) : done(null, address, family)));
+}
+
+/** @type {(agent: HttpAgent) => HttpAgent} */
+function recordingIdleTimes(agent) {
+  return agent.on("free", (socket) => idleSince.set(socket, Date.now()));
+}
+
+/** The agents' timers do this too, but they cannot fire while the event loop is blocked. */
+function closeOldConnections() {
+  const now = Date.now();
+  if (Math.abs(now - idleCheckedAt) < IDLE_CHECK_MS) return;
+  idleCheckedAt = now;
+
+  for (const socket of [HTTP, HTTPS].flatMap(({ agent }) => Object.values(agent.freeSockets).flat())) {
+    if (socket && now - (idleSince.get(socket) ?? now) > IDLE_MS_MAX) socket.destroy();
+  }
 }
 
 /**
@@ -46,17 +97,29 @@ export function connect(base, isLoopback) {
 function receive(outgoing) {
   return new Promise((resolve, reject) => {
     outgoing.on("error", reject).on("response", (incoming) => {
-      let text = "";
-      const headers = { get: (/** @type {string} */ name) => incoming.headers[name.toLowerCase()] };
-      incoming.on("error", reject);
-      /** @type {import("node:stream").Readable} */
-      const body = headers.get("content-encoding") === "gzip" ? incoming.pipe(createGunzip()).on("error", reject) : incoming;
-      body.setEncoding("utf8").on("data", (part) => (text += part));
-      body.on("end", () => {
-        resolve({ status: incoming.statusCode, headers, text });
+      /** @type {Buffer[]} */
+      const parts = [];
+      incoming.on("error", reject).on("data", (part) => parts.push(part));
+
+      incoming.on("end", () => {
+        try {
+          resolve(decode(incoming, parts.length === 1 ? parts[0] : Buffer.concat(parts)));
+        } catch (error) {
+          reject(error);
+        }
         // A server that refuses a body early may never read the rest.
         if (!outgoing.writableFinished) outgoing.destroy();
       });
     });
   });
+}
+
+/**
+ * Decompresses synchronously, because the alternative would wait for the thread pool. Parsing the result takes longer anyway.
+ * @type {(incoming: import("node:http").IncomingMessage, body: Buffer) => Received}
+ */
+function decode({ statusCode, headers }, body) {
+  const isCompressed = headers["content-encoding"] === "gzip" && body.length > 0;
+  const text = (isCompressed ? gunzipSync(body) : body).toString();
+  return { status: statusCode, headers: { get: (name) => headers[name.toLowerCase()] }, text };
 }

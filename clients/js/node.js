@@ -1,7 +1,8 @@
-/** The faster entry point for Node.js. It has the same API as `kvstore.js`, but uses `node:http` and combines concurrent gets. */
+/** The faster entry point for Node.js. It has the same API as `kvstore.js`, but uses `node:http` and combines concurrent calls. */
 
 import { setImmediate } from "node:timers";
 
+import { CombinedCalls } from "./combined-calls.js";
 import { ConditionFailed, Entry, KvError, KvStore as FetchStore, LeaseLost } from "./kvstore.js";
 import { connect } from "./node-http.js";
 
@@ -10,5 +11,5 @@ export { ConditionFailed, Entry, KvError, LeaseLost };
 const RUNTIME = Symbol.for("kvstore.runtime");
 
 export class KvStore extends FetchStore {
-  static [RUNTIME] = { connect, defer: setImmediate, combineGets: true };
+  static [RUNTIME] = { connect, defer: setImmediate, combineGets: true, CombinedCalls };
 }

@@ -17,6 +17,9 @@ const LOOPBACK = /^https?:\/\/(([^/]+\.)?localhost|127(\.\d+){3}|0\.0\.0\.0|\[::
 /** An urgent request divides its time among this many attempts, unless they would be too short to cross a slow network. */
 const URGENT_ATTEMPTS = 3;
 const URGENT_ATTEMPT_MS_MIN = 500;
+/** A call with a longer body, or for more keys of a range, would hold up the others in a shared request. */
+const SHARED_BODY_CHARS_MAX = 8 << 10;
+const SHARED_RANGE_KEYS_MAX = 100;
 
 export class Transport {
   #url;
@@ -24,13 +27,20 @@ export class Transport {
   #connect;
   #start;
   #slots = new Slots();
+  /** @type {import("./send-order.js").SendOrder | undefined} This is set unless combining is off. */
+  #order;
+  /** @type {import("./combined-calls.js").CombinedCalls | undefined} */
+  #calls;
   /** Once kvstore has responded, another program's error page means an outage instead of a wrong URL. */
   #isReached = false;
+  #hasWarned = false;
 
-  constructor(url, { token, timeoutMs = 30_000, retries = Infinity, fetch, asBytes }, connect) {
+  constructor(url, { token, timeoutMs = 30_000, retries = Infinity, fetch, asBytes }, { connect, order, CombinedCalls }) {
     Object.assign(this, { token, timeoutMs, retries, fetch, asBytes });
     this.#url = url;
-    this.#connect = fetch ? undefined : connect;
+    this.#connect = connect;
+    this.#order = order;
+    if (order && CombinedCalls) this.#calls = new CombinedCalls((body, signal, ms) => this.#sendList(body, signal, ms));
     // A relative URL waits for the first call: a page's modules may be run on a server first.
     if (!/^[./]/.test(url) || globalThis.location) this.#base = baseOf(url);
   }
@@ -48,40 +58,65 @@ export class Transport {
     const url = this.base + BASE + withQuery(path, request.query);
     const isWrite = request.isWrite ?? method !== "GET";
     const init = { method, headers: this.#headers(request, isWrite), body: request.body };
+    // Reads do not wait for the syncs of writes, and a short timeout does not hurry other calls.
+    const kind = this.#calls?.isAvailable && !isUrgent && canShare(path, request) ? `${isWrite} ${timeoutMs}` : undefined;
     const end = performance.now() + timeoutMs;
     const shareMs = isUrgent ? Math.max(timeoutMs / URGENT_ATTEMPTS, URGENT_ATTEMPT_MS_MIN) : Infinity;
     const bypassesPool = isUrgent || request.isLongPoll;
     let isUnknown = false;
     for (let attempt = 0, failures = 0; ; attempt++) {
       signal?.throwIfAborted();
-      // If one connection has died silently, the idle ones probably have too.
-      const limits = { signal, ms: Math.min(end - performance.now(), shareMs), bypassesPool, needsNewConnection: isUrgent && attempt > 0 };
-      const { response, failure } = await this.#attempt(url, init, limits);
+      // If one connection has died silently, the idle ones probably have too. The server may also have moved.
+      const connection = isUrgent ? { needsNewConnection: attempt > 0, reusesAddress: attempt % 2 === 0 } : {};
+      const limits = { signal, ms: Math.min(end - performance.now(), shareMs), bypassesPool, isUrgent, connection, kind: attempt ? undefined : kind };
+      const { response, failure, isRepeated } = await this.#attempt(url, init, limits);
       const { answer, error } = failure ? { error: failure } : this.#read(url, method, response, request.expects);
       if (!error) return answer;
       if (error.code === request.absent) return null;
       signal?.throwIfAborted();
       // That the last attempt was not applied says nothing of an earlier one.
-      isUnknown ||= error.outcome === "unknown";
+      isUnknown ||= isRepeated || error.outcome === "unknown";
       error.outcome = isWrite ? (isUnknown ? "unknown" : "not_applied") : undefined;
       const pause = backoffMs(attempt, error, shareMs / URGENT_ATTEMPTS);
       if (error.status !== 429) failures++;
       const isOver = !retries || failures > retries || performance.now() + pause >= end;
       if (isOver || !error.isRetryable || (isUnknown && request.idempotency)) throw error;
+      if (!error.status) this.#warnIfUnreached(error);
       await sleep(pause, signal);
     }
   }
 
   /**
-   * Waits for a slot, and sends the request once.
+   * Sends a list of calls once. Each of them has had its turn and holds a slot.
+   * @type {(body: string, signal: import("./abort.js").Cancellation, ms: number) => Promise<unknown>}
+   */
+  async #sendList(body, signal, ms) {
+    const url = `${this.base}${BASE}calls/`;
+    const init = { method: "POST", headers: this.#headers({ body }, false), body };
+    const { response, failure } = await this.#attempt(url, init, { signal, ms, bypassesPool: true, connection: {}, isList: true });
+
+    const { answer, error } = failure ? { error: failure } : this.#read(url, "POST", response, "responses");
+    if (error) throw error;
+    return answer;
+  }
+
+  /** @type {(error: KvError) => void} */
+  #warnIfUnreached(error) {
+    if (this.#isReached || this.#hasWarned) return;
+    this.#hasWarned = true;
+    console.warn(`kvstore: ${error.message}; retrying. Check that the server is running at ${this.base}`);
+  }
+
+  /**
+   * Waits for its turn and for a slot, and sends the request once. With a `kind`, it may share a request with other attempts of that kind.
    * @param {string} url
    * @param {import("./node-http.js").Init} init
-   * @param {{ signal?: AbortSignal, ms: number, bypassesPool?: boolean, needsNewConnection?: boolean }} limits
-   * @returns {Promise<{ response?: import("./node-http.js").Received, failure?: KvError }>}
+   * @param {{ signal?: AbortSignal, ms: number, bypassesPool?: boolean, isUrgent?: boolean, connection: object, kind?: string, isList?: boolean }} limits
+   * @returns {Promise<{ response?: import("./node-http.js").Received, failure?: KvError, isRepeated?: boolean }>}
    */
-  async #attempt(url, init, { signal, ms, bypassesPool, needsNewConnection }) {
-    this.#start ??= this.#connect?.(this.base, LOOPBACK.test(url)) ?? ((url, init) => startFetch(this.fetch ?? fetch, url, init));
-    let started;
+  async #attempt(url, init, { signal, ms, bypassesPool, isUrgent, connection, kind, isList }) {
+    this.#start ??= this.#connect?.(this.base) ?? ((url, init) => startFetch(this.fetch ?? fetch, url, init));
+    let started, turn, timer;
     let isLate = false;
     const stop = () => {
       isLate = true;
@@ -89,19 +124,27 @@ export class Transport {
       else if (turn) this.#slots.release(turn);
     };
     const unlisten = onAbort(signal, stop);
-    const timer = startTimer(ms, stop);
-    const turn = bypassesPool ? undefined : this.#slots.acquire(performance.now() + ms);
+
     try {
+      if (kind || (this.#order?.isBusy && !isList)) await this.#order.turn(isUrgent);
+      if (isLate) return { failure: unsent(url) };
+
+      timer = startTimer(ms, stop);
+      if (!bypassesPool) turn = this.#slots.acquire(performance.now() + ms);
       if (turn?.ready) {
         await turn.ready;
         if (isLate || performance.now() >= turn.end) return { failure: unsent(url) };
       }
-      started = this.#start(url, init, needsNewConnection);
-      return { response: await started.response };
+      // Earlier calls that share a request leave in the next microtask.
+      if (!kind && !isList && this.#calls?.closeGroups()) await undefined;
+
+      const startAlone = () => this.#start(url, init, connection);
+      started = kind ? this.#calls.start(kind, { path: url.slice(this.base.length), init, end: turn.end, startAlone }) : startAlone();
+      return { response: await started.response, isRepeated: started.isRepeated };
     } catch (cause) {
       // By such an error Next.js learns that a page is dynamic.
       if (cause?.digest) throw cause;
-      return { failure: unanswered(url, cause, isLate) };
+      return { failure: unanswered(url, cause, isLate), isRepeated: started?.isRepeated };
     } finally {
       clearTimeout(timer);
       unlisten?.();
@@ -114,7 +157,7 @@ export class Transport {
    * @type {(url: string, method: string, response: import("./node-http.js").Received, expects?: string) => { answer?: unknown, error?: KvError }}
    */
   #read(url, method, response, expects = "key") {
-    const said = response.status === 204 ? {} : parsed(response.text);
+    const said = response.status === 204 ? {} : (response.json ?? parsed(response.text));
     const isExpected = response.status === 204 ? method === "DELETE" : expects in Object(said?.[0] ?? said);
     const error = isSuccess(response.status) && isExpected ? undefined : refused(url, response, said, this.#isReached);
     this.#isReached ||= error?.code !== "bad-answer";
@@ -128,6 +171,16 @@ export class Transport {
     if (isWrite && idempotency !== "refused") all["Idempotency-Key"] = randomId();
     return all;
   }
+}
+
+/**
+ * Returns whether a request is small and safe to repeat, and goes to a route that a list of calls accepts.
+ * @type {(path: string, request: object) => boolean}
+ */
+function canShare(path, { body, query, idempotency, travelsAlone }) {
+  if (travelsAlone || idempotency || !(path.startsWith("kv/") || path === "read/")) return false;
+  const isLongRange = query?.limit > SHARED_RANGE_KEYS_MAX && !(query.start && query.start === query.end);
+  return !isLongRange && (body?.length ?? 0) <= SHARED_BODY_CHARS_MAX;
 }
 
 /**

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The maximum gzipped size of the JavaScript client when a page loads it without a bundler.
-const PAGE_BYTES_MAX: usize = 15_000;
+const PAGE_BYTES_MAX: usize = 18_000;
 const TOKEN: &str = "a-token-of-20-letters";
 
 /// Returns a command that runs a script in `dir`, with `dir/bin` first on the `PATH` and the
@@ -62,7 +62,7 @@ fn packages_are_complete_small_and_work_outside_the_repository() {
     );
     // Also load the `dist` files by path. Jest, and Node.js before version 20.19, resolve `require`
     // to `dist/cjs`.
-    let usage_script = r#"count='new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN }).increment("k")'
+    let usage_script = r#"count='Promise.all(Array(2).fill(new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN, retries: 0 })).map((kv) => kv.increment("k")))'
         for name in @kvstore/client{,/node} ./node_modules/@kvstore/client/dist/kvstore.js; do
             node --input-type=module -e "import { KvStore } from '$name'; await $count"
         done
@@ -71,7 +71,7 @@ fn packages_are_complete_small_and_work_outside_the_repository() {
         done
         PYTHONPATH=python "$PYTHON" -c 'from os import environ as e; from kvstore_client import KvStore
 print(KvStore(e["KVSTORE_URL"], token=e["KVSTORE_TOKEN"]).get("k").value)'"#;
-    assert_eq!(run_script(usage_script), "7\n");
+    assert_eq!(run_script(usage_script), "14\n");
     let bytes: usize = run_script("gzip -n <node_modules/@kvstore/client/dist/kvstore.js | wc -c")
         .trim()
         .parse()
