@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import builtins
+import time
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from typing import Any, Callable, overload
 
@@ -14,7 +15,7 @@ from .exchange import Answer, Flow, T
 from .helper_keys import cache_lease_key
 from .jobs import AsyncQueue
 from .lease import AsyncLease
-from .lease_calls import DEFAULT_TTL, Held, entry_or_lease
+from .lease_calls import Held, entry_or_lease, lease_seconds
 from .limiter import AsyncLimiter
 from .transports import Attempt, NoResponse
 from .values import NO_DEFAULT, Duration, Entries, Entry, Page, Plain, Value, wire_condition, wire_ttl
@@ -34,10 +35,10 @@ class AsyncKvStore(BaseClient):
 
     async def get(self, key: str, default: object = NO_DEFAULT) -> Any:
         """Returns the entry, or None. With a `default`, it returns the value instead of the entry, or the default if the key is missing."""
-        if not self._combines_gets:
+        if not self._combines_gets or time.monotonic() < self._options.server.combines_after:
             return calls.or_default(await self._run(calls.get(self._options, key)), default)
         pool = await self._connections.async_pool()
-        return calls.or_default(await pool.gets.get(self._run, self._options, key), default)
+        return calls.or_default(await pool.gets.get(self._run_at_once, self._options, key), default)
 
     async def exists(self, key: str) -> bool:
         """Returns whether the key exists, without transferring its value."""
@@ -69,22 +70,45 @@ class AsyncKvStore(BaseClient):
         """Stores a mapping, pairs, or DataFrame rows keyed by their index, and returns their number. The call is not atomic."""
         return await self._run(calls.put_many(self._options, values, prefix, ttl))
 
-    async def delete(self, key: str, *, if_revision: int | None = None) -> bool:
+    async def delete(self, key: str, *, if_revision: int | None = None, if_absent: bool = False, if_present: bool = False) -> bool:
         """Deletes a key and returns whether it existed."""
-        return await self._run(calls.delete(self._options, key, wire_condition(if_revision, False, False)))
+        return await self._run(calls.delete(self._options, key, wire_condition(if_revision, if_absent, if_present)))
 
-    async def increment(self, key: str, by: int = 1, *, ttl: Duration | None = None, initial_ttl: Duration | None = None) -> Entry[Any]:
+    async def increment(
+        self,
+        key: str,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        initial_ttl: Duration | None = None,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+    ) -> Entry[Any]:
         """Adds to an integer and returns the entry. A missing key starts at 0, and `initial_ttl` applies only if this call creates the key."""
-        return await self._run(calls.increment(self._options, key, by, ttl, initial_ttl))
+        condition = wire_condition(if_revision, if_absent, if_present)
+        return await self._run(calls.increment(self._options, key, by, ttl, initial_ttl, condition))
 
-    async def merge(self, key: str, members: Value, *, ttl: Duration | None = None, if_revision: int | None = None) -> Entry[Any] | None:
+    async def merge(
+        self,
+        key: str,
+        members: Value,
+        *,
+        ttl: Duration | None = None,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+    ) -> Entry[Any] | None:
         """Updates fields of a JSON object, and removes those that are set to None. Returns None if the key is missing."""
         body = {"merge": members, **calls.given(ttl=wire_ttl(ttl))}
-        return await self._run(calls.patch(self._options, key, body, wire_condition(if_revision, False, False)))
+        return await self._run(calls.patch(self._options, key, body, wire_condition(if_revision, if_absent, if_present)))
 
-    async def touch(self, key: str, ttl: Duration | None, *, if_revision: int | None = None) -> Entry[Any] | None:
+    async def touch(
+        self, key: str, ttl: Duration | None, *, if_revision: int | None = None, if_absent: bool = False, if_present: bool = False
+    ) -> Entry[Any] | None:
         """Sets a key's TTL in seconds, or clears it if `ttl` is None. Returns None if the key is missing."""
-        return await self._run(calls.patch(self._options, key, {"ttl": wire_ttl(ttl)}, wire_condition(if_revision, False, False)))
+        condition = wire_condition(if_revision, if_absent, if_present)
+        return await self._run(calls.patch(self._options, key, {"ttl": wire_ttl(ttl)}, condition))
 
     async def batch(self, items: Iterable[Mapping[str, Any]]) -> Entries:
         """Applies puts, deletes, checks, increments and merges atomically. Returns each item's resulting entry, or None if it has none.
@@ -164,23 +188,35 @@ class AsyncKvStore(BaseClient):
 
     @overload
     async def cached(
-        self, key: str, compute: Callable[[], Awaitable[Plain]], *, ttl: Duration | None = None, wait: Duration = 60
+        self,
+        key: str,
+        compute: Callable[[], Awaitable[Plain]],
+        *,
+        ttl: Duration | None = None,
+        wait: Duration = 60,
+        lease_ttl: Duration = 30,
     ) -> Plain: ...
 
     @overload
-    async def cached(self, key: str, compute: Callable[[], Awaitable[Any]], *, ttl: Duration | None = None, wait: Duration = 60) -> Any: ...
+    async def cached(
+        self, key: str, compute: Callable[[], Awaitable[Any]], *, ttl: Duration | None = None, wait: Duration = 60, lease_ttl: Duration = 30
+    ) -> Any: ...
 
-    async def cached(self, key: str, compute: Callable[[], Awaitable[Any]], *, ttl: Duration | None = None, wait: Duration = 60) -> Any:
+    async def cached(
+        self, key: str, compute: Callable[[], Awaitable[Any]], *, ttl: Duration | None = None, wait: Duration = 60, lease_ttl: Duration = 30
+    ) -> Any:
         """Returns a key's value. On a miss, one caller computes and stores the value while the others wait for up to `wait` seconds.
 
-        A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict.
+        A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict. If the computing process dies,
+        another caller takes over after `lease_ttl`.
         """
+        seconds = lease_seconds("lease_ttl", lease_ttl)
         if entry := await self.get(key):
             return entry.value
-        found = await self._run(entry_or_lease(self._options, key, wait))
+        found = await self._run(entry_or_lease(self._options, key, seconds, wait))
         if not isinstance(found, Held):
             return found.value
-        async with AsyncLease(self._run, self._options, cache_lease_key(key), DEFAULT_TTL, 0, "held", found):
+        async with AsyncLease(self._run, self._options, cache_lease_key(key), seconds, 0, "held", found):
             entry = await self.get(key)
             return entry.value if entry else await self._run(calls.fill_cache(self._options, key, await compute(), ttl))
 
@@ -244,7 +280,10 @@ class AsyncKvStore(BaseClient):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _run(self, flow: Flow[T]) -> T:
+    def _run_at_once(self, flow: Flow[T]) -> Awaitable[T]:
+        return self._run(flow, has_had_turn=True)
+
+    async def _run(self, flow: Flow[T], has_had_turn: bool = False) -> T:
         answer: Answer | None = None
         while True:
             try:
@@ -252,13 +291,16 @@ class AsyncKvStore(BaseClient):
             except StopIteration as end:
                 return end.value  # type: ignore[no-any-return]
             if isinstance(step, Attempt):
-                answer = await self._exchange(step)
+                answer = await self._exchange(step, has_had_turn)
             else:
                 await asyncio.sleep(step)
 
-    async def _exchange(self, attempt: Attempt) -> Answer:
+    async def _exchange(self, attempt: Attempt, has_had_turn: bool) -> Answer:
         pool = await self._connections.async_pool()
+        server = self._options.server
         try:
-            return await pool.send(attempt)
+            if attempt.kind and self._combines_gets and time.monotonic() >= server.combines_calls_after:
+                return await pool.send_shared(server, attempt)
+            return await pool.send(attempt, has_had_turn)
         except NoResponse as error:
             return error

@@ -42,7 +42,7 @@ Condition = Mapping[str, Union[int, str]]
 
 def read(options: Options, key: str) -> Flow[Any]:
     """Returns an entry in the wire format, or None."""
-    return send(options, Request("GET", path_of(key), absent=ABSENT, is_write=False))
+    return send(options, Request("GET", path_of(key), absent=ABSENT, is_write=False, travels_alone=True))
 
 
 def get(options: Options, key: str) -> Flow[Entry[Any] | None]:
@@ -124,8 +124,10 @@ def put_many(options: Options, values: Any, prefix: str, ttl: Duration | None) -
     return len(items)
 
 
-def increment(options: Options, key: str, by: int, ttl: Duration | None, initial_ttl: Duration | None) -> Flow[Entry[Any]]:
-    entry = yield from patch(options, key, {"increment": by, **given(ttl=wire_ttl(ttl), initial_ttl=wire_ttl(initial_ttl))}, {})
+def increment(
+    options: Options, key: str, by: int, ttl: Duration | None, initial_ttl: Duration | None, condition: Condition
+) -> Flow[Entry[Any]]:
+    entry = yield from patch(options, key, {"increment": by, **given(ttl=wire_ttl(ttl), initial_ttl=wire_ttl(initial_ttl))}, condition)
     assert entry is not None, "an absent key counts from 0"
     return entry
 

@@ -14,7 +14,7 @@ from .exchange import Answer, Flow, T
 from .helper_keys import cache_lease_key
 from .jobs import Queue
 from .lease import Lease, record_delete
-from .lease_calls import DEFAULT_TTL, Held, entry_or_lease
+from .lease_calls import Held, entry_or_lease, lease_seconds
 from .limiter import Limiter
 from .transports import Attempt, NoResponse
 from .values import NO_DEFAULT, Duration, Entries, Entry, Page, Plain, Value, wire_condition, wire_ttl
@@ -64,25 +64,48 @@ class KvStore(BaseClient):
         """Stores a mapping, pairs, or DataFrame rows keyed by their index, and returns their number. The call is not atomic."""
         return self._run(calls.put_many(self._options, values, prefix, ttl))
 
-    def delete(self, key: str, *, if_revision: int | None = None) -> bool:
+    def delete(self, key: str, *, if_revision: int | None = None, if_absent: bool = False, if_present: bool = False) -> bool:
         """Deletes a key and returns whether it existed."""
-        existed = self._run(calls.delete(self._options, key, wire_condition(if_revision, False, False)))
+        existed = self._run(calls.delete(self._options, key, wire_condition(if_revision, if_absent, if_present)))
         if existed:
             record_delete(self._options, key)
         return existed
 
-    def increment(self, key: str, by: int = 1, *, ttl: Duration | None = None, initial_ttl: Duration | None = None) -> Entry[Any]:
+    def increment(
+        self,
+        key: str,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        initial_ttl: Duration | None = None,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+    ) -> Entry[Any]:
         """Adds to an integer and returns the entry. A missing key starts at 0, and `initial_ttl` applies only if this call creates the key."""
-        return self._run(calls.increment(self._options, key, by, ttl, initial_ttl))
+        condition = wire_condition(if_revision, if_absent, if_present)
+        return self._run(calls.increment(self._options, key, by, ttl, initial_ttl, condition))
 
-    def merge(self, key: str, members: Value, *, ttl: Duration | None = None, if_revision: int | None = None) -> Entry[Any] | None:
+    def merge(
+        self,
+        key: str,
+        members: Value,
+        *,
+        ttl: Duration | None = None,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+    ) -> Entry[Any] | None:
         """Updates fields of a JSON object, and removes those that are set to None. Returns None if the key is missing."""
         body = {"merge": members, **calls.given(ttl=wire_ttl(ttl))}
-        return self._run(calls.patch(self._options, key, body, wire_condition(if_revision, False, False)))
+        return self._run(calls.patch(self._options, key, body, wire_condition(if_revision, if_absent, if_present)))
 
-    def touch(self, key: str, ttl: Duration | None, *, if_revision: int | None = None) -> Entry[Any] | None:
+    def touch(
+        self, key: str, ttl: Duration | None, *, if_revision: int | None = None, if_absent: bool = False, if_present: bool = False
+    ) -> Entry[Any] | None:
         """Sets a key's TTL in seconds, or clears it if `ttl` is None. Returns None if the key is missing."""
-        return self._run(calls.patch(self._options, key, {"ttl": wire_ttl(ttl)}, wire_condition(if_revision, False, False)))
+        condition = wire_condition(if_revision, if_absent, if_present)
+        return self._run(calls.patch(self._options, key, {"ttl": wire_ttl(ttl)}, condition))
 
     def batch(self, items: Iterable[Mapping[str, Any]]) -> Entries:
         """Applies puts, deletes, checks, increments and merges atomically. Returns each item's resulting entry, or None if it has none.
@@ -158,22 +181,30 @@ class KvStore(BaseClient):
         return Lease(self._run, self._options, key, ttl, wait, value)
 
     @overload
-    def cached(self, key: str, compute: Callable[[], Plain], *, ttl: Duration | None = None, wait: Duration = 60) -> Plain: ...
+    def cached(
+        self, key: str, compute: Callable[[], Plain], *, ttl: Duration | None = None, wait: Duration = 60, lease_ttl: Duration = 30
+    ) -> Plain: ...
 
     @overload
-    def cached(self, key: str, compute: Callable[[], Any], *, ttl: Duration | None = None, wait: Duration = 60) -> Any: ...
+    def cached(
+        self, key: str, compute: Callable[[], Any], *, ttl: Duration | None = None, wait: Duration = 60, lease_ttl: Duration = 30
+    ) -> Any: ...
 
-    def cached(self, key: str, compute: Callable[[], Any], *, ttl: Duration | None = None, wait: Duration = 60) -> Any:
+    def cached(
+        self, key: str, compute: Callable[[], Any], *, ttl: Duration | None = None, wait: Duration = 60, lease_ttl: Duration = 30
+    ) -> Any:
         """Returns a key's value. On a miss, one caller computes and stores the value while the others wait for up to `wait` seconds.
 
-        A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict.
+        A miss returns the same as a hit, so a date is returned as a string and a dataclass as a dict. If the computing process dies,
+        another caller takes over after `lease_ttl`.
         """
+        seconds = lease_seconds("lease_ttl", lease_ttl)
         if entry := self.get(key):
             return entry.value
-        found = self._run(entry_or_lease(self._options, key, wait))
+        found = self._run(entry_or_lease(self._options, key, seconds, wait))
         if not isinstance(found, Held):
             return found.value
-        with Lease(self._run, self._options, cache_lease_key(key), DEFAULT_TTL, 0, "held", found):
+        with Lease(self._run, self._options, cache_lease_key(key), seconds, 0, "held", found):
             entry = self.get(key)
             return entry.value if entry else self._run(calls.fill_cache(self._options, key, compute(), ttl))
 

@@ -11,13 +11,15 @@ import ssl
 import sys
 import threading
 import weakref
-from collections.abc import AsyncGenerator, Awaitable
+from collections.abc import AsyncGenerator, Awaitable, Iterable
 from contextlib import closing
 from typing import Any, ClassVar
 
+from .combined_calls import CombinedCalls
 from .combined_gets import CombinedGets
-from .exchange import BASE, check_header
+from .exchange import BASE, Server, check_header
 from .routes import Verify, async_transport_for, context_for, proxy_for, transport_for
+from .send_order import SendOrder
 from .slots import AsyncSlots, Slots
 from .transports import AsyncTransport, Attempt, Response, Route, Transport
 
@@ -42,10 +44,16 @@ class Connections:
             raise TypeError("an SSLContext can't be pickled; set verify= to the path of a PEM file")
         return Connections, (self.base, self._token, self._verify)
 
+    def current_route(self) -> Route:
+        """Returns the route for a new pool. If gevent has patched `ssl` since the client was created, the old context is unusable."""
+        if not isinstance(self.route.context, ssl.SSLContext) and self.route.context is not self._verify:
+            self.route = self.route._replace(context=context_for(self._verify, self.base))
+        return self.route
+
     def pool(self) -> Pool:
         """Returns the pool of this process."""
         process = os.getpid()
-        return self._pools.get(process) or self._pools.setdefault(process, Pool(self.route))
+        return self._pools.get(process) or self._pools.setdefault(process, Pool(self.current_route()))
 
     def async_pool(self) -> Awaitable[AsyncPool]:
         """Returns the pool of this process and the running event loop."""
@@ -93,25 +101,51 @@ class AsyncPool:
     """The connections of one client and event loop. They open again if the client is used after `close`."""
 
     def __init__(self, route: Route) -> None:
-        self.gets = CombinedGets()
         self._route = route
         self._slots = AsyncSlots()
         self._transport: AsyncTransport | None = None
+        # Calls pass two queues in the order in which they were made: one before they take a slot, and one before they are sent.
+        self._order = SendOrder()
+        self._calls = CombinedCalls()
+        self.gets = CombinedGets(self._order)
 
-    async def send(self, attempt: Attempt) -> Response:
-        if attempt.needs_new_connection:
-            transport = self._open()
-            try:
-                return await transport.send(attempt)
-            finally:
-                await transport.close()
+    async def send(self, attempt: Attempt, has_had_turn: bool) -> Response:
+        """Sends an attempt as its own request."""
+        if self._order.is_busy and not has_had_turn:
+            await self._order.wait_for_turn()
         if attempt.bypasses_pool:
-            return await self._shared().send(attempt)
+            return await self._send_after_groups(attempt)
+
         attempt = await self._slots.acquire(attempt)
         try:
-            return await self._shared().send(attempt)
+            return await self._send_after_groups(attempt)
         finally:
             self._slots.release()
+
+    async def send_shared(self, server: Server, attempt: Attempt) -> Response:
+        """Sends an attempt together with the others of this iteration, if there are any."""
+        await self._order.wait_for_turn()
+        attempt = await self._slots.acquire(attempt)
+        try:
+            if self._order.is_busy or self._calls.order.is_busy or self._slots.is_full:
+                return await self._calls.send(self._send_now, server, attempt)
+            return await self._send_now(attempt)
+        finally:
+            self._slots.release()
+
+    async def _send_after_groups(self, attempt: Attempt) -> Response:
+        await self._calls.let_groups_leave()
+        return await self._send_now(attempt)
+
+    async def _send_now(self, attempt: Attempt) -> Response:
+        if not attempt.needs_new_connection:
+            return await self._shared().send(attempt)
+
+        transport = self._open()
+        try:
+            return await transport.send(attempt)
+        finally:
+            await transport.close()
 
     async def close(self) -> None:
         if self._transport:
@@ -153,12 +187,20 @@ class _LoopPools:
                 if other[0] == process and other[1].is_closed():
                     cls._all.pop(other, None)
             cls._all[owner] = cls()
+            _this_thread.watcher.loops.add(owner[1])
             await cls._all[owner]._start
         pools = cls._all[owner]
         return pools._pools.get(weakref.ref(client)) or await pools._add(client)
 
+    @classmethod
+    def forget_stopped(cls, loops: Iterable[asyncio.AbstractEventLoop]) -> None:
+        """Lets the garbage collector close the loops that an ended thread has left open, together with their sockets."""
+        for loop in loops:
+            if not loop.is_running():
+                cls._all.pop((os.getpid(), loop), None)
+
     async def _add(self, client: Connections) -> AsyncPool:
-        pool = self._pools[weakref.ref(client, self._forget)] = AsyncPool(client.route)
+        pool = self._pools[weakref.ref(client, self._forget)] = AsyncPool(client.current_route())
         while self._collected:
             if unused := self._pools.pop(self._collected.pop(), None):
                 await unused.close()
@@ -177,3 +219,19 @@ class _LoopPools:
         finally:
             while self._pools and os.getpid() == process:
                 await self._pools.popitem()[1].close()
+
+
+class _ThreadWatcher:
+    """Only its thread refers to this object, so it is finalized when the thread ends."""
+
+    def __init__(self) -> None:
+        self.loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
+        weakref.finalize(self, _LoopPools.forget_stopped, self.loops).atexit = False
+
+
+class _ThisThread(threading.local):
+    def __init__(self) -> None:
+        self.watcher = _ThreadWatcher()
+
+
+_this_thread = _ThisThread()

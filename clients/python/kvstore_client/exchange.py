@@ -6,6 +6,7 @@ A flow is a generator that yields requests and delays, and receives responses. I
 from __future__ import annotations
 
 import json
+import logging
 import math
 import os
 import random
@@ -34,6 +35,11 @@ SECONDS_MAX = 2_000_000
 #: An urgent request divides its time among this many attempts, unless they would be too short to cross a slow network.
 URGENT_ATTEMPTS = 3
 URGENT_ATTEMPT_SECONDS_MIN = 0.5
+#: A call with a longer body, or for more keys of a range, would hold up the others in a shared request.
+SHARED_BODY_BYTES_MAX = 8 << 10
+SHARED_RANGE_KEYS_MAX = 100
+
+log = logging.getLogger("kvstore_client")
 
 
 @dataclass
@@ -45,6 +51,11 @@ class Server:
     is_reached: bool = False
     #: The time on the monotonic clock before which gets are not combined.
     combines_after: float = -math.inf
+    #: The same for other calls.
+    combines_calls_after: float = -math.inf
+    has_combined_calls: bool = False
+    failed_lists: int = 0
+    has_warned: bool = False
 
 
 @dataclass(frozen=True)
@@ -74,6 +85,8 @@ class Request(NamedTuple):
     is_long_poll: bool = False
     #: A field that tells the server's response, or its first item, from a proxy's own JSON.
     expects: str = "key"
+    #: Whether the request stays out of lists of calls, although its route could be in one.
+    travels_alone: bool = False
 
 
 Answer = Union[Response, NoResponse]
@@ -90,34 +103,81 @@ def json_request(method: str, path: str, body: Mapping[str, Any] | list[Any], **
 
 def send(options: Options, request: Request) -> Flow[Any]:
     """Returns the response, or None for an allowed 404. Retries reuse the idempotency key, so a write is applied only once."""
-    target = target_of(request.path, request.query)
-    url = options.server.base + BASE + target
-    headers = request.headers
-    if request.is_write and request.idempotency != "refused":
-        headers = {"Idempotency-Key": os.urandom(16).hex(), **headers}
+    first = _first_attempt(options, request)
     end = time.monotonic() + options.timeout
     share = max(options.timeout / URGENT_ATTEMPTS, URGENT_ATTEMPT_SECONDS_MIN) if options.is_urgent else math.inf
-    bypasses_pool = options.is_urgent or request.is_long_poll
+    attempt = first._replace(timeout=share) if share < first.timeout else first
+
     is_unknown = False
-    attempt = failures = 0
+    number = failures = 0
     while True:
-        limit = min(max(end - time.monotonic(), 0.001), share, SECONDS_MAX)
-        # If one connection has died silently, the idle ones probably have too.
-        needs_new_connection = options.is_urgent and attempt > 0
-        answer: Answer = yield Attempt(request.method, target, headers, request.body, limit, bypasses_pool, needs_new_connection)
-        read = _unanswered(url, answer) if isinstance(answer, NoResponse) else _read(url, answer, request, options.server)
+        answer: Answer = yield attempt
+        read = interpret(options.server, attempt.target, request, answer)
         if not isinstance(read, KvError):
             return read
+
         # That the last attempt was not applied says nothing of an earlier one.
-        is_unknown = is_unknown or read.outcome == "unknown"
+        is_unknown = is_unknown or read.outcome == "unknown" or (isinstance(answer, Response) and answer.is_repeated)
         read.outcome = ("unknown" if is_unknown else "not_applied") if request.is_write else None
-        pause = backoff(attempt, read, min(share / URGENT_ATTEMPTS, PAUSE_MAX))
+
+        pause = backoff(number, read, min(share / URGENT_ATTEMPTS, PAUSE_MAX))
         failures += read.status != 429
         is_over = not options.retries or failures > options.retries or time.monotonic() + pause >= end
         if is_over or not read.is_retryable or (is_unknown and request.idempotency != "honored"):
             raise read
-        attempt += 1
+
+        if isinstance(answer, NoResponse):
+            _warn_if_unreached(options.server, read)
+        number += 1
         yield pause
+
+        # If one connection has died silently, the idle ones probably have too.
+        limit = min(max(end - time.monotonic(), 0.001), share, SECONDS_MAX)
+        attempt = first._replace(timeout=limit, needs_new_connection=options.is_urgent, kind=None)
+
+
+def _first_attempt(options: Options, request: Request) -> Attempt:
+    headers = request.headers
+    if request.is_write and request.idempotency != "refused":
+        headers = {"Idempotency-Key": os.urandom(16).hex(), **headers}
+
+    # Reads do not wait for the syncs of writes, and a short timeout does not hurry other calls.
+    may_share = not options.is_urgent and _can_share(request)
+    return Attempt(
+        request.method,
+        target_of(request.path, request.query),
+        headers,
+        request.body,
+        timeout=min(max(options.timeout, 0.001), SECONDS_MAX),
+        bypasses_pool=options.is_urgent or request.is_long_poll,
+        needs_new_connection=False,
+        is_urgent=options.is_urgent,
+        kind=(request.is_write, options.timeout) if may_share else None,
+        has_raw_body="raw" in request.query,
+    )
+
+
+def _can_share(request: Request) -> bool:
+    """Returns whether a request is small and safe to repeat, and goes to a route that a list of calls accepts."""
+    if request.travels_alone or request.idempotency != "honored" or not (request.path.startswith("kv/") or request.path == "read/"):
+        return False
+
+    query = request.query
+    is_one_key = query.get("start") and query["start"] == query.get("end")
+    is_long_range = query.get("limit", 0) > SHARED_RANGE_KEYS_MAX and not is_one_key
+    return not is_long_range and len(request.body or b"") <= SHARED_BODY_BYTES_MAX
+
+
+def _warn_if_unreached(server: Server, error: KvError) -> None:
+    if not server.is_reached and not server.has_warned:
+        server.has_warned = True
+        log.warning("kvstore: %s; retrying. Check that the server is running at %s", error, server.base)
+
+
+def interpret(server: Server, target: str, request: Request, answer: Answer) -> Any:
+    """Returns the parsed response, None for an allowed 404, or a `KvError`."""
+    url = server.base + BASE + target
+    return _unanswered(url, answer) if isinstance(answer, NoResponse) else _read(url, answer, request, server)
 
 
 def backoff(attempt: int, error: KvError | None = None, longest: float = PAUSE_MAX) -> float:
@@ -173,7 +233,7 @@ def _is_untrusted(error: NoResponse) -> bool:
 
 def _read(url: str, answer: Response, request: Request, server: Server) -> Any:
     try:
-        said = {} if answer.status == 204 else json.loads(answer.body.decode())
+        said = {} if answer.status == 204 else json.loads(answer.body.decode()) if answer.parsed is None else answer.parsed
     except ValueError:
         said = None
     first = said[0] if isinstance(said, list) and said else said
@@ -210,10 +270,10 @@ def _refused(url: str, answer: Response, said: dict[str, Any], server: Server) -
 
 def _retry_after(headers: Mapping[str, str]) -> float:
     """Returns `Retry-After` in seconds. A date is compared with the server's clock."""
-    text = headers.get("Retry-After", "0")
+    text = headers.get("retry-after", "0")
     try:
         seconds = float(text)
     except ValueError:
-        then, now = parsedate_tz(text), parsedate_tz(headers.get("Date", ""))
+        then, now = parsedate_tz(text), parsedate_tz(headers.get("date", ""))
         seconds = mktime_tz(then) - (mktime_tz(now) if now else time.time()) if then else 0
     return max(seconds, 0) if math.isfinite(seconds) else 0

@@ -22,8 +22,8 @@ from .errors import ConditionFailed, KvError, LeaseLost
 from .exchange import Flow, Options, Run, backoff
 from .helper_keys import fit_key
 from .lease import AsyncLease, Lease
-from .lease_calls import DEFAULT_TTL
-from .values import Duration, Entry, Value, check_count, duration_of, namespace, wire_ttl
+from .lease_calls import lease_seconds
+from .values import Duration, Entry, Value, check_count, duration_of, namespace
 
 FIRST_SCAN_KEYS = 32
 #: A scan has to skip the recently deleted jobs, so a lone worker runs jobs from one scan for this long.
@@ -65,7 +65,7 @@ class _Queue:
         self._prefix = fit_key(namespace(prefix, "queue:", name), JOB_SUFFIX_CHARS) + ":"
         self._attempts = 5 if attempts is None else attempts
         self._first_delay = duration_of("backoff", backoff, 1)
-        self._lease_ttl: int = wire_ttl(duration_of("lease_ttl", lease_ttl, DEFAULT_TTL))
+        self._lease_ttl = lease_seconds("lease_ttl", lease_ttl)
         check_count("attempts", self._attempts)
         check_count("lease_ttl", self._lease_ttl)
         self._patient = replace(options, timeout=self._lease_ttl, retries=math.inf, is_urgent=True)

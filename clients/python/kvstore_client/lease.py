@@ -14,8 +14,8 @@ from types import TracebackType
 from . import calls, lease_calls
 from .errors import ConditionFailed, KvError, LeaseLost
 from .exchange import Flow, Options, Run
-from .lease_calls import DEFAULT_TTL, Held
-from .values import Duration, Value, duration_of, wire_ttl
+from .lease_calls import Held, lease_seconds
+from .values import Duration, Value, duration_of
 
 
 class _Lease:
@@ -29,7 +29,7 @@ class _Lease:
         self.key = key
         self._run = run
         self._options = options
-        self._ttl: int = wire_ttl(duration_of("ttl", ttl, DEFAULT_TTL))
+        self._ttl = lease_seconds("ttl", ttl)
         self._wait = duration_of("wait", wait, 0)
         self._value = value
         self._acquired = acquired

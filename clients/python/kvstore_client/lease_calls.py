@@ -12,9 +12,11 @@ from . import calls
 from .errors import ConditionFailed
 from .exchange import Flow, Options, Request, json_request, send
 from .helper_keys import cache_lease_key
-from .values import Duration, Entry, Value, duration_of
+from .values import Duration, Entry, Value, duration_of, wire_ttl
 
 DEFAULT_TTL = 30
+#: A waiter's pauses double from the first to the longest, so it returns soon after a short computation too.
+FIRST_PAUSE = 0.005
 PAUSE_MAX = 1.0
 
 
@@ -27,21 +29,30 @@ class Held:
     created_at: datetime
 
 
+def lease_seconds(name: str, ttl: Duration | None) -> int:
+    seconds: int = wire_ttl(duration_of(name, ttl, DEFAULT_TTL))
+    return seconds
+
+
 def acquire(options: Options, key: str, value: Value, ttl: int, wait: float) -> Flow[Held]:
     end = time.monotonic() + wait
+    pause = FIRST_PAUSE
     while True:
-        if held := (yield from _acquire_or_pause(options, key, value, ttl, end)):
+        if held := (yield from _acquire_or_pause(options, key, value, ttl, end, pause)):
             return held
+        pause = min(pause * 2, PAUSE_MAX)
 
 
-def entry_or_lease(options: Options, key: str, wait: Duration) -> Flow[Entry[Any] | Held]:
+def entry_or_lease(options: Options, key: str, ttl: int, wait: Duration) -> Flow[Entry[Any] | Held]:
     """Waits until another caller has cached a value, or until this caller may compute it."""
     end = time.monotonic() + duration_of("wait", wait, 60)
+    pause = FIRST_PAUSE
     while True:
-        if held := (yield from _acquire_or_pause(options, cache_lease_key(key), "held", DEFAULT_TTL, end)):
+        if held := (yield from _acquire_or_pause(options, cache_lease_key(key), "held", ttl, end, pause)):
             return held
         if entry := (yield from calls.get(options, key)):
             return entry
+        pause = min(pause * 2, PAUSE_MAX)
 
 
 def renew(options: Options, key: str, ttl: int, held: Held) -> Flow[Held]:
@@ -58,7 +69,7 @@ def release(options: Options, key: str, held: Held) -> Flow[Any]:
     return send(replace(options, is_urgent=True), Request("DELETE", calls.path_of(key), headers={"If-Match": str(held.revision)}))
 
 
-def _acquire_or_pause(options: Options, key: str, value: Value, ttl: int, end: float) -> Flow[Held | None]:
+def _acquire_or_pause(options: Options, key: str, value: Value, ttl: int, end: float, pause: float) -> Flow[Held | None]:
     sent = time.monotonic()
     held = None
     try:
@@ -73,5 +84,5 @@ def _acquire_or_pause(options: Options, key: str, value: Value, ttl: int, end: f
         if left == 0 and held is None:
             yield from calls.explain(options, error, key)
             raise
-    yield min(random.uniform(0, PAUSE_MAX), left)
+    yield min(random.uniform(0, pause), left)
     return None

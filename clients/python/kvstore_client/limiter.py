@@ -49,7 +49,7 @@ class _Limiter:
         prefix = fit_key(f"{self._prefix}:{name_of(visitor)}", len(f":{own + SLICES + 1}")) + ":"
         ttl = math.ceil((SLICES + 2) * self._slice_ms / 1000)
         # Count, then read, later slices too: of two concurrent hits at least one sees the other.
-        counted = yield from calls.increment(self._options, f"{prefix}{own}", 1, None, ttl)
+        counted = yield from calls.increment(self._options, f"{prefix}{own}", 1, None, ttl, {})
         slices = range(own - SLICES, own + 2 + min(max(self._now() - own, 0), SLICES))
         entries = yield from calls.get_many(self._options, [f"{prefix}{number}" for number in slices])
         counts = [0 if entry is None else max(entry.value, 0) for entry in entries]
@@ -57,7 +57,7 @@ class _Limiter:
         excess = sum(counts) - self._limit
         if excess <= 0:
             return Hit(True, -excess, 0)
-        yield from calls.increment(self._options, f"{prefix}{own}", -1, None, ttl)
+        yield from calls.increment(self._options, f"{prefix}{own}", -1, None, ttl, {})
         last = next(number for at, number in enumerate(slices) if sum(counts[: at + 1]) >= excess)
         return Hit(False, 0, max((last + SLICES + 1) * self._slice_ms / 1000 - time.time(), 0.001))
 

@@ -5,13 +5,13 @@ Each library is imported only if it is needed, because an import takes as long a
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import ssl
 from typing import Callable, Union
 from urllib.parse import urlsplit
 from urllib.request import getproxies
 
+from .no_proxy import bypasses_proxy
 from .transports import AsyncTransport, Route, Transport
 
 #: True for the usual authorities, a PEM file or a folder of others, a context, or False for no check.
@@ -44,29 +44,15 @@ def _needs_httpx(route: Route) -> bool:
 
 def proxy_for(base: str) -> str | None:
     """Returns the environment's proxy for this server."""
-    url = urlsplit(base)
-    host = url.hostname or ""
-    if _is_loopback(host):
-        return None
     proxies = getproxies()
-    for entry in proxies.get("no", "").lower().split(","):
-        name = entry.strip().split("://")[-1].lstrip("*.")
-        if entry.strip() == "*" or (name and any(f".{own}".endswith(f".{name}") for own in (host, url.netloc.lower()))):
-            return None
-    proxy = proxies.get(url.scheme) or proxies.get("all")
+    if bypasses_proxy(base, proxies.get("no", "")):
+        return None
+
+    proxy = proxies.get(urlsplit(base).scheme) or proxies.get("all")
     if not proxy:
         return None
     # GNOME writes socks:// for SOCKS 5.
     return proxy.replace("socks://", "socks5://", 1) if "://" in proxy else f"http://{proxy}"
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return f".{host.rstrip('.')}".endswith(".localhost")
-    address = getattr(address, "ipv4_mapped", None) or address
-    return address.is_loopback or address.is_unspecified
 
 
 def context_for(verify: bool | str | ssl.SSLContext, base: str) -> ssl.SSLContext:

@@ -54,6 +54,10 @@ class AsyncSlots:
         self._free = REQUESTS_MAX
         self._waiting: deque[asyncio.Future[bool]] = deque()
 
+    @property
+    def is_full(self) -> bool:
+        return not self._free
+
     async def acquire(self, attempt: Attempt) -> Attempt:
         """Waits for a slot, and returns the attempt with the time that it has left."""
         if self._free:

@@ -6,8 +6,8 @@ A transport opens as many connections as it has concurrent requests, because `co
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterator, Mapping
-from typing import NamedTuple, Protocol
+from collections.abc import Hashable, Iterator, Mapping
+from typing import Any, NamedTuple, Protocol
 
 #: An older idle connection is closed, because a NAT gateway or a load balancer may have dropped it silently.
 IDLE_SECONDS_MAX = 5
@@ -35,12 +35,21 @@ class Attempt(NamedTuple):
     timeout: float
     bypasses_pool: bool
     needs_new_connection: bool
+    #: Whether a lease depends on the attempt.
+    is_urgent: bool = False
+    #: Attempts of the same kind may share a request. One without a kind travels alone.
+    kind: Hashable = None
+    has_raw_body: bool = False
 
 
 class Response(NamedTuple):
     status: int
     headers: Mapping[str, str]
     body: bytes
+    #: The body, if it was parsed as a part of a shared response.
+    parsed: Any = None
+    #: Whether the attempt was sent twice. A failure of one copy then says nothing about the other.
+    is_repeated: bool = False
 
 
 class NoResponse(Exception):

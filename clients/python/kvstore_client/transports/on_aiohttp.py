@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import math
+import socket
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
 import aiohttp
+from aiohttp.abc import AbstractResolver, ResolveResult
 from aiohttp.http import HttpProcessingError
 from yarl import URL
 
@@ -19,6 +22,7 @@ FAILURES = (aiohttp.ClientError, HttpProcessingError, asyncio.TimeoutError, OSEr
 UNSENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.ClientHttpProxyError)
 #: A proxy may add a security policy that exceeds the default limit.
 HEADER_BYTES_MAX = 1 << 16
+LOOKUP_THREADS_MAX = 8
 
 
 class AiohttpTransport:
@@ -27,7 +31,7 @@ class AiohttpTransport:
         # The session's headers cost less than a request's, but aiohttp would send them to a proxy too.
         self._headers = route.headers if route.proxy else {}
         # Without the DNS cache, a retry finds a server that has moved.
-        connector = _Connector(limit=0, ssl=route.context, keepalive_timeout=IDLE_SECONDS_MAX, use_dns_cache=False)
+        connector = _Connector(limit=0, ssl=route.context, keepalive_timeout=IDLE_SECONDS_MAX, use_dns_cache=False, resolver=_Resolver())
         # A load balancer may set a cookie. `unsafe` accepts it from an IP address too.
         cookies = aiohttp.CookieJar(unsafe=True, quote_cookie=False)
         self._session = aiohttp.ClientSession(
@@ -64,6 +68,30 @@ class AiohttpTransport:
 
     async def close(self) -> None:
         await self._session.close()
+
+
+class _Resolver(AbstractResolver):
+    """Looks up names on its own threads. In the loop's default executor, a lease's renewal would wait for the work that it guards."""
+
+    def __init__(self) -> None:
+        # The threads start when they are needed, and end when this object is collected.
+        self._threads = ThreadPoolExecutor(LOOKUP_THREADS_MAX, "kvstore lookup")
+
+    async def resolve(self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET) -> list[ResolveResult]:
+        return await asyncio.get_running_loop().run_in_executor(self._threads, _look_up, host, port, family)
+
+    async def close(self) -> None:
+        self._threads.shutdown(wait=False)
+
+
+def _look_up(host: str, port: int, family: socket.AddressFamily) -> list[ResolveResult]:
+    results = []
+    for found_family, _, protocol, _, address in socket.getaddrinfo(host, port, family, socket.SOCK_STREAM):
+        # A link-local IPv6 address needs the number of its interface.
+        numeric = f"{address[0]}%{address[3]}" if len(address) == 4 and address[3] else str(address[0])
+        flags = socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
+        results.append(ResolveResult(hostname=host, host=numeric, port=int(address[1]), family=found_family, proto=protocol, flags=flags))
+    return results
 
 
 class _Upload(aiohttp.Payload):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from typing import Any
 
 import httpx
@@ -14,6 +16,10 @@ from . import IDLE_SECONDS_MAX, Attempt, NoResponse, Response, Route
 UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.ProxyError, ssl.SSLCertVerificationError)
 #: The cost of each request grows with the number of idle connections.
 IDLE_CONNECTIONS_MAX = 20
+#: httpx gives each address of a host this time in turn, so a dead one must not get the whole timeout.
+CONNECT_SECONDS_MAX = 5
+#: httpx lets the errors of these libraries through. Any other error is the program's own, for example from a signal handler.
+LIBRARIES = ("httpx", "httpcore", "h11", "anyio", "socksio", "idna")
 
 
 class HttpxTransport:
@@ -32,6 +38,7 @@ class HttpxTransport:
 
 class AsyncHttpxTransport:
     def __init__(self, route: Route) -> None:
+        self._route = route
         self._url = route.url
         self._client = httpx.AsyncClient(headers=route.headers, transport=httpx.AsyncHTTPTransport(**_settings(route)))
 
@@ -40,12 +47,28 @@ class AsyncHttpxTransport:
         return self._client.is_closed
 
     async def send(self, attempt: Attempt) -> Response:
+        if attempt.is_urgent:
+            return await self._send_on_own_thread(attempt)
+
         with _failures():
             response = await self._client.request(**_arguments(self._url, attempt))
         return Response(response.status_code, response.headers, response.content)
 
     async def close(self) -> None:
         await self._client.aclose()
+
+    async def _send_on_own_thread(self, attempt: Attempt) -> Response:
+        """httpx looks up names in the loop's default executor, where a lease's renewal would wait for the work that it guards."""
+        thread = ThreadPoolExecutor(1, "kvstore lease")
+        try:
+            return await asyncio.get_running_loop().run_in_executor(thread, _send_once, self._route, attempt)
+        finally:
+            thread.shutdown(wait=False)
+
+
+def _send_once(route: Route, attempt: Attempt) -> Response:
+    with closing(HttpxTransport(route)) as transport:
+        return transport.send(attempt)
 
 
 def _settings(route: Route) -> dict[str, Any]:
@@ -54,13 +77,15 @@ def _settings(route: Route) -> dict[str, Any]:
 
 
 def _arguments(url: str, attempt: Attempt) -> dict[str, Any]:
-    return dict(method=attempt.method, url=url + attempt.target, headers=attempt.headers, content=attempt.body, timeout=attempt.timeout)
+    timeout = httpx.Timeout(attempt.timeout, connect=min(attempt.timeout, CONNECT_SECONDS_MAX))
+    return dict(method=attempt.method, url=url + attempt.target, headers=attempt.headers, content=attempt.body, timeout=timeout)
 
 
 @contextmanager
 def _failures() -> Iterator[None]:
     try:
         yield
-    # httpx lets the errors of its TLS and SOCKS libraries through.
     except Exception as error:
+        if not isinstance(error, (OSError, ValueError)) and type(error).__module__.partition(".")[0] not in LIBRARIES:
+            raise
         raise NoResponse(error, was_sent=not isinstance(error, UNSENT), is_timeout=isinstance(error, httpx.TimeoutException)) from error

@@ -16,7 +16,7 @@ from urllib.request import Request
 
 import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
-from urllib3.exceptions import HTTPError
+from urllib3.exceptions import ConnectTimeoutError, HTTPError
 from urllib3.util import parse_url
 from urllib3.util.ssl_ import is_ipaddress
 
@@ -24,12 +24,15 @@ from . import IDLE_SECONDS_MAX, PIECE_BYTES, Attempt, NoResponse, Response, Rout
 
 FAILURES = (HTTPError, HTTPException, OSError, ValueError)
 NO_RETRIES = urllib3.Retry(False)
+#: The time that each address of a host gets at first to accept a connection.
+FIRST_CONNECT_SECONDS = 0.5
 
 
 class Urllib3Transport:
     def __init__(self, route: Route) -> None:
         url = parse_url(route.url)
-        settings: dict[str, Any] = {"ssl_context": route.context}
+        # For a proxy, urllib3 would otherwise leave Nagle's algorithm on, which delays each body by 40 ms.
+        settings: dict[str, Any] = {"ssl_context": route.context, "socket_options": HTTPConnection.default_socket_options}
         if url.scheme == "https" and not route.context.check_hostname:
             settings["assert_hostname"] = False
         manager = urllib3.PoolManager(**settings) if route.proxy is None else _proxy_manager(route.proxy, settings)
@@ -96,6 +99,30 @@ class _Connection(HTTPConnection):
             super().connect()
         except FAILURES as error:
             raise _failure(error, was_sent=False) from error
+
+    def _new_conn(self) -> socket.socket:
+        timeout: Any = self.timeout
+        try:
+            connected = self._connect_to_any_address(time.monotonic() + timeout)
+        finally:
+            self.timeout = timeout
+        connected.settimeout(timeout)
+        return connected
+
+    def _connect_to_any_address(self, end: float) -> socket.socket:
+        """urllib3 gives each address in turn the whole timeout, so this calls it with a short one that doubles."""
+        limit = FIRST_CONNECT_SECONDS
+        while True:
+            started = time.monotonic()
+            self.timeout = max(min(limit, end - started), 0.001)
+            try:
+                return super()._new_conn()
+            # urllib3 raises this class for every failure, and reports only that of the last address.
+            except ConnectTimeoutError:
+                now = time.monotonic()
+                if now >= end - 0.001 or now - started < limit:
+                    raise
+            limit *= 2
 
 
 class _TlsConnection(_Connection, HTTPSConnection):
