@@ -1,11 +1,30 @@
 /** Runs the calls of `drivers.py` on the JavaScript client. The argument is the path of an entry point. */
 
+import { execFileSync } from "node:child_process";
+import dns from "node:dns";
+import { mkdtempSync, openSync, read, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 
 const { KvStore } = await import(process.argv[2]);
 const clients = new Map();
 const controls = new Map();
 const reply = (message) => console.log(JSON.stringify(message));
+const warnings = [];
+console.warn = (text) => warnings.push(text);
+
+const { lookup } = dns;
+const TWO_ADDRESSES = ["127.0.0.2", "127.0.0.1"].map((address) => ({ address, family: 4 }));
+dns.lookup = (host, options, done) => (host === "two.localhost" ? process.nextTick(done, null, TWO_ADDRESSES) : lookup(host, options, done));
+
+/** Each read of an empty pipe blocks one thread of the pool. */
+function occupyThreads() {
+  const directory = mkdtempSync(`${tmpdir()}/driver-`);
+  execFileSync("mkfifo", [`${directory}/pipe`]);
+  const pipe = openSync(`${directory}/pipe`, "r+");
+  rmSync(directory, { recursive: true });
+  for (let count = 0; count < 8; count++) read(pipe, () => {});
+}
 
 async function perform({ id, client, call, args = [], options = {}, held, cancelable }) {
   const name = JSON.stringify(client);
@@ -23,6 +42,14 @@ async function perform({ id, client, call, args = [], options = {}, held, cancel
   };
   const found = [];
   switch (call) {
+    case "warnings":
+      return warnings;
+    case "block":
+      if (held) reply({ id, working: true });
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, args[0]);
+      return args[1] && kv.redis(args[1]);
+    case "occupyThreads":
+      return occupyThreads();
     case "list":
       for await (const entry of kv.list(options)) found.push(entry);
       return found;

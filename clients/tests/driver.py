@@ -6,8 +6,10 @@ import json
 import logging
 import os
 import re
+import socket
 import sys
 import threading
+import time
 from base64 import b64decode
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar
@@ -19,11 +21,21 @@ IS_ASYNC = sys.argv[1] == "asyncio"
 controls = {}
 output = threading.Lock()
 reported = ContextVar("reported")
+warnings = []
+look_up = socket.getaddrinfo
 
 
 class WorkerErrors(logging.Handler):
     def emit(self, record):
-        reported.get().append(type(record.args[-1]).__name__)
+        if record.levelno == logging.WARNING:
+            warnings.append(record.getMessage())
+        else:
+            reported.get().append(type(record.args[-1]).__name__)
+
+
+def look_up_test_name(host, *args, **options):
+    hosts = ["127.0.0.2", "127.0.0.1"] if host == "two.localhost" else [host]
+    return [address for each in hosts for address in look_up(each, *args, **options)]
 
 
 def reply(**message):
@@ -80,6 +92,17 @@ async def perform(kv, id, call, args=(), options=None, held=False, **_):
             end.set_result("done")
         return asyncio.wrap_future(end) if IS_ASYNC else end.result()
 
+    if call == "warnings":
+        return warnings
+    if call == "block":
+        if held:
+            reply(id=id, working=True)
+        time.sleep(args[0] / 1000)
+        return await finished(kv.redis(args[1])) if args[1:] else None
+    if call == "occupyThreads":
+        for _ in range(64 if IS_ASYNC else 0):
+            asyncio.get_running_loop().run_in_executor(None, threading.Event().wait)
+        return None
     if call == "list":
         return [entry async for entry in each(kv.list(**options))]
     if call == "watch":
@@ -131,15 +154,23 @@ async def answer(message):
         )
 
 
+def start_task(message):
+    task = asyncio.create_task(answer(message))
+    # A task that is canceled before its first step would not reply.
+    controls[message["id"]] = lambda: task.get_loop().call_soon(task.cancel)
+
+
 async def main():
     logging.getLogger("kvstore_client").addHandler(WorkerErrors())
+    socket.getaddrinfo = look_up_test_name
     threads = ThreadPoolExecutor(1300)
-    while line := await asyncio.to_thread(sys.stdin.readline):
+    reader = ThreadPoolExecutor(1)
+    while line := await asyncio.wrap_future(reader.submit(sys.stdin.readline)):
         for message in json.loads(line):
             if "call" not in message:
                 controls[message["id"]]()
             elif IS_ASYNC:
-                controls[message["id"]] = asyncio.create_task(answer(message)).cancel
+                start_task(message)
             else:
                 # With the synchronous client, the coroutine never suspends.
                 threads.submit(answer(message).send, None)

@@ -23,6 +23,8 @@ COMMANDS = {
     "node": ["node", HERE / "driver.mjs", CLIENTS / "js/node.js"],
 }
 DEADLINE = 120
+#: The drivers resolve this name to 127.0.0.2 and then 127.0.0.1.
+TWO_ADDRESSES = "two.localhost"
 
 
 class Call:

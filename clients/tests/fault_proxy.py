@@ -39,7 +39,8 @@ class FaultProxy:
         )
         await self.runner.setup()
         await web.TCPSite(self.runner, "127.0.0.1", 0, backlog=2048).start()
-        self.url = f"http://127.0.0.1:{self.runner.addresses[0][1]}"
+        self.port = self.runner.addresses[0][1]
+        self.url = f"http://127.0.0.1:{self.port}"
 
     async def close(self):
         await self.runner.cleanup()

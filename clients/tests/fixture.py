@@ -64,7 +64,7 @@ class ClientTest(unittest.IsolatedAsyncioTestCase):
             self.assertIn(response.status, (200, 201, 204, 404), await response.text())
             return await response.json() if response.status < 204 else None
 
-    async def reset(self):
+    async def reset_entries(self):
         while entries := (await self.direct("GET", "kv/?keys_only=true&limit=10000"))["results"]:
             await self.direct(
                 "POST",
@@ -76,6 +76,9 @@ class ClientTest(unittest.IsolatedAsyncioTestCase):
             "kv/batch/",
             {"items": [{"key": key, "value": value} for key, value in RULES["entries"].items()]},
         )
+
+    async def reset(self):
+        await self.reset_entries()
         names = {token["name"] for token in (await self.direct("GET", "tokens/"))["tokens"]}
         for name in names - {"old"}:
             await self.direct("DELETE", f"tokens/{name}/")

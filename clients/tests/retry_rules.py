@@ -60,7 +60,7 @@ class Outages:
 
     async def test_a_stalled_write_has_an_unknown_outcome(self):
         self.proxy.after = lambda seen: "stall"
-        self.options = {"timeoutMs": 2000}
+        self.options = {"timeoutMs": 2000, "combineGets": False}
         writes = [
             method for method in RULES["methods"] if "once" in method or method["call"] == "put"
         ]

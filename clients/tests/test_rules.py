@@ -5,19 +5,22 @@ from combining_rules import Combining
 from command_rules import Commands
 from fixture import RULES, ClientTest
 from lease_rules import Leases
+from network_rules import Networks, OwnConnections
+from program_rules import Counting, Programs
 from retry_rules import Outages, Retries
+from sharing_rules import Sharing
 from waiting_rules import Burst, Cancellation, Waiting
 
 
-class Library(Arguments, Retries, Outages, Leases, Waiting):
+class Library(Arguments, Retries, Outages, Leases, Waiting, Networks):
     pass
 
 
-class Threads(Library, ClientTest):
+class Threads(Library, OwnConnections, ClientTest):
     client = "threads"
 
 
-class Asyncio(Library, Cancellation, ClientTest):
+class Asyncio(Library, Cancellation, OwnConnections, ClientTest):
     client = "asyncio"
 
 
@@ -33,11 +36,27 @@ class FetchGets(Combining, ClientTest):
     client = "fetch"
 
 
-class Node(Library, Cancellation, ClientTest):
+class Node(Library, Cancellation, OwnConnections, ClientTest):
     client = "node"
 
 
 class NodeGets(Combining, ClientTest):
+    client = "node"
+
+
+class AsyncioCalls(Sharing, Programs, ClientTest):
+    client = "asyncio"
+
+
+class AsyncioCounting(Counting, ClientTest):
+    client = "asyncio"
+
+
+class NodeCalls(Sharing, Programs, ClientTest):
+    client = "node"
+
+
+class NodeCounting(Counting, ClientTest):
     client = "node"
 
 

@@ -11,7 +11,11 @@ use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
 use super::libraries::{call, client_path, python_environment};
-use crate::support::running::{BINARY, ServerProcess, expect_exit, run};
+use crate::support::{
+    backend::TestDatabase,
+    cluster_nodes::TestCluster,
+    running::{BINARY, ServerProcess, eventually, expect_exit, run},
+};
 
 const TOKEN: &str = "a-token-of-20-letters";
 
@@ -20,13 +24,41 @@ fn check_rules(classes: &[&str], driver_port: Option<u16>) {
     let dir = TempDir::new().expect("a directory");
     let token = [("KVSTORE_TOKEN", TOKEN)];
     let server = ServerProcess::start_with(&dir.path().join("data"), &[], &token);
+    check_rules_on(&server, classes, driver_port);
+    server.stop();
+}
+
+fn check_rules_on(server: &ServerProcess, classes: &[&str], driver_port: Option<u16>) {
     let mut command = Command::new(python_environment().join("bin/python"));
     command.args(["-m", "unittest"]).args(classes.iter().map(|name| format!("test_rules.{name}")));
     command.current_dir(client_path("tests")).env("PYTHONDONTWRITEBYTECODE", "1");
-    command.envs(token).env("KVSTORE", BINARY).env("KVSTORE_TEST_URL", &server.url);
+    command.env("KVSTORE_TOKEN", TOKEN).env("KVSTORE", BINARY).env("KVSTORE_TEST_URL", &server.url);
     command.envs(driver_port.map(|port| ("KVSTORE_TEST_DRIVER_PORT", port.to_string())));
     expect_exit(&run(command, b""), 0);
-    server.stop();
+}
+
+/// Runs `class` on a single node, a follower of a cluster and a PostgreSQL node.
+fn check_rules_on_each_deployment(class: &str) {
+    check_rules(&[class], None);
+
+    let layout = TestCluster::new(3);
+    let nodes = [0, 1, 2].map(|node| {
+        let mut command = layout.command(node, &[0, 1, 2]);
+        command.env("KVSTORE_TOKEN", TOKEN);
+        ServerProcess::start_command(command)
+    });
+    eventually("a node leads", || nodes.iter().any(ServerProcess::is_leader));
+    let follower = nodes.iter().find(|node| !node.is_leader()).expect("a follower");
+    eventually("the follower is ready", || {
+        follower.http_get("/readyz").starts_with("HTTP/1.1 200")
+    });
+    check_rules_on(follower, &[class], None);
+    drop(nodes);
+
+    let database = TestDatabase::create();
+    let mut command = database.serve_command(&[]);
+    command.env("KVSTORE_TOKEN", TOKEN);
+    check_rules_on(&ServerProcess::start_command(command), &[class], None);
 }
 
 #[test]
@@ -62,6 +94,21 @@ fn bursts_succeed_with_the_other_transports() {
 #[test]
 fn combined_gets_are_independent() {
     check_rules(&["AsyncioGets", "FetchGets", "NodeGets"], None);
+}
+
+#[test]
+fn combined_calls_are_independent() {
+    check_rules(&["AsyncioCalls", "NodeCalls"], None);
+}
+
+#[test]
+fn increments_count_once_while_responses_are_lost() {
+    check_rules_on_each_deployment("NodeCounting");
+}
+
+#[test]
+fn increments_count_once_with_the_other_client() {
+    check_rules_on_each_deployment("AsyncioCounting");
 }
 
 #[test]
