@@ -38,9 +38,10 @@ build() {
 
 # Builds an instrumented server, and trains it unless the profile comes from the same binary.
 collect_profile() {
-    # The counters must be relocatable, because they are mapped into their file.
-    build -Cprofile-generate -Cllvm-args=-runtime-counter-relocation -Clink-arg=-Wl,--gc-sections \
-        "-Clinker=$PWD/scripts/link-instrumented.sh"
+    # The server runs no exit handlers, so its counters are mapped into their file. They must then be
+    # relocatable, and values such as the targets of indirect calls cannot be profiled.
+    build -Cprofile-generate -Cllvm-args=-runtime-counter-relocation -Cllvm-args=-disable-vp \
+        -Clink-arg=-Wl,--gc-sections "-Clinker=$PWD/scripts/link-instrumented.sh"
     if [ -e "$profile" ] && cmp -s "$binary" "$training/kvstore"; then
         return
     fi
@@ -60,7 +61,7 @@ if profdata=$(scripts/find-llvm-profdata.sh); then
     training=$(realpath -m "$target/training")
     profile=$training/kvstore.profdata
     collect_profile
-    build "-Cprofile-use=$profile"
+    build "-Cprofile-use=$profile" -Cllvm-args=-disable-vp
 else
     printf '== llvm-profdata is missing, so the server will be slower than a released one. Run: rustup component add llvm-tools\n' >&2
     build
