@@ -100,6 +100,11 @@ export class Transport {
     return answer;
   }
 
+  /** @type {(kind?: string) => boolean} */
+  #waitsForTurn(kind) {
+    return kind !== undefined || Boolean(this.#order?.isBusy);
+  }
+
   /** @type {(error: KvError) => void} */
   #warnIfUnreached(error) {
     if (this.#isReached || this.#hasWarned) return;
@@ -126,13 +131,15 @@ export class Transport {
     const unlisten = onAbort(signal, stop);
 
     try {
-      if (kind || (this.#order?.isBusy && !isList)) await this.#order.turn(isUrgent);
+      if (!isList && this.#waitsForTurn(kind)) await this.#order.turn(isUrgent);
       if (isLate) return { failure: unsent(url) };
 
       timer = startTimer(ms, stop);
       if (!bypassesPool) turn = this.#slots.acquire(performance.now() + ms);
       if (turn?.ready) {
         await turn.ready;
+        // Each response frees its slots in a separate callback, so the calls that get them must meet again.
+        if (this.#waitsForTurn(kind)) await this.#order.turn();
         if (isLate || performance.now() >= turn.end) return { failure: unsent(url) };
       }
       // Earlier calls that share a request leave in the next microtask.

@@ -4,11 +4,13 @@ import asyncio
 import os
 import random
 
+from drivers import DEADLINE
 from fixture import step
 
 SEED = int(os.environ.get("PROPTEST_RNG_SEED", "1"))
 PROGRAMS = 30
 INCREMENTS = 10_000
+WAVE = 50
 CONFLICT = "ConditionFailed"
 
 #: Each call, and its model: a function from a key's value to the next value and the call's result.
@@ -112,8 +114,17 @@ class Counting:
         losses = random.Random(SEED)
         self.proxy.after = lambda seen: "drop" if losses.random() < 0.3 else None
 
-        calls = self.start(*[step("increment", "r/total", 1)] * INCREMENTS)
+        # Each wave finds enough free slots to be one list.
+        calls, pending = [], []
+        while len(calls) < INCREMENTS:
+            calls += self.start(*[step("increment", "r/total", 1)] * WAVE)
+            pending += [call.reply for call in calls[-WAVE:]]
+            while len(pending) > WAVE:
+                first = asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait_for(first, DEADLINE)
+                pending = [reply for reply in pending if not reply.done()]
+
         counts = [(await self.gives(call))["value"] for call in calls]
         self.assertEqual(sorted(counts), list(range(1, INCREMENTS + 1)))
         self.assertEqual((await self.direct("GET", "kv/r/total/"))["value"], INCREMENTS)
-        self.assertGreater(self.proxy.count("POST", "calls/"), 10)
+        self.assertGreaterEqual(self.proxy.count("POST", "calls/"), INCREMENTS // WAVE)
