@@ -8,8 +8,11 @@ import { Buffer } from "node:buffer";
 import { Cancellation } from "./abort.js";
 import { startTimer } from "./backoff.js";
 
-/** With three bytes for each character, a request stays below the 1 MiB that nginx accepts by default. */
-const REQUEST_CHARS_MAX = 256 << 10;
+/**
+ * With several lists in flight, the client works on one while the server works on another. Bodies are small, so a list also stays below the
+ * 1 MiB that nginx accepts by default.
+ */
+const LIST_CALLS_MAX = 25;
 /** How long calls stay separate after an older server or a proxy has refused the route. */
 const REFUSAL_MS = 60_000;
 /** Any other failure with a status counts as a refusal. */
@@ -102,7 +105,6 @@ class CallGroup {
   #route;
   /** @type {GroupedCall[]} */
   #calls = [];
-  #chars = 0;
   #waitingCount = 0;
   /** Ends the shared request when no call needs it. */
   #unneeded = new Cancellation();
@@ -123,7 +125,7 @@ class CallGroup {
 
   /** @returns {boolean} */
   get isOpen() {
-    return this.#chars < REQUEST_CHARS_MAX && !this.#unneeded.aborted;
+    return this.#calls.length < LIST_CALLS_MAX && !this.#unneeded.aborted;
   }
 
   /**
@@ -133,7 +135,6 @@ class CallGroup {
   join(attempt) {
     const call = new GroupedCall(attempt, () => --this.#waitingCount || this.#unneeded.abort());
     this.#calls.push(call);
-    this.#chars += attempt.path.length + (attempt.init.body?.length ?? 0);
     this.#waitingCount++;
 
     this.#separated.then(() => call.sendAlone(this.#mayHaveRun));

@@ -33,7 +33,8 @@ export class CombinedGets {
   }
 
   /**
-   * Returns an entry in the wire format, or null.
+   * Returns an entry in the wire format, or null. If the get must be repeated alone, the result is instead a function that does so. The
+   * caller runs it, so that the request has the caller's asynchronous context.
    * @param {string} key
    * @param {AbortSignal | undefined} signal
    * @param {number} timeoutMs
@@ -71,9 +72,6 @@ class GetGroup {
   #isSeparated = false;
   /** @type {Promise<void> | undefined} */
   #together;
-  #startRepeats = () => {};
-  /** @type {Promise<void>} A callback of this promise runs in the asynchronous context of the get that added it. */
-  #separated = new Promise((resolve) => (this.#startRepeats = resolve));
 
   /**
    * @param {Reader} reader
@@ -101,7 +99,7 @@ class GetGroup {
       /** @type {Get} */
       const get = { key, resolve, reject, isDone: false, unlisten: undefined };
       if (signal) get.unlisten = onAbort(signal, () => this.#finish(get).reject(signal.reason));
-      if (this.#gets.push(get) > 1) this.#separated.then(() => this.#readAlone(get));
+      this.#gets.push(get);
     });
   }
 
@@ -147,8 +145,19 @@ class GetGroup {
     this.#isSeparated = true;
 
     // The group itself runs in the context of its first get.
-    this.#readAlone(this.#gets[0]);
-    this.#startRepeats();
+    const [first, ...others] = this.#gets;
+    this.#readAlone(first);
+    for (const get of others) if (!get.isDone) this.#handBack(get);
+  }
+
+  /** @param {Get} get */
+  #handBack(get) {
+    const answerCaller = get.resolve;
+    const result = new Promise((resolve, reject) => Object.assign(get, { resolve, reject }));
+    answerCaller(() => {
+      this.#readAlone(get);
+      return result;
+    });
   }
 
   /** @param {Get} get */

@@ -61,7 +61,8 @@ export class KvStore {
     options = options === undefined ? {} : check(options, ["default", ...CALL]);
     checkKey(key);
     const { signal, timeoutMs = this.#transport.timeoutMs, retries = this.#transport.retries } = options;
-    const wire = await (this.#gets ? this.#gets.get(key, signal, timeoutMs, retries) : this.#read(key, options));
+    let wire = await (this.#gets ? this.#gets.get(key, signal, timeoutMs, retries) : this.#read(key, options));
+    if (typeof wire === "function") wire = await wire();
     const entry = entryAt(key, wire, this.#transport.asBytes);
     if (!("default" in options)) return entry;
     return entry ? entry.value : options.default;

@@ -114,7 +114,7 @@ class Counting:
         losses = random.Random(SEED)
         self.proxy.after = lambda seen: "drop" if losses.random() < 0.3 else None
 
-        # Each wave finds enough free slots to be one list.
+        # Each wave finds enough free slots to be sent in lists.
         calls, pending = [], []
         while len(calls) < INCREMENTS:
             calls += self.start(*[step("increment", "r/total", 1)] * WAVE)

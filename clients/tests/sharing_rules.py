@@ -186,7 +186,7 @@ class Sharing:
         self.proxy.resume.set()
         for call in calls[2:]:
             await self.gives(call)
-        self.assertGreaterEqual(max(map(len, self.lists_seen())), POOL - 1)
+        self.assertEqual(max(map(len, self.lists_seen())), 25)
 
     async def test_a_blocked_event_loop_does_not_use_up_a_later_calls_time(self):
         self.options = {"timeoutMs": 3000, "retries": 0}

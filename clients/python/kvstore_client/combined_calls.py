@@ -18,8 +18,9 @@ from .group import Group, Member
 from .send_order import SendOrder
 from .transports import Attempt, NoResponse, Response
 
-#: Even in base64, a request stays below the 1 MiB that nginx accepts by default.
-REQUEST_BYTES_MAX = 256 << 10
+#: With several lists in flight, the client works on one while the server works on another. Bodies are small, so a list also stays below
+#: the 1 MiB that nginx accepts by default.
+LIST_CALLS_MAX = 25
 #: How long calls stay separate after an older server or a proxy has refused the route.
 REFUSAL_SECONDS = 60
 #: Any other failure with a status counts as a refusal.
@@ -42,10 +43,10 @@ class CombinedCalls:
     async def send(self, send: Send, server: Server, attempt: Attempt) -> Response:
         group = self._latest.get(attempt.kind)
         if group and group.is_open:
-            member = group.join_with(attempt)
+            member = group.join(attempt)
         else:
             group = self._latest[attempt.kind] = _Calls(self.order, send, server, self._forget)
-            member = group.join_with(attempt)
+            member = group.join(attempt)
             group.send_soon()
 
         response: Response = await group.result_of(member)
@@ -71,18 +72,18 @@ class _Calls(Group[Attempt]):
         self._send_now = send
         self._server = server
         self._on_close = on_close
-        self._bytes = 0
         self._started = 0.0
         #: The failures in the shared response that wait for the result of a repeat.
         self._failures: dict[Member[Attempt], Response] = {}
 
     @property
     def is_open(self) -> bool:
-        return self._bytes < REQUEST_BYTES_MAX and self._callers > 0
+        return len(self.members) < LIST_CALLS_MAX and self._callers > 0
 
-    def join_with(self, attempt: Attempt) -> Member[Attempt]:
-        self._bytes += len(attempt.target) + len(attempt.body or b"")
-        return self.join(attempt)
+    async def _send(self) -> None:
+        # An eager task starts at once, before the other callers of this iteration have joined.
+        await asyncio.sleep(0)
+        await super()._send()
 
     def _close(self) -> None:
         self._started = self._started or time.monotonic()

@@ -45,11 +45,10 @@ class CombinedGets:
         try:
             await asyncio.sleep(0)
         except BaseException:
+            self._close(limits, group)
             group.abandon(first)
             raise
-        finally:
-            if self._open.get(limits) is group:
-                del self._open[limits]
+        self._close(limits, group)
 
         if len(group.members) == 1:
             await self._order.leave_in_order(group)
@@ -57,6 +56,10 @@ class CombinedGets:
 
         group.send_soon()
         return calls.entry_at(options, key, await group.result_of(first))
+
+    def _close(self, limits: tuple[float, float], group: _Gets) -> None:
+        if self._open.get(limits) is group:
+            del self._open[limits]
 
 
 class _Gets(Group[str]):

@@ -77,8 +77,6 @@ class Group(ABC, Generic[Item]):
             self._task.add_done_callback(self._after_request)
 
     async def _send(self) -> None:
-        # An eager task starts at once, before the other callers of this iteration have joined.
-        await asyncio.sleep(0)
         await self._order.leave_in_order(self)
         self._close()
 
