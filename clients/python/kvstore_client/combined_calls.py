@@ -6,6 +6,7 @@ is repeated alone.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import time
 from base64 import b64encode
