@@ -44,7 +44,7 @@ const OPTION_ALLOW_THP: c_int = 43;
     reason = "the mimalloc crate has no safe API for options or for releasing memory"
 )]
 // SAFETY: The signatures match `mimalloc.h`. The functions accept any argument, because mimalloc
-// ignores unknown options.
+// ignores unknown options. An option is one word, which other threads only read.
 unsafe extern "C" {
     safe fn mi_option_set_default(option: c_int, value: c_long);
     safe fn mi_collect(force: bool);
@@ -73,8 +73,6 @@ pub(crate) fn configure() {
 pub(crate) fn start_purging(budget_bytes: u64) -> io::Result<()> {
     let scarce_bytes = budget_bytes / 4 * 3;
     thread::Builder::new().name("memory-purge".into()).spawn(move || purge(scarce_bytes))?;
-
-    set_purge_delay(LONG_PURGE_DELAY);
     Ok(())
 }
 
@@ -83,6 +81,9 @@ fn purge(scarce_bytes: u64) -> ! {
     let mut purged_at = Instant::now();
     loop {
         let is_scarce = resources::resident_bytes().is_none_or(|bytes| bytes > scarce_bytes);
+
+        // During a burst, this thread cannot keep up, so the threads that free memory help.
+        set_purge_delay(if is_scarce { SHORT_PURGE_DELAY } else { LONG_PURGE_DELAY });
         if is_scarce || purged_at.elapsed() >= LONG_PURGE_DELAY {
             mi_collect(true);
             purged_at = Instant::now();
