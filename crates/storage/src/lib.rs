@@ -9,6 +9,7 @@ pub mod background;
 mod backing_store;
 mod backup;
 mod budget;
+mod bulk_order;
 mod clock;
 mod cluster;
 mod cluster_node;
@@ -54,6 +55,7 @@ pub use backup::{
     writer::publish_backup,
 };
 pub use budget::{Budget, Reservation, ReservedRead};
+pub use bulk_order::BulkRank;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use cluster::{ClusterStatus, MemberRole, MemberStatus, MembershipChange};
 pub use cluster_node::ClusterNode;

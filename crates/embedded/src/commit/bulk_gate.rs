@@ -1,7 +1,7 @@
 //! Bounds the bulk work in progress, so that a small write waits for about one large batch at most.
 //! Small writes skip the gate.
 //!
-//! A bulk write takes one permit, in arrival order and weighted by its cost, and keeps it until its
+//! A bulk write takes one permit, in the order of its [`BulkRank`], and keeps it until its
 //! commit has ended. It has its body and its key locks by then. A holder therefore waits only for
 //! reads and for the committer, which rules out a deadlock. Applying a Raft entry needs no permit.
 //!
@@ -11,15 +11,13 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use kvstore_storage::{
-    RejectionReason, StoreError, WriteSize, limits::GROUP_BYTES_MAX, metrics::CommitterMetrics,
+    BulkRank, RejectionReason, StoreError, WriteSize, metrics::CommitterMetrics,
 };
 use kvstore_types::WriteBatch;
 use parking_lot::Mutex;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep, sleep_until, timeout, timeout_at},
-};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::bulk_semaphore::{BulkSemaphore, BulkShare};
 use crate::{engine::write_pressure::WritePressure, limits::BULK_QUEUE_WAITS_MAX};
 
 /// How often a write checks a full buffer, because RocksDB provides no notification.
@@ -36,7 +34,7 @@ pub(crate) struct BulkGate {
 
 /// The permits for one size class.
 struct BulkLane {
-    permits: Arc<Semaphore>,
+    permits: BulkSemaphore,
     last_progress: Mutex<Instant>,
     /// While the write rate is limited, the time at which the earlier writes have been paid for.
     next_start: Mutex<Instant>,
@@ -46,7 +44,7 @@ struct BulkLane {
 /// The right of one bulk write to proceed.
 pub(crate) struct BulkPermit {
     lane: Arc<BulkLane>,
-    _permit: OwnedSemaphorePermit,
+    _share: BulkShare,
     pub(super) size: WriteSize,
     cost: u64,
     bytes: u64,
@@ -59,7 +57,7 @@ pub(crate) struct BulkPermit {
 impl BulkGate {
     pub(crate) fn new(queue_wait: Duration) -> Self {
         let lane = || BulkLane {
-            permits: Arc::new(Semaphore::new(GROUP_BYTES_MAX)),
+            permits: BulkSemaphore::default(),
             last_progress: Mutex::new(Instant::now()),
             next_start: Mutex::new(Instant::now()),
             throttled: metrics::counter!("kvstore_engine_throttled_writes_total"),
@@ -81,9 +79,7 @@ impl BulkGate {
     ) -> Result<Option<Box<BulkPermit>>, StoreError> {
         match WriteSize::of(batch, bytes) {
             WriteSize::Small => Ok(None),
-            size => {
-                Box::pin(self.acquire(size, WriteSize::cost(batch, bytes), bytes)).await.map(Some)
-            }
+            size => Box::pin(self.acquire(size, batch, bytes)).await.map(Some),
         }
     }
 
@@ -97,24 +93,26 @@ impl BulkGate {
     async fn acquire(
         &self,
         size: WriteSize,
-        cost: usize,
+        batch: &WriteBatch,
         bytes: usize,
     ) -> Result<Box<BulkPermit>, StoreError> {
         let lane = if size == WriteSize::Large { &self.large } else { &self.medium };
         let (arrival, _waiting) = (Instant::now(), self.metrics.track_queued());
         let deadline = || self.deadline(arrival, *lane.last_progress.lock());
-        let weight = u32::try_from(cost.min(GROUP_BYTES_MAX)).unwrap_or(u32::MAX);
-        let mut acquiring = pin!(Arc::clone(&lane.permits).acquire_many_owned(weight));
-        let permit = loop {
+
+        let cost = WriteSize::cost(batch, bytes);
+        let mut acquiring = lane.permits.request(BulkRank::new(batch, bytes), cost);
+        let share = loop {
             match timeout_at(deadline(), &mut acquiring).await {
-                Ok(Ok(permit)) => break permit,
+                Ok(Ok(share)) => break share,
                 Err(_) if Instant::now() < deadline() => {}
                 _ => return Err(RejectionReason::WriteQueueTimeout.into()),
             }
         };
+
         Ok(Box::new(BulkPermit {
             lane: Arc::clone(lane),
-            _permit: permit,
+            _share: share,
             size,
             cost: cost as u64,
             bytes: bytes as u64,

@@ -2,6 +2,7 @@
 //! groups against the current state. Each group produces one record in the commit log.
 
 pub(crate) mod bulk_gate;
+mod bulk_semaphore;
 pub(crate) mod committer;
 pub(crate) mod delivery;
 pub(crate) mod evaluate_group;

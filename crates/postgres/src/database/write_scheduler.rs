@@ -5,14 +5,15 @@
 //!
 //! Concurrent groups never share a key. A batch that needs a key of an in-flight group waits for
 //! that group, and later batches that need one of its keys wait behind it. No batch can starve, and
-//! many writes to one key end up in the same group. Large batches start in arrival order. Only the
-//! first of them holds back other batches, because comparing its keys takes a while.
+//! many writes to one key end up in the same group. Large batches start in the order of their
+//! [`BulkRank`]. Only the first of them holds back other batches, because comparing its keys takes a
+//! while.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use foldhash::HashSet;
 use kvstore_storage::{
-    WriteSize,
+    BulkRank, WriteSize,
     limits::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX},
 };
 use kvstore_types::{IdempotencyKey, Key, WriteBatch};
@@ -45,6 +46,7 @@ pub(super) struct RunningGroup {
 struct WaitingWrite<W> {
     write: W,
     weight: usize,
+    rank: BulkRank,
     size: WriteSize,
 }
 
@@ -62,7 +64,8 @@ impl<W: QueuedWrite> WriteScheduler<W> {
     pub(super) fn push(&mut self, write: W) {
         let weight = write.batch().weight();
         let size = WriteSize::of(write.batch(), weight);
-        self.waiting.push_back(WaitingWrite { write, weight, size });
+        let rank = BulkRank::new(write.batch(), weight);
+        self.waiting.push_back(WaitingWrite { write, weight, rank, size });
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -94,13 +97,19 @@ impl<W: QueuedWrite> WriteScheduler<W> {
         }
     }
 
-    /// Removes the writes of one class that can start now from the queue, in arrival order.
+    /// Removes the writes of one class that can start now from the queue.
     fn take(&mut self, size: WriteSize) -> Option<Vec<W>> {
         let is_small = size == WriteSize::Small;
         let limit = if is_small { DATABASE_SMALL_BATCH_GROUPS_MAX } else { self.bulk_groups_max };
         if self.running.iter().filter(|running| **running == size).count() >= limit {
             return None;
         }
+        if !is_small {
+            BulkRank::promote_cheapest(&mut self.waiting, |waiting| {
+                (waiting.size == size).then_some(&mut waiting.rank)
+            });
+        }
+
         let last = self.waiting.iter().rposition(|waiting| waiting.size == size)?;
         let (mut group, mut bytes) = (Vec::new(), 0);
         let (mut skipped, mut skipped_keys) = (VecDeque::new(), KeySet::default());

@@ -89,3 +89,17 @@ fn stream_of_writes_to_a_key_starves_no_other_class() {
         assert!(Arc::ptr_eq(&next.batches[0], &batch), "{other:?} during {stream:?}");
     }
 }
+
+#[test]
+fn large_value_passes_the_backlog_of_a_load() {
+    for value_bytes in [600_000, 4_000_000, 16_000_000] {
+        let mut scheduler = WriteScheduler::new(16);
+        for _ in 0..8 {
+            scheduler.push(write("load", (10_000, 600)));
+        }
+        assert_eq!(first_keys(&start_all(&mut scheduler)), [["load"]]);
+
+        scheduler.push(write("job", (1, value_bytes)));
+        assert_eq!(first_keys(&start_all(&mut scheduler)), [["job"]], "{value_bytes} bytes");
+    }
+}
