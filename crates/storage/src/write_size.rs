@@ -1,12 +1,12 @@
 //! Classifies writes by size, so that every store can keep small writes from waiting for bulk work.
 
-use kvstore_types::{WriteBatch, limits::ITEM_OVERHEAD_BYTES};
+use kvstore_types::{Item, WriteBatch, limits::ITEM_OVERHEAD_BYTES};
 
 use crate::limits::{LARGE_WRITE_COST_MIN, MEDIUM_WRITE_COST_MIN};
 
 /// The size class of a write. Medium and large writes are *bulk* writes. They are separate classes,
 /// so that one value of 100 KB does not wait behind a queue of the largest batches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum WriteSize {
     Small,
@@ -19,7 +19,19 @@ impl WriteSize {
     /// of its average request, because small requests do not become bulk work by sharing a commit.
     #[must_use]
     pub fn of(batch: &WriteBatch, bytes: usize) -> Self {
-        match Self::cost(batch, bytes) / batch.request_count() {
+        Self::of_cost(Self::cost(batch, bytes) / batch.request_count())
+    }
+
+    /// Returns the part of a batch's [cost](Self::cost) that one item causes.
+    #[must_use]
+    pub fn item_cost(item: &Item) -> usize {
+        item.weight() + ITEM_OVERHEAD_BYTES
+    }
+
+    /// Classifies one request.
+    #[must_use]
+    pub const fn of_cost(cost: usize) -> Self {
+        match cost {
             ..MEDIUM_WRITE_COST_MIN => Self::Small,
             MEDIUM_WRITE_COST_MIN..LARGE_WRITE_COST_MIN => Self::Medium,
             _ => Self::Large,
@@ -36,7 +48,7 @@ impl WriteSize {
 
 #[cfg(test)]
 mod tests {
-    use kvstore_types::{Item, Key, Mutation};
+    use kvstore_types::{Key, Mutation};
 
     use super::{WriteSize::*, *};
 

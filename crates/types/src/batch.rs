@@ -95,6 +95,19 @@ pub struct Item {
     pub condition: Option<Condition>,
 }
 
+impl Item {
+    /// Returns this item's part of [`WriteBatch::weight`].
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        let value = match &self.mutation {
+            Mutation::Put { value, .. } | Mutation::Update { value } => value.len(),
+            Mutation::Patch(Patch { edit: Edit::Merge(patch), .. }) => patch.len(),
+            Mutation::Patch(_) | Mutation::Delete | Mutation::Check => 0,
+        };
+        self.key.as_bytes().len() + value + 64
+    }
+}
+
 /// Mutations that are applied atomically. A batch is never empty and contains each key at most
 /// once.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -438,16 +451,6 @@ impl WriteBatch {
     /// overhead per item.
     #[must_use]
     pub fn weight(&self) -> usize {
-        self.items
-            .iter()
-            .map(|item| {
-                let value = match &item.mutation {
-                    Mutation::Put { value, .. } | Mutation::Update { value } => value.len(),
-                    Mutation::Patch(Patch { edit: Edit::Merge(patch), .. }) => patch.len(),
-                    Mutation::Patch(_) | Mutation::Delete | Mutation::Check => 0,
-                };
-                item.key.as_bytes().len() + value + 64
-            })
-            .sum()
+        self.items.iter().map(Item::weight).sum()
     }
 }

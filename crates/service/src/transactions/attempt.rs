@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use super::{
     concurrent_reads::{read_concurrently, read_limited},
     group::{ReadSource, TransactionGroup},
+    grouping::delays_smaller_job,
     job::{ReadRequirement, TransactionJob, run_jobs},
     key_locks::LockRequest,
     next_step::{AttemptOutcome, GroupKind, JobMode},
@@ -75,10 +76,24 @@ impl TransactionGroup {
         self.take_next_steps(None);
         if self.jobs.is_empty() {
             Ok(AttemptOutcome::Committed)
-        } else if changes.needs_own_commit && self.kind != GroupKind::Single {
+        } else if self.must_separate(&changes) {
             Ok(AttemptOutcome::CannotShare)
         } else {
             self.commit(changes).await
+        }
+    }
+
+    fn must_separate(&self, changes: &PendingCommit) -> bool {
+        match self.kind {
+            GroupKind::Single => false,
+            GroupKind::Queued => changes.needs_own_commit,
+            GroupKind::Combined => {
+                changes.needs_own_commit
+                    || changes
+                        .batch
+                        .as_ref()
+                        .is_some_and(|batch| delays_smaller_job(batch, &self.jobs))
+            }
         }
     }
 

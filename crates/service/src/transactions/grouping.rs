@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashMapExt};
+use kvstore_storage::WriteSize;
+use kvstore_types::WriteBatch;
 
 use super::{
     job::TransactionJob,
@@ -52,6 +54,22 @@ pub(super) fn take_combined(jobs: &mut Vec<TransactionJob>) -> Vec<TransactionJo
     };
     let count = jobs.iter().rev().take_while(fits).count().max(1);
     jobs.split_off(jobs.len().saturating_sub(count))
+}
+
+/// Returns whether the batch of a combined group has a larger size class than one of its jobs. That
+/// job would then wait behind bulk writes only because of an unrelated command.
+pub(super) fn delays_smaller_job(batch: &WriteBatch, jobs: &[TransactionJob]) -> bool {
+    let shared_size = WriteSize::of_cost(WriteSize::cost(batch, batch.weight()) / jobs.len());
+    if shared_size == WriteSize::Small {
+        return false;
+    }
+
+    let costs: HashMap<_, _> =
+        batch.items().iter().map(|item| (&item.key, WriteSize::item_cost(item))).collect();
+    jobs.iter().any(|job| {
+        let own_cost = job.keys().filter_map(|key| costs.get(key)).sum();
+        WriteSize::of_cost(own_cost) < shared_size
+    })
 }
 
 fn steps_of(job: &TransactionJob) -> usize {

@@ -31,7 +31,7 @@
 //! | `TooSlow` | A script or a command on a paged collection passed its time limit: 1 ms on an async worker, or 100 ms for a group of several jobs on a thread. | Requeue for a thread. If it was on one, requeue as a single job, where only the 5 s limit of `resp` can fail it. |
 //! | `MissingLocks` | The job used an undeclared key that is locked. | Declare that key, and requeue. |
 //! | `Invalidated` | Another job's writes were dropped from the batch, or the group skipped its read barrier and has nothing to commit. | Retry. |
-//! | `CannotShare` | The group reached a size limit or has a bulk delete, or a combined group needs a thread. | Separate. |
+//! | `CannotShare` | The group reached a size limit or has a bulk delete, or a combined group needs a thread or would turn a small job into a bulk write. | Separate. |
 //! | `Overdue` | The job has waited or retried for 10 s. | Fail, or give up if it has conflicted. |
 //! | `Failed` | The job's own read failed on a thread. | Fail. |
 //! | `GroupFailed` | The group's read or commit failed. | Separate after a full disk, a lack of memory or corruption, unless the group is single. Otherwise fail, but separate the combined jobs that wrote nothing. |
