@@ -10,7 +10,7 @@ use kvstore_embedded::{
     ChangeRetention,
     replication::{EngineReader, EngineWriter, Replica},
 };
-use kvstore_storage::{Budget, DiskShortage, ForwardedRequest, WriteGate};
+use kvstore_storage::{Budget, DiskShortage, ForwardedMerge, ForwardedRequest, WriteGate};
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::{
@@ -74,9 +74,10 @@ pub(crate) struct LocalMember<E: Replica> {
     /// The queue of forwarded requests for each message kind (`service_requests.rs`).
     pub(crate) forward_queues: Mutex<HashMap<u8, mpsc::Sender<ForwardedRequest>>>,
     pub(crate) write_gate: OnceLock<Arc<dyn WriteGate>>,
-    /// The last revoked sequence number of each term and sender. A forwarded write holds the read
-    /// lock from its check until it ends.
-    pub(crate) revoked: tokio::sync::RwLock<HashMap<(u64, u64), u64>>,
+    /// The queue of forwarded batches that need the service tier (`forwarded_batches.rs`).
+    pub(crate) merge_queue: Mutex<Option<mpsc::Sender<ForwardedMerge>>>,
+    /// Set near the end of a shutdown, so that this node's writes are no longer sent or repeated.
+    pub(crate) rejects_writes: AtomicBool,
     /// Held while this node asks the leader to revoke its requests.
     pub(crate) revoking: tokio::sync::Mutex<()>,
     pub(crate) started: Instant,

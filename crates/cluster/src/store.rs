@@ -171,7 +171,8 @@ impl<E: Replica> ClusterStore<E> {
             writer: watch::Sender::new(None),
             forward_queues: Default::default(),
             write_gate: Default::default(),
-            revoked: Default::default(),
+            merge_queue: Default::default(),
+            rejects_writes: Default::default(),
             revoking: Default::default(),
             started: Instant::now(),
             term_started: Instant::now().into(),
@@ -356,6 +357,10 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     async fn probe(&self) -> Result<Duration, StoreError> {
         self.member.reads.probe().await
+    }
+
+    async fn reject_waiting_writes(&self) {
+        self.member.reject_waiting_writes().await;
     }
 
     async fn shutdown(&self) -> Result<(), StoreError> {

@@ -6,7 +6,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::{ForwardTopic, ForwardedRequest, MembershipChange, StoreError, WriteGate};
+use crate::{
+    ForwardTopic, ForwardedMerge, ForwardedRequest, MembershipChange, StoreError, WriteGate,
+};
 
 /// The result of [`Store::cluster`](crate::Store::cluster).
 #[async_trait]
@@ -51,6 +53,9 @@ pub trait ClusterNode: Send + Sync {
     /// Starts receiving the requests that other nodes forward to this one. They are declined before
     /// this call and after the receiver is closed.
     fn forwarded_requests(&self, topic: ForwardTopic) -> mpsc::Receiver<ForwardedRequest>;
+
+    /// Like [`Self::forwarded_requests`], for the other nodes' merges into paged hashes.
+    fn forwarded_merges(&self) -> mpsc::Receiver<ForwardedMerge>;
 
     /// Makes the batches that other cluster nodes forward to this one pass through `gate`.
     fn set_write_gate(&self, gate: Arc<dyn WriteGate>);

@@ -5,8 +5,10 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
-use kvstore_types::{ForwardId, WriteBatch};
+use kvstore_types::{FailedPatch, ForwardId, Outcome, WriteBatch};
 use tokio::sync::oneshot;
+
+use crate::SpaceClass;
 
 /// The kind of a forwarded request, which selects its handler on the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -42,6 +44,18 @@ impl ForwardedRequest {
         let (response, receiver) = oneshot::channel();
         (Self { body, id, response }, receiver)
     }
+}
+
+/// A follower's batch with patches that the store cannot apply, because their keys may be paged
+/// hashes. The leader's service tier computes those under its own locks.
+#[derive(Debug)]
+pub struct ForwardedMerge {
+    /// The batch, whose receipts must be committed with the result.
+    pub batch: WriteBatch,
+    pub class: SpaceClass,
+    pub conflicts: Vec<FailedPatch>,
+    /// See [`ForwardedRequest::response`].
+    pub response: oneshot::Sender<Option<Outcome>>,
 }
 
 /// Delays a batch while transactions on this node use its keys. A steady stream of batches would

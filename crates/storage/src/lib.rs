@@ -62,7 +62,7 @@ pub use cluster_node::ClusterNode;
 pub use compaction::{CompactionError, CompactionProgress, CompactionReporter};
 pub use dir_entries::describe_entries;
 pub use error::{DiskShortage, EngineError, OpenError, StoreError};
-pub use forwarding::{ForwardTopic, ForwardedRequest, WriteGate};
+pub use forwarding::{ForwardTopic, ForwardedMerge, ForwardedRequest, WriteGate};
 pub use hold_time::hold_time;
 pub use maintenance::Maintenance;
 pub use memory_plan::MemoryPlan;

@@ -199,6 +199,10 @@ pub trait Store: Send + Sync + 'static {
     /// Performs a small read through the whole storage layer and returns its latency.
     async fn probe(&self) -> Result<Duration, StoreError>;
 
+    /// Rejects new writes, and those whose commit has not started. A server calls this shortly before
+    /// it closes its connections, so that their clients learn that nothing was applied.
+    async fn reject_waiting_writes(&self) {}
+
     /// Rejects new writes, finishes the accepted ones, and closes the store. It is safe to call
     /// this more than once.
     ///

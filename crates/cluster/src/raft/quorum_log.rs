@@ -4,9 +4,12 @@
 //! Only the leader commits through this log. It commits one record at a time, in the term that was
 //! passed to [`QuorumLog::set_leader_term`].
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -15,7 +18,7 @@ use kvstore_embedded::{
     replication::{AppliedState, CommitLog, CommitRecord, LogStats, NewState},
 };
 use kvstore_storage::EngineError;
-use kvstore_types::{Outcome, WriteBatch};
+use kvstore_types::{ForwardId, Outcome, WriteBatch};
 use openraft::{errors::ClientWriteError, impls::ProgressResponder};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -46,6 +49,8 @@ pub(crate) struct QuorumLog {
     raft: OnceLock<(Raft, Handle)>,
     /// The term in which this node is the leader, if it is the leader.
     term: AtomicU64,
+    /// The last revoked sequence number of each term and sender.
+    revoked: Mutex<HashMap<(u64, u64), u64>>,
     stop: CancellationToken,
 }
 
@@ -62,6 +67,7 @@ impl QuorumLog {
             replica_space: Mutex::default(),
             raft: OnceLock::new(),
             term: AtomicU64::new(0),
+            revoked: Mutex::default(),
             stop: CancellationToken::new(),
         }
     }
@@ -80,6 +86,20 @@ impl QuorumLog {
     /// Returns the term of the current writer. It cannot change while that writer is in use.
     pub(crate) fn leader_term(&self) -> u64 {
         self.term.load(Ordering::Acquire)
+    }
+
+    /// Rejects the sender's requests up to `last` in every group that is evaluated from now on.
+    pub(crate) fn revoke(&self, last: ForwardId) {
+        let mut revoked = self.revoked.lock();
+        revoked.retain(|(term, _), _| *term == last.term);
+
+        let sequence = revoked.entry((last.term, last.sender)).or_default();
+        *sequence = last.sequence.max(*sequence);
+    }
+
+    fn may_commit(&self, id: &ForwardId) -> bool {
+        let last_revoked = self.revoked.lock().get(&(id.term, id.sender)).copied();
+        id.term == self.leader_term() && last_revoked.is_none_or(|last| id.sequence > last)
     }
 
     /// Cancels any wait for a quorum.
@@ -167,6 +187,14 @@ impl CommitLog for QuorumLog {
 
     fn logs_rejections(&self) -> bool {
         true
+    }
+
+    fn check_receipts(&self, batch: &WriteBatch) -> Result<(), EngineError> {
+        if batch.receipts().iter().all(|(id, _)| self.may_commit(id)) {
+            Ok(())
+        } else {
+            Err(EngineError::NotLeader)
+        }
     }
 
     fn add_receipts(&self, record: &mut CommitRecord, batch: &WriteBatch, outcome: &Outcome) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, ClusterNode, CompactionReporter, ForwardTopic,
-    ForwardedRequest, Maintenance, MembershipChange, StoreError, WriteGate,
+    ForwardedMerge, ForwardedRequest, Maintenance, MembershipChange, StoreError, WriteGate,
 };
 use tokio::sync::mpsc;
 
@@ -47,6 +47,10 @@ impl<E: Replica> ClusterNode for ClusterStore<E> {
 
     fn forwarded_requests(&self, topic: ForwardTopic) -> mpsc::Receiver<ForwardedRequest> {
         self.member.open_forward_queue(topic)
+    }
+
+    fn forwarded_merges(&self) -> mpsc::Receiver<ForwardedMerge> {
+        self.member.open_merge_queue()
     }
 
     fn set_write_gate(&self, gate: Arc<dyn WriteGate>) {

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{Reservation, long_work};
-use kvstore_types::{DecodeError, Receipt, encoding::Writer as _};
+use kvstore_types::{DecodeError, encoding::Writer as _};
 use tokio::time::Instant;
 
 use super::{
@@ -40,13 +40,8 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
         };
         match kind {
             WRITE | TIMED_WRITE => {
-                let receipts = Vec::from_iter(id.map(|id| (id, Receipt::Outcome)));
                 let (batch, class) = decode_batch(&body).map_err(malformed_request)?;
-                let batch = batch.with_receipts(receipts);
-                if let Some(wait) = self.write_gate.get().and_then(|gate| gate.wait_for(&batch)) {
-                    wait.await;
-                }
-                let answer = self.write_locally(Arc::new(batch), class).await;
+                let answer = self.write_forwarded(batch, class, id).await;
                 Ok(encode_write_reply(&answer, self.engine.applied().number))
             }
             RESTORE => {

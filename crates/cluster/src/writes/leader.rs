@@ -21,18 +21,10 @@ impl<E: Replica> LocalMember<E> {
         batch: Arc<WriteBatch>,
         class: SpaceClass,
     ) -> WriteReply<Outcome> {
-        self.with_writer(class, |writer| async move {
-            let revoked =
-                if batch.receipts().is_empty() { None } else { Some(self.revoked.read().await) };
-            let is_valid = |id: &ForwardId| {
-                let last = revoked.as_ref().and_then(|revoked| revoked.get(&(id.term, id.sender)));
-                id.term == self.log.leader_term() && Some(&id.sequence) > last
-            };
-            if !batch.receipts().iter().all(|(id, _)| is_valid(id)) {
-                return Err(RejectionReason::NoLeader.into());
-            }
-            writer.write(batch, class, &self.reads).await
-        })
+        self.with_writer(
+            class,
+            |writer| async move { writer.write(batch, class, &self.reads).await },
+        )
         .await
     }
 
@@ -40,12 +32,9 @@ impl<E: Replica> LocalMember<E> {
     /// contain all of their receipts, or `None` if this node is not the leader of their term.
     pub(crate) async fn revoke(&self, last: ForwardId) -> Option<u64> {
         let writer = self.local_writer().filter(|_| self.log.leader_term() == last.term)?;
-        let mut revoked = self.revoked.write().await;
-        revoked.retain(|(term, _), _| *term == last.term);
-        let sequence = revoked.entry((last.term, last.sender)).or_default();
-        *sequence = last.sequence.max(*sequence);
-        drop(revoked);
-        // The committer may still be working on a write whose task ended with its connection.
+        self.log.revoke(last);
+
+        // The committer may still be working on a group that it evaluated before the revocation.
         self.commit_current_time(&writer, &[]).await
     }
 

@@ -1,5 +1,6 @@
 //! The path of a write or a transaction from any node to the leader's log.
 
+mod forwarded_batches;
 mod leader;
 mod service_requests;
 mod submit;

@@ -2,7 +2,11 @@
 //! repeated whenever it is known not to have been applied. If the leader's reply is lost, the log
 //! provides the outcome (`receipts.rs`).
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use kvstore_embedded::replication::{Replica, mutant};
@@ -98,6 +102,19 @@ impl<E: Replica> LocalMember<E> {
         self.submit(request, || self.restore_locally(Arc::clone(&batch))).await
     }
 
+    /// See [`kvstore_storage::Store::reject_waiting_writes`].
+    pub(crate) async fn reject_waiting_writes(&self) {
+        self.rejects_writes.store(true, Ordering::Relaxed);
+        if let Some(writer) = self.local_writer() {
+            writer.committer.reject_waiting();
+        }
+
+        let leader = self.leader.borrow().clone();
+        if let KnownLeader::Remote { id, url, term } = leader {
+            let _ = timeout(self.timing.request(), self.revoke_requests((id, &url, term))).await;
+        }
+    }
+
     /// Repeats a request until it has an outcome. `local` handles it unless another node is the
     /// leader.
     pub(super) async fn submit<T: SubmissionResult, F: Future<Output = WriteReply<T>>>(
@@ -110,6 +127,10 @@ impl<E: Replica> LocalMember<E> {
             if let Some(reason) = self.unavailable_reason() {
                 return Err(uncertain.unwrap_or_else(|| reason.into()));
             }
+            if self.rejects_writes.load(Ordering::Relaxed) {
+                return Err(uncertain.unwrap_or_else(|| RejectionReason::ShuttingDown.into()));
+            }
+
             let leader = self.leader.borrow().clone();
             let reply = match leader {
                 KnownLeader::Remote { id, url, term } => {
@@ -224,25 +245,30 @@ impl<E: Replica> LocalMember<E> {
 
     /// Asks the leader to revoke this node's requests, until the wait is overdue. If only the
     /// connection has failed, no later term will prove that they were not applied.
-    async fn keep_revoking(&self, (id, url, term): (u64, &str, u64)) {
+    async fn keep_revoking(&self, leader: (u64, &str, u64)) {
         let revoke = async {
             // One revocation covers all requests that are waiting.
             let _turn = self.revoking.lock().await;
             loop {
-                let last = self.state.receipts().last_id(term);
-                let body = encoded(|out| put_forward_id(out, last));
-                let reply =
-                    self.peers.call(id, url, ConnectionPurpose::Control, REVOKE, body).await;
-                if let Ok(count) = (&mut &reply.unwrap_or_default()[..]).take_varint() {
-                    self.wait_until_applied(count).await;
-                    self.state.receipts().revoked(last);
-                }
+                self.revoke_requests(leader).await;
                 sleep(RETRY_PAUSE).await;
             }
         };
         tokio::select! {
             () = revoke => {}
             () = self.overdue() => {}
+        }
+    }
+
+    /// Asks the leader once. If it agrees, each request that was sent so far has a known outcome.
+    async fn revoke_requests(&self, (id, url, term): (u64, &str, u64)) {
+        let last = self.state.receipts().last_id(term);
+        let body = encoded(|out| put_forward_id(out, last));
+        let reply = self.peers.call(id, url, ConnectionPurpose::Control, REVOKE, body).await;
+
+        if let Ok(count) = (&mut &reply.unwrap_or_default()[..]).take_varint() {
+            self.wait_until_applied(count).await;
+            self.state.receipts().revoked(last);
         }
     }
 

@@ -29,6 +29,7 @@ use tokio::{
     sync::{oneshot, watch},
     time::timeout,
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
     bulk_gate::BulkPermit,
@@ -48,6 +49,8 @@ pub struct Committer {
     queue_wait: Duration,
     progress: Arc<CommitterProgress>,
     stopping: AtomicBool,
+    /// Wakes the writes that wait outside the queue. `stopping` is cheaper to check.
+    closed: CancellationToken,
     /// The number of batch items submitted to the engine since the last call to `take_written`.
     written: Arc<AtomicUsize>,
     /// The reason why the store has failed, or `None` while it is healthy.
@@ -104,6 +107,7 @@ impl Committer {
             queue_wait,
             progress,
             stopping: AtomicBool::new(false),
+            closed: CancellationToken::new(),
             written,
             failure,
             thread: Mutex::new(Some(thread)),
@@ -226,6 +230,21 @@ impl Committer {
     pub fn close(&self) {
         self.stopping.store(true, Ordering::Release);
         self.queue.close();
+        self.closed.cancel();
+    }
+
+    /// Like [`Self::close`], but also rejects the jobs that are already queued.
+    pub fn reject_waiting(&self) {
+        self.close();
+        while let Some(job) = self.queue.next_if(|_| true) {
+            job.reject(self.rejection());
+        }
+    }
+
+    /// Waits until the committer is closed, and returns the error for a write that it has not received.
+    pub(crate) async fn closed(&self) -> StoreError {
+        self.closed.cancelled().await;
+        self.rejection()
     }
 
     /// Rejects new batches, lets queued batches finish, and stops the thread.

@@ -40,6 +40,11 @@ pub trait CommitLog: Send + Sync {
         false
     }
 
+    /// Fails if a batch contains a forwarded request that may no longer be committed.
+    fn check_receipts(&self, _batch: &WriteBatch) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Adds the receipts of a successful batch to the record of its group. Only a cluster has any.
     fn add_receipts(&self, _record: &mut CommitRecord, _batch: &WriteBatch, _outcome: &Outcome) {}
 

@@ -183,6 +183,10 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.reads.probe().await
     }
 
+    async fn reject_waiting_writes(&self) {
+        self.writer.committer.reject_waiting();
+    }
+
     async fn shutdown(&self) -> Result<(), StoreError> {
         self.engine.stop_waiting();
         self.writer.stop().await?;

@@ -169,20 +169,41 @@ async fn canceled_write_is_freed_during_a_disk_stall() {
     assert_eq!(header.version, 1, "the canceled write should not be applied");
 }
 
+fn batch(name: &str, items: usize, bytes: usize, requests: usize) -> Arc<WriteBatch> {
+    let mutation = Mutation::Put { value: vec![7; bytes].into(), ttl: None };
+    let item = |number| Item {
+        key: Key::new(&format!("{name}/{number}")).expect("a key"),
+        mutation: mutation.clone(),
+        condition: None,
+    };
+    let batch = WriteBatch::new((0..items).map(item).collect(), None).expect("a batch");
+    Arc::new(batch.with_request_count(requests))
+}
+
+/// A node that regains its leadership must not wait for the backlog of its previous term.
+#[tokio::test]
+async fn waiting_bulk_writes_end_when_the_committer_closes() {
+    for (items, bytes) in [(1, 4_000_000), (10_000, 100)] {
+        let harness = StalledStore::new();
+        let disk = harness.disk.lock().await;
+        let first = harness.start_write(&batch("first", items, bytes, 1)).await;
+        let mut waiting = harness.store.write(batch("waiting", items, bytes, 1));
+        assert!(futures_util::poll!(&mut waiting).is_pending());
+
+        harness.store.writer.committer.close();
+        let error = waiting.await.expect_err("a rejection");
+        assert_eq!(error.rejection_reason(), Some(RejectionReason::ShuttingDown));
+
+        drop(disk);
+        first.await.expect("no panic").expect("applied");
+    }
+}
+
 #[tokio::test]
 async fn smaller_write_waits_for_only_one_large_batch() {
-    let batch = |name: &str, items: usize, bytes: usize, requests: usize| {
-        let mutation = Mutation::Put { value: vec![7; bytes].into(), ttl: None };
-        let item = |number| Item {
-            key: Key::new(&format!("{name}/{number}")).expect("a key"),
-            mutation: mutation.clone(),
-            condition: None,
-        };
-        let batch = WriteBatch::new((0..items).map(item).collect(), None).expect("a batch");
-        Arc::new(batch.with_request_count(requests))
-    };
     // The last of the smaller writes combines 16 small requests.
-    let smaller = [(1, 10, 1), (1, 100_000, 1), (16, 20_000, 16)];
+    let smaller =
+        [(1, 10, 1), (1, 100_000, 1), (1, 600_000, 1), (1, 1_500_000, 1), (16, 20_000, 16)];
     for (items, bytes) in [(1, 4_000_000), (16, 200_000), (10_000, 100)] {
         for (small_items, small_bytes, requests) in smaller {
             let harness = StalledStore::new();

@@ -8,8 +8,11 @@ use kvstore_storage::{RejectionReason, SpaceClass, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 
 use crate::{
-    commit::{bulk_gate::BulkGate, committer::Committer},
-    engine::{Engine, WriteAvailability, WriteProposal, write_pressure::WritePressure},
+    commit::{
+        bulk_gate::{BulkGate, BulkPermit},
+        committer::Committer,
+    },
+    engine::{Engine, WriteAvailability, WriteProposal},
     expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock, sweeper},
     store::{reads::EngineReader, watchdog},
     util::stop_signal::StoppableThread,
@@ -56,12 +59,30 @@ impl<E: Engine> EngineWriter<E> {
         reads: &EngineReader<E>,
     ) -> Result<Outcome, StoreError> {
         self.check_writable(class)?;
+
+        // A leader cannot start its next writer while a write still waits in this one.
+        let (proposal, permit) = tokio::select! {
+            biased;
+            prepared = self.prepare(batch, class, reads) => prepared?,
+            error = self.committer.closed() => return Err(error),
+        };
+        self.committer.submit(proposal, permit).await
+    }
+
+    /// Does everything for which the committer must not wait.
+    async fn prepare(
+        &self,
+        batch: Arc<WriteBatch>,
+        class: SpaceClass,
+        reads: &EngineReader<E>,
+    ) -> Result<(WriteProposal, Option<Box<BulkPermit>>), StoreError> {
         // The size of a patch is unknown until the stored value has been read.
         let has_patches = batch.patches().next().is_some();
         let mut permit = None;
         if !has_patches {
             permit = self.bulk_gate.enter(&batch, batch.weight()).await?;
         }
+
         let headers = match &permit {
             Some(permit) => Box::pin(permit.during(reads.prefetch(&batch))).await?,
             None => reads.prefetch(&batch).await?,
@@ -70,14 +91,11 @@ impl<E: Engine> EngineWriter<E> {
         if has_patches {
             permit = self.bulk_gate.enter(&proposal.batch, proposal.weight()).await?;
         }
+
         if let Some(permit) = &permit {
-            let pressure = |bytes| match self.committer.is_stopping() {
-                true => WritePressure::None,
-                false => self.engine.write_pressure(bytes),
-            };
-            Box::pin(permit.throttle(pressure)).await;
+            Box::pin(permit.throttle(|bytes| self.engine.write_pressure(bytes))).await;
         }
-        self.committer.submit(proposal, permit).await
+        Ok((proposal, permit))
     }
 
     pub async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

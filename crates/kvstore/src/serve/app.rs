@@ -313,6 +313,10 @@ async fn stop_after_signal(
         let _ = tokio::time::timeout(drain / 10, redis.clients_gone()).await;
     }
     stop.cancel();
+
+    // The rest of the drain is for the commits in progress, and for the responses.
+    tokio::time::sleep(drain * 3 / 4).await;
+    store.reject_waiting_writes().await;
     std::future::pending().await
 }
 

@@ -369,6 +369,10 @@ impl Store for PostgresStore {
         Ok(latency)
     }
 
+    async fn reject_waiting_writes(&self) {
+        self.queue.reject_waiting();
+    }
+
     async fn shutdown(&self) -> Result<(), StoreError> {
         self.maintenance.iter().for_each(BackgroundTask::stop);
         self.feed.stop();

@@ -22,8 +22,9 @@ use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     task::{Id, JoinHandle, JoinSet},
-    time::{Instant, MissedTickBehavior, interval, timeout},
+    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
     limits::DATABASE_CLOSE_MS_MAX,
@@ -60,6 +61,8 @@ pub(super) struct WriteQueue {
     /// One permit for each batch that may be queued.
     permits: Arc<Semaphore>,
     is_stopping: AtomicBool,
+    /// Makes the callers withdraw their queued batches.
+    rejecting: CancellationToken,
     stop: Mutex<Option<oneshot::Sender<()>>>,
     worker: tokio::sync::Mutex<Option<JoinHandle<()>>>,
     write_max: Duration,
@@ -87,6 +90,7 @@ impl WriteQueue {
             jobs,
             permits: Arc::new(Semaphore::new(QUEUE_BATCHES_MAX)),
             is_stopping: AtomicBool::new(false),
+            rejecting: CancellationToken::new(),
             stop: Mutex::new(Some(stop)),
             worker: tokio::sync::Mutex::new(Some(tokio::spawn(worker.run(stopped)))),
             write_max,
@@ -122,7 +126,13 @@ impl WriteQueue {
         self.jobs.send(pending).map_err(|_| RejectionReason::ShuttingDown)?;
         self.metrics.adjust_queue_len(1.0);
         let withdraw = WithdrawOnDrop { claim, metrics: &self.metrics };
-        wait(receiver, &withdraw.claim, self.queue_wait).await
+        wait(receiver, &withdraw.claim, self.queue_wait, &self.rejecting).await
+    }
+
+    /// Rejects new batches, and those that are still queued.
+    pub(super) fn reject_waiting(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.rejecting.cancel();
     }
 
     pub(super) const fn write_max(&self) -> Duration {
@@ -153,12 +163,18 @@ async fn wait(
     mut receiver: oneshot::Receiver<BatchResult>,
     claim: &WriteClaim,
     queue_wait: Duration,
+    rejecting: &CancellationToken,
 ) -> BatchResult {
-    match timeout(queue_wait, &mut receiver).await {
-        Ok(result) => return result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
-        Err(_) if claim.withdraw() => return Err(RejectionReason::WriteQueueTimeout.into()),
-        Err(_) => {}
+    let reason = tokio::select! {
+        biased;
+        result = &mut receiver => return result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
+        () = sleep(queue_wait) => RejectionReason::WriteQueueTimeout,
+        () = rejecting.cancelled() => RejectionReason::ShuttingDown,
+    };
+    if claim.withdraw() {
+        return Err(reason.into());
     }
+
     match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), receiver).await {
         Ok(result) => result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
         Err(_) => Err(RejectionReason::DatabaseUnavailable

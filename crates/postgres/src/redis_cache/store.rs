@@ -307,6 +307,10 @@ impl Store for CachedStore {
         self.backing_store().probe().await
     }
 
+    async fn reject_waiting_writes(&self) {
+        self.backing_store().reject_waiting_writes().await;
+    }
+
     async fn shutdown(&self) -> Result<(), StoreError> {
         self.tasks.iter().for_each(AbortHandle::abort);
         // Shut down the backing store first, because markers can only be removed and this node can

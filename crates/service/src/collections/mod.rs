@@ -24,6 +24,7 @@ mod documents;
 mod element;
 mod element_chunks;
 mod elements;
+mod forwarded_merges;
 mod group_records;
 mod group_size;
 mod group_tables;

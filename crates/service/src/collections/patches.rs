@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use indexmap::IndexMap;
-use kvstore_storage::RejectionReason;
+use kvstore_storage::{RejectionReason, SpaceClass};
 use kvstore_types::{
     Applied, CollectionKind, Condition, Consistency, Edit, Entry, FailedPatch, Item, Key,
     MediaType, Mutation, Patch, PatchError, Projection, Value, WriteBatch, escape,
@@ -34,35 +34,52 @@ impl Session<'_> {
         &self,
         batch: &Arc<WriteBatch>,
     ) -> Result<BatchWriteOutcome, ServiceError> {
+        let class = self.caller.space_class(batch);
+        let mut outcome = self.write(batch, class).await?;
+        if needs_merge(&outcome) {
+            outcome = Box::pin(self.finish_merges(batch, class, outcome)).await?;
+        }
+
+        if let BatchWriteOutcome::Applied(applied) = &mut outcome
+            && has_hash_head(applied)
+        {
+            Box::pin(self.assemble_patched(batch, applied)).await;
+        }
+        Ok(outcome)
+    }
+}
+
+impl Service {
+    /// Writes a batch again if its `outcome` shows that it may merge into paged hashes.
+    pub(super) async fn finish_merges(
+        &self,
+        batch: &Arc<WriteBatch>,
+        class: SpaceClass,
+        mut outcome: BatchWriteOutcome,
+    ) -> Result<BatchWriteOutcome, ServiceError> {
         let mut deadline = None;
-        loop {
-            let conflicts = match self.write(batch, self.caller.space_class(batch)).await? {
-                BatchWriteOutcome::PatchConflict(conflicts)
-                    if conflicts.iter().all(|item| item.reason == PatchError::NotJson) =>
-                {
-                    conflicts
-                }
-                BatchWriteOutcome::Applied(mut applied) if has_hash_head(&applied) => {
-                    Box::pin(self.assemble_patched(batch, &mut applied)).await;
-                    return Ok(BatchWriteOutcome::Applied(applied));
-                }
-                outcome => return Ok(outcome),
-            };
-            let merge = self.merge_into_hashes(batch, conflicts, deadline.is_some());
-            if let Some(outcome) = Box::pin(merge).await? {
-                return Ok(outcome);
+        while needs_merge(&outcome)
+            && let BatchWriteOutcome::PatchConflict(conflicts) = outcome
+        {
+            let is_retry = deadline.is_some();
+            if let Some(merged) = self.merge_into_hashes(batch, class, conflicts, is_retry).await? {
+                return Ok(merged);
             }
+
             let wait = self.limits().time.lock_wait;
             if Instant::now() > *deadline.get_or_insert_with(|| Instant::now() + wait) {
                 return Err(RejectionReason::Contention.into());
             }
+            outcome = self.write(batch, class).await?;
         }
+        Ok(outcome)
     }
 
     /// Makes one attempt. Returns `None` if an entry has changed and the batch must be repeated.
     async fn merge_into_hashes(
         &self,
         batch: &WriteBatch,
+        class: SpaceClass,
         conflicts: Vec<FailedPatch>,
         is_retry: bool,
     ) -> Result<Option<BatchWriteOutcome>, ServiceError> {
@@ -82,11 +99,12 @@ impl Session<'_> {
                 _ => return Ok(None),
             }
         }
-        let manager = TransactionManager::new(Service::clone(self));
+        let manager = TransactionManager::new(self.clone());
         let keys = || patched().map(|(_, item)| item.key.clone());
         let _locks = manager.lock_keys(keys()).await?;
         let mut _leader_locks = None;
         if is_retry && self.is_follower() {
+            // A follower gets here only if its leader has declined the merge, as older versions do.
             _leader_locks = Some(LeaderLocks::acquire(&self.store, keys().collect()).await);
         }
         for (index, item) in patched() {
@@ -117,7 +135,7 @@ impl Session<'_> {
             item.condition = Some(Condition::Revision(revision));
             values.push((index, document));
         }
-        let claim = self.caller.space_class(batch).into();
+        let claim = class.into();
         Ok(match self.write_ignoring_locks(&Arc::new(with_items(batch, items)?), claim).await? {
             BatchWriteOutcome::Applied(mut applied) => {
                 applied.items.truncate(batch.items().len());
@@ -206,16 +224,24 @@ fn string_fields(patch: &Patch) -> Option<Vec<(Bytes, Option<Bytes>)>> {
     (fields.len() < BATCH_ITEMS_MAX).then(|| fields.into_iter().map(convert).collect())?
 }
 
+/// To a store, the head of a paged hash is a value that is not JSON.
+fn needs_merge(outcome: &BatchWriteOutcome) -> bool {
+    let BatchWriteOutcome::PatchConflict(conflicts) = outcome else { return false };
+    conflicts.iter().all(|item| item.reason == PatchError::NotJson)
+}
+
 fn has_hash_head(applied: &Applied) -> bool {
     let kind = |value: &Value| CollectionKind::of(value.media_type.as_ref());
     applied.values.iter().any(|(_, value)| kind(value) == Some(CollectionKind::Hash))
 }
 
-/// Returns a batch that contains `items` and keeps the idempotency key and request hash of `batch`.
-/// The store therefore treats both batches as the same request.
+/// Returns a batch that contains `items` and keeps the idempotency key, request hash and receipts of
+/// `batch`. The store therefore treats both batches as the same request.
 fn with_items(batch: &WriteBatch, items: Vec<Item>) -> Result<WriteBatch, ServiceError> {
     let (key, hash) = batch.idempotency().cloned().unzip();
+    let receipts = batch.receipts().to_vec();
     let batch = WriteBatch::new(items, key).map_err(|_| ServiceError::unexpected_outcome())?;
+    let batch = batch.with_receipts(receipts);
     Ok(match hash {
         Some(hash) => batch.for_request(hash),
         None => batch,

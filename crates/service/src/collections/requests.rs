@@ -117,7 +117,12 @@ impl Service {
         let respond = |request| self.clone().respond(request);
         let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, respond);
         let collect = async { tokio::join!(self.run_collector(), self.run_name_collector()) };
-        tokio::join!(serve, self.lend_locks(&shutdown), shutdown.run_until_cancelled(collect));
+        tokio::join!(
+            serve,
+            self.serve_merges(&shutdown),
+            self.lend_locks(&shutdown),
+            shutdown.run_until_cancelled(collect)
+        );
     }
 
     /// Runs a request under the key's lock. The caller must have checked the permissions.

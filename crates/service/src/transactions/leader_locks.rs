@@ -1,6 +1,6 @@
 //! Lets a follower hold the leader's locks for a write that it must compute itself, such as a script
-//! with `SCAN` or a merge into a paged hash. With only the follower's locks, such a write would
-//! always conflict on a key that the leader's clients keep busy.
+//! with `SCAN`. With only the follower's locks, such a write would always conflict on a key
+//! that the leader's clients keep busy.
 //!
 //! The follower asks after a conflict, while it holds its own locks. The leader queues the request
 //! like a transaction, and then lets only that follower's batches write the keys. The locks only

@@ -31,7 +31,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let mut space = self.space_budget(group);
-        let admit = |proposal: &_| space.as_mut().map_or(Ok(()), |space| space.admit(proposal));
+        let admit = |proposal: &WriteProposal| {
+            self.log.check_receipts(&proposal.batch)?;
+            space.as_mut().map_or(Ok(()), |space| space.admit(proposal))
+        };
         let GroupEvaluation { outcomes, mut record, decided_at } =
             evaluate_group(self, group, proposed_stamp, admit);
         for (WriteProposal { batch, .. }, outcome) in group.iter().zip(&outcomes) {
