@@ -13,8 +13,8 @@ mod queued_write;
 mod redis_cache;
 
 pub use database::{
-    DatabaseFacts, DatabaseParts, DistributeOutcome, HIDDEN_ROWS_ADVICE, MigrationPolicy,
-    PoolingError, PoolingMode, PostgresConfig,
+    CitusWorker, DatabaseFacts, DatabaseParts, DistributeOutcome, HIDDEN_ROWS_ADVICE,
+    MigrationPolicy, PoolingError, PoolingMode, PostgresConfig, WorkerFacts,
 };
 pub use open::{
     distribute_postgres, examine_postgres, examine_redis, migrate_postgres, open_cached,

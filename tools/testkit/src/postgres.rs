@@ -31,7 +31,10 @@ pub const FAKE_CITUS_CATALOG: &str = "INSERT INTO pg_extension (oid, extname, ex
     pg_namespace WHERE nspname = 'public'; CREATE TABLE pg_dist_partition AS SELECT \
     'kv'::regclass AS logicalrelid, 'h'::\"char\" AS partmethod; CREATE FUNCTION \
     get_shard_id_for_distribution_column(regclass, text) RETURNS bigint LANGUAGE sql AS 'SELECT \
-    hashtext($2)::bigint & 3'; DROP TRIGGER kv_inserted ON kv; DROP TRIGGER kv_updated ON kv";
+    hashtext($2)::bigint & 3'; CREATE FUNCTION run_command_on_workers(text, OUT nodename text, OUT \
+    nodeport int, OUT success bool, OUT result text) LANGUAGE plpgsql AS $$BEGIN nodename := \
+    'worker'; nodeport := 1; success := true; EXECUTE $1 INTO result; END$$; \
+    DROP TRIGGER kv_inserted ON kv; DROP TRIGGER kv_updated ON kv";
 
 /// The startup timeout, including crash recovery.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);

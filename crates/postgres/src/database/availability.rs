@@ -87,3 +87,14 @@ impl DatabaseAvailability {
         }
     }
 }
+
+/// Warns about the first server that is found not to sync.
+pub(super) fn report_fsync_off(server: &str) {
+    static REPORTED: std::sync::Once = std::sync::Once::new();
+    REPORTED.call_once(|| {
+        tracing::warn!(
+            "{server} runs with fsync off, so a crash of its machine can lose acknowledged writes \
+             or all data"
+        );
+    });
+}

@@ -1,5 +1,5 @@
-//! Limits the number of database connections. If the database rejects a connection because of
-//! `max_connections` or a role or database limit, the limit is lowered temporarily, and requests
+//! Limits the number of database connections. If no further connection can be opened, for example
+//! because of `max_connections` or a full pooler, the limit is lowered temporarily, and requests
 //! wait for one of the open connections.
 
 use std::{
@@ -22,6 +22,7 @@ pub(super) type DatabasePermit = OwnedSemaphorePermit;
 pub(super) struct ConnectionLimiter(Arc<LimiterState>);
 
 struct LimiterState {
+    capacity: usize,
     permits: Arc<Semaphore>,
     withheld: Mutex<WithheldPermits>,
 }
@@ -30,12 +31,13 @@ struct LimiterState {
 #[derive(Default)]
 struct WithheldPermits {
     count: usize,
-    since: Option<Instant>,
+    until: Option<Instant>,
 }
 
 impl ConnectionLimiter {
     pub(super) fn new(connections: usize) -> Self {
         Self(Arc::new(LimiterState {
+            capacity: connections,
             permits: Arc::new(Semaphore::new(connections)),
             withheld: Mutex::default(),
         }))
@@ -47,21 +49,27 @@ impl ConnectionLimiter {
         timeout_at(until, Arc::clone(&self.0.permits).acquire_owned()).await.ok()?.ok()
     }
 
-    /// Withholds `permit`, because the database rejected its connection while other connections are
-    /// open.
-    pub(super) fn shrink(&self, permit: DatabasePermit) {
+    /// Lowers the limit toward the number of `open` connections, because the holder of `permit` could
+    /// not open another one. The longer that attempt took, the later the next one is made.
+    pub(super) fn shrink(&self, permit: DatabasePermit, open: usize, attempt_time: Duration) {
         let mut withheld = self.0.withheld.lock();
-        *withheld = WithheldPermits { count: withheld.count + 1, since: Some(Instant::now()) };
+        let excess = self.0.capacity.saturating_sub(withheld.count + open);
+        if excess == 0 {
+            return;
+        }
+
         permit.forget();
+        withheld.count += 1 + self.0.permits.forget_permits(excess - 1);
+
+        let pause = Duration::from_millis(DATABASE_CONNECTION_LIMIT_PAUSE_MS) + attempt_time * 2;
+        withheld.until = Some(Instant::now() + pause);
     }
 
     /// Makes the withheld permits available again after a pause, because the database may accept
     /// more connections by then.
     fn refill(&self) {
         let mut withheld = self.0.withheld.lock();
-        if withheld.since.is_some_and(|since| {
-            since.elapsed() > Duration::from_millis(DATABASE_CONNECTION_LIMIT_PAUSE_MS)
-        }) {
+        if withheld.until.is_some_and(|until| until <= Instant::now()) {
             self.0.permits.add_permits(std::mem::take(&mut *withheld).count);
         }
     }
@@ -73,17 +81,16 @@ mod tests {
 
     #[tokio::test]
     async fn rejected_connection_is_not_retried_immediately() {
-        let limiter = ConnectionLimiter::new(2);
+        let limiter = ConnectionLimiter::new(4);
         let soon = || tokio::time::Instant::now() + Duration::from_millis(10);
         let (open, rejected) =
             (limiter.acquire(soon()).await.unwrap(), limiter.acquire(soon()).await.unwrap());
-        limiter.shrink(rejected);
+        limiter.shrink(rejected, 1, Duration::from_secs(60));
         assert!(limiter.acquire(soon()).await.is_none(), "the only open connection is in use");
         drop(open);
         let _open = limiter.acquire(soon()).await.unwrap();
         assert!(limiter.acquire(soon()).await.is_none());
-        limiter.0.withheld.lock().since = Instant::now()
-            .checked_sub(Duration::from_millis(DATABASE_CONNECTION_LIMIT_PAUSE_MS + 1));
+        limiter.0.withheld.lock().until = Some(Instant::now());
         assert!(
             limiter.acquire(soon()).await.is_some(),
             "the withheld permit should be available again"

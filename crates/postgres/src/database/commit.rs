@@ -16,11 +16,14 @@ use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
 
 use super::{
     connection::{DatabaseConnection, with_response_timeout},
-    error::{AttemptFailure, QueryError, conflict, describe_error, is_broken, is_conflict},
+    error::{
+        AttemptFailure, QueryError, conflict, describe_error, is_broken, is_conflict,
+        is_connection_lost,
+    },
     parameters::{RecordArrays, RowArrays},
     plan::{CommitPlan, DatabaseSnapshot},
     pool::{PooledConnection, roll_back},
-    pooling::{PoolingMode, TransactionKind},
+    pooling::TransactionKind,
     rows::{self, bigint, micros},
     shared::{PostgresState, RevisionSource},
 };
@@ -184,13 +187,12 @@ impl PostgresState {
         let hidden = RowArrays::in_chunks(&hidden, snapshot.latest_arrival);
         let records = RecordArrays::build(&records);
         if let [chunk] = &chunks[..]
-            && (!pooled.is_distributed || rows.len() == 1)
             && hidden.is_empty()
             && records.keys.is_empty()
             && plan.deadline.is_none()
             && !pooled.in_transaction()
             && !self.is_contended()
-            && pooled.pooling == PoolingMode::Session
+            && pooled.has_session_settings()
         {
             return self.write_autocommit(pooled, chunk).await;
         }
@@ -201,9 +203,7 @@ impl PostgresState {
         let in_transaction = pooled.in_transaction();
         // The clock query also identifies the server, which is needed because a pooler may have
         // switched to a different server since the snapshot was read.
-        let needs_clock = plan.deadline.is_some()
-            || pooled.pooling == PoolingMode::Transaction
-            || pooled.is_distributed;
+        let needs_clock = plan.deadline.is_some() || !pooled.has_session_settings();
         pooled.mark_in_transaction();
         let result = with_response_timeout(async {
             let (connection, statements) = (&*pooled, &*pooled.statements);
@@ -290,7 +290,7 @@ impl PostgresState {
             // may mean that a Citus worker committed anyway.
             Ok(Err(error))
                 if error.code().is_some()
-                    && !is_broken(&error)
+                    && !is_connection_lost(&error)
                     && !is_outcome_unknown(&error)
                     && pooled.warnings() == warnings =>
             {
@@ -339,10 +339,16 @@ async fn lock_rows(connection: &DatabaseConnection, keys: &[&str]) -> Result<(),
 /// Rolls back the transaction if only a statement failed, so that the connection can be reused, and
 /// converts the error.
 async fn roll_back_after_error(pooled: PooledConnection, error: QueryError) -> AttemptFailure {
+    let may_spare_some_keys = error.may_spare_some_keys(pooled.is_distributed);
     if error.is_statement_error() && pooled.in_transaction() {
         roll_back(pooled).await;
     }
-    error.into()
+
+    if may_spare_some_keys {
+        AttemptFailure::BatchSpecific(error.into_store_error())
+    } else {
+        error.into()
+    }
 }
 
 /// Commits the transaction. Nothing is retried after this point, unless the database reports a
@@ -380,8 +386,10 @@ fn commit_outcome(
             record_commit_error(&mut pooled, &error);
             Err(unknown(describe_error(&error)))
         }
-        // Dropping the connection closes its socket.
-        Err(_) => Err(unknown("the database did not respond to a commit in time".into())),
+        Err(_) => {
+            pooled.record_timeout();
+            Err(unknown("the database did not respond to a commit in time".into()))
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use tokio_postgres::{
 
 use super::{
     limits::DATABASE_RESPONSE_MS_MAX,
-    pooling::{PoolingMode, TransactionKind},
+    pooling::{BeginStatements, PoolingMode, TransactionKind},
     statements::{SqlQuery, Statements},
 };
 
@@ -27,6 +27,7 @@ pub(super) struct DatabaseConnection {
     pub(super) client: Client,
     pub(super) statements: Arc<Statements>,
     pub(super) pooling: PoolingMode,
+    pub(super) begin: BeginStatements,
     /// Whether the table is sharded, in which case multi-key reads do not share a snapshot.
     pub(super) is_distributed: bool,
     /// Whether the server was a read-only primary when the connection was opened.
@@ -41,7 +42,12 @@ pub(super) struct DatabaseConnection {
 
 impl DatabaseConnection {
     pub(super) async fn begin_transaction(&self, purpose: TransactionKind) -> Result<(), Error> {
-        self.client.batch_execute(self.pooling.begin(purpose)).await
+        self.client.batch_execute(self.begin.get(purpose)).await
+    }
+
+    /// Returns whether a statement has its timeouts and a durable commit even outside a transaction.
+    pub(super) fn has_session_settings(&self) -> bool {
+        self.pooling == PoolingMode::Session && !self.is_distributed
     }
 
     /// Runs a statement that may wait for row locks. If timeouts cannot be set for the session, the
@@ -51,7 +57,7 @@ impl DatabaseConnection {
         &self,
         statement: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        if self.pooling == PoolingMode::Session {
+        if self.has_session_settings() {
             return statement.await;
         }
         self.in_one_transaction(TransactionKind::Write, statement, "COMMIT").await

@@ -13,21 +13,22 @@ use std::{
 
 use deadpool::managed::{self, Metrics, RecycleError, RecycleResult};
 use parking_lot::Mutex;
+use tokio::time::timeout;
 use tokio_postgres::{AsyncMessage, Client, Error, error::Severity, types::Type};
 
 use super::{
-    availability::DatabaseAvailability,
+    availability::{DatabaseAvailability, report_fsync_off},
     cancel::CancelOnDrop,
     config::{MigrationPolicy, PostgresConfig},
     connection::DatabaseConnection,
     distribute::is_distributed,
-    error::{ConnectError, SchemaError, is_conflict},
+    error::{ConnectError, SchemaError},
     feed_switch::has_triggers,
     limits::{
         DATABASE_CONNECTION_SECONDS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX,
         DATABASE_POLICY_RECHECK_MS, DATABASE_START_WAIT_MS_MAX, DATABASE_STATEMENT_MS_MAX,
     },
-    pooling::PoolingMode,
+    pooling::{BeginStatements, PoolingMode},
     qualifier::SchemaQualifier,
     row_security::RowAccess,
     schema,
@@ -84,7 +85,8 @@ impl ConnectionManager {
         };
         let prepared = self.prepare(&client).await;
         cancel_guard.session = None;
-        let PreparedSession { server, is_distributed, statements, notices_hidden_rows } = prepared?;
+        let PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows } =
+            prepared?;
         let generation = self.invalidate_if_new_server(server).unwrap_or(generation);
         self.availability.record_writable(!is_read_only);
         let (pooling, opened_at) = (self.pooling, Instant::now());
@@ -92,6 +94,7 @@ impl ConnectionManager {
             client,
             statements,
             pooling,
+            begin,
             is_distributed,
             is_read_only,
             warnings,
@@ -131,7 +134,13 @@ impl ConnectionManager {
         let notices_hidden_rows =
             is_unrestricted && (self.pooling == PoolingMode::Session || !is_distributed);
         let statements = self.statements(client, notices_hidden_rows).await?;
-        Ok(PreparedSession { server, is_distributed, statements, notices_hidden_rows })
+
+        let mut begin = BeginStatements::new(self.pooling);
+        if is_distributed {
+            let setting = client.query_typed_one("SHOW synchronous_commit", &[]).await?;
+            begin.extend_to_workers(setting.try_get(0)?);
+        }
+        Ok(PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows })
     }
 
     /// Fails if rows are hidden from the role. Returns whether no policy applies to it at all.
@@ -214,7 +223,7 @@ impl ConnectionManager {
         };
         self.time.observe_saved(row.try_get("store_time")?);
         if row.try_get::<_, &str>("fsync")? == "off" {
-            report_fsync_off();
+            report_fsync_off("the database");
         }
         row.try_get("server")
     }
@@ -231,18 +240,9 @@ struct PreparedSession {
     server: i64,
     is_distributed: bool,
     statements: Arc<Statements>,
+    begin: BeginStatements,
     /// Whether statements fail if row-level security starts to apply.
     notices_hidden_rows: bool,
-}
-
-fn report_fsync_off() {
-    static REPORTED: std::sync::Once = std::sync::Once::new();
-    REPORTED.call_once(|| {
-        tracing::warn!(
-            "the database runs with fsync off, so a crash of its machine can lose acknowledged \
-             writes or all data"
-        );
-    });
 }
 
 /// Drives the connection's I/O until the socket or the client is closed.
@@ -265,16 +265,9 @@ impl managed::Manager for ConnectionManager {
     async fn create(&self) -> Result<DatabaseConnection, ConnectError> {
         // Any query may have to open a connection, so its future contains this one. Without the
         // box, every query's future would reserve space for three copies of the `connect` future.
-        let result = Box::pin(self.connect()).await;
-        match &result {
-            Ok(_) => self.availability.record_response(),
-            // A conflict such as a lock timeout does not mean that the database is unreachable.
-            Err(ConnectError::Database(error)) if is_conflict(error) => {}
-            // Other connections may still be open.
-            Err(error) if error.is_too_many_connections() => {}
-            Err(error) => self.availability.record_connect_failure(error),
-        }
-        result
+        let connection = Box::pin(self.connect()).await?;
+        self.availability.record_response();
+        Ok(connection)
     }
 
     async fn recycle(
@@ -294,7 +287,13 @@ impl managed::Manager for ConnectionManager {
             && checked_at.elapsed() > Duration::from_millis(DATABASE_POLICY_RECHECK_MS)
         {
             *checked_at = Instant::now();
-            self.check_row_access(&connection.client, &connection.statements.schema).await?;
+            let check = self.check_row_access(&connection.client, &connection.statements.schema);
+            let Ok(access) = timeout(self.target.connect_timeout_total(), check).await else {
+                connection.task.abort();
+                self.invalidate_all();
+                return Err(RecycleError::message("the database did not respond in time"));
+            };
+            access?;
         }
         Ok(())
     }

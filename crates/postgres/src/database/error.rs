@@ -4,7 +4,10 @@ use std::error::Error as _;
 
 use deadpool::managed::{PoolError, TimeoutType};
 use kvstore_storage::{RejectionReason, StoreError};
-use tokio_postgres::{Error, error::SqlState};
+use tokio_postgres::{
+    Error,
+    error::{Severity, SqlState},
+};
 
 use super::{
     row_security::{HIDDEN_ROWS, HIDDEN_ROWS_ADVICE, is_row_security_error},
@@ -83,12 +86,6 @@ impl ConnectError {
             other => matches!(other, Self::Schema(SchemaError::PermissionDenied(_))),
         }
     }
-
-    /// Returns whether the database has reached its connection limit, either in total or for this
-    /// role.
-    pub(super) fn is_too_many_connections(&self) -> bool {
-        matches!(self, Self::Database(error) if error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS))
-    }
 }
 
 /// Describes an error together with its cause, because the error's own message is often just "db
@@ -122,15 +119,26 @@ fn is_pooler_symptom(code: &SqlState) -> bool {
     [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT].contains(code)
 }
 
+/// Returns whether this node's own session has ended.
 pub(super) fn is_broken(error: &Error) -> bool {
-    match error.code() {
-        Some(code) => is_session_terminated(code),
+    match error.as_db_error() {
+        Some(reported) => match reported.parsed_severity() {
+            Some(severity) => matches!(severity, Severity::Fatal | Severity::Panic),
+            // Only a pooler omits the severity.
+            None => is_session_terminated(reported.code()),
+        },
         // An error without a code means a broken connection if it came from the socket and not from
         // the codec.
         None => {
             error.is_closed() || error.source().is_some_and(|source| source.is::<std::io::Error>())
         }
     }
+}
+
+/// Returns whether this node's session has ended, or one behind it. Citus reports the loss of its
+/// connection to a worker with the same codes, but as an ordinary error.
+pub(super) fn is_connection_lost(error: &Error) -> bool {
+    is_broken(error) || error.code().is_some_and(is_session_terminated)
 }
 
 fn is_session_terminated(code: &SqlState) -> bool {
@@ -143,10 +151,8 @@ fn is_session_terminated(code: &SqlState) -> bool {
 /// Returns whether all pooled connections should be discarded, because their server has become
 /// read-only or is shutting down, or because new connections must check the role's policies.
 pub(super) fn invalidates_pool(error: &Error) -> bool {
-    is_row_security_error(error)
-        || error.code().is_some_and(|code| {
-            [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::ADMIN_SHUTDOWN].contains(code)
-        })
+    let is_shutdown = error.code() == Some(&SqlState::ADMIN_SHUTDOWN) && is_broken(error);
+    is_shutdown || is_read_only(error) || is_row_security_error(error)
 }
 
 /// Returns whether a write was rejected because the transaction is read-only.
@@ -185,7 +191,7 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         RejectionReason::DatabaseReadOnly.into()
     } else if is_conflict(error) {
         RejectionReason::Contention.into()
-    } else if is_session_terminated(code) || is_pooler_symptom(code) || unavailable.contains(code) {
+    } else if is_connection_lost(error) || is_pooler_symptom(code) || unavailable.contains(code) {
         RejectionReason::DatabaseUnavailable.caused_by(describe_error(error))
     } else {
         StoreError::Read(describe_error(error))
@@ -236,12 +242,21 @@ impl QueryError {
     pub(super) fn is_retryable_read(&self) -> bool {
         let is_serialization_failure =
             |error: &Error| error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE);
-        self.is_broken_connection()
-            || matches!(self, Self::Database(error) if is_serialization_failure(error))
+        matches!(self, Self::Database(error) if is_connection_lost(error) || is_serialization_failure(error))
     }
 
-    pub(super) fn is_broken_connection(&self) -> bool {
-        matches!(self, Self::Database(error) if is_broken(error))
+    /// Returns whether the statement may succeed for some of its keys. On a distributed table, any
+    /// error may come from a single worker.
+    pub(super) fn may_spare_some_keys(&self, is_distributed: bool) -> bool {
+        let Self::Database(error) = self else { return false };
+        if is_broken(error) || is_conflict(error) {
+            return false;
+        }
+        is_distributed || matches!(not_applied(error), StoreError::Read(_))
+    }
+
+    pub(super) fn is_connection_lost(&self) -> bool {
+        matches!(self, Self::Database(error) if is_connection_lost(error))
     }
 
     /// Returns whether only the statement failed, so that its connection is still usable.
@@ -271,7 +286,7 @@ pub(super) enum AttemptFailure {
 /// A broken connection is retryable here, because no commit has been sent yet.
 impl From<QueryError> for AttemptFailure {
     fn from(query_error: QueryError) -> Self {
-        let is_retryable = query_error.is_broken_connection() || query_error.is_conflict();
+        let is_retryable = query_error.is_connection_lost() || query_error.is_conflict();
         match query_error {
             QueryError::Store(error) => Self::Final(error),
             query_error if is_retryable => Self::Retryable(query_error.into_store_error()),

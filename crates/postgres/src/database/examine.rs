@@ -8,11 +8,13 @@ use tokio_postgres::{Client, Error};
 
 use super::{
     config::PostgresConfig,
-    error::{ConnectError, SchemaError},
+    distribute::is_distributed,
+    error::{ConnectError, SchemaError, describe_error},
     qualifier::SchemaQualifier,
     row_security::RowAccess,
     schema::{current_version, has_functions, supported_version},
     target::EstablishedConnection,
+    workers::{CitusWorker, examine_workers},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,8 +41,6 @@ pub struct DatabaseFacts {
     /// The encoding of the database, such as `UTF8`.
     pub server_encoding: String,
     pub is_read_only: bool,
-    /// How far the revision sequence is behind the highest revision of any entry.
-    pub revisions_behind: u64,
     /// The `synchronous_commit` setting.
     pub synchronous_commit: String,
     /// The `fsync` setting, which controls whether the server syncs to disk at all.
@@ -65,6 +65,8 @@ pub struct DatabaseFacts {
     pub snapshot_transactions: i64,
     /// The age in seconds of the oldest such transaction that the role may see.
     pub snapshot_seconds: i64,
+    /// The workers of a distributed table, or the reason why they could not be examined.
+    pub workers: Result<Vec<CitusWorker>, String>,
 }
 
 impl DatabaseFacts {
@@ -114,13 +116,12 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
     let row = client.query_typed_one(include_str!("sql/examine.sql"), &[]).await?;
     let received = Instant::now();
     let schema = current_version(client).await.map_err(|error: SchemaError| error.to_string());
-    // This query fails if tables or privileges are missing, which other fields already report.
-    let behind = client.query_typed_one(include_str!("sql/examine_revisions.sql"), &[]).await;
-    let behind = behind
-        .ok()
-        .and_then(|row| row.try_get::<_, Option<i64>>(0).ok().flatten())
-        .unwrap_or_default();
     let snapshot = client.query_typed_one(include_str!("sql/oldest_snapshot.sql"), &[]).await?;
+
+    let has_tables = matches!(schema, Ok(1..));
+    let workers = if has_tables { find_workers(client).await } else { Ok(Vec::new()) };
+    let workers = workers.map_err(|error| describe_error(&error));
+
     Ok(DatabaseFacts {
         server_version: row.try_get("server_version")?,
         server_version_number: row.try_get("server_number")?,
@@ -135,7 +136,6 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
         role_connections_used: row.try_get("role_connections_used")?,
         server_encoding: row.try_get("server_encoding")?,
         is_read_only: row.try_get("is_read_only")?,
-        revisions_behind: behind.unsigned_abs(),
         synchronous_commit: row.try_get("synchronous_commit")?,
         fsync: row.try_get("fsync")?,
         full_page_writes: row.try_get("full_page_writes")?,
@@ -151,5 +151,13 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
         has_functions: has_functions(client).await.unwrap_or(false),
         snapshot_transactions: snapshot.try_get(0)?,
         snapshot_seconds: snapshot.try_get(1)?,
+        workers,
     })
+}
+
+async fn find_workers(client: &Client) -> Result<Vec<CitusWorker>, Error> {
+    if !is_distributed(client, &SchemaQualifier::default()).await? {
+        return Ok(Vec::new());
+    }
+    examine_workers(client).await
 }

@@ -6,8 +6,8 @@ pub(crate) const DATABASE_CONNECT_MS_MAX: u64 = 10_000;
 /// The timeout for connecting to one of several hosts, unless the connection string sets
 /// `connect_timeout`.
 pub(crate) const DATABASE_HOST_MS_MAX: u64 = 5_000;
-/// How long to stop opening connections after the database has rejected one because of its
-/// connection limit.
+/// The shortest time for which no connection is opened after an attempt has failed while others
+/// were open.
 pub(crate) const DATABASE_CONNECTION_LIMIT_PAUSE_MS: u64 = 1_000;
 /// How long a connection to a read-only database is kept after a rejected write. It is then
 /// reopened, because another host may accept writes by then.
@@ -84,6 +84,12 @@ pub(crate) const TOMBSTONE_SECONDS: u64 = 120;
 pub(crate) const RECLAIM_CONNECTIONS_MAX: usize = 2 * DATABASE_GROUPS_MAX;
 /// How many sweep intervals pass between two samples of the database's statistics.
 pub(crate) const STATISTICS_INTERVAL_SWEEPS: u32 = 10;
+/// How many sweep intervals pass between two checks of the Citus workers.
+pub(crate) const WORKER_CHECK_INTERVAL_SWEEPS: u32 = 2;
+/// How long such a check waits for a worker to accept its connection.
+pub(crate) const WORKER_CONNECT_MS_MAX: u64 = 2_000;
+/// The timeout for the whole check.
+pub(crate) const WORKER_CHECK_MS_MAX: u64 = 5_000;
 /// The maximum number of recently expired entries that one statement confirms as unchanged.
 pub(crate) const CONFIRMATIONS_MAX: usize = 1_000;
 /// How often a node with waiting watchers polls the change log.

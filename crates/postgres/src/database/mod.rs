@@ -146,6 +146,7 @@ mod time;
 mod tls;
 mod upsert;
 mod visibility;
+mod workers;
 mod write_group;
 mod write_queue;
 mod write_scheduler;
@@ -156,6 +157,7 @@ pub use self::{
     examine::DatabaseFacts,
     pooling::{PoolingError, PoolingMode},
     row_security::HIDDEN_ROWS_ADVICE,
+    workers::{CitusWorker, WorkerFacts},
 };
 pub(crate) use self::{
     distribute::distribute, examine::examine, feed_switch::switch_feed, schema::migrate,

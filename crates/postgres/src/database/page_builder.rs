@@ -212,7 +212,9 @@ impl PageBuilder {
                     (false, _) => Ok(Vec::new()),
                     (true, false) => pooled.query(&pooled.statements.page_values, &[&names]).await,
                     (true, true) => {
-                        pooled.query(&pooled.statements.page_values_at, &[&names, &revisions]).await
+                        pooled
+                            .query(&pooled.statements.page_values_in_shards, &[&names, &revisions])
+                            .await
                     }
                 }
             };

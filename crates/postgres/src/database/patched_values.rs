@@ -46,9 +46,10 @@ impl PostgresState {
         let names: Vec<_> = entries.keys().map(|key| key.as_str()).collect();
         let revisions: Vec<_> =
             entries.values().map(|(entry, _)| bigint(entry.header.revision.0)).collect();
-        let result = with_response_timeout(
-            pooled.query(&pooled.statements.page_values_at, &[&names, &revisions]),
-        )
+        let result = with_response_timeout(pooled.query(
+            pooled.statements.values_at_revisions(pooled.is_distributed),
+            &[&names, &revisions],
+        ))
         .await;
         let rows = pooled.check_result(result)?;
         let mut values = HashMap::with_capacity(rows.len());

@@ -10,7 +10,7 @@ use deadpool::{
     managed::{self, Object, QueueMode},
 };
 use kvstore_storage::{StoreError, TimeLimits};
-use tokio::time::error::Elapsed;
+use tokio::time::{Instant, error::Elapsed};
 use tokio_postgres::Error;
 
 use super::{
@@ -21,8 +21,8 @@ use super::{
     connection::{DatabaseConnection, with_response_timeout},
     connection_manager::ConnectionManager,
     error::{
-        ConnectError, QueryError, invalidates_pool, is_broken, is_read_only, pool_error,
-        response_timeout_error,
+        ConnectError, QueryError, invalidates_pool, is_broken, is_conflict, is_read_only,
+        pool_error, response_timeout_error,
     },
     limits::{DATABASE_READ_ONLY_RECHECK_MS, DATABASE_UNUSED_SECONDS_MAX},
     pooling::PoolingMode,
@@ -53,7 +53,6 @@ impl ConnectionPool {
             .runtime(Runtime::Tokio1)
             .wait_timeout(Some(time_limits.queue_wait))
             .create_timeout(Some(connect))
-            .recycle_timeout(Some(connect))
             .build();
         let connections = built.map_err(|error| error.to_string())?;
         Ok(Self { connections, limiter: ConnectionLimiter::new(connections_max), time_limits })
@@ -63,48 +62,65 @@ impl ConnectionPool {
         self.try_get().await.map_err(pool_error)
     }
 
-    /// Like [`Self::get`], but returns the original error. If the database accepts no more
-    /// connections, this waits for one that is already open.
+    /// Like [`Self::get`], but returns the original error. If no further connection can be opened,
+    /// this waits for one that is already open. Poolers report their limits with various errors, or
+    /// by not responding, so the cause does not matter.
     pub(super) async fn try_get(
         &self,
     ) -> Result<PooledConnection, managed::PoolError<ConnectError>> {
-        let until = tokio::time::Instant::now() + self.time_limits.queue_wait;
+        let until = Instant::now() + self.time_limits.queue_wait;
+        let mut permit = self.wait_for_permit(until).await?;
+        let mut retries_until = None;
         loop {
-            let permit = self
-                .limiter
-                .acquire(until)
-                .await
-                .ok_or(managed::PoolError::Timeout(managed::TimeoutType::Wait))?;
-            match self.connections.get().await {
-                Ok(object) => {
-                    return Ok(PooledConnection {
-                        object: Some(object),
-                        must_close: false,
-                        is_committing: false,
-                        pool: self.clone(),
-                        _permit: permit,
-                    });
-                }
-                Err(managed::PoolError::Backend(error))
-                    if error.is_too_many_connections() && self.connections.status().size > 0 =>
-                {
-                    tracing::debug!(%error, "the connection limit was reached, so the request \
-                        waits for an open connection");
-                    self.limiter.shrink(permit);
-                }
-                Err(error) => {
-                    match &error {
-                        managed::PoolError::Timeout(managed::TimeoutType::Create) => self
-                            .availability()
-                            .record_connect_failure(&"the connection attempt timed out"),
-                        managed::PoolError::Backend(error) if error.is_too_many_connections() => {
-                            self.availability().record_connect_failure(error)
-                        }
-                        _ => {}
-                    }
-                    return Err(error);
-                }
+            let started = Instant::now();
+            let error = match self.connections.get().await {
+                Ok(object) => return Ok(self.lend(object, permit)),
+                Err(error) => error,
+            };
+
+            let open = self.connections.status().size;
+            let until = *retries_until.get_or_insert(Instant::now() + self.time_limits.queue_wait);
+            let is_schema_error =
+                matches!(error, managed::PoolError::Backend(ConnectError::Schema(_)));
+            if open == 0 || is_schema_error || Instant::now() > until {
+                self.record_connect_failure(&error);
+                return Err(error);
             }
+
+            tracing::debug!(%error, "cannot open a connection, so the request waits for an open one");
+            self.limiter.shrink(permit, open, started.elapsed());
+            permit = self.wait_for_permit(until).await?;
+        }
+    }
+
+    async fn wait_for_permit(
+        &self,
+        until: Instant,
+    ) -> Result<DatabasePermit, managed::PoolError<ConnectError>> {
+        let permit = self.limiter.acquire(until).await;
+        permit.ok_or(managed::PoolError::Timeout(managed::TimeoutType::Wait))
+    }
+
+    fn lend(&self, object: Object<ConnectionManager>, permit: DatabasePermit) -> PooledConnection {
+        PooledConnection {
+            object: Some(object),
+            must_close: false,
+            is_committing: false,
+            pool: self.clone(),
+            _permit: permit,
+        }
+    }
+
+    fn record_connect_failure(&self, error: &managed::PoolError<ConnectError>) {
+        let availability = self.availability();
+        match error {
+            // A conflict such as a lock timeout does not mean that the database is unreachable.
+            managed::PoolError::Backend(ConnectError::Database(error)) if is_conflict(error) => {}
+            managed::PoolError::Backend(error) => availability.record_connect_failure(error),
+            managed::PoolError::Timeout(managed::TimeoutType::Create) => {
+                availability.record_connect_failure(&"the connection attempt timed out");
+            }
+            _ => {}
         }
     }
 
@@ -197,12 +213,17 @@ impl PooledConnection {
                 Err(QueryError::Database(error))
             }
             Err(_) => {
-                // Close the connection, so that no other request queues behind the stalled
-                // statement.
-                self.must_close = true;
+                self.record_timeout();
                 Err(QueryError::Store(response_timeout_error()))
             }
         }
+    }
+
+    /// Closes this connection and all others. If their server has failed silently, each of them would
+    /// otherwise cost another timeout.
+    pub(super) fn record_timeout(&mut self) {
+        self.must_close = true;
+        self.pool.connections.manager().invalidate_all();
     }
 
     /// Checks whether an error means that this connection, or every connection, must be closed.
@@ -262,9 +283,13 @@ pub(super) async fn roll_back(mut pooled: PooledConnection) {
 }
 
 /// Runs a statement on a connection from the pool, and retries once after a broken connection or a
-/// serialization failure. The statement must be safe to run twice.
+/// serialization failure. The statement must be safe to run twice. A third argument replaces the
+/// conversion of the `QueryError` into a `StoreError`.
 macro_rules! retried {
-    ($shared:expr, $pooled:ident => $query:expr) => {{
+    ($shared:expr, $pooled:ident => $query:expr) => {
+        retried!($shared, $pooled => $query, $crate::database::error::QueryError::into_store_error)
+    };
+    ($shared:expr, $pooled:ident => $query:expr, $convert:expr) => {{
         let mut is_second = false;
         loop {
             let mut $pooled = $shared.pool.get().await?;
@@ -276,7 +301,7 @@ macro_rules! retried {
             match $pooled.check_result(response) {
                 Ok(response) => break Ok(response),
                 Err(fault) if !is_second && fault.is_retryable_read() => is_second = true,
-                Err(fault) => break Err(fault.into_store_error()),
+                Err(fault) => break Err($convert(fault)),
             }
         }
     }};

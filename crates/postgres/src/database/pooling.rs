@@ -15,7 +15,7 @@
 //! does, requests succeed, but the node's session settings leak to other clients. PgBouncer can
 //! track prepared statements since version 1.21, and does so by default since 1.24.
 
-use std::{fmt, str::FromStr, sync::LazyLock};
+use std::{fmt, str::FromStr};
 
 use super::limits::{
     DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_STATEMENT_MS_MAX,
@@ -71,35 +71,66 @@ pub(super) enum TransactionKind {
     Write,
 }
 
-impl PoolingMode {
-    /// Returns the statements that begin a transaction, as a single message. With transaction
-    /// pooling, they also set the timeouts.
-    pub(super) fn begin(self, kind: TransactionKind) -> &'static str {
-        static BEGIN_WITH_TIMEOUTS: LazyLock<[String; 2]> = LazyLock::new(|| {
-            let limits = format!(
-                "SET LOCAL statement_timeout = {DATABASE_STATEMENT_MS_MAX}; SET LOCAL \
-                 lock_timeout = {DATABASE_LOCK_MS_MAX}; SET LOCAL \
-                 idle_in_transaction_session_timeout = {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}"
-            );
-            // Only write transactions run this SELECT, because a SELECT, unlike a SET, would make a
-            // REPEATABLE READ transaction take its snapshot at this point.
-            let enable_synchronous_commit = "SELECT set_config('synchronous_commit', 'on', true) \
-                WHERE current_setting('synchronous_commit') = 'off'";
-            let enable_warnings = "SET LOCAL client_min_messages = warning";
-            [
-                format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {limits}"),
-                format!(
-                    "BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {enable_warnings}; \
-                     {enable_synchronous_commit}"
-                ),
-            ]
-        });
-        let [snapshot, write] = &*BEGIN_WITH_TIMEOUTS;
-        match (self, kind) {
-            (Self::Session, TransactionKind::Snapshot) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
-            (Self::Session, TransactionKind::Write) => "BEGIN",
-            (Self::Transaction, TransactionKind::Snapshot) => snapshot,
-            (Self::Transaction, TransactionKind::Write) => write,
+/// The statements that begin each kind of transaction on one connection, each as a single message.
+pub(super) struct BeginStatements {
+    snapshot: String,
+    write: String,
+}
+
+impl BeginStatements {
+    /// With transaction pooling, the statements also apply the settings that a session would have.
+    pub(super) fn new(pooling: PoolingMode) -> Self {
+        let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ";
+        if pooling == PoolingMode::Session {
+            return Self { snapshot: snapshot.into(), write: "BEGIN".into() };
+        }
+
+        let limits = format!(
+            "{}; SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}",
+            set_statement_limits()
+        );
+        // Only write transactions run this SELECT, because a SELECT, unlike a SET, would make a
+        // REPEATABLE READ transaction take its snapshot at this point.
+        let enable_synchronous_commit = "SELECT set_config('synchronous_commit', 'on', true) \
+            WHERE current_setting('synchronous_commit') = 'off'";
+        Self {
+            snapshot: format!("{snapshot}; {limits}"),
+            write: format!(
+                "BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {ENABLE_WARNINGS}; \
+                 {enable_synchronous_commit}"
+            ),
         }
     }
+
+    /// Makes writes use the coordinator's settings on the workers of Citus too. Citus forwards
+    /// neither the settings of a session nor calls of `set_config`, but only `SET LOCAL`.
+    pub(super) fn extend_to_workers(&mut self, synchronous_commit: &str) {
+        let mode = match synchronous_commit {
+            "local" | "remote_write" | "remote_apply" => synchronous_commit,
+            _ => "on",
+        };
+        self.write = format!(
+            "{}; SET LOCAL citus.propagate_set_commands = 'local'; \
+             SET LOCAL synchronous_commit = '{mode}'; {}; {ENABLE_WARNINGS}",
+            self.write,
+            set_statement_limits()
+        );
+    }
+
+    pub(super) fn get(&self, kind: TransactionKind) -> &str {
+        match kind {
+            TransactionKind::Snapshot => &self.snapshot,
+            TransactionKind::Write => &self.write,
+        }
+    }
+}
+
+/// PostgreSQL sends a warning if a standby did not confirm a commit.
+const ENABLE_WARNINGS: &str = "SET LOCAL client_min_messages = warning";
+
+fn set_statement_limits() -> String {
+    format!(
+        "SET LOCAL statement_timeout = {DATABASE_STATEMENT_MS_MAX}; \
+         SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}"
+    )
 }

@@ -156,7 +156,7 @@ impl PostgresState {
     async fn query_in(
         &self,
         snapshot: &mut Option<&mut PooledConnection>,
-        statement: fn(&Statements) -> &SqlQuery,
+        statement: impl Fn(&Statements) -> &SqlQuery,
         parameters: &SqlParameters<'_>,
     ) -> Result<Vec<Row>, StoreError> {
         let Some(pooled) = snapshot else {
@@ -180,8 +180,13 @@ impl PostgresState {
         if names.is_empty() {
             return Ok(true);
         }
-        let rows =
-            self.query_in(snapshot, |all| &all.page_values_at, &[&names, &revisions]).await?;
+        let rows = self
+            .query_in(
+                snapshot,
+                |all| all.values_at_revisions(self.pool.is_distributed()),
+                &[&names, &revisions],
+            )
+            .await?;
         for row in &rows {
             if let Some(entry) = found.get_mut(&rows::key(row)?) {
                 rows::add_value(entry, row)?;

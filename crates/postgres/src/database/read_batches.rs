@@ -5,8 +5,9 @@
 //! next task that finishes its statement picks them up. A statement is always sent after its reads
 //! arrived, so each read sees all writes that were acknowledged before it (C4).
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::identity, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use kvstore_storage::{
     RejectionReason, StoreError, ValueReservation, limits::READ_WAIT_MS_MAX, reserve_for_entry,
 };
@@ -14,6 +15,7 @@ use kvstore_types::{Entry, Key, Projection};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
+    error::QueryError,
     limits::DATABASE_SMALL_VALUE_BYTES,
     pool::retried,
     read_queue::{BatchedRead, ReadWaiter},
@@ -93,7 +95,14 @@ impl PostgresState {
                     let _ = waiter.reply.send(result);
                 }
             }
+            Err(error)
+                if group.len() > 1 && error.may_spare_some_keys(self.pool.is_distributed()) =>
+            {
+                let reads = group.into_iter().map(|waiter| self.read_group(vec![waiter]));
+                Box::pin(join_all(reads)).await;
+            }
             Err(error) => {
+                let error = error.into_store_error();
                 for waiter in group {
                     let _ = waiter.reply.send(Err(error.clone()));
                 }
@@ -104,12 +113,11 @@ impl PostgresState {
     async fn query_group(
         &self,
         group: &[ReadWaiter],
-    ) -> Result<Vec<Result<BatchedRead, StoreError>>, StoreError> {
+    ) -> Result<Vec<Result<BatchedRead, StoreError>>, QueryError> {
         let names: Vec<_> = group.iter().map(|waiter| waiter.key.as_str()).collect();
         let needs_values = group.iter().any(|waiter| waiter.projection == Projection::Full);
         let max = if needs_values { bigint(DATABASE_SMALL_VALUE_BYTES) } else { -1 };
-        let rows =
-            retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &max]))?;
+        let rows = retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &max]), identity)?;
         let mut found = foldhash::HashMap::default();
         for row in &rows {
             found.insert(rows::column::<&str>(row, 0)?, row);

@@ -43,7 +43,7 @@ impl PostgresState {
             match self.try_read_page(scan).await {
                 Ok(Some(page)) => return Ok(page),
                 Ok(None) => {}
-                Err(error) if error.is_broken_connection() && !was_disconnected => {
+                Err(error) if error.is_connection_lost() && !was_disconnected => {
                     was_disconnected = true
                 }
                 Err(error) if error.is_conflict() => {}

@@ -50,7 +50,7 @@ macro_rules! statements {
 
 statements! {
     read, read_small, read_header, read_shared, page_ascending, page_descending, page_values,
-    page_values_at, confirm,
+    page_values_at, page_values_in_shards, confirm,
     headers, lock_row, lock_rows, read_idempotency, allocate_revisions, clock, upsert,
     upsert_autocommit, upsert_idempotency,
     feed_advance, feed_commits, feed_changes, feed_values, feed_insert, feed_trim, feed_age,
@@ -62,6 +62,11 @@ statements! {
 }
 
 impl Statements {
+    /// Returns the statement that reads the values of keys if they still have the given revisions.
+    pub(super) const fn values_at_revisions(&self, is_distributed: bool) -> &SqlQuery {
+        if is_distributed { &self.page_values_in_shards } else { &self.page_values_at }
+    }
+
     /// Queries the parameter types of all statements. This runs in one transaction, so it stays on
     /// one server process and leaves no prepared statements behind.
     pub(super) async fn describe(client: &Client, has_guards: bool) -> Result<Arc<Self>, Error> {

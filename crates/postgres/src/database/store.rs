@@ -29,7 +29,7 @@ use super::{
     error::{ConnectError, SchemaError, describe_error},
     examine::{examine, grant_statements},
     feed::{ChangeFeed, FeedTrimmer},
-    limits::STATISTICS_INTERVAL_SWEEPS,
+    limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
     pool::{ConnectionPool, PooledConnection},
     read_batches,
     read_queue::ReadQueue,
@@ -40,6 +40,7 @@ use super::{
     sweep::Sweeper,
     time::{PostgresStoreClock, TimeSource},
     tls::describe_tls_failure,
+    workers::WorkerMonitor,
     write_queue::WriteQueue,
 };
 use crate::boot_instant::BootInstant;
@@ -134,6 +135,11 @@ impl PostgresStore {
                     &shared,
                     every * STATISTICS_INTERVAL_SWEEPS,
                     StatisticsSampler(Arc::clone(&shared)),
+                ),
+                BackgroundTask::repeat(
+                    &shared,
+                    every * WORKER_CHECK_INTERVAL_SWEEPS,
+                    WorkerMonitor(Arc::clone(&shared)),
                 ),
             ]
         });

@@ -292,7 +292,8 @@ impl ConnectTarget {
             get_keepalives_interval: keepalives_interval, get_keepalives_retries: keepalives_retries,
         );
         if let Some(limit) = shared_config.get_tcp_user_timeout() {
-            address_config.tcp_user_timeout(*limit);
+            // The driver has read the number as seconds, but libpq defines it in milliseconds.
+            address_config.tcp_user_timeout(*limit / 1_000);
         }
         address_config.port(self.port(host));
         address_config
@@ -337,4 +338,24 @@ fn warn_unencrypted(error: &Error) {
              sslmode=disable"
         );
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_the_units_of_libpq() {
+        let text = "host=db tcp_user_timeout=5000 connect_timeout=5 keepalives_idle=5 keepalives_interval=5";
+        let target = ConnectTarget::new(text.parse().unwrap(), Vec::new(), None, None).unwrap();
+        let config = target.address_config(0, None, DriverSslMode::Disable);
+
+        let durations = [
+            config.get_tcp_user_timeout().copied(),
+            config.get_connect_timeout().copied(),
+            Some(config.get_keepalives_idle()),
+            config.get_keepalives_interval(),
+        ];
+        assert_eq!(durations, [Some(Duration::from_secs(5)); 4]);
+    }
 }

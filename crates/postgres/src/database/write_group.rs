@@ -78,8 +78,13 @@ async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Ve
             Ok(outcomes) => return deliver_outcomes(group, outcomes),
             Err(AttemptFailure::Retryable(error)) => last_error = Some(error),
             Err(AttemptFailure::BatchSpecific(error)) => {
+                // After a restart of a Citus worker, the first statement on each connection fails.
+                let may_reconnect = attempt_number == 0
+                    && error.rejection_reason() == Some(RejectionReason::DatabaseUnavailable);
                 last_error = Some(error);
-                break;
+                if !may_reconnect {
+                    break;
+                }
             }
             Err(AttemptFailure::Final(error)) => {
                 fail_all(group, &error);

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use kvstore_postgres::{DatabaseFacts, HIDDEN_ROWS_ADVICE};
+use kvstore_postgres::{CitusWorker, DatabaseFacts, HIDDEN_ROWS_ADVICE};
 use kvstore_storage::{Clock, SystemClock};
 
-use super::diagnosis::Diagnosis;
+use super::diagnosis::{Diagnosis, DiagnosisLevel};
 use crate::{
     serve::database,
     settings::{MigrateSetting, ServerSettings},
@@ -19,6 +19,7 @@ const COMMITS: &str = "commits";
 const POOL: &str = "pool";
 const CLOCK: &str = "db clock";
 const SNAPSHOTS: &str = "snapshots";
+const WORKER: &str = "worker";
 /// A snapshot of this age, in seconds or in transactions, slows down busy keys noticeably.
 const SNAPSHOT_SECONDS_MAX: i64 = 60;
 const SNAPSHOT_TRANSACTIONS_MAX: i64 = 1_000;
@@ -44,15 +45,61 @@ fn evaluate(address: &str, facts: &DatabaseFacts, settings: &ServerSettings) -> 
     let skew = (SystemClock::default().now().as_micros() - facts.now_micros).unsigned_abs();
     // Allow for the time that has passed since the database clock was read.
     let skew = Duration::from_micros(skew).saturating_sub(facts.age);
-    vec![
+    let mut diagnoses = vec![
         server(address, facts),
         tables(facts, settings.migrate),
         permissions(facts),
-        commits(facts),
+        commits(&facts.fsync, &facts.full_page_writes, &facts.synchronous_commit),
         pool(facts, settings.database_connections),
         clock(skew),
-        snapshots(facts),
-    ]
+        snapshots(facts.snapshot_transactions, facts.snapshot_seconds),
+    ];
+
+    match &facts.workers {
+        Ok(workers) => diagnoses.extend(workers.iter().flat_map(|found| worker(found, facts))),
+        Err(error) => {
+            let detail = format!("cannot examine the Citus workers: {error}");
+            diagnoses.push(Diagnosis::problem(WORKER, detail, "check that every worker responds"));
+        }
+    }
+    diagnoses
+}
+
+/// Returns each fault of a Citus worker, or one diagnosis that says that it has none.
+fn worker(worker: &CitusWorker, coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
+    let advice = "repair the worker or promote its standby, because requests for its keys fail";
+    let problem = worker.problem().map(|detail| Diagnosis::problem(WORKER, detail, advice));
+    let mut faults = Vec::from_iter(problem);
+    let Ok(facts) = &worker.facts else { return faults };
+
+    let mut checks = vec![
+        commits(&facts.fsync, &facts.full_page_writes, &facts.synchronous_commit),
+        snapshots(facts.snapshot_transactions, facts.snapshot_seconds),
+    ];
+    if ![&*coordinator.synchronous_commit, "off"].contains(&&*facts.synchronous_commit) {
+        let detail =
+            "synchronous_commit differs from the coordinator's setting, which kvstore uses";
+        checks.push(Diagnosis::warning(WORKER, detail, "use the same setting on all servers"));
+    }
+    if facts.clock_skew > CLOCK_SKEW_MAX {
+        let detail =
+            format!("the clock differs from the coordinator's by {:.1?}", facts.clock_skew);
+        checks.push(Diagnosis::warning(
+            WORKER,
+            detail,
+            "synchronize both clocks, or keys expire early or late",
+        ));
+    }
+
+    for check in checks.into_iter().filter(|check| check.level != DiagnosisLevel::Ok) {
+        let detail = format!("on {}, {}", worker.address, check.detail);
+        faults.push(Diagnosis { check: WORKER, detail, ..check });
+    }
+    if faults.is_empty() {
+        let detail = format!("the worker {} responds, and its commits are durable", worker.address);
+        return vec![Diagnosis::ok(WORKER, detail)];
+    }
+    faults
 }
 
 fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
@@ -100,15 +147,6 @@ fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
             "the schema's functions are missing, which happens after `pg_dump -t`",
             "run `kvstore migrate`, which creates them again",
         ),
-        Ok(found) if *found == supported && facts.revisions_behind > 0 => {
-            let detail = format!(
-                "the sequence kv_revision is {} behind the entries, which were copied without it",
-                facts.revisions_behind
-            );
-            let advice = "no action is needed, because this version's first write advances the \
-                sequence; earlier versions reject writes until then";
-            Diagnosis::warning(TABLES, detail, advice)
-        }
         Ok(found) if *found == supported => {
             Diagnosis::ok(TABLES, format!("schema {found} is up to date"))
         }
@@ -176,8 +214,8 @@ fn permissions(facts: &DatabaseFacts) -> Diagnosis {
     )
 }
 
-fn commits(facts: &DatabaseFacts) -> Diagnosis {
-    if facts.fsync == "off" {
+fn commits(fsync: &str, full_page_writes: &str, synchronous_commit: &str) -> Diagnosis {
+    if fsync == "off" {
         let advice = "set fsync = on, or a power loss can lose writes and corrupt the database";
         return Diagnosis::warning(
             COMMITS,
@@ -185,7 +223,7 @@ fn commits(facts: &DatabaseFacts) -> Diagnosis {
             advice,
         );
     }
-    if facts.full_page_writes == "off" {
+    if full_page_writes == "off" {
         let advice = "set full_page_writes = on, unless the file system prevents torn pages";
         return Diagnosis::warning(
             COMMITS,
@@ -193,7 +231,7 @@ fn commits(facts: &DatabaseFacts) -> Diagnosis {
             advice,
         );
     }
-    match facts.synchronous_commit.as_str() {
+    match synchronous_commit {
         "off" => {
             let advice = "set synchronous_commit = on, so that other programs that write here are \
                 safe too";
@@ -249,8 +287,7 @@ fn evaluate_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str
     }
 }
 
-fn snapshots(facts: &DatabaseFacts) -> Diagnosis {
-    let (transactions, seconds) = (facts.snapshot_transactions, facts.snapshot_seconds);
+fn snapshots(transactions: i64, seconds: i64) -> Diagnosis {
     let detail = format!(
         "the oldest open snapshot is {transactions} transactions and at least {seconds} s old"
     );
@@ -278,7 +315,6 @@ fn clock(skew: Duration) -> Diagnosis {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::doctor::DiagnosisLevel;
 
     /// A function that introduces a problem, the index of the check that should report it, and the
     /// expected level.
@@ -299,7 +335,6 @@ mod tests {
             role_connections_used: 5,
             server_encoding: "UTF8".into(),
             is_read_only: false,
-            revisions_behind: 0,
             synchronous_commit: "on".into(),
             fsync: "on".into(),
             full_page_writes: "on".into(),
@@ -312,6 +347,7 @@ mod tests {
             has_functions: true,
             snapshot_transactions: 0,
             snapshot_seconds: 0,
+            workers: Ok(Vec::new()),
         }
     }
 
@@ -324,7 +360,7 @@ mod tests {
 
     #[test]
     fn each_problem_is_reported_by_the_matching_check() {
-        let cases: [Case; 17] = [
+        let cases: [Case; 16] = [
             (|_| {}, 0, DiagnosisLevel::Ok),
             (|facts| facts.server_version_number = 130_010, 0, DiagnosisLevel::Warning),
             (|facts| facts.round_trip = Duration::from_millis(50), 0, DiagnosisLevel::Warning),
@@ -342,7 +378,6 @@ mod tests {
             (|facts| facts.connections_max = 15, 4, DiagnosisLevel::Problem),
             (|facts| facts.role_connections_max = Some(15), 4, DiagnosisLevel::Problem),
             (|facts| facts.role_connections_max = Some(20), 4, DiagnosisLevel::Warning),
-            (|facts| facts.revisions_behind = 1, 1, DiagnosisLevel::Warning),
             (|facts| facts.server_encoding = "LATIN1".into(), 0, DiagnosisLevel::Problem),
             (|facts| facts.is_read_only = true, 0, DiagnosisLevel::Warning),
             (|facts| facts.now_micros -= 5_000_000, 5, DiagnosisLevel::Warning),

@@ -7,5 +7,6 @@ SELECT names <> '' AND current_setting('synchronous_commit') <> 'local' AND (
     OR EXISTS (
         SELECT FROM pg_stat_activity
         WHERE wait_event = 'SyncRep' AND query_start < now() - interval '5 seconds'
-            AND application_name = current_setting('application_name') AND datname = current_database()))
+            AND (application_name = current_setting('application_name') OR application_name LIKE 'citus_internal%')
+            AND datname = current_database()))
 FROM lower(current_setting('synchronous_standby_names')) AS names
