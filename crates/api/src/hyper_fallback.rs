@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum_core::body::Body;
-use http::{HeaderValue, Version, header};
+use http::{HeaderValue, StatusCode, Version, header};
 use http_body::Body as _;
 use hyper::{
     body::Incoming,
@@ -18,7 +18,8 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use kvstore_net::{
-    AllowedRequests, CloseReason, ConnectionCloser, ConnectionPermit, GuardedIo, RequestTracker,
+    AllowedRequests, CloseReason, ConnectionCloser, ConnectionPermit, DropReason, GuardedIo,
+    RequestTracker, SendQueue,
 };
 use kvstore_service::RejectionReason;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -66,7 +67,7 @@ impl HyperFallback<'_> {
         closer: &ConnectionCloser,
     ) -> HyperExit<GuardedIo<S, R>>
     where
-        S: AsyncRead + AsyncWrite + Unpin,
+        S: AsyncRead + AsyncWrite + SendQueue + Unpin,
         R: FnMut(u64) -> bool + Unpin,
     {
         let Self { http, app, allowed_requests, response } = self;
@@ -101,6 +102,11 @@ impl HyperFallback<'_> {
                 if tracker.take_body_unread() {
                     tokio::task::yield_now().await;
                 }
+                if response.headers().contains_key(header::CONNECTION)
+                    && let Some(reason) = drop_reason_of_status(response.status())
+                {
+                    tracker.state.report_drop(reason);
+                }
                 if let Some(requested) = response.extensions().get::<PeerUpgrade>() {
                     // This is set at most once, because the connection no longer uses HTTP after an
                     // upgrade.
@@ -126,6 +132,12 @@ impl HyperFallback<'_> {
                 Pin::new(&mut future.connection).graceful_shutdown()
             })
             .await;
+        if let CloseReason::Protocol(Err(error)) = &end
+            && let Some(reason) = drop_reason_of_error(error, tracker)
+        {
+            tracker.state.report_drop(reason);
+        }
+
         let parts = until_fast_path.connection.into_parts();
         let mut io = parts.io.into_inner();
         match end {
@@ -163,6 +175,28 @@ impl HyperFallback<'_> {
                 HyperExit::Ended
             }
         }
+    }
+}
+
+/// Classifies a response that closes its connection, because the rest of the request is unusable.
+const fn drop_reason_of_status(status: StatusCode) -> Option<DropReason> {
+    match status {
+        StatusCode::REQUEST_TIMEOUT => Some(DropReason::ReceiveTimeout),
+        StatusCode::PAYLOAD_TOO_LARGE => Some(DropReason::ProtocolError),
+        // The client has left, or the rejection has been reported with its reason code.
+        _ => None,
+    }
+}
+
+fn drop_reason_of_error(error: &hyper::Error, tracker: &RequestTracker) -> Option<DropReason> {
+    if error.is_parse() {
+        Some(DropReason::ProtocolError)
+    } else if error.is_timeout() && tracker.has_partial_headers() {
+        Some(DropReason::ReceiveTimeout)
+    } else if error.is_timeout() {
+        Some(DropReason::IdleTimeout)
+    } else {
+        None
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    connection_limit::ConnectionPermit, request_tracker::RequestTracker,
+    connection_limit::ConnectionPermit, drop_reason::DropReason, request_tracker::RequestTracker,
     shutdown_signal::ShutdownSignal,
 };
 
@@ -102,6 +102,7 @@ impl ConnectionCloser {
             state.task.get_or_init(|| cx.waker().clone());
             while close_requested.as_mut().poll(cx).is_ready() {
                 if permit.confirm_eviction() {
+                    state.report_drop(DropReason::ConnectionLimit);
                     return Poll::Ready(CloseReason::Evicted);
                 }
                 close_requested.set(state.notify_close.notified());

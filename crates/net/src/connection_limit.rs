@@ -9,6 +9,7 @@
 
 use std::{
     collections::HashMap,
+    net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
@@ -18,6 +19,8 @@ use std::{
 };
 
 use tokio::sync::Notify;
+
+use crate::drop_reason::DropReason;
 
 /// Bounds two kinds of connections that are allowed in addition to the connection limit. The first
 /// kind was asked to close and has not closed yet. The second kind stays open because a request
@@ -73,6 +76,8 @@ pub struct ConnectionState {
     sweeps: AtomicU8,
     /// The connection's task, which is woken when its request becomes slow.
     pub(crate) task: OnceLock<Waker>,
+    pub(crate) peer: OnceLock<SocketAddr>,
+    is_drop_reported: AtomicBool,
 }
 
 const NEVER: u64 = 0;
@@ -98,9 +103,19 @@ impl ConnectionState {
             notify_close,
             sweeps,
             task,
+            peer: OnceLock::new(),
+            is_drop_reported: AtomicBool::new(false),
         };
         new.mark_idle();
         new
+    }
+
+    /// Logs and counts that the server closes this connection. Only the first reason is reported.
+    #[cold]
+    pub fn report_drop(&self, reason: DropReason) {
+        if !self.is_drop_reported.swap(true, Ordering::Relaxed) {
+            reason.report(self.peer.get().copied());
+        }
     }
 
     fn now(&self) -> u64 {

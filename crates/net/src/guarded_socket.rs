@@ -18,12 +18,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
-    time::{Instant, Sleep},
-};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use crate::request_tracker::RequestTracker;
+use crate::{
+    drop_reason::DropReason,
+    request_tracker::RequestTracker,
+    send_progress::{SendProgress, SendQueue},
+};
 
 /// The buffer size that a connection may use without reserving memory. It fits most request headers
 /// and small bodies.
@@ -51,9 +52,8 @@ pub struct GuardedIo<S, R> {
     /// The number of bytes that the read buffers may hold.
     buffer_limit: usize,
     timeouts: SendTimeouts,
-    /// The timer that runs while a write is waiting for the peer.
-    write_timer: Option<Pin<Box<Sleep>>>,
-    is_write_blocked: bool,
+    /// Set while a write is waiting for the peer.
+    blocked_write: Option<SendProgress>,
     /// The waker of a read that is paused while a write is waiting.
     read_waker: Option<Waker>,
     /// Bytes that were read ahead, or that another protocol handler has read but not consumed.
@@ -76,8 +76,7 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
             reserve,
             buffer_limit: INITIAL_BUFFER_BYTES,
             timeouts,
-            write_timer: None,
-            is_write_blocked: false,
+            blocked_write: None,
             read_waker: None,
             unread: Bytes::new(),
             should_hand_off: |_| false,
@@ -110,9 +109,12 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
         &mut self,
         cx: &mut Context<'_>,
         written: Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
+    ) -> Poll<io::Result<T>>
+    where
+        S: SendQueue,
+    {
         if written.is_ready() {
-            if std::mem::take(&mut self.is_write_blocked) {
+            if self.blocked_write.take().is_some() {
                 self.tracker.state.clear_stalled();
                 if let Some(read_waker) = self.read_waker.take() {
                     read_waker.wake();
@@ -120,17 +122,15 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
             }
             return written;
         }
+
         let is_streaming = self.tracker.streaming.load(Ordering::Relaxed);
         let timeout = if is_streaming { self.timeouts.streaming } else { self.timeouts.response };
-        let until = Instant::now() + timeout;
-        let sleep =
-            self.write_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
-        if !self.is_write_blocked {
-            self.is_write_blocked = true;
-            self.tracker.state.mark_stalled();
-            sleep.as_mut().reset(until);
-        }
-        ready!(sleep.as_mut().poll(cx));
+        let state = &self.tracker.state;
+        let progress =
+            self.blocked_write.get_or_insert_with(|| SendProgress::start(&self.stream, state));
+        ready!(progress.poll_stopped(cx, &self.stream, state, timeout));
+
+        state.report_drop(DropReason::SendTimeout);
         Poll::Ready(Err(io::Error::new(
             io::ErrorKind::TimedOut,
             "the client is not reading the response",
@@ -189,7 +189,7 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.is_write_blocked {
+        if self.blocked_write.is_some() {
             // Stop reading requests from a client that is not reading responses, because the
             // protocol would otherwise buffer response headers without limit.
             self.read_waker = Some(cx.waker().clone());
@@ -200,6 +200,7 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
             if is_body { 0 } else { self.tracker.header_bytes.load(Ordering::Relaxed) };
         if header_bytes >= self.buffer_limit && !self.grow() {
             self.tracker.out_of_memory.store(true, Ordering::Relaxed);
+            self.tracker.state.report_drop(DropReason::MemoryFull);
             return Poll::Ready(Err(io::Error::other("not enough memory for the request headers")));
         }
         let (before, capacity) = (buffer.filled().len(), self.buffer_limit - header_bytes);
@@ -233,7 +234,9 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
     }
 }
 
-impl<S: AsyncWrite + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrite for GuardedIo<S, R> {
+impl<S: AsyncWrite + SendQueue + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrite
+    for GuardedIo<S, R>
+{
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -281,6 +284,18 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3_600);
     const SHORT_TIMEOUT: Duration = Duration::from_millis(20);
+
+    impl SendQueue for DuplexStream {
+        fn unacknowledged_bytes(&self) -> Option<usize> {
+            None
+        }
+    }
+
+    impl SendQueue for BufWriter<DuplexStream> {
+        fn unacknowledged_bytes(&self) -> Option<usize> {
+            None
+        }
+    }
 
     fn tracker() -> Arc<RequestTracker> {
         Arc::new(RequestTracker::new(&ConnectionSlots::new(1).acquire().unwrap()))

@@ -116,8 +116,8 @@ pub async fn accept<P: ListenerProtocol>(
             }
             accepted = listener.accept() => accepted,
         };
-        let stream = match accepted {
-            Ok((stream, _)) => stream,
+        let (stream, peer) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) if is_per_connection_error(&error) => continue,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection; the usual cause is the \
@@ -134,6 +134,7 @@ pub async fn accept<P: ListenerProtocol>(
         let shared = Arc::clone(&shared);
         match admitted {
             Some((permit, allowed)) => {
+                permit.state.peer.get_or_init(|| peer);
                 tracker.spawn(serve_connection(shared, stream, permit, allowed))
             }
             None => {

@@ -4,6 +4,8 @@
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 
+use crate::drop_reason::DropReason;
+
 /// The handles of the connection metrics.
 pub(crate) struct ConnectionMetrics {
     pub(crate) open: Gauge,
@@ -14,6 +16,7 @@ pub(crate) struct ConnectionMetrics {
 
 impl ConnectionMetrics {
     pub(crate) fn new() -> Self {
+        DropReason::register_metrics();
         describe_gauge!("kvstore_connections", "Open client connections.");
         describe_counter!(
             "kvstore_connections_evicted_total",

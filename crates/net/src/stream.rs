@@ -13,6 +13,8 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 
+use crate::send_progress::{SendQueue, send_queue_bytes};
+
 /// A client connection. Plaintext and TLS connections share one type, so that each protocol is only
 /// compiled once.
 #[derive(Debug)]
@@ -51,6 +53,12 @@ impl ClientStream {
             Self::Plain(stream) => stream,
             Self::Tls(stream) => stream.get_ref().0,
         }
+    }
+}
+
+impl SendQueue for ClientStream {
+    fn unacknowledged_bytes(&self) -> Option<usize> {
+        send_queue_bytes(self.tcp())
     }
 }
 

@@ -158,8 +158,7 @@ pub(crate) const PACK_DEPTH_MAX: usize = 16;
 
 /// The maximum number of channels and patterns that one connection can subscribe to.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 10_000;
-/// A subscriber is disconnected if its unread messages reach this size. It is also disconnected if
-/// the messages that have arrived since it last read one reach half this size.
+/// A subscriber is disconnected if its unread messages reach this size.
 pub(crate) const MAILBOX_BYTES_MAX: u64 = 32 << 20;
 /// How long a subscriber's command waits for earlier messages before the subscriber is
 /// disconnected.

@@ -7,7 +7,7 @@
 //! reservation.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicU64, Ordering},
 };
 
@@ -29,6 +29,8 @@ struct BudgetState {
     used: AtomicU64,
     /// The budget that is also charged for each reservation, if this is a sub-budget.
     parent: Option<Budget>,
+    /// The sum of the separate shares, if this is the outermost budget.
+    shares: OnceLock<Budget>,
 }
 
 impl Default for Budget {
@@ -41,14 +43,27 @@ impl Default for Budget {
 impl Budget {
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        Self(Arc::new(BudgetState { limit, used: AtomicU64::new(0), parent: None }))
+        Self::with_parent(limit, None)
     }
 
     /// Creates a sub-budget. Its reservations count against this budget too, but together they
     /// cannot exceed `limit`.
     #[must_use]
     pub fn sub_budget(&self, limit: u64) -> Self {
-        Self(Arc::new(BudgetState { limit, used: AtomicU64::new(0), parent: Some(self.clone()) }))
+        Self::with_parent(limit, Some(self.clone()))
+    }
+
+    /// Creates a budget for state that outlives requests. It takes nothing from this budget, because
+    /// the caches make room for it instead.
+    #[must_use]
+    pub fn separate_share(&self, limit: u64) -> Self {
+        self.shares().sub_budget(limit)
+    }
+
+    /// Returns the memory that all separate shares use.
+    #[must_use]
+    pub fn separately_used(&self) -> u64 {
+        self.shares().used()
     }
 
     /// Reserves `bytes` until the reservation is dropped. Returns `None` if not enough memory is
@@ -82,8 +97,24 @@ impl Budget {
         self.0.limit
     }
 
+    fn with_parent(limit: u64, parent: Option<Self>) -> Self {
+        Self(Arc::new(BudgetState {
+            limit,
+            used: AtomicU64::new(0),
+            parent,
+            shares: OnceLock::new(),
+        }))
+    }
+
+    fn shares(&self) -> &Self {
+        match &self.0.parent {
+            Some(parent) => parent.shares(),
+            None => self.0.shares.get_or_init(Self::default),
+        }
+    }
+
     fn try_acquire(&self, bytes: u64, is_small: bool) -> bool {
-        let BudgetState { limit, used, parent } = &*self.0;
+        let BudgetState { limit, used, parent, .. } = &*self.0;
         let limit = if is_small { limit.saturating_add(limit / 8) } else { *limit };
         let acquired = used.fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| {
             used.checked_add(bytes).filter(|sum| *sum <= limit)

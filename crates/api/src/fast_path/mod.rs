@@ -18,7 +18,7 @@ use std::{
 };
 
 use http::{HeaderMap, StatusCode};
-use kvstore_net::{ConnectionCloser, GuardedIo, RequestTracker};
+use kvstore_net::{ConnectionCloser, DropReason, GuardedIo, RequestTracker, SendQueue};
 use kvstore_service::{
     CallerCache, PutOutcome, PutValue, ReadValueResult, ResourceDemand, Session,
 };
@@ -112,7 +112,7 @@ impl<'a> FastPath<'a> {
         mut idle: IdleTimeout<'_>,
     ) -> io::Result<FastPathExit>
     where
-        S: AsyncRead + AsyncWrite + Unpin,
+        S: AsyncRead + AsyncWrite + SendQueue + Unpin,
         R: FnMut(u64) -> bool + Unpin,
     {
         let mut input = Vec::new();
@@ -132,7 +132,7 @@ impl<'a> FastPath<'a> {
         input: &mut Vec<u8>,
     ) -> io::Result<Option<FastPathExit>>
     where
-        S: AsyncRead + AsyncWrite + Unpin,
+        S: AsyncRead + AsyncWrite + SendQueue + Unpin,
         R: FnMut(u64) -> bool + Unpin,
     {
         let is_shutting_down = self.closer.is_draining() || self.app.is_shutting_down();
@@ -209,6 +209,7 @@ impl<'a> FastPath<'a> {
                 ready!(idle.timer.as_mut().poll(cx));
                 let remaining = idle.limit.saturating_sub(self.tracker.state.idle_for());
                 if remaining.is_zero() {
+                    self.tracker.state.report_drop(DropReason::IdleTimeout);
                     break;
                 }
                 idle.timer.as_mut().reset(Instant::now() + remaining);

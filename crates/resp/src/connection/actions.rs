@@ -74,8 +74,11 @@ impl RespConnection<'_> {
 
     fn start_monitoring(&mut self, session: &Session<'_>, caller: &Arc<Caller>) -> CommandResult {
         if self.monitor.is_none() {
-            self.monitor =
-                Some(Box::new(self.node.monitors.add(session, caller, &self.node.reply_budget)?));
+            self.monitor = Some(Box::new(self.node.monitors.add(
+                session,
+                caller,
+                &self.node.shares.messages,
+            )?));
         }
         Ok(Reply::OK)
     }

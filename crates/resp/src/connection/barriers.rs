@@ -12,6 +12,7 @@ use std::{
     },
 };
 
+use kvstore_net::DropReason;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
@@ -63,7 +64,7 @@ impl Barriers {
         let opens = Arc::clone(&is_open);
         let _task = AbortOnDropHandle::new(tokio::spawn(async move {
             if tokio::time::timeout(DELIVERY_WAIT_MAX, delivered).await.is_err() {
-                mailbox.fail();
+                mailbox.fail(DropReason::MissedMessage);
             }
             opens.store(true, Ordering::Release);
             mailbox.wakeup.notify_one();

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use kvstore_net::DropReason;
 use kvstore_service::{
     Caller, Collection, ReadRequirement, RejectionReason, ResourceDemand, ServiceError, Session,
     ViewError, format_stream_id,
@@ -84,7 +85,7 @@ impl RespConnection<'_> {
         self.socket.flush().await?;
         let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
         let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
-        let Some(_reservation) = node.reply_budget.reserve(bytes as u64) else {
+        let Some(_reservation) = node.shares.waiting_commands.reserve(bytes as u64) else {
             return self.send_result(request, Err(RejectionReason::MemoryFull.into())).await;
         };
         // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
@@ -142,6 +143,7 @@ impl RespConnection<'_> {
                     break Err(self.close_or_reply(RejectionReason::TokensUnreadable.into())?);
                 }
                 WaitEnd::Revoked => {
+                    self.socket.report_drop(DropReason::TokenRevoked);
                     self.is_closing = true;
                     break Err(ServiceError::TokenRevoked.into());
                 }
@@ -161,6 +163,7 @@ impl RespConnection<'_> {
     fn close_or_reply(&mut self, error: CommandError) -> io::Result<CommandError> {
         // One turn is enough, because workers often block directly after a pipeline of writes.
         if self.closes_or_withholds(1) {
+            self.report_unavailable();
             return Err(error.into_disconnect());
         }
         self.pipeline.has_new_writes |= error.is_outcome_unknown();

@@ -4,6 +4,7 @@
 use std::{io, net::SocketAddr};
 
 use bytes::Bytes;
+use kvstore_net::DropReason;
 
 use crate::{
     connection::state::{RespConnection, RespRequest},
@@ -36,7 +37,11 @@ impl RespConnection<'_> {
 
     /// Sends a line that was taken from the queue. `None` means that a line was missed.
     pub(crate) async fn send_monitor_line(&mut self, line: Option<Bytes>) -> io::Result<()> {
-        self.is_closing |= line.is_none();
+        if line.is_none() {
+            self.socket.report_drop(DropReason::MonitorBacklog);
+            self.is_closing = true;
+        }
+
         let reply = line.map_or(Reply::Error(TOO_SLOW.into()), Reply::Status);
         self.socket.send(reply, self.client.version).await
     }

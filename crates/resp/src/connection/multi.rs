@@ -58,6 +58,11 @@ impl RespConnection<'_> {
                     "the queued commands of the transaction exceed max_body_bytes",
                 ));
             }
+
+            // A block that has arrived as a whole is an ordinary request.
+            if outlives_group && queue.calls.is_empty() {
+                queue.reservation = self.node.shares.waiting_commands.empty_reservation();
+            }
             if !queue.reservation.grow(bytes as u64) {
                 return Err(RejectionReason::MemoryFull.into());
             }
@@ -82,7 +87,7 @@ impl RespConnection<'_> {
     }
 
     pub(crate) fn watched(&mut self) -> &mut WatchedKeys {
-        let budget = self.node.service.budget();
+        let budget = &self.node.shares.waiting_commands;
         self.watched.get_or_insert_with(|| {
             let reservation = budget.empty_reservation();
             Box::new(WatchedKeys { keys: Vec::new(), has_failed: false, reservation })

@@ -16,7 +16,7 @@ use std::{
     time::Instant,
 };
 
-use kvstore_net::ConnectionCloser;
+use kvstore_net::{ConnectionCloser, DropReason};
 use kvstore_types::Consistency;
 
 use crate::{
@@ -33,6 +33,13 @@ impl RespConnection<'_> {
             return !self.pipeline.may_have_written() || since.elapsed() >= RELEASE_TIMEOUT;
         }
         false
+    }
+
+    /// Reports that the connection is closed because the node cannot serve, unless it is stopping.
+    pub(crate) fn report_unavailable(&self) {
+        if !self.node.is_stopping.load(Ordering::Relaxed) {
+            self.socket.report_drop(DropReason::Unavailable);
+        }
     }
 
     /// Restarts the time limit of a stopping node that has not caught up with its input. Only the
@@ -109,6 +116,7 @@ impl RespConnection<'_> {
                 self.socket.output.clear();
             }
             self.socket.stream.cork();
+            self.report_unavailable();
             self.is_closing = true;
         }
     }

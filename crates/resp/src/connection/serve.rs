@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::future::{BoxFuture, Either, FutureExt as _};
 use kvstore_net::{
-    AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit,
+    AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit, DropReason,
     ListenerOptions, ListenerProtocol, RequestTracker, accept, close_when_silent,
 };
 use kvstore_service::{CallerCache, RejectionReason, long_work};
@@ -119,10 +119,12 @@ impl ListenerProtocol for RespServer {
         Either::Right(Box::pin(async move {
             {
                 let activity = Arc::clone(&connection.client.activity);
+                let state = &tracker.state;
                 let mut serving = pin!(connection.serve(&tracker, closer));
                 // `CLIENT KILL` must also end a connection that is stuck in a command or a reply.
                 let mut unless_killed = poll_fn(move |cx| {
                     if activity.is_killed() {
+                        state.report_drop(DropReason::Killed);
                         return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
                     }
                     serving.as_mut().poll(cx)
@@ -204,6 +206,9 @@ impl RespConnection<'_> {
                 self.incomplete_since = (!made_progress && !self.socket.input.is_empty())
                     .then(|| self.incomplete_since.unwrap_or_else(Instant::now));
             }
+            if self.release.is_rejecting {
+                self.report_unavailable();
+            }
             Box::pin(self.socket.finish()).await
         }
     }
@@ -235,6 +240,7 @@ impl RespConnection<'_> {
             let Some(since) = incomplete_since else { return pending().await };
             tracker.state.mark_stalled();
             tokio::time::sleep_until((since + COMMAND_TIMEOUT).into()).await;
+            tracker.state.report_drop(DropReason::ReceiveTimeout);
         };
         let result = tokio::select! {
             received = poll_fn(|cx| self.poll_receive(cx, closer)) => received.map(|()| None),
@@ -246,12 +252,17 @@ impl RespConnection<'_> {
         tracker.state.clear_stalled();
         match result {
             Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                self.socket.report_drop(DropReason::MemoryFull);
                 self.close_with_error(RejectionReason::MemoryFull.into()).await
             }
             // A client that has only stopped sending still gets its replies.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && self.has_barriers() => {
                 self.is_closing = true;
                 self.wait_for_barriers().await
+            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                self.socket.report_drop(DropReason::TokenRevoked);
+                Err(error)
             }
             Ok(Some(line)) => self.send_monitor_line(line).await,
             result => result.map(drop),
@@ -323,6 +334,7 @@ impl RespConnection<'_> {
         if has_backlog || requests.len() == ITERATION_COMMANDS_MAX {
             self.extend_release();
         }
+        self.socket.set_subscriber(self.mailbox());
         let has_unsubscribed =
             self.subscriptions.is_some() && Box::pin(self.pass_open_barriers()).await?;
         if node.channels.cluster.is_some()
@@ -336,7 +348,7 @@ impl RespConnection<'_> {
         if self.monitor.is_some() {
             Box::pin(self.send_monitor_lines()).await?;
         }
-        match protocol_error.inspect(|error| self.log_if_over_limit(error)) {
+        match protocol_error.inspect(|error| self.report_protocol_error(error)) {
             Some(
                 ProtocolError::Malformed(text)
                 | ProtocolError::TooManyArguments(text)
@@ -349,6 +361,7 @@ impl RespConnection<'_> {
         drop(requests);
         drop(bytes);
         self.end_iteration(parsed > 0).await?;
+        self.socket.set_subscriber(None);
         Ok(parsed > 0)
     }
 
@@ -379,7 +392,8 @@ impl RespConnection<'_> {
         self.socket.send(error.into_reply(), self.client.version).await
     }
 
-    fn log_if_over_limit(&self, error: &ProtocolError) {
+    fn report_protocol_error(&self, error: &ProtocolError) {
+        self.socket.report_drop(DropReason::ProtocolError);
         match error {
             // A client that has not authenticated has lower limits, which no setting raises.
             _ if !self.socket.is_authenticated() => {}

@@ -6,25 +6,26 @@ use std::{
     future::poll_fn,
     io,
     mem::MaybeUninit,
-    pin::{Pin, pin},
+    pin::Pin,
     sync::{Arc, atomic::Ordering},
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::{Buf, BytesMut};
-use kvstore_net::{ClientStream, ConnectionState};
+use kvstore_net::{ClientStream, ConnectionState, DropReason, SendProgress};
 use kvstore_service::{Budget, Reservation};
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::Instant,
-};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{
     limits::{
         DISCONNECT_CHECK_INTERVAL, ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT,
         SEND_TIMEOUT_WITHOUT_MEMORY, SPARE_INPUT_BYTES, SPARE_INPUTS_MAX,
     },
-    node::metrics::{RECEIVED_BYTES, SENT_BYTES},
+    node::{
+        mailbox::Mailbox,
+        metrics::{RECEIVED_BYTES, SENT_BYTES},
+    },
     protocol::reply::{Reply, ReplyBody, RespVersion, write_value},
 };
 
@@ -56,6 +57,8 @@ pub(crate) struct RespSocket {
     backlog_budget: Option<Budget>,
     /// The budget for the buffers of a connection that is waiting for its client to read.
     reply_budget: Budget,
+    /// Set while the connection sends messages. Their mailbox then limits how long it may wait.
+    subscriber: Option<Arc<Mailbox>>,
 }
 
 /// Buffers replies for a client that is still sending a pipeline and is not reading yet, so that
@@ -80,6 +83,7 @@ impl RespSocket {
             backlog: None,
             backlog_budget: None,
             reply_budget: budget.clone(),
+            subscriber: None,
         }
     }
 
@@ -95,6 +99,18 @@ impl RespSocket {
                 (budget.empty_reservation(), read_ahead_bytes);
             (self.backlog_budget, self.reply_budget) = (Some(budget.clone()), reply_budget.clone());
         }
+    }
+
+    pub(crate) fn set_subscriber(&mut self, mailbox: Option<Arc<Mailbox>>) {
+        self.subscriber = mailbox;
+    }
+
+    pub(crate) fn state(&self) -> Arc<ConnectionState> {
+        Arc::clone(&self.state)
+    }
+
+    pub(crate) fn report_drop(&self, reason: DropReason) {
+        self.state.report_drop(reason);
     }
 
     pub(crate) const fn is_authenticated(&self) -> bool {
@@ -268,20 +284,20 @@ impl RespSocket {
     }
 
     /// Writes `bytes` to the socket or the backlog. `buffer_bytes` is the size of the output
-    /// buffer. If the write has to wait, this memory is reserved from the reply budget in the
-    /// meantime.
+    /// buffer. If the write has to wait, this memory is reserved in the meantime.
     async fn write(&mut self, mut bytes: &[u8], buffer_bytes: usize) -> io::Result<()> {
         if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await
         {
             return done;
         }
+
         // While it waits, the connection keeps its output buffer and its parsed commands, which are
         // a few times larger than their encoding.
         let needed = buffer_bytes + (4 * self.received).min(2 * ITERATION_BYTES_MAX);
-        let reservation = self.reply_budget.reserve(needed as u64);
-        let send_timeout =
-            if reservation.is_some() { SEND_TIMEOUT } else { SEND_TIMEOUT_WITHOUT_MEMORY };
-        let mut timeout = pin!(tokio::time::sleep(send_timeout));
+        let budget = self.subscriber.as_ref().map_or(&self.reply_budget, |mailbox| &mailbox.budget);
+        let reservation = budget.reserve(needed as u64);
+
+        let mut progress = SendProgress::start(&self.stream, &self.state);
         let done = poll_fn(|cx| {
             let before = (bytes.len() + self.backlog_bytes(), self.received);
             if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
@@ -298,15 +314,29 @@ impl RespSocket {
                 }
             }
             if before != (bytes.len() + self.backlog_bytes(), self.received) {
-                self.state.clear_stalled();
-                timeout.as_mut().reset(Instant::now() + send_timeout);
+                progress = SendProgress::start(&self.stream, &self.state);
             }
-            self.state.mark_stalled();
-            timeout.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
+
+            let (timeout, reason) = match reservation {
+                Some(_) => (self.send_timeout(), DropReason::SendTimeout),
+                None => (SEND_TIMEOUT_WITHOUT_MEMORY, DropReason::MemoryFull),
+            };
+            ready!(progress.poll_stopped(cx, &self.stream, &self.state, timeout));
+            self.report_drop(reason);
+            Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
         })
         .await;
         self.state.clear_stalled();
         done
+    }
+
+    fn send_timeout(&self) -> Duration {
+        // A long pipeline that waits behind the messages holds memory that other requests need.
+        let holds_requests = self.reservation.bytes() > 0;
+        match &self.subscriber {
+            Some(mailbox) if !mailbox.has_failed() && !holds_requests => Duration::MAX,
+            _ => SEND_TIMEOUT,
+        }
     }
 
     fn backlog_bytes(&self) -> usize {

@@ -173,8 +173,6 @@ pub(crate) struct Subscriptions {
     pub(crate) caller: Arc<Caller>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) topics: HashMap<(SubscriptionKind, Bytes), Arc<Subscription>>,
-    /// The number of topics that are shard channels.
-    pub(crate) shard_channels: usize,
     pub(crate) barriers: Barriers,
 }
 
@@ -250,6 +248,7 @@ impl RespConnection<'_> {
             Ok(reply) => reply,
             Err(error) if self.closes_instead_of(&error) => {
                 self.node.metrics.count(request.table_index, true, 1);
+                self.report_unavailable();
                 self.is_closing = true;
                 return Err(error.into_disconnect());
             }
@@ -313,6 +312,7 @@ impl RespConnection<'_> {
 
     pub(crate) fn unsubscribe_all(&mut self) {
         let Some(subscriptions) = self.subscriptions.take() else { return };
+        self.client.activity.clear_subscriptions();
         for subscription in subscriptions.topics.values().chain(subscriptions.barriers.ending()) {
             self.node.channels.unsubscribe(subscription);
         }

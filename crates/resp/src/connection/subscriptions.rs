@@ -3,7 +3,7 @@
 use std::{collections::HashMap, future::poll_fn, io, sync::Arc};
 
 use bytes::Bytes;
-use kvstore_service::{Caller, Permission, Session};
+use kvstore_service::{Caller, Permission, RejectionReason, Session};
 
 use crate::{
     connection::{
@@ -34,8 +34,7 @@ impl RespConnection<'_> {
     /// Returns the number that a confirmation reports. As in Redis, shard channels are counted
     /// separately from channels and patterns.
     fn reported_count(&self, kind: SubscriptionKind) -> usize {
-        let shard_channels =
-            self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.shard_channels);
+        let shard_channels = self.client.activity.subscriptions(SubscriptionKind::ShardChannel);
         match kind {
             SubscriptionKind::ShardChannel => shard_channels,
             _ => self.subscription_count() - shard_channels,
@@ -71,11 +70,8 @@ impl RespConnection<'_> {
                 SubscriptionKind::Pattern => drop(Glob::new(name)?),
             }
         }
-        let reserve = |name: &Bytes| {
-            let reservation = session.reserve(name.len() as u64 + SUBSCRIPTION_BYTES);
-            reservation.map(|reservation| reservation.attach(Bytes::copy_from_slice(name)))
-        };
-        let names = names.iter().map(reserve).collect::<Result<Vec<_>, _>>()?;
+        let names =
+            names.iter().map(|name| self.stored_name(kind, name)).collect::<Result<Vec<_>, _>>()?;
         let node = self.node;
         // These are owed no further message, so they can end where the new subscriptions start.
         let ending = self.subscriptions.iter().flat_map(|all| all.barriers.ending());
@@ -87,13 +83,15 @@ impl RespConnection<'_> {
             false => None,
         };
         let mut count = self.reported_count(kind);
-        let Subscriptions { mailbox, topics, shard_channels, barriers, .. } =
+        let Subscriptions { mailbox, topics, barriers, .. } =
             &mut **self.subscriptions.get_or_insert_with(|| {
                 Box::new(Subscriptions {
                     caller: Arc::clone(caller),
-                    mailbox: Arc::new(Mailbox::new(node.reply_budget.clone())),
+                    mailbox: Arc::new(Mailbox::new(
+                        node.shares.messages.clone(),
+                        self.socket.state(),
+                    )),
                     topics: HashMap::new(),
-                    shard_channels: 0,
                     barriers: Barriers::default(),
                 })
             });
@@ -101,7 +99,7 @@ impl RespConnection<'_> {
         for name in names {
             let subscription = topics.entry((kind, name.clone())).or_insert_with(|| {
                 count += 1;
-                *shard_channels += usize::from(kind == SubscriptionKind::ShardChannel);
+                self.client.activity.add_subscriptions(kind, 1);
                 let route = MessageRoute {
                     kind,
                     name: name.clone(),
@@ -127,6 +125,19 @@ impl RespConnection<'_> {
         Ok(confirmations)
     }
 
+    /// Returns a copy of a name that carries the memory of its subscription.
+    fn stored_name(&self, kind: SubscriptionKind, name: &Bytes) -> Result<Bytes, CommandError> {
+        if let Some(subscriptions) = &self.subscriptions
+            && let Some(existing) = subscriptions.topics.get(&(kind, name.clone()))
+        {
+            return Ok(existing.route.name.clone());
+        }
+
+        let reservation =
+            self.node.shares.subscriptions.reserve(name.len() as u64 + SUBSCRIPTION_BYTES);
+        Ok(reservation.ok_or(RejectionReason::MemoryFull)?.attach(Bytes::copy_from_slice(name)))
+    }
+
     /// Ends subscriptions at a new barrier, and returns the confirmations. If `names` is empty, ends
     /// all subscriptions of this kind.
     pub(crate) fn unsubscribe(
@@ -148,7 +159,7 @@ impl RespConnection<'_> {
                 && let Some(removed) = subscriptions.topics.remove(&(kind, name.clone()))
             {
                 ending.push(removed);
-                subscriptions.shard_channels -= usize::from(kind == SubscriptionKind::ShardChannel);
+                self.client.activity.add_subscriptions(kind, -1);
             }
             confirmation(command, Some(name), self.reported_count(kind))
         };
@@ -260,7 +271,7 @@ impl RespConnection<'_> {
         Ok(())
     }
 
-    fn mailbox(&self) -> Option<Arc<Mailbox>> {
+    pub(crate) fn mailbox(&self) -> Option<Arc<Mailbox>> {
         self.subscriptions.as_ref().map(|subscriptions| Arc::clone(&subscriptions.mailbox))
     }
 }

@@ -39,7 +39,7 @@ impl RespNode {
         match kind {
             SUBSCRIBERS => {
                 let counts = self.channels.cluster.as_ref()?;
-                if counts.receive(&payload, &self.reply_budget) != Ok(true) {
+                if counts.receive(&payload, &self.shares.remote_subscriptions) != Ok(true) {
                     return Some(Bytes::from_static(&[1]));
                 }
             }

@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use kvstore_net::DropReason;
 use kvstore_service::{Budget, Caller, Channel, Reservation, ServiceError, Session, Watcher};
 use kvstore_types::{Key, Revision};
 use parking_lot::{Mutex, MutexGuard};
@@ -294,7 +295,7 @@ impl Channels {
     pub(super) fn disconnect_subscribers_of(&self, task: &Weak<NotificationTask>) {
         for subscription in self.registry.lock().all() {
             if subscription.notifications.get().map(Arc::as_ptr) == Some(task.as_ptr()) {
-                subscription.mailbox.fail();
+                subscription.mailbox.fail(DropReason::MissedMessage);
             }
         }
     }
@@ -336,7 +337,9 @@ impl Channels {
         if result.is_err()
             && let Some(subscriptions) = self.registry.lock().patterns.get(pattern)
         {
-            subscriptions.values().for_each(|subscription| subscription.mailbox.fail());
+            subscriptions
+                .values()
+                .for_each(|subscription| subscription.mailbox.fail(DropReason::SlowPattern));
         }
         result.unwrap_or(false)
     }
@@ -374,7 +377,13 @@ impl Channels {
                 if !can_continue
                     || registry.all().next().is_none() && last_needed.elapsed() > WATCH_LINGER
                 {
-                    registry.all().for_each(|subscription| subscription.mailbox.fail());
+                    for subscription in registry.all() {
+                        match page {
+                            // The server is stopping.
+                            Ok(_) => subscription.mailbox.close(),
+                            Err(_) => subscription.mailbox.fail(DropReason::MissedMessage),
+                        }
+                    }
                     registry.is_delivering = false;
                     self.delivered.send_replace(u64::MAX);
                     return;
@@ -409,7 +418,9 @@ impl Channels {
         }
         let bytes = name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
         let Some(reservation) = self.reserve(bytes).await else {
-            return receivers.iter().for_each(|subscription| subscription.mailbox.fail());
+            return receivers
+                .iter()
+                .for_each(|subscription| subscription.mailbox.fail(DropReason::MemoryFull));
         };
         // The payload is copied, because otherwise an unread message would keep its whole page of
         // changes in memory.
@@ -435,7 +446,7 @@ impl Channels {
                 let registry = self.registry.lock();
                 let mailboxes = registry.all().map(|subscription| &subscription.mailbox);
                 let longest = mailboxes.max_by_key(|mailbox| mailbox.bytes());
-                longest.filter(|mailbox| mailbox.bytes() > 0)?.fail();
+                longest.filter(|mailbox| mailbox.bytes() > 0)?.fail(DropReason::SubscriberBacklog);
             }
         }
     }

@@ -5,9 +5,14 @@ use std::{collections::HashSet, net::SocketAddr, sync::Arc, time::Instant};
 use kvstore_types::Consistency;
 
 use crate::{
-    data::databases::DatabaseNumber, node::client_activity::ClientActivity,
+    data::databases::DatabaseNumber,
+    node::{client_activity::ClientActivity, subscriber_counts::SubscriptionKind},
     protocol::reply::RespVersion,
 };
+
+/// The fields of `CLIENT LIST` that kvstore does not track. Clients parse each line as a fixed record.
+const CONSTANT_FIELDS: &str = "fd=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 \
+    obl=0 oll=0 omem=0 tot-mem=0 events=r redir=-1";
 
 /// A connection's settings. They are copied on write, because `CLIENT LIST` shares them and a
 /// transaction may be retried.
@@ -95,13 +100,14 @@ impl ClientSettings {
     }
 
     /// Returns this connection's line in the output of `CLIENT LIST`.
-    pub(crate) fn info_line(&self) -> String {
+    pub(crate) fn info_line(&self, port: u16) -> String {
         let Self { id, name, library, library_version, .. } = self;
         let (command, active_at) =
             self.activity.last_command().unwrap_or(("NULL", self.connected_at));
         format!(
             "id={id} addr={} name={name} age={} idle={} flags={} db={} cmd={command} user={} \
-             resp={} lib-name={library} lib-ver={library_version}\n",
+             resp={} lib-name={library} lib-ver={library_version} sub={} psub={} ssub={} \
+             laddr=0.0.0.0:{port} {CONSTANT_FIELDS}\n",
             self.address(),
             self.connected_at.elapsed().as_secs(),
             active_at.elapsed().as_secs(),
@@ -114,6 +120,9 @@ impl ClientSettings {
             self.database.number(),
             self.listed_user(),
             self.version as u8,
+            self.activity.subscriptions(SubscriptionKind::Channel),
+            self.activity.subscriptions(SubscriptionKind::Pattern),
+            self.activity.subscriptions(SubscriptionKind::ShardChannel),
         )
     }
 

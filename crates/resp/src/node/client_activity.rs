@@ -10,6 +10,8 @@ use std::{
 
 use parking_lot::Mutex;
 
+use crate::node::subscriber_counts::SubscriptionKind;
+
 #[derive(Debug, Default)]
 pub(crate) struct ClientActivity {
     is_killed: AtomicBool,
@@ -22,6 +24,8 @@ struct ActivityState {
     last_command: Option<(&'static str, Instant)>,
     is_blocked: bool,
     unblocked: Option<Interruption>,
+    /// The number of subscriptions, indexed by their kind.
+    subscriptions: [u16; 3],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -46,6 +50,20 @@ impl ClientActivity {
 
     pub(crate) fn last_command(&self) -> Option<(&'static str, Instant)> {
         self.state.lock().last_command
+    }
+
+    pub(crate) fn subscriptions(&self, kind: SubscriptionKind) -> usize {
+        self.state.lock().subscriptions.get(kind as usize).map_or(0, |count| usize::from(*count))
+    }
+
+    pub(crate) fn add_subscriptions(&self, kind: SubscriptionKind, added: i16) {
+        if let Some(count) = self.state.lock().subscriptions.get_mut(kind as usize) {
+            *count = count.saturating_add_signed(added);
+        }
+    }
+
+    pub(crate) fn clear_subscriptions(&self) {
+        self.state.lock().subscriptions.fill(0);
     }
 
     pub(crate) fn set_blocked(&self, is_blocked: bool) {

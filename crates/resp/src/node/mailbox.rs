@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use kvstore_net::{ConnectionState, DropReason};
 use kvstore_service::{Budget, Reservation};
 use kvstore_types::keep_alive;
 use parking_lot::Mutex;
@@ -51,7 +52,8 @@ pub(crate) struct MissedMessage;
 
 pub(crate) struct Mailbox {
     queue: Mutex<MessageQueue>,
-    budget: Budget,
+    pub(crate) budget: Budget,
+    connection: Arc<ConnectionState>,
     pub(crate) wakeup: Notify,
 }
 
@@ -60,16 +62,14 @@ struct MessageQueue {
     entries: VecDeque<MailboxEntry>,
     meter: MemoryMeter,
     bytes: u64,
-    /// The size of the messages that have arrived since the connection last dequeued one.
-    stalled_bytes: u64,
     /// The delivery round of the newest message.
     round: u64,
     has_missed_message: bool,
 }
 
 impl Mailbox {
-    pub(crate) fn new(budget: Budget) -> Self {
-        Self { queue: Mutex::default(), budget, wakeup: Notify::new() }
+    pub(crate) fn new(budget: Budget, connection: Arc<ConnectionState>) -> Self {
+        Self { queue: Mutex::default(), budget, connection, wakeup: Notify::new() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -80,6 +80,10 @@ impl Mailbox {
         self.queue.lock().bytes
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.queue.lock().has_missed_message
+    }
+
     /// Returns the next message, unless it must wait for the confirmation of its subscription.
     pub(crate) fn take(&self, passed_barriers: u64) -> Result<Option<Reply>, MissedMessage> {
         let mut queue = self.queue.lock();
@@ -88,7 +92,7 @@ impl Mailbox {
         else {
             return if queue.has_missed_message { Err(MissedMessage) } else { Ok(None) };
         };
-        (queue.bytes, queue.stalled_bytes) = (queue.bytes - message.reservation.bytes(), 0);
+        queue.bytes -= message.reservation.bytes();
         if queue.entries.is_empty() {
             queue.entries.shrink_to(16);
         }
@@ -126,20 +130,24 @@ impl Mailbox {
             return;
         }
         let limit = MAILBOX_BYTES_MAX.min(self.budget.limit() / 2);
-        let is_slow = std::mem::replace(&mut queue.round, round) != round
-            && (queue.bytes >= limit || queue.stalled_bytes >= limit / 2);
+        let is_slow = std::mem::replace(&mut queue.round, round) != round && queue.bytes >= limit;
         if is_slow || queue.meter.add(&self.budget, ENTRY_BYTES).is_err() {
             drop(queue);
-            return self.fail();
+            return self.fail(DropReason::SubscriberBacklog);
         }
         queue.bytes += entry.1.reservation.bytes();
-        queue.stalled_bytes += entry.1.reservation.bytes();
         queue.entries.push_back(entry);
         self.wakeup.notify_one();
     }
 
+    /// Like [`Self::close`], and reports the reason.
+    pub(crate) fn fail(&self, reason: DropReason) {
+        self.connection.report_drop(reason);
+        self.close();
+    }
+
     /// Drops all messages and makes the connection close.
-    pub(crate) fn fail(&self) {
+    pub(crate) fn close(&self) {
         *self.queue.lock() = MessageQueue { has_missed_message: true, ..MessageQueue::default() };
         self.wakeup.notify_one();
     }

@@ -7,6 +7,7 @@ pub(crate) mod event_flags;
 pub(crate) mod keyspace;
 pub(crate) mod lru_cache;
 pub(crate) mod mailbox;
+pub(crate) mod memory_shares;
 pub(crate) mod metrics;
 pub(crate) mod monitors;
 pub(crate) mod notifications;

@@ -71,7 +71,7 @@ impl Monitors {
             )
             .into());
         }
-        // Even if all monitors stall, half of the budget remains for replies.
+        // Even if all monitors stall, half of the budget remains for subscribers.
         let queue_bytes = MONITOR_QUEUE_BYTES_MAX.min(budget.limit() / 2 / MONITORS_MAX as u64);
         let (sender, lines) = unbounded_channel();
         list.push(Arc::new(MonitorSender {

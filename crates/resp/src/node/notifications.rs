@@ -56,7 +56,9 @@ impl Channels {
                 Err(error) if error.is_retryable() => {
                     tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await
                 }
-                Ok(None) | Err(_) => break,
+                // The server is stopping, which closes the subscribers' connections.
+                Ok(None) => return,
+                Err(_) => break,
             }
         }
         // Events have been missed. The task is aborted once its last subscriber is disconnected.

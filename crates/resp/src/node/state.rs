@@ -17,6 +17,7 @@ use crate::node::{
     client::{ClientFilter, ClientSettings},
     client_activity::Interruption,
     keyspace::Keyspace,
+    memory_shares::MemoryShares,
     metrics::CommandMetrics,
     monitors::Monitors,
     outage::OutageMonitor,
@@ -75,6 +76,7 @@ pub(crate) struct RespNode {
     /// The part of the memory budget for replies and parsed hashes. The rest stays available for
     /// writes even if clients do not read their replies.
     pub(crate) reply_budget: Budget,
+    pub(crate) shares: MemoryShares,
     pub(crate) stats: InfoStats,
     pub(crate) metrics: CommandMetrics,
     pub(crate) keyspace: Keyspace,
@@ -99,16 +101,18 @@ impl RespNode {
         metrics: CommandMetrics,
     ) -> Self {
         let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
+        let shares = MemoryShares::new(service.budget());
         let first_client_id =
             if service.is_replicated() { rand::random_range(1..1 << 48) } else { 1 };
         Self {
             transactions: TransactionManager::new(service.clone()),
-            channels: Arc::new(Channels::new(reply_budget.clone(), service.is_replicated())),
+            channels: Arc::new(Channels::new(shares.messages.clone(), service.is_replicated())),
             outage: OutageMonitor::default(),
             is_stopping: AtomicBool::new(false),
             first_client_id,
             monitors: Monitors::default(),
             reply_budget,
+            shares,
             stats: InfoStats::default(),
             metrics,
             keyspace: Keyspace::default(),
@@ -134,7 +138,7 @@ impl RespNode {
 
     /// Returns this node's lines of `CLIENT LIST`.
     pub(crate) fn list_clients(&self, filter: &ClientFilter) -> String {
-        self.find_clients(filter).iter().map(|client| client.info_line()).collect()
+        self.find_clients(filter).iter().map(|client| client.info_line(self.port)).collect()
     }
 
     /// Returns the number of this node's connections that were affected.

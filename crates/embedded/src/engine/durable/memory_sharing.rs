@@ -1,8 +1,8 @@
 //! Shares memory between the entry cache and the storage engine, by one rule that has no state.
 //!
-//! Requests and write buffers take what they need, up to their limits. The storage engine keeps its
-//! indexes and filters cached. Entries may use all the rest, and the engine caches data blocks in
-//! whatever the entries leave.
+//! Requests, subscriptions and write buffers take what they need, up to their limits. The storage
+//! engine keeps its indexes and filters cached. Entries may use all the rest, and the engine caches
+//! data blocks in whatever the entries leave.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -62,10 +62,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Resizes both caches, and returns the memory that the entries use afterward.
     pub(super) fn share_memory(&self, plan: &MemoryPlan, budget: &Budget) -> u64 {
         let in_flight_bytes = budget.total_used() + self.dirty_bytes.load(Ordering::Relaxed);
-        let shared_bytes = plan.shared_bytes(in_flight_bytes);
+        let shared_bytes =
+            plan.shared_bytes(in_flight_bytes).saturating_sub(budget.separately_used());
 
         let required_bytes = self.storage.required_memory().min(plan.block_cache);
-        self.cache.resize(shared_bytes - required_bytes);
+        self.cache.resize(shared_bytes.saturating_sub(required_bytes).max(plan.entry_cache));
 
         // Borrowed memory counts twice here, because blocks need more memory than RocksDB counts.
         let entry_bytes = self.cache.bytes();

@@ -1,0 +1,29 @@
+//! The memory for state that outlives its command. Idle clients can hold such state indefinitely, so
+//! each kind has its own share, and a full share fails only the commands that ask for more of it.
+
+use kvstore_service::Budget;
+
+pub(crate) struct MemoryShares {
+    pub(crate) subscriptions: Budget,
+    /// The other cluster nodes' subscriber counts.
+    pub(crate) remote_subscriptions: Budget,
+    /// What subscribers and monitors have not read yet.
+    pub(crate) messages: Budget,
+    /// Open `MULTI` blocks, watched keys and the keys of blocked commands. These become requests, so
+    /// the share is a part of the budget for requests.
+    pub(crate) waiting_commands: Budget,
+}
+
+impl MemoryShares {
+    /// Derives the shares from the budget for requests. Small reservations may exceed each limit by
+    /// an eighth.
+    pub(crate) fn new(requests: &Budget) -> Self {
+        let limit = requests.limit();
+        Self {
+            subscriptions: requests.separate_share(limit),
+            remote_subscriptions: requests.separate_share(limit / 4 * 3),
+            messages: requests.separate_share(limit / 4 * 3),
+            waiting_commands: requests.sub_budget(limit / 3 * 2),
+        }
+    }
+}
