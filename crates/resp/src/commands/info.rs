@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvstore_service::Collection;
 use kvstore_types::{CollectionKind, Projection};
 
-use super::scan;
+use super::{info_constants::constant_lines, scan};
 use crate::{
     data::databases::DatabaseNumber,
     error::SYNTAX,
@@ -64,15 +64,19 @@ fn requests_section(arguments: &[Bytes], sections: &[&str]) -> bool {
 pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let node = context.node;
     let uptime = node.started_at.elapsed().as_secs();
+    let now = node.service.store_clock();
     let server = format!(
         "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\nos:Linux\narch_bits:{}\n\
-         process_id:{}\ntcp_port:{}\nrun_id:{}\nuptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
+         process_id:{}\ntcp_port:{}\nrun_id:{}\nuptime_in_seconds:{uptime}\nuptime_in_days:{}\n\
+         server_time_usec:{}\nlistener0:name=tcp,bind=*,port={}\n",
         env!("CARGO_PKG_VERSION"),
         usize::BITS,
         std::process::id(),
         node.port,
         node.run_id,
         uptime / 86_400,
+        now.as_micros(),
+        node.port,
     );
     let stats = format!(
         "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\nevicted_keys:0\n\
@@ -98,16 +102,24 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         node.waiters.blocked_clients(),
         node.settings.connections_max
     );
-    let persistence =
-        "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n";
+    // Every acknowledged write has been saved.
+    let persistence = format!(
+        "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n\
+         rdb_last_save_time:{}\n",
+        now.whole_seconds()
+    );
+    let replication = format!("role:master\nconnected_slaves:0\nmaster_replid:{}\n", node.run_id);
+
     let mut sections = vec![
         ("Server", server),
         ("Clients", clients),
         ("Memory", memory_section()),
-        ("Persistence", persistence.into()),
+        ("Persistence", persistence),
         ("Stats", stats),
-        ("Replication", "role:master\nconnected_slaves:0\n".into()),
+        ("Replication", replication),
         ("CPU", cpu_section()),
+        ("Modules", String::new()),
+        ("Errorstats", String::new()),
         ("Cluster", "cluster_enabled:0\n".into()),
     ];
     sections.retain(|(name, _)| {
@@ -115,6 +127,9 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     });
     if requests_section(arguments, &["all", "everything", "commandstats"]) {
         sections.push(("Commandstats", node.metrics.info_lines()));
+    }
+    if requests_section(arguments, &["all", "everything", "latencystats"]) {
+        sections.push(("Latencystats", String::new()));
     }
     let counts: Option<Vec<KeyCount>> = match KeyCounts::from_arguments(arguments) {
         KeyCounts::Exact => Some(
@@ -132,8 +147,10 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         });
         sections.push(("Keyspace", lines.collect()));
     }
-    let sections: Vec<String> =
-        sections.iter().map(|(name, lines)| format!("# {name}\n{lines}")).collect();
+    let sections: Vec<String> = sections
+        .iter()
+        .map(|(name, lines)| format!("# {name}\n{lines}{}", constant_lines(name)))
+        .collect();
     Ok(Reply::text(sections.join("\n").replace('\n', "\r\n")))
 }
 

@@ -12,6 +12,7 @@ mod groups;
 mod hashes;
 mod hyperloglogs;
 mod info;
+mod info_constants;
 mod keys;
 mod lists;
 mod matching_names;
