@@ -7,6 +7,7 @@ mod commands;
 mod duration;
 mod error;
 mod exit;
+mod interrupt;
 mod limits;
 mod memory_limit;
 mod processor;
@@ -38,9 +39,13 @@ fn run() -> Exit {
         Ok(parsed) => parsed,
         Err(error) => return error::report_usage(&settings::with_shell_syntax_tip(error)),
     };
-    match commands::run(cli) {
-        Ok(exit) => exit,
-        Err(error) if commands::wants_json(&matches) => error::report_json(&error),
-        Err(error) => error::report(&error),
+
+    let report = if commands::wants_json(&matches) { error::report_json } else { error::report };
+    if let Some(interruption) = cli.interruption()
+        && let Err(error) = interruption.watch(report)
+    {
+        return report(&anyhow::Error::new(error).context("failed to register signal handlers"));
     }
+
+    commands::run(cli).unwrap_or_else(|error| report(&error))
 }

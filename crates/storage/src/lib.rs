@@ -10,6 +10,7 @@ mod backing_store;
 mod backup;
 mod budget;
 mod bulk_order;
+mod cleanup;
 mod clock;
 mod cluster;
 mod cluster_node;
@@ -56,6 +57,7 @@ pub use backup::{
 };
 pub use budget::{Budget, Reservation, ReservedRead};
 pub use bulk_order::BulkRank;
+pub use cleanup::{Cleanup, remove_busy_dir};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use cluster::{ClusterStatus, MemberRole, MemberStatus, MembershipChange};
 pub use cluster_node::ClusterNode;

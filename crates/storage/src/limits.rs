@@ -36,3 +36,5 @@ pub const ESSENTIAL_FREE_BYTES_MIN: u64 = 48 << 20;
 pub const CLOCK_TOLERANCE_MICROS: i64 = 5_000_000;
 /// A message names at most this many entries of a directory.
 pub(crate) const NAMES_SHOWN_MAX: usize = 3;
+/// How often a directory is emptied if new files keep appearing in it.
+pub(crate) const REMOVAL_ATTEMPTS_MAX: usize = 100;

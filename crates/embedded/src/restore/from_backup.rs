@@ -10,9 +10,9 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{
-    OpenError, Position, create_private_dir,
+    Cleanup, OpenError, Position, create_private_dir,
     permissions::{AccessPurpose, chown_to_dir_owner},
-    remove_world_access,
+    remove_busy_dir, remove_world_access,
 };
 
 use super::unwritten::{is_unwritten, not_empty_error};
@@ -52,9 +52,7 @@ pub(crate) struct RestoreDestination {
     root: PathBuf,
     /// The contents of the new identity file, and the new store ID.
     identity: (String, String),
-    /// Whether the restore created the directory, in which case a failed restore deletes it too.
-    created_root: bool,
-    finished: bool,
+    cleanup: Cleanup,
     _lock: lock::DirectoryLock,
 }
 
@@ -85,8 +83,10 @@ impl RestoreDestination {
             return Err(not_empty_error::<T>(root));
         }
         remove_world_access(root);
-        let target =
-            Self { root: root.to_owned(), identity, created_root, finished: false, _lock: lock };
+
+        let owned_root = root.to_owned();
+        let cleanup = Cleanup::new(move || remove_restored_files(&owned_root, created_root));
+        let target = Self { root: root.to_owned(), identity, cleanup, _lock: lock };
         write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n")
             .map_err(unusable)?;
         // Delete the previous store's identity file before its data, because startup ignores the
@@ -119,21 +119,23 @@ impl RestoreDestination {
     /// already be durable and contain every write up to `end`. If the superuser restores into
     /// another user's directory, that user becomes the owner of the files.
     pub(crate) fn finish(
-        mut self,
+        self,
         from: &str,
         end: AppliedPosition,
         lineage: &Lineage,
     ) -> io::Result<String> {
         let (text, id) = self.identity.clone();
         File::open(self.database())?.sync_all()?;
-        CurrentFile::first().write(&self.root)?;
-        HighWaterMark::create(&self.root, &id, &self.database(), end)?;
+
         let text = text + &identity::restored_line(from, end.position.revision) + &lineage.lines();
-        write_atomically(&self.root.join("IDENTITY"), &text)?;
-        chown_to_dir_owner(&self.root)?;
-        fs::remove_file(self.root.join(RESTORING))?;
-        File::open(&self.root)?.sync_all()?;
-        self.finished = true;
+        self.cleanup.publish(|| {
+            CurrentFile::first().write(&self.root)?;
+            HighWaterMark::create(&self.root, &id, &self.database(), end)?;
+            write_atomically(&self.root.join("IDENTITY"), &text)?;
+            chown_to_dir_owner(&self.root)?;
+            fs::remove_file(self.root.join(RESTORING))?;
+            File::open(&self.root)?.sync_all()
+        })?;
         Ok(id)
     }
 }
@@ -151,25 +153,20 @@ fn contains_data(root: &Path) -> io::Result<bool> {
         || (!root.join(RESTORING).exists() && identity::foreign_files(root)?.is_some()))
 }
 
-impl Drop for RestoreDestination {
-    fn drop(&mut self) {
-        if self.finished {
-            return;
-        }
-        // Cleanup is best effort, because the marker file stays if anything remains and the restore
-        // can then be retried. Delete the identity first, because a directory with an identity but
-        // no database would be mistaken for a new store.
-        let _ = fs::remove_file(self.root.join("IDENTITY"));
-        let database_removed =
-            fs::remove_dir_all(self.database()).is_ok() || !self.database().exists();
-        let _ = fs::remove_file(self.root.join("CURRENT"));
-        let _ = fs::remove_file(self.root.join(mark::FILE));
-        if database_removed
-            && fs::remove_file(self.root.join(RESTORING)).is_ok()
-            && fs::remove_file(self.root.join("LOCK")).is_ok()
-            && self.created_root
-        {
-            let _ = fs::remove_dir(&self.root);
-        }
+/// Removes an unfinished restore, and its directory if the restore created that. This is best
+/// effort, because the marker file stays if anything remains and the restore can then be retried.
+fn remove_restored_files(root: &Path, created_root: bool) {
+    // A directory with an identity but no database would be mistaken for a new store.
+    let _ = fs::remove_file(root.join("IDENTITY"));
+    let database_removed = remove_busy_dir(&root.join(FIRST_DATABASE)).is_ok();
+    let _ = fs::remove_file(root.join("CURRENT"));
+    let _ = fs::remove_file(root.join(mark::FILE));
+
+    if database_removed
+        && fs::remove_file(root.join(RESTORING)).is_ok()
+        && fs::remove_file(root.join("LOCK")).is_ok()
+        && created_root
+    {
+        let _ = fs::remove_dir(root);
     }
 }

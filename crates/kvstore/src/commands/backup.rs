@@ -26,12 +26,12 @@ use kvstore_types::{
 };
 use tokio::sync::mpsc::{Sender, channel};
 
+use super::temporary_dir::TemporaryDir;
 use crate::{
     client_args::server::{ServerArgs, explain},
     error::FatalError,
     exit::{BACKUP_HELP, Exit},
     resources::keep_files_private,
-    serve::shutdown::ShutdownSignals,
     terminal::{
         output::{self, OutputArgs},
         progress::{ProgressMode, TerminalProgress},
@@ -76,23 +76,18 @@ impl BackupCommand {
         keep_files_private();
         check_target(&self.dir)?;
         check_not_nested(&self.dir)?;
-        let mut signals =
-            ShutdownSignals::register().context("failed to register signal handlers")?;
         let client = self.server.client()?;
         // Create the directory before sending the request. The server limits concurrent backups and
         // takes a while to notice an abandoned one.
         let partial = PartialBackupDir::create(&self.dir)?;
-        let stream = tokio::select! {
-            response = client.backup(self.rate_mb) => response.map_err(explain)?,
-            signal = signals.next() => return Err(interrupted(signal).into()),
-        };
+        let stream = client.backup(self.rate_mb).await.map_err(explain)?;
         let progress = TerminalProgress::start(
             self.progress,
             ProgressUnit::BytesOnly,
             ProgressTotal::Unknown,
             ProgressAmount::default(),
         );
-        let (manifest, position) = receive(stream, &partial.0, progress, signals).await?;
+        let (manifest, position) = receive(stream, partial.0.path(), progress).await?;
         partial.publish(&self.dir)?;
         let (files, bytes, revision) = (manifest.files.len(), manifest.bytes(), position.revision);
         let (seconds, dir) = (started.elapsed().as_secs_f64(), self.dir.display());
@@ -160,20 +155,12 @@ fn is_symlink_or_mount_point(dir: &Path) -> bool {
     device(dir).is_none_or(|own| device(&dir.join("..")) != Some(own))
 }
 
-fn interrupted(signal: &str) -> FatalError {
-    FatalError::new(
-        Exit::Interrupted,
-        format!("the backup was interrupted by {signal}; the partial backup was removed"),
-    )
-}
-
 /// Unpacks the tar stream on a blocking thread and verifies that the result can be opened. Always
 /// waits for the thread to finish, so that the caller can safely delete the files.
 async fn receive(
     mut stream: BackupStream,
     dir: &Path,
     mut progress: TerminalProgress,
-    mut signals: ShutdownSignals,
 ) -> anyhow::Result<(Manifest, Position)> {
     let (sender, chunks) = channel(BACKUP_PIECES_MAX);
     let unpacking = tokio::task::spawn_blocking({
@@ -199,10 +186,7 @@ async fn receive(
             Ok::<_, FatalError>((manifest, position))
         }
     });
-    let forwarded = tokio::select! {
-        forwarded = forward_chunks(&mut stream, &sender) => forwarded,
-        signal = signals.next() => Err(interrupted(signal).into()),
-    };
+    let forwarded = forward_chunks(&mut stream, &sender).await;
     drop(sender);
     let unpacked = unpacking.await.context("the thread that writes the backup was interrupted")?;
     // Report a download error first, because it is the cause of any unpacking error.
@@ -247,7 +231,7 @@ fn verify_database(database: &Path, manifest: &Manifest) -> Result<Position, Fat
 }
 
 /// The temporary directory that receives a backup. Dropping it deletes an incomplete backup.
-struct PartialBackupDir(PathBuf);
+struct PartialBackupDir(TemporaryDir);
 
 impl PartialBackupDir {
     fn create(dir: &Path) -> Result<Self, FatalError> {
@@ -263,7 +247,7 @@ impl PartialBackupDir {
         let partial = dir.with_file_name(name);
         // Restrict access to the owner, because the backup contains all of the store's data.
         match fs::DirBuilder::new().mode(0o700).create(&partial) {
-            Ok(()) => Ok(Self(partial)),
+            Ok(()) => Ok(Self(TemporaryDir::adopt(partial))),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(reject(format!(
                 "{} already exists, so another backup is in progress or was interrupted; if no \
                  backup is running, remove it and try again",
@@ -275,27 +259,11 @@ impl PartialBackupDir {
 
     /// Syncs the directory entries and renames the directory to its final name.
     fn publish(self, dir: &Path) -> Result<(), FatalError> {
-        publish_backup(&self.0, dir).map_err(|error| {
+        self.0.publish(|partial| publish_backup(partial, dir)).map_err(|error| {
             FatalError::new(
                 Exit::DataDir,
                 format!("cannot rename the backup to {}: {error}", dir.display()),
             )
         })
-    }
-}
-
-impl Drop for PartialBackupDir {
-    fn drop(&mut self) {
-        match fs::remove_dir_all(&self.0) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => {
-                let _ = writeln!(
-                    io::stderr(),
-                    "warning: failed to remove {}: {error}; remove it manually",
-                    self.0.display()
-                );
-            }
-        }
     }
 }

@@ -35,7 +35,7 @@ use crate::{
 
 const HELP: &str = "Exit codes: 0 no corruption was found; 2 invalid usage; 3 the directory is in \
     use, does not belong to kvstore, or was written by a newer version; 4 the data is corrupt; 7 \
-    the object storage is unreachable.\n\
+    the object storage is unreachable; 130 interrupted by a signal.\n\
     Each finding is printed on stdout as one line with its location, its key (with control \
     characters escaped) and the problem.\n\
     With `-o json`, each line is {\"finding\": {...}} or {\"note\": ...}, and the last line \

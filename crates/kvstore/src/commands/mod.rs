@@ -31,6 +31,7 @@ mod redis;
 mod restore;
 mod serve;
 mod slow_log;
+mod temporary_dir;
 mod token;
 mod transfer_frontend;
 mod undo;
@@ -44,6 +45,7 @@ use clap::{ArgMatches, Command, CommandFactory, Parser, Subcommand};
 use crate::{
     client_args::server::{block_on, block_on_multi_thread},
     exit::{self, Exit},
+    interrupt::Interruption,
     settings::{self, SettingsArgs},
 };
 
@@ -183,5 +185,31 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
         CliSubcommand::Cluster(subcommand) => subcommand.run(),
         CliSubcommand::Migrate(subcommand) => subcommand.run(),
         CliSubcommand::Config(subcommand) => subcommand.run(),
+    }
+}
+
+impl Cli {
+    /// Returns `None` if the command handles signals alone, or if their default action is enough.
+    pub(crate) fn interruption(&self) -> Option<Interruption> {
+        let resume = "if it has saved its progress, run the same command with --resume";
+        Some(match self.command {
+            CliSubcommand::Serve(_) | CliSubcommand::Bench(_) => return None,
+            CliSubcommand::Backup(_) => {
+                Interruption::new("the backup", "the partial backup was removed")
+            }
+            CliSubcommand::Restore(_) => Interruption::new("the restore", "run it again"),
+            CliSubcommand::Check(_) => Interruption::new("the check", "run it again"),
+            CliSubcommand::Undo(_) => Interruption::new("the undo", undo::INCOMPLETE).with_hangup(),
+            CliSubcommand::Import(_) => Interruption::new("the import", resume).with_grace_period(),
+            CliSubcommand::Export(_) => Interruption::new("the export", resume).with_grace_period(),
+            CliSubcommand::Usage(_) => {
+                Interruption::new("the scan", "run it again").with_grace_period()
+            }
+            // Signals have no default action for the first process of a container.
+            _ if std::process::id() == 1 => {
+                Interruption::new("the command", "it may be incomplete")
+            }
+            _ => return None,
+        })
     }
 }

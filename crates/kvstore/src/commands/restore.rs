@@ -409,23 +409,6 @@ pub(super) fn warn_about_point<S>(
     Ok(())
 }
 
-/// Creates a private directory for a copy of a store.
-pub(super) fn temporary_directory(
-    prefix: &str,
-    parent: Option<&Path>,
-) -> Result<tempfile::TempDir, FatalError> {
-    keep_files_private();
-    let mut builder = tempfile::Builder::new();
-    builder.prefix(prefix);
-    let created = parent.map_or_else(|| builder.tempdir(), |parent| builder.tempdir_in(parent));
-    created.map_err(|error| {
-        FatalError::new(
-            Exit::DataDir,
-            format!("cannot create a directory: {error}; set --temp-dir"),
-        )
-    })
-}
-
 pub(super) fn warn(message: &str) -> io::Result<()> {
     writeln!(io::stderr(), "warning: {}", escape_for_terminal(message))
 }

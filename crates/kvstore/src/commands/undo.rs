@@ -9,7 +9,6 @@ mod selection;
 
 use std::{
     path::{Path, PathBuf},
-    pin::pin,
     sync::Arc,
 };
 
@@ -24,10 +23,6 @@ use kvstore_service::{ResourceDemand, Service, ServiceLimits};
 use kvstore_storage::{BackupDir, Position, SystemClock};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use kvstore_types::{Consistency, Revision, limits::REDIS_DATABASES};
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::Mutex,
-};
 
 use self::{
     copy::PrefixCopy,
@@ -36,14 +31,14 @@ use self::{
 };
 use super::{
     key_args::KeySyntaxArgs,
-    restore::{download, parse_location, temporary_directory, warn, warn_about_point},
+    restore::{download, parse_location, warn, warn_about_point},
+    temporary_dir::TemporaryDir,
     wrong_directory,
 };
 use crate::{
     client_args::server::{ServerArgs, explain},
     error::FatalError,
     exit::Exit,
-    serve::shutdown::ShutdownSignals,
     terminal::{
         output::{OutputArgs, counted},
         progress::{ProgressMode, TerminalProgress},
@@ -54,8 +49,8 @@ const HELP: &str = "Exit codes: 0 success; 1 the source has no key with the pref
     by a signal. Errors of the source have the codes of `kvstore restore`, and errors of the server \
     have those of `kvstore put`.";
 
-const INCOMPLETE: &str = "the copy is incomplete; pause any workers and run the command again, which \
-    also copies the keys that have been deleted since this run copied them";
+pub(super) const INCOMPLETE: &str = "the copy is incomplete; pause any workers and run the command \
+    again, which also copies the keys that have been deleted since this run copied them";
 
 /// Copy deleted keys or a prefix from an archive or a backup into a running server
 ///
@@ -141,20 +136,8 @@ impl UndoCommand {
         };
         client.pages(&probe).next_page().await.map_err(explain)?;
 
-        let mut signals = ShutdownSignals::register()?;
-        let mut hangup = signal(SignalKind::hangup())?;
-        let temporary = temporary_directory("kvstore-undo-", self.temp_dir.as_deref())?;
-        let mut interrupted = pin!(async {
-            tokio::select! {
-                _ = hangup.recv() => {}
-                _ = signals.next() => warn(INCOMPLETE)?,
-            }
-            anyhow::Ok(Exit::Interrupted)
-        });
-        let restored = tokio::select! {
-            restored = self.restore(temporary.path(), &mut selection) => restored?,
-            exit = &mut interrupted => return exit,
-        };
+        let temporary = TemporaryDir::create("kvstore-undo-", self.temp_dir.as_deref())?;
+        let restored = self.restore(temporary.path(), &mut selection).await?;
         let before_deletion =
             self.deleted_at.iter().max().map(|last| Revision(last.saturating_sub(1)));
         let revision = before_deletion.unwrap_or(restored.position.revision);
@@ -165,19 +148,11 @@ impl UndoCommand {
         // With this limit, a paged hash is listed as a collection instead of as a JSON object.
         let limits = ServiceLimits { value_bytes_max: 0, ..ServiceLimits::default() };
         let service = Service::new(Arc::clone(&store), config.budget, limits);
-        let reading = Mutex::new(());
-        let interrupted_between_reads = async {
-            let exit = interrupted.await;
-            drop(reading.lock().await);
-            exit
-        };
-        let exit = tokio::select! {
-            report = self.copy(&service, &reading, &client, &selection) => {
-                let source = Position { revision, ..restored.position };
-                report.and_then(|report| self.report(source, &report))
-            }
-            exit = interrupted_between_reads => exit,
-        };
+
+        let source = Position { revision, ..restored.position };
+        let report = self.copy(&service, &client, &selection).await;
+        let exit = report.and_then(|report| self.report(source, &report));
+
         // The temporary store is deleted next, so a failure to flush it does not matter.
         let _ = store.shutdown().await;
         exit
@@ -258,7 +233,6 @@ impl UndoCommand {
     async fn copy(
         &self,
         service: &Service,
-        reading: &Mutex<()>,
         target: &Client,
         selection: &UndoSelection,
     ) -> anyhow::Result<UndoReport> {
@@ -269,7 +243,6 @@ impl UndoCommand {
             .map_err(|_| anyhow!("the restored store cannot be read"))?;
         let mut copy = PrefixCopy {
             source: service.enter(&caller, ResourceDemand::Control)?,
-            reading,
             target,
             selection,
             mode: self.mode(),

@@ -17,7 +17,7 @@ use super::{
     archive, banner, cluster, database,
     hangup::SighupHandler,
     nodes, redis_listener,
-    shutdown::ShutdownSignals,
+    shutdown::{ShutdownSignals, exit_if_interrupted},
     socket::{bind, listen, listen_error},
     store::{close, open_store, release},
     systemd, telemetry,
@@ -126,8 +126,9 @@ async fn serve_store(
         return Ok(ServeOutcome::Exit(Exit::Ok));
     };
     let membership = cluster::membership(settings, configured_tls.as_ref(), bootstrap_blocker?)?;
-    let (store, peer_handler) =
-        open_store(settings, plan, &budget.sub_budget(plan.responses), membership).await?;
+    let responses = budget.sub_budget(plan.responses);
+    let opening = open_store(settings, plan, &responses, membership);
+    let (store, peer_handler) = exit_if_interrupted(shutdown, opening).await?;
     let mut archiver = match shutdown
         .run_until_cancelled(archive::start(archive, settings, &*store, &budget))
         .await
@@ -161,13 +162,9 @@ async fn serve_store(
 
     // A cluster node loads the tokens with a stale read. A linearizable read needs a quorum, and
     // the node cannot reach its peers until it is serving.
-    service
-        .reload_tokens(if peer_handler.is_some() {
-            Consistency::Stale
-        } else {
-            Consistency::Linearizable
-        })
-        .await;
+    let consistency =
+        if peer_handler.is_some() { Consistency::Stale } else { Consistency::Linearizable };
+    exit_if_interrupted(shutdown, service.reload_tokens(consistency)).await;
     if settings.token.is_none() && service.token_cache().has_tokens() {
         close(&*store).await?;
         let reason = "the store contains access tokens, but no root token is configured, so the \

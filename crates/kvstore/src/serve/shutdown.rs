@@ -14,6 +14,8 @@ use crate::{
 /// Signals within this interval count as one, because `timeout` and similar tools signal both the
 /// process and its process group.
 const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
+/// How long a step of the startup may continue after a signal.
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// Registered handlers for SIGTERM and SIGINT. No signal is lost after registration.
 pub(crate) struct ShutdownSignals {
@@ -57,5 +59,24 @@ impl ShutdownSignals {
             format!("received a second signal ({name}); exiting immediately\n").as_bytes(),
         );
         exit::now(Exit::Interrupted)
+    }
+}
+
+/// Runs a step of the startup that can take long, such as a recovery or a connection attempt. After
+/// a signal, the process exits without it. That is as safe as a crash, and no client is waiting yet.
+pub(super) async fn exit_if_interrupted<T>(
+    shutdown: &CancellationToken,
+    step: impl Future<Output = T>,
+) -> T {
+    let overdue = async {
+        shutdown.cancelled().await;
+        tokio::time::sleep(STARTUP_GRACE_PERIOD).await;
+    };
+    tokio::select! {
+        result = step => result,
+        () = overdue => {
+            tracing::info!("stopped during startup");
+            exit::now(Exit::Ok)
+        }
     }
 }

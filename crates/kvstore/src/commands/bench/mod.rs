@@ -357,6 +357,7 @@ impl BenchSession {
                         return Err(FatalError::new(Exit::Interrupted, "aborted by a second signal").into());
                     }
                     self.stop.cancel();
+                    super::restore::warn("stopping; send a second signal to skip the cleanup")?;
                 }
                 done = &mut work => return done,
             }

@@ -14,11 +14,10 @@ use kvstore_objects::ArchiveLocation;
 use kvstore_storage::{CheckFinding, CheckObserver as _, CheckSummary, Clock as _, SystemClock};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::report::{FindingPrinter, print_summary};
 use crate::{
-    commands::restore::{download, temporary_directory},
+    commands::{restore::download, temporary_dir::TemporaryDir},
     error::FatalError,
     exit::Exit,
     terminal::output,
@@ -30,15 +29,10 @@ pub(super) async fn run(
     mut observer: FindingPrinter,
     started: Instant,
 ) -> anyhow::Result<Exit> {
-    // The signals are caught so that an interrupted drill does not leave a copy of the data behind.
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let temporary = temporary_directory("kvstore-drill-", parent)?;
-    let downloaded = tokio::select! {
-        downloaded = download(location, RestoreRequest::default(), &[], temporary.path(), &mut observer.progress) => downloaded?,
-        _ = interrupt.recv() => return Ok(Exit::Interrupted),
-        _ = terminate.recv() => return Ok(Exit::Interrupted),
-    };
+    let temporary = TemporaryDir::create("kvstore-drill-", parent)?;
+    let latest = RestoreRequest::default();
+    let downloaded =
+        download(location, latest, &[], temporary.path(), &mut observer.progress).await?;
     let restored = downloaded.map_err(FatalError::from)?;
     let position = restored
         .sink

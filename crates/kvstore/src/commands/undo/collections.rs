@@ -6,7 +6,6 @@ use kvstore_client::{AppendOptions, Client};
 use kvstore_service::{ElementsOutcome, Session};
 use kvstore_transfer::{AppendTarget, IMPORT_BATCH_ITEMS_MAX, NamedKey};
 use kvstore_types::{CollectionKind, Entry, Expiry, IdempotencyKey, Ttl};
-use tokio::sync::Mutex;
 
 /// Returns `false` if the collection expired during the copy.
 ///
@@ -14,7 +13,6 @@ use tokio::sync::Mutex;
 /// Returns the client's `ConditionFailed` if the key exists and was kept.
 pub(super) async fn copy_collection(
     source: &Session<'_>,
-    reading: &Mutex<()>,
     head: &Entry,
     client: &Client,
     to: &NamedKey,
@@ -31,11 +29,9 @@ pub(super) async fn copy_collection(
     };
     let mut cursor = None;
     loop {
-        let guard = reading.lock().await;
         let page =
             source.read_elements(&head.key, cursor.as_deref(), IMPORT_BATCH_ITEMS_MAX, false);
         let ElementsOutcome::Page(page) = page.await? else { return Ok(false) };
-        drop(guard);
         let elements = Vec::from_iter(page.json_chunks()).concat();
         cursor = page.next.or(page.groups_cursor);
         let mut options = new_options()?;

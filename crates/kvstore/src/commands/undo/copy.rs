@@ -12,7 +12,6 @@ use kvstore_transfer::{
     send_items,
 };
 use kvstore_types::{Consistency, Entry, Key, KeyRange, MediaType, Projection, RangeQuery, escape};
-use tokio::sync::Mutex;
 
 use super::{
     collections::{copy_collection, new_idempotency_key},
@@ -25,9 +24,6 @@ use crate::{
 
 pub(super) struct PrefixCopy<'a> {
     pub(super) source: Session<'a>,
-    /// Locked while a thread reads elements. An interruption waits for the lock, because that thread
-    /// cannot be canceled and would panic if the runtime stopped.
-    pub(super) reading: &'a Mutex<()>,
     pub(super) target: &'a Client,
     pub(super) selection: &'a UndoSelection,
     pub(super) mode: UndoMode,
@@ -123,16 +119,7 @@ impl PrefixCopy<'_> {
             } else if is_dry_run {
                 self.count_as_copied(copy);
             } else if CollectionSummary::of(content_type, value).is_some_and(|head| head.is_paged) {
-                match copy_collection(
-                    &self.source,
-                    self.reading,
-                    entry,
-                    self.target,
-                    to,
-                    overwrites,
-                )
-                .await
-                {
+                match copy_collection(&self.source, entry, self.target, to, overwrites).await {
                     Ok(true) => self.count_as_copied(copy),
                     Ok(false) => {}
                     Err(error) => self.skip(copy, error.downcast()?)?,

@@ -1,0 +1,55 @@
+//! A directory that is removed when its command ends, even if a signal ends it.
+
+use std::{
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+};
+
+use kvstore_storage::{Cleanup, remove_busy_dir};
+
+use crate::{error::FatalError, exit::Exit, resources::keep_files_private};
+
+pub(super) struct TemporaryDir {
+    path: PathBuf,
+    cleanup: Cleanup,
+}
+
+impl TemporaryDir {
+    /// Creates a private directory for a copy of a store.
+    pub(super) fn create(prefix: &str, parent: Option<&Path>) -> Result<Self, FatalError> {
+        keep_files_private();
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(prefix);
+
+        match parent.map_or_else(|| builder.tempdir(), |parent| builder.tempdir_in(parent)) {
+            Ok(created) => Ok(Self::adopt(created.keep())),
+            Err(error) => {
+                let message = format!("cannot create a directory: {error}; set --temp-dir");
+                Err(FatalError::new(Exit::DataDir, message))
+            }
+        }
+    }
+
+    /// Takes over a directory that this process has just created.
+    pub(super) fn adopt(path: PathBuf) -> Self {
+        let removed = path.clone();
+        Self { path, cleanup: Cleanup::new(move || remove(&removed)) }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Keeps the contents if `rename` succeeds.
+    pub(super) fn publish(self, rename: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        self.cleanup.publish(|| rename(&self.path))
+    }
+}
+
+fn remove(dir: &Path) {
+    if let Err(error) = remove_busy_dir(dir) {
+        let dir = dir.display();
+        let _ =
+            writeln!(io::stderr(), "warning: failed to remove {dir}: {error}; remove it manually");
+    }
+}
