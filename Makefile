@@ -13,7 +13,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help root-access micromamba deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-generators test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help root-access micromamba deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -155,6 +155,9 @@ test-production: deps-system ## Follow the production guide on four Debian conta
 
 test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of the change feed
 	$(BIN)/kvstore-torture ha --failovers 10
+
+test-citus: deps-test ## Crash and stop the workers of a Citus cluster, after you have installed Citus
+	$(RUN_TESTS)
 
 test-queues: deps-system ## Run the job queue libraries and deployments that make test-system leaves out
 	scripts/install-deps.sh queues

@@ -178,6 +178,32 @@ async fn unanswered_request_is_repeated_only_once_it_can_no_longer_commit() {
     }
 }
 
+/// The test polls the bulk write only once, as if it were waiting for a long backlog.
+#[tokio::test(flavor = "multi_thread")]
+async fn revocation_does_not_wait_for_a_bulk_write() {
+    let mut cluster = ForwardingCluster::start().await;
+    let PendingForward { leader, follower, request, .. } = cluster.deliver(&Bytes::new()).await;
+    let store = Arc::clone(cluster.harness.node(leader));
+
+    // The prefetch of this many keys runs on another thread, so the batch is not queued at once.
+    let items = (0..10_000).flat_map(|number| put(&format!("k{number}"), "v").items().to_vec());
+    let batch = WriteBatch::new(items.collect(), None).expect("a batch");
+    let mut earlier = store.write(Arc::new(batch.clone()));
+    let mut waiting = store.write(batch_for(&request, &batch, Receipt::TooLarge));
+    assert!(futures_util::poll!(&mut earlier).is_pending());
+    assert!(futures_util::poll!(&mut waiting).is_pending());
+
+    drop(request);
+    let repeated = tokio::time::timeout(kvstore_testkit::WAIT_TIMEOUT, cluster.requests.recv());
+    let _repeated = repeated.await.expect("the follower should repeat its revoked request");
+    for node in [follower, 3 - leader - follower] {
+        cluster.harness.write(node, "small", "v").await;
+    }
+
+    drop(earlier);
+    assert!(waiting.await.expect_err("the write was revoked").is_not_applied());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_leader_collects_garbage_and_it_declines_requests_without_a_receiver() {
     let harness = ClusterHarness::with_three_nodes().await;

@@ -273,3 +273,27 @@ async fn successor_reuses_remote_pages_unless_another_node_has_changed_them() {
         assert_eq!(reads.iter().any(|(key, _)| is_part(key.as_str())), is_changed, "{reads:?}");
     }
 }
+
+#[tokio::test]
+async fn job_shares_no_batch_that_has_a_larger_size_class() {
+    for (sizes, jobs_per_batch) in [
+        ([10, 1_000], 2),
+        ([10, 100_000], 1),
+        ([100_000, 10], 1),
+        ([100_000, 100_000], 2),
+        ([100_000, 2_000_000], 1),
+    ] {
+        let (store, mut writes) = SteppedStore::new(StoreKind::Remote);
+        let transactions = TransactionManager::new(service(store));
+        for (name, bytes) in ["a", "b"].into_iter().zip(sizes) {
+            let spec = TransactionSpec::new(Arc::clone(Caller::unrestricted()), [key(name)]);
+            drop(transactions.run(spec, JobMode::Quick, move |view| {
+                let bytes = vec![b'x'; bytes].into();
+                view.put(&key(name), TransactionValue { bytes, ..TransactionValue::default() })
+            }));
+        }
+
+        let write = writes.recv().await.unwrap();
+        assert_eq!(write.batch.request_count(), jobs_per_batch, "{sizes:?}");
+    }
+}

@@ -7,8 +7,8 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{
-    ClusterNode, ForwardTopic, ForwardedRequest, MembershipChange, ReservedRead, Store,
-    StoreCapabilities, StoreError, StoreStatus, SystemClock, WriteGate,
+    ClusterNode, ForwardTopic, ForwardedMerge, ForwardedRequest, MembershipChange, ReservedRead,
+    Store, StoreCapabilities, StoreError, StoreStatus, SystemClock, WriteGate,
 };
 use kvstore_types::{
     CommitHold, Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch,
@@ -157,6 +157,10 @@ impl ClusterNode for Leader {
     }
 
     fn forwarded_requests(&self, _: ForwardTopic) -> mpsc::Receiver<ForwardedRequest> {
+        mpsc::channel(1).1
+    }
+
+    fn forwarded_merges(&self) -> mpsc::Receiver<ForwardedMerge> {
         mpsc::channel(1).1
     }
 

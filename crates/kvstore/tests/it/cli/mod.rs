@@ -12,5 +12,6 @@ mod local_server;
 mod patch_commands;
 mod progress_bars;
 mod retries;
+mod signals;
 mod subcommands;
 mod terminal;

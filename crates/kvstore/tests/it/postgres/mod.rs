@@ -2,8 +2,10 @@
 
 mod cache;
 mod changes;
+mod citus;
 mod clock;
 mod doctor;
+mod neighbors;
 mod nodes;
 mod operation;
 mod permissions;

@@ -21,7 +21,7 @@ const ROUNDS: usize = 40;
 /// The time limit for the writer tasks.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-fn serve(url: &str, extra_arguments: &[&str]) -> ServerProcess {
+pub(super) fn serve(url: &str, extra_arguments: &[&str]) -> ServerProcess {
     let mut command = kvstore(&[
         "serve",
         "--storage",

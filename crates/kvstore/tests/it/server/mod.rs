@@ -1,11 +1,14 @@
 //! A single server: its settings, lifecycle, TLS and change feed.
 
+pub(crate) mod backlogs;
 mod certificates;
 pub(crate) mod changes;
 pub(crate) mod collections;
 mod containers;
+mod dropped_clients;
 mod file_permissions;
 mod file_systems;
+mod idle_state;
 mod initial_changes;
 mod lifecycle;
 mod overload;

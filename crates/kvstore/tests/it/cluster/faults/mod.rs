@@ -4,6 +4,7 @@
 #![expect(clippy::indexing_slicing, reason = "tests index only the nodes that they have started")]
 
 mod applications;
+mod backlogs;
 mod clocks;
 mod closed_connections;
 mod disks;

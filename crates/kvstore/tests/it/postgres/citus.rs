@@ -1,0 +1,182 @@
+//! Tests a node on a real Citus cluster. Citus is not packaged, so the developer must install it.
+
+use std::thread;
+
+use kvstore_testkit::{PostgresOptions, PostgresServer, http_status};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::pooler::serve;
+use crate::support::{
+    collections::{http, succeed, with_workers},
+    resp_client::{LISTEN, RespClient},
+    running::{JSON, ServerProcess, eventually, expect_exit, kvstore, run},
+};
+
+struct Citus {
+    coordinator: PostgresServer,
+    workers: [PostgresServer; 2],
+    url: String,
+}
+
+fn sql(server: &PostgresServer, text: &str) -> String {
+    server.sql("postgres", text).expect(text)
+}
+
+fn start_server() -> PostgresServer {
+    let settings = [
+        ("shared_preload_libraries", "citus"),
+        ("citus.node_conninfo", "sslmode=disable"),
+        ("synchronous_commit", "off"),
+    ];
+    let settings = settings.map(|(name, value)| (name.into(), value.into())).into();
+    let server = PostgresServer::start(PostgresOptions { settings, ..PostgresOptions::default() });
+    let server = server.expect("Citus must be installed; see examples/citus/README.md");
+    sql(&server, "CREATE ROLE kv LOGIN; GRANT ALL ON SCHEMA public TO kv; CREATE EXTENSION citus");
+    server
+}
+
+impl Citus {
+    fn start() -> Self {
+        let coordinator = start_server();
+        let workers = [start_server(), start_server()];
+        sql(
+            &coordinator,
+            &format!("SELECT citus_set_coordinator_host('127.0.0.1', {})", coordinator.port()),
+        );
+        for worker in &workers {
+            sql(&coordinator, &format!("SELECT citus_add_node('127.0.0.1', {})", worker.port()));
+        }
+
+        let url = coordinator.url("postgres").replace("postgres@", "kv@");
+        let citus = Self { coordinator, workers, url };
+        citus.command(&["migrate", "--distribute"], 0);
+        citus
+    }
+
+    fn command(&self, arguments: &[&str], code: i32) -> String {
+        let mut command = kvstore(arguments);
+        command.args(["--storage", "postgres", "--database-url", &self.url]);
+        command.env("KVSTORE_LISTEN", "127.0.0.1:0");
+        expect_exit(&run(command, b""), code)
+    }
+
+    fn keys_on(&self, worker: &PostgresServer, count: usize) -> Vec<String> {
+        let query = format!(
+            "SELECT 'k' || n FROM generate_series(1, 200) AS n JOIN pg_dist_shard_placement \
+             ON shardid = get_shard_id_for_distribution_column('kv', 'k' || n) \
+             WHERE nodeport = {} ORDER BY n LIMIT {count}",
+            worker.port()
+        );
+        sql(&self.coordinator, &query).lines().map(String::from).collect()
+    }
+}
+
+/// Runs `work` while only commits write the WAL, and then crashes the server.
+fn crash_after(server: &PostgresServer, work: impl FnOnce()) {
+    let pid = sql(server, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'");
+    let writer = Pid::from_raw(pid.parse().expect("a number")).expect("a pid");
+    kill_process(writer, Signal::STOP).expect("a running WAL writer");
+    work();
+
+    server.kill().expect("a running server");
+    let _ = kill_process(writer, Signal::KILL);
+    server.restart().expect("a recovery");
+}
+
+fn assert_problem_is_reported(citus: &Citus, node: &ServerProcess, problem: &str) {
+    eventually(problem, || node.health("/storage/problem").to_string().contains(problem));
+    assert_eq!(node.health("/status"), "degraded");
+
+    let report = citus.command(&["doctor"], 1);
+    assert!(report.contains(problem), "{report}");
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn crash_of_a_worker_loses_no_write() {
+    let citus = Citus::start();
+    let keys = citus.keys_on(&citus.workers[0], 20);
+    for pooling in ["session", "transaction"] {
+        let node = serve(&citus.url, &[&LISTEN[..], &["--database-pooling", pooling]].concat());
+        let mut wire = RespClient::connect(&node);
+        for (command, expected) in [
+            ("SET KEY 1 EX 900", "1"),
+            ("SET KEY 2 EX 900", "2"),
+            ("INCR KEY", "3"),
+            ("DEL KEY", "nil"),
+        ] {
+            crash_after(&citus.workers[0], || {
+                for key in &keys {
+                    succeed(&mut wire, &command.replace("KEY", key));
+                }
+            });
+
+            let lost =
+                keys.iter().filter(|key| succeed(&mut wire, &format!("GET {key}")) != expected);
+            assert_eq!(lost.count(), 0, "{command} with {pooling} pooling");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn stopped_worker_affects_only_its_own_keys() {
+    let citus = Citus::start();
+    let node = &serve(&citus.url, &LISTEN);
+    let [first, second] = &citus.workers;
+    for (stopped, running) in [(first, second), (second, first)] {
+        stopped.stop().expect("a running worker");
+        assert_problem_is_reported(&citus, node, &format!(":{} cannot be queried", stopped.port()));
+
+        let requests = [("GET", ""), ("PUT", r#"{"value": 1}"#)].into_iter().cycle();
+        let failing =
+            citus.keys_on(stopped, 6).into_iter().zip(requests).map(|(key, (method, body))| {
+                let request = format!("{method} /kv-store/v1/kv/{key}/");
+                move || assert_eq!(http_status(&node.http(&request, JSON, body)), 503)
+            });
+        with_workers(failing, || {
+            thread::scope(|scope| {
+                for key in citus.keys_on(running, 3) {
+                    scope.spawn(move || use_key(node, &key));
+                }
+            });
+        });
+
+        stopped.restart().expect("a restart");
+        eventually("the node is healthy", || node.health("/status") == "healthy");
+    }
+}
+
+fn use_key(node: &ServerProcess, key: &str) {
+    let mut wire = RespClient::connect(node);
+    let path = format!("kv/{key}/");
+    for _ in 0..36 {
+        http(node, "PUT", &path, r#"{"value": 1}"#);
+        http(node, "PATCH", &path, r#"{"increment": 1}"#);
+        http(node, "GET", &path, "");
+        assert_eq!(wire.query(&format!("INCR {key}")), ":3");
+    }
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn health_and_doctor_examine_the_workers() {
+    let citus = Citus::start();
+    let node = serve(&citus.url, &[]);
+    let worker = &citus.workers[1];
+    let report = citus.command(&["doctor"], 0);
+    assert!(report.contains(&format!(":{}, PostgreSQL does not sync", worker.port())), "{report}");
+
+    for (setting, problem) in [
+        ("synchronous_standby_names = 'missing'", "waits for a synchronous standby"),
+        ("default_transaction_read_only = on", "is read-only"),
+    ] {
+        sql(worker, &format!("ALTER SYSTEM SET {setting}"));
+        sql(worker, "SELECT pg_reload_conf()");
+        assert_problem_is_reported(&citus, &node, &format!(":{} {problem}", worker.port()));
+    }
+
+    worker.signal(Signal::STOP).expect("a running worker");
+    assert_problem_is_reported(&citus, &node, &format!(":{} cannot be queried", worker.port()));
+    worker.signal(Signal::CONT).expect("a paused worker");
+}
