@@ -31,7 +31,8 @@ impl LatestRecords {
             records: VecDeque::new(),
             bytes: 0,
             bytes_max,
-            reservation: budget.empty_reservation(),
+            // The records stay while a watcher is idle, so they must not use the memory for requests.
+            reservation: budget.separate_share(bytes_max).empty_reservation(),
             wanted_until: None,
         }
     }
