@@ -1,7 +1,7 @@
 //! Divides `--memory-mb` among its uses.
 //!
-//! Each use has a share that it can always get. Cached entries also borrow what the others do not
-//! need at the moment, so a store that mostly reads spends most of its budget on them.
+//! Requests and write buffers can always get their shares. The caches also borrow what those do not
+//! need at the moment, so a store that mostly reads spends most of its budget on cached entries.
 
 /// The memory for the program itself, its threads, compaction buffers and the allocator.
 const PROCESS_BYTES: u64 = 64 << 20;
@@ -16,7 +16,7 @@ pub struct MemoryPlan {
     pub block_cache: u64,
     /// The part of `block_cache` that write buffers may use.
     pub write_buffers: u64,
-    /// The size below which the entry cache never has to shrink.
+    /// The entry cache's own share, which it gives up only in the largest bursts.
     pub entry_cache: u64,
     /// The checked pages of collections that reads share.
     pub shared_pages: u64,
@@ -27,6 +27,8 @@ pub struct MemoryPlan {
     pub responses: u64,
     /// The memory that the caches may borrow while no data is in flight.
     pub spare: u64,
+    /// The memory for the caches and the in-flight data together.
+    pub usable: u64,
 }
 
 impl MemoryPlan {
@@ -41,9 +43,11 @@ impl MemoryPlan {
         let shared_pages = total / 256;
         let in_flight = total / 4;
 
-        // An eighth is never lent, so that a burst can start while the caches are still shrinking.
         let process = (total / 4).clamp(PROCESS_BYTES_MIN, PROCESS_BYTES);
-        let assigned = block_cache + entry_cache + shared_pages + process + total / 8;
+
+        // This lets a burst start while the caches are still shrinking.
+        let never_lent = (total / 8).max(process / 4 * 3);
+        let assigned = block_cache + entry_cache + shared_pages + process + never_lent;
         Self {
             block_cache,
             write_buffers: block_cache / 2,
@@ -52,15 +56,20 @@ impl MemoryPlan {
             in_flight,
             responses: in_flight / 4 * 3,
             spare: total.saturating_sub(assigned),
+            usable: total.saturating_sub(process),
         }
     }
 
     /// Returns the memory that the entry cache and the storage engine may use together. In-flight
     /// data counts twice, because it is copied on its way to or from the disk.
     #[must_use]
-    pub const fn shared_bytes(&self, in_flight_bytes: u64) -> u64 {
-        let borrowed = self.spare.saturating_sub(in_flight_bytes.saturating_mul(2));
-        self.entry_cache + self.block_cache + borrowed
+    pub fn shared_bytes(&self, in_flight_bytes: u64) -> u64 {
+        let with_copies = in_flight_bytes.saturating_mul(2);
+        let borrowed = self.spare.saturating_sub(with_copies);
+
+        // A large burst also takes the block cache's share, as far as write buffers do not need it.
+        let left = self.usable.saturating_sub(with_copies);
+        left.min(self.entry_cache + self.block_cache + borrowed)
     }
 }
 
@@ -70,13 +79,18 @@ mod tests {
 
     #[test]
     fn caches_return_what_they_borrowed_before_requests_reach_their_limit() {
-        for (memory_mb, idle_mb, busy_mb) in
-            [(64, 32, 32), (128, 79, 64), (256, 159, 128), (512, 382, 256), (4_096, 3_504, 2_496)]
-        {
+        for (memory_mb, idle_mb, busy_mb, full_mb) in [
+            (64, 32, 16, 0),
+            (128, 71, 64, 32),
+            (256, 143, 128, 64),
+            (512, 382, 256, 192),
+            (4_096, 3_504, 2_496, 1_984),
+        ] {
             let plan = MemoryPlan::from_mb(memory_mb);
             assert_eq!(plan.shared_bytes(0) >> 20, idle_mb);
             assert_eq!(plan.shared_bytes(plan.in_flight / 2) >> 20, busy_mb);
-            assert_eq!(plan.shared_bytes(u64::MAX) >> 20, busy_mb);
+            assert_eq!(plan.shared_bytes(plan.in_flight) >> 20, full_mb);
+            assert_eq!(plan.shared_bytes(u64::MAX), 0);
         }
     }
 }

@@ -20,9 +20,9 @@ use crate::{
     util::stop_signal::{StopSignal, StoppableThread},
 };
 
-/// How often the rule is applied while the entry cache has borrowed memory. A burst of uploads needs
-/// several times as long to use up the memory that is never lent.
-const INTERVAL_WHILE_BORROWING: Duration = Duration::from_millis(10);
+/// How often the rule is applied while the entry cache has borrowed memory, or much data is in flight.
+/// A burst of uploads needs several times as long to use up the memory that is never lent.
+const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// The thread that applies the rule. Evicting takes too long to do it in a request.
@@ -43,8 +43,9 @@ impl MemorySharing {
             let mut interval = Duration::ZERO;
             while stop.wait(interval) {
                 let entry_bytes = database.load().share_memory(&plan, &budget);
-                let is_borrowing = entry_bytes > plan.entry_cache;
-                interval = if is_borrowing { INTERVAL_WHILE_BORROWING } else { INTERVAL };
+                let may_have_to_shrink =
+                    entry_bytes > plan.entry_cache || budget.total_used() > plan.in_flight / 8;
+                interval = if may_have_to_shrink { SHORT_INTERVAL } else { INTERVAL };
             }
         };
         let thread = std::thread::Builder::new().name("memory-sharing".into()).spawn(work)?;
@@ -66,7 +67,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             plan.shared_bytes(in_flight_bytes).saturating_sub(budget.separately_used());
 
         let required_bytes = self.storage.required_memory().min(plan.block_cache);
-        self.cache.resize(shared_bytes.saturating_sub(required_bytes).max(plan.entry_cache));
+        self.cache.resize(shared_bytes.saturating_sub(required_bytes));
 
         // Borrowed memory counts twice here, because blocks need more memory than RocksDB counts.
         let entry_bytes = self.cache.bytes();
