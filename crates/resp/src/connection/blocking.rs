@@ -78,15 +78,37 @@ impl RespConnection<'_> {
         &mut self,
         caller: &Arc<Caller>,
         request: &RespRequest<'_>,
-        BlockingCall { mut call, kind, timeout }: BlockingCall,
+        blocking: BlockingCall,
     ) -> io::Result<()> {
         // Send the earlier replies before joining the wait queues. Otherwise a client that does not
         // read its replies could stall at the front of a queue and delay the clients behind it.
         self.socket.flush().await?;
+
+        let writes = blocking.call.spec.writes();
+        let result = if self.socket.charge_input_to(&self.node.shares.waiting_commands) {
+            self.repeat_attempts(caller, blocking).await?
+        } else {
+            Err(RejectionReason::MemoryFull.into())
+        };
+        self.socket.charge_input_to(self.node.service.budget());
+
+        self.pipeline.has_new_writes |=
+            writes && result.as_ref().is_ok_and(|results| !is_empty(results));
+        let CommandResults { mut results, meter: _meter } =
+            result.unwrap_or_else(|error| CommandResults::one(Err(error)));
+        self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
+    }
+
+    /// Returns the command's result once an attempt finds something or the wait ends.
+    async fn repeat_attempts(
+        &mut self,
+        caller: &Arc<Caller>,
+        BlockingCall { mut call, kind, timeout }: BlockingCall,
+    ) -> io::Result<Result<CommandResults, CommandError>> {
         let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
         let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
         let Some(_reservation) = node.shares.waiting_commands.reserve(bytes as u64) else {
-            return self.send_result(request, Err(RejectionReason::MemoryFull.into())).await;
+            return Ok(Err(RejectionReason::MemoryFull.into()));
         };
         // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
         let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };
@@ -151,11 +173,7 @@ impl RespConnection<'_> {
         };
         drop(queued);
         self.client.activity.set_blocked(false);
-        self.pipeline.has_new_writes |=
-            call.spec.writes() && result.as_ref().is_ok_and(|results| !is_empty(results));
-        let CommandResults { mut results, meter: _meter } =
-            result.unwrap_or_else(|error| CommandResults::one(Err(error)));
-        self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
+        Ok(result)
     }
 
     /// Closes the connection by failing, because workers reconnect after a close but exit on an
@@ -191,9 +209,7 @@ impl RespConnection<'_> {
         let withdrawn = executor.withdrawn.insert(CancellationToken::new()).clone();
         let watch_client = async {
             sleep(DISCONNECT_CHECK_INTERVAL).await;
-            if !self.socket.stream.is_closed_by_peer() {
-                self.socket.disconnected().await;
-            }
+            self.socket.disconnected(&self.node.shares.waiting_commands).await;
             withdrawn.cancel();
             pending().await
         };
@@ -283,7 +299,7 @@ impl RespConnection<'_> {
         });
         let end = tokio::select! {
             biased;
-            error = self.socket.disconnected() => return Err(error),
+            error = self.socket.disconnected(&self.node.shares.waiting_commands) => return Err(error),
             () = revocation.cancelled() => WaitEnd::Revoked,
             end = released => end,
             end = unblocked => end,

@@ -117,19 +117,33 @@ impl RespSocket {
         self.read_ahead_bytes > 0
     }
 
+    /// Moves the memory of the input to another budget, and returns whether it fits. If it does
+    /// not, no further input is received until it does.
+    pub(crate) fn charge_input_to(&mut self, budget: &Budget) -> bool {
+        self.reservation = budget.empty_reservation();
+        self.received <= RECEIVE_BYTES
+            || self.reservation.grow(self.received as u64 * MEMORY_FACTOR)
+    }
+
     /// Resolves when the client disconnects. Until then, this buffers the commands that it sends,
-    /// up to the limit of one iteration.
-    pub(crate) async fn disconnected(&mut self) -> io::Error {
-        while self.input.len() < ITERATION_BYTES_MAX {
-            if let Err(error) = poll_fn(|cx| self.poll_receive(cx)).await {
-                return error;
-            }
-        }
+    /// because the end of the stream arrives after them. Long pipelines leave half of `budget`, to
+    /// which the input is charged, for other clients.
+    pub(crate) async fn disconnected(&mut self, budget: &Budget) -> io::Error {
         while !self.stream.is_closed_by_peer() {
-            if let Err(error) = poll_fn(|cx| Poll::Ready(self.send_backlog(cx))).await {
-                return error;
+            let received = poll_fn(|cx| {
+                self.send_backlog(cx)?;
+                if self.input.len() >= ITERATION_BYTES_MAX && budget.used() >= budget.limit() / 2 {
+                    return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+                }
+                self.poll_receive(cx)
+            });
+            match received.await {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                    tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
+                }
+                Err(error) => return error,
             }
-            tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
         }
         io::ErrorKind::UnexpectedEof.into()
     }

@@ -9,8 +9,7 @@ pub(crate) struct MemoryShares {
     pub(crate) remote_subscriptions: Budget,
     /// What subscribers and monitors have not read yet.
     pub(crate) messages: Budget,
-    /// Open `MULTI` blocks, watched keys and the keys of blocked commands. These become requests, so
-    /// the share is a part of the budget for requests.
+    /// Open `MULTI` blocks, watched keys, and blocked commands with the input behind them.
     pub(crate) waiting_commands: Budget,
 }
 
@@ -23,7 +22,7 @@ impl MemoryShares {
             subscriptions: requests.separate_share(limit),
             remote_subscriptions: requests.separate_share(limit / 4 * 3),
             messages: requests.separate_share(limit / 4 * 3),
-            waiting_commands: requests.sub_budget(limit / 3 * 2),
+            waiting_commands: requests.separate_share(limit / 4 * 3),
         }
     }
 }

@@ -82,7 +82,7 @@ fn open_transactions_and_watches_leave_memory_for_requests() {
                 wire.try_query(&commands).is_ok_and(|it| !it.contains("memory_full"))
             })
         });
-        assert_requests_work(&server, 500_000);
+        assert_requests_work(&server, 3_000_000);
     }
 }
 
@@ -101,8 +101,50 @@ fn blocked_commands_leave_memory_for_replies() {
         !wire.has_reply()
     });
 
-    assert_requests_work(&server, 200_000);
+    assert_requests_work(&server, 3_000_000);
     succeed(&mut observer, &format!("RPUSH list{}; LRANGE list 0 -1", names(0, 5_000)));
+}
+
+fn block_before_a_write(server: &ServerProcess, value_bytes: usize) -> RespClient {
+    let mut wire = RespClient::connect(server);
+    let write = format!("SET behind {}", "v".repeat(value_bytes));
+    let pipeline = encode(&[split_command("BLPOP jobs 0"), split_command(&write)]);
+    wire.send(&pipeline).expect("an open connection");
+    wire
+}
+
+fn wait_for_blocked_clients(observer: &mut RespClient, count: usize) {
+    let blocked = format!("blocked_clients:{count}\r");
+    eventually(&blocked, || observer.query("INFO clients").contains(&blocked));
+}
+
+#[test]
+fn input_behind_a_blocked_command_uses_no_memory_for_requests() {
+    let (server, _dir) = start(&SMALL_BUDGET);
+    let mut observer = RespClient::connect(&server);
+    let workers = [20_000, 60_000, 1_000_000].map(|bytes| block_before_a_write(&server, bytes));
+    wait_for_blocked_clients(&mut observer, workers.len());
+    eventually("no request holds memory", || metric(&server, "kvstore_in_flight_bytes") == 0);
+
+    succeed(&mut observer, "RPUSH jobs job job job");
+    for mut worker in workers {
+        assert_eq!([worker.next(), worker.next()], ["[jobs job]", "+OK"]);
+    }
+}
+
+#[test]
+fn blocked_client_takes_no_job_after_it_has_left() {
+    let (server, _dir) = start(&[]);
+    let mut observer = RespClient::connect(&server);
+    for value_bytes in [1, 60_000, 1_000_000, 8_000_000] {
+        let worker = block_before_a_write(&server, value_bytes);
+        wait_for_blocked_clients(&mut observer, 1);
+        drop(worker);
+        wait_for_blocked_clients(&mut observer, 0);
+
+        succeed(&mut observer, "RPUSH jobs job");
+        assert_eq!(observer.query("LPOP jobs"), "job");
+    }
 }
 
 #[test]
