@@ -114,9 +114,14 @@ impl ServiceError {
     /// Returns whether nothing was applied and part of the request might succeed separately, such
     /// as a smaller write, or a delete on a full disk.
     #[must_use]
-    pub fn may_succeed_in_parts(&self) -> bool {
-        matches!(self, Self::Rejected(PendingRejection(rejection)) if rejection.class != RejectionClass::OutcomeUnknown
-            && (rejection.class == RejectionClass::NoSpace || matches!(rejection.reason, RejectionReason::MemoryFull | RejectionReason::LeaderOutdated)))
+    pub const fn may_succeed_in_parts(&self) -> bool {
+        let Self::Rejected(PendingRejection(rejection)) = self else { return false };
+        match (rejection.class, rejection.reason) {
+            (RejectionClass::OutcomeUnknown, _) => false,
+            (RejectionClass::NoSpace, _)
+            | (_, RejectionReason::MemoryFull | RejectionReason::LeaderOutdated) => true,
+            _ => rejection.is_partial,
+        }
     }
 
     /// Returns whether a read's values exceed the size limit for one consistent read.

@@ -68,7 +68,8 @@ reasons! {
     /// Share one watcher per process, or raise `--max-connections` and `--memory-mb`.
     TooManyListeners    "too_many_listeners"   Overloaded  "too many clients are watching for \
         changes"
-    /// The server has run out of memory for request bodies and unread responses.
+    /// The server has run out of memory for request bodies and unread responses, or one of the
+    /// [shares](../operations/server.md#memory) for subscriptions and waiting commands is full.
     ///
     /// Raise `--memory-mb`, use smaller batches and pages, or find the clients that read slowly.
     MemoryFull          "memory_full"          Overloaded  "the memory budget for in-flight \
@@ -230,11 +231,13 @@ pub struct Rejection {
     pub cause: Option<Box<str>>,
     /// The URL of the cluster node that the rejection refers to.
     pub node: Option<Box<str>>,
+    /// Whether only one shard of the store has failed, so that other keys may be available.
+    pub is_partial: bool,
 }
 
 impl From<RejectionReason> for Rejection {
     fn from(reason: RejectionReason) -> Self {
-        Self { reason, class: reason.row().1, cause: None, node: None }
+        Self { reason, class: reason.row().1, cause: None, node: None, is_partial: false }
     }
 }
 

@@ -54,7 +54,7 @@ fn reason_codes_match_in_responses_metrics_logs_and_manual() {
 #[test]
 fn repeated_rejections_neither_flood_the_log_nor_hide_other_failures() {
     let rejected = |reason, class| {
-        from_rejection(Rejection { reason, class, cause: Some("outage".into()), node: None })
+        from_rejection(Rejection { class, cause: Some("outage".into()), ..Rejection::from(reason) })
     };
     for (problem, expected) in [
         (rejected(RejectionReason::DatabaseUnavailable, RejectionClass::Unavailable), 10..50),

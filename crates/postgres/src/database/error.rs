@@ -3,7 +3,7 @@
 use std::error::Error as _;
 
 use deadpool::managed::{PoolError, TimeoutType};
-use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_storage::{Rejection, RejectionReason, StoreError};
 use tokio_postgres::{
     Error,
     error::{Severity, SqlState},
@@ -191,7 +191,13 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         RejectionReason::DatabaseReadOnly.into()
     } else if is_conflict(error) {
         RejectionReason::Contention.into()
-    } else if is_connection_lost(error) || is_pooler_symptom(code) || unavailable.contains(code) {
+    } else if is_connection_lost(error) && !is_broken(error) {
+        StoreError::Rejected(Rejection {
+            cause: Some(describe_error(error).into()),
+            is_partial: true,
+            ..RejectionReason::DatabaseUnavailable.into()
+        })
+    } else if is_broken(error) || is_pooler_symptom(code) || unavailable.contains(code) {
         RejectionReason::DatabaseUnavailable.caused_by(describe_error(error))
     } else {
         StoreError::Read(describe_error(error))

@@ -28,9 +28,11 @@ impl RespConnection<'_> {
         let (database, version, consistency) =
             (self.client.database, self.client.version, self.client.consistency);
         let mut rest = requests;
+        let mut keys_max = requests.len();
         while let Some(first) = rest.first() {
-            let mut key_strings = SmallVec::<[_; 2]>::with_capacity(rest.len());
-            key_strings.extend(rest.iter().map_while(|it| database.key_text(it.argument(1)).ok()));
+            let together = rest.iter().take(keys_max);
+            let mut key_strings = SmallVec::<[_; 2]>::with_capacity(together.len());
+            key_strings.extend(together.map_while(|it| database.key_text(it.argument(1)).ok()));
             let keys: SmallVec<[&str; 2]> = key_strings.iter().map(AsRef::as_ref).collect();
             let (mut written, mut misses) = (0, 0);
             let mut large = None;
@@ -70,6 +72,11 @@ impl RespConnection<'_> {
             let (result, count) = match (read, large) {
                 (Ok(()), None) if !self.socket.is_full() => continue,
                 (Ok(()), large) => (Ok(large.clone().into()), usize::from(large.is_some())),
+                // Any of the keys may have caused the error.
+                (Err(error), _) if keys.len() > 1 && error.may_succeed_individually() => {
+                    keys_max = 1;
+                    continue;
+                }
                 // The store would reject the remaining keys too, possibly after a separate wait for
                 // each one.
                 (Err(error), _) if error.is_retryable() && !error.may_succeed_individually() => {

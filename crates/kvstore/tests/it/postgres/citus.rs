@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::pooler::serve;
 use crate::support::{
     collections::{http, succeed, with_workers},
-    resp_client::{LISTEN, RespClient},
+    resp_client::{LISTEN, RespClient, encode, split_command},
     running::{JSON, ServerProcess, eventually, expect_exit, kvstore, run},
 };
 
@@ -144,6 +144,27 @@ fn stopped_worker_affects_only_its_own_keys() {
 
         stopped.restart().expect("a restart");
         eventually("the node is healthy", || node.health("/status") == "healthy");
+    }
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn stopped_worker_fails_only_its_own_commands_of_a_pipeline() {
+    let citus = Citus::start();
+    let node = serve(&citus.url, &LISTEN);
+    let [good, bad] = citus.workers.each_ref().map(|worker| citus.keys_on(worker, 1).remove(0));
+    citus.workers[1].stop().expect("a running worker");
+
+    let mut wire = RespClient::connect(&node);
+    let commands = ["SET KEY 1", "GET KEY", "INCR KEY", "TTL KEY"];
+    for outer in commands.map(|command| command.replace("KEY", &good)) {
+        for inner in commands.map(|command| command.replace("KEY", &bad)) {
+            let pipeline = [&outer, &inner, &outer].map(|command| split_command(command));
+            wire.send(&encode(&pipeline)).expect("an open connection");
+
+            let has_failed = [(); 3].map(|()| wire.next().starts_with('-'));
+            assert_eq!(has_failed, [false, true, false], "{inner} between two of {outer}");
+        }
     }
 }
 
