@@ -67,10 +67,10 @@ impl DropReason {
 
         let reason = self.label();
         let client = client.map(tracing::field::display);
-        // Idle connections end all the time, and `CLIENT KILL` writes its own log line.
-        let is_routine = matches!(self, Self::IdleTimeout | Self::Killed);
-        if is_routine || LOG_LIMITS.check_key(&reason).is_err() {
+        if self == Self::IdleTimeout || LOG_LIMITS.check_key(&reason).is_err() {
             tracing::debug!(reason, client, "disconnected a client because {}", self.cause());
+        } else if self == Self::Killed {
+            tracing::info!(reason, client, "disconnected a client because {}", self.cause());
         } else {
             tracing::warn!(reason, client, "disconnected a client because {}", self.cause());
         }

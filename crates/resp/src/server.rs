@@ -1,7 +1,10 @@
 //! The Redis side of a node. The Redis port and the HTTP API share it, so they see the same
 //! scripts, cursors and subscribers.
 
-use std::sync::Arc;
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
 use kvstore_service::Service;
 use tokio_util::sync::CancellationToken;
@@ -23,11 +26,12 @@ pub struct RespServer {
 }
 
 impl RespServer {
-    /// Creates the server. `port` is 0 if the Redis port is off.
+    /// Creates the server. `address` is `None` if the Redis port is off.
     #[must_use]
-    pub fn new(service: Service, settings: RespSettings, port: u16) -> Self {
+    pub fn new(service: Service, settings: RespSettings, address: Option<SocketAddr>) -> Self {
+        let address = address.unwrap_or_else(|| (Ipv4Addr::LOCALHOST, 0).into());
         let metrics = CommandMetrics::new(COMMAND_TABLE.specs.iter().map(|spec| spec.name));
-        Self { node: Arc::new(RespNode::new(service, settings, port, metrics)) }
+        Self { node: Arc::new(RespNode::new(service, settings, address, metrics)) }
     }
 
     /// Serves the other cluster nodes in the background until `shutdown` is canceled.

@@ -22,7 +22,7 @@ pub(crate) fn server(
         protects_db0: settings.redis_protect_db0,
         connections_max: http.connections.max(),
     };
-    RespServer::new(service.clone(), settings, address.map_or(0, |address| address.port()))
+    RespServer::new(service.clone(), settings, address)
 }
 
 /// Serves the listener, if there is one, until `release` is canceled, and its connections until

@@ -172,7 +172,7 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let client = context.settings_mut();
     match (keyword(subcommand).as_str(), arguments) {
         ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
-        ("info", []) => return Ok(Reply::text(context.client.info_line(context.node.port))),
+        ("info", []) => return Ok(Reply::text(context.client.info_line(context.node.address))),
         ("list", filter) => return other_clients::list(context, filter),
         ("kill", [_, ..]) => return other_clients::kill(context, arguments),
         ("unblock", [id] | [id, _]) => {

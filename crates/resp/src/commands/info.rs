@@ -68,15 +68,16 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let server = format!(
         "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\nos:Linux\narch_bits:{}\n\
          process_id:{}\ntcp_port:{}\nrun_id:{}\nuptime_in_seconds:{uptime}\nuptime_in_days:{}\n\
-         server_time_usec:{}\nlistener0:name=tcp,bind=*,port={}\n",
+         server_time_usec:{}\nlistener0:name=tcp,bind={},port={}\n",
         env!("CARGO_PKG_VERSION"),
         usize::BITS,
         std::process::id(),
-        node.port,
+        node.address.port(),
         node.run_id,
         uptime / 86_400,
         now.as_micros(),
-        node.port,
+        node.address.ip(),
+        node.address.port(),
     );
     let stats = format!(
         "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\nevicted_keys:0\n\

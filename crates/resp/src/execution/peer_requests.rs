@@ -30,7 +30,7 @@ impl RespNode {
         tokio::select! {
             () = self.service.serve_forwarded(ForwardTopic::RedisNode, &shutdown, respond) => {}
             () = counts.announce(&self.service) => {}
-            () = self.outage.run(&self.service, || self.wake_clients()), if self.port != 0 => {}
+            () = self.outage.run(&self.service, || self.wake_clients()), if self.address.port() != 0 => {}
         }
     }
 

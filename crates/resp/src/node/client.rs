@@ -100,14 +100,14 @@ impl ClientSettings {
     }
 
     /// Returns this connection's line in the output of `CLIENT LIST`.
-    pub(crate) fn info_line(&self, port: u16) -> String {
+    pub(crate) fn info_line(&self, listener: SocketAddr) -> String {
         let Self { id, name, library, library_version, .. } = self;
         let (command, active_at) =
             self.activity.last_command().unwrap_or(("NULL", self.connected_at));
         format!(
             "id={id} addr={} name={name} age={} idle={} flags={} db={} cmd={command} user={} \
              resp={} lib-name={library} lib-ver={library_version} sub={} psub={} ssub={} \
-             laddr=0.0.0.0:{port} {CONSTANT_FIELDS}\n",
+             laddr={listener} {CONSTANT_FIELDS}\n",
             self.address(),
             self.connected_at.elapsed().as_secs(),
             active_at.elapsed().as_secs(),

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -81,7 +82,8 @@ pub(crate) struct RespNode {
     pub(crate) metrics: CommandMetrics,
     pub(crate) keyspace: Keyspace,
     pub(crate) unsupported: UnsupportedCommands,
-    pub(crate) port: u16,
+    /// The listener's address. Its port is 0 if the Redis port is off.
+    pub(crate) address: SocketAddr,
     /// Changes at each startup, from which clients learn that their scripts are gone.
     pub(crate) run_id: String,
     pub(crate) started_at: Instant,
@@ -97,7 +99,7 @@ impl RespNode {
     pub(crate) fn new(
         service: Service,
         settings: RespSettings,
-        port: u16,
+        address: SocketAddr,
         metrics: CommandMetrics,
     ) -> Self {
         let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
@@ -120,7 +122,7 @@ impl RespNode {
             service,
             settings,
             unsupported: UnsupportedCommands::default(),
-            port,
+            address,
             run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
             started_at: Instant::now(),
             time: UniqueTime::default(),
@@ -138,7 +140,7 @@ impl RespNode {
 
     /// Returns this node's lines of `CLIENT LIST`.
     pub(crate) fn list_clients(&self, filter: &ClientFilter) -> String {
-        self.find_clients(filter).iter().map(|client| client.info_line(self.port)).collect()
+        self.find_clients(filter).iter().map(|client| client.info_line(self.address)).collect()
     }
 
     /// Returns the number of this node's connections that were affected.
