@@ -326,19 +326,15 @@ impl BenchSession {
             bail!("the cleanup was skipped");
         }
         let bar = bar::counted(self.records.count(), "deleting");
-        let (records, client) = (Arc::clone(&self.records), self.client.clone());
-        let previous_stop_token = std::mem::replace(&mut self.stop, CancellationToken::new());
-        let stop = self.stop.clone();
-        let deleted = self.await_with_signals(records.delete(&client, &bar, &stop)).await;
+        let deleted = tokio::select! {
+            deleted = self.records.delete(&self.client, &bar) => deleted,
+            _ = self.signals.next() => {
+                self.stop.cancel();
+                Err(FatalError::new(Exit::Interrupted, "interrupted while deleting").into())
+            }
+        };
         bar.finish_and_clear();
-        let interrupted = self.stop.is_cancelled();
-        self.stop = previous_stop_token;
-        deleted?;
-        if interrupted {
-            self.stop.cancel();
-            return Err(FatalError::new(Exit::Interrupted, "interrupted while deleting").into());
-        }
-        Ok(())
+        deleted
     }
 
     /// Awaits `work` while handling signals. The first signal requests a graceful stop, and the

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use kvstore_client::{BatchItem, Client, ClientError, DeleteOptions, PageQuery};
+use kvstore_client::{BatchItem, Client, ClientError, PageQuery};
 use kvstore_transfer::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 use kvstore_types::{Key, limits::PAGE_ENTRIES_MAX};
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -30,8 +30,8 @@ const EXTRA_RANDOM_BYTES: usize = 64 << 10;
 const ALPHABET: &[u8; 64] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_";
 /// The maximum number of concurrent batches while loading.
 const BATCHES_IN_FLIGHT_MAX: usize = 16;
-/// The number of concurrent deletes during the cleanup.
-const DELETES_IN_FLIGHT: usize = 64;
+/// The number of keys that the cleanup deletes in one batch.
+const DELETE_BATCH_KEYS: usize = 1_000;
 /// The maximum number of attempts for a load or delete request.
 const ATTEMPTS_MAX: u32 = 5;
 
@@ -197,52 +197,20 @@ impl BenchRecords {
         stored.map(drop).map_err(|error| anyhow!("cannot load the records: {:#}", explain(error)))
     }
 
-    /// Deletes all benchmark records under the prefix, including those of earlier runs, and returns
-    /// their number. Other keys are left untouched.
-    pub(super) async fn delete(
-        self: &Arc<Self>,
-        client: &Client,
-        bar: &ProgressBar,
-        stop: &CancellationToken,
-    ) -> anyhow::Result<u64> {
+    /// Deletes all benchmark records under the prefix, including those of earlier runs. Other keys
+    /// are left untouched.
+    pub(super) async fn delete(&self, client: &Client, bar: &ProgressBar) -> anyhow::Result<()> {
         let mut pages = client.pages(&self.query());
-        let mut deleted = 0;
-        while !stop.is_cancelled()
-            && let Some(entries) = next_page_with_retries(&mut pages).await?
-        {
-            let keys: Arc<Vec<Key>> = Arc::new(
-                entries
-                    .into_iter()
-                    .map(|entry| entry.key)
-                    .filter(|key| self.is_record_key(key))
-                    .collect(),
-            );
-            let next = Arc::new(AtomicU64::new(0));
-            let mut deleters = JoinSet::new();
-            for _ in 0..DELETES_IN_FLIGHT.min(keys.len()) {
-                let (client, keys, next, bar, stop) = (
-                    client.clone(),
-                    Arc::clone(&keys),
-                    Arc::clone(&next),
-                    bar.clone(),
-                    stop.clone(),
-                );
-                deleters.spawn(async move {
-                    let (options, mut deleted) = (DeleteOptions::default(), 0);
-                    while let Some(key) = keys
-                        .get(next.fetch_add(1, Ordering::Relaxed) as usize)
-                        .filter(|_| !stop.is_cancelled())
-                    {
-                        with_retries(|| client.delete(key, &options)).await.map_err(explain)?;
-                        deleted += 1;
-                        bar.inc(1);
-                    }
-                    Ok(deleted)
-                });
+        while let Some(entries) = next_page_with_retries(&mut pages).await? {
+            let keys = entries.into_iter().map(|entry| entry.key);
+            let keys: Vec<Key> = keys.filter(|key| self.is_record_key(key)).collect();
+
+            for batch in keys.chunks(DELETE_BATCH_KEYS) {
+                with_retries(|| client.delete_many(batch, None)).await.map_err(explain)?;
+                bar.inc(batch.len() as u64);
             }
-            deleted += sum(deleters).await?;
         }
-        Ok(deleted)
+        Ok(())
     }
 }
 
