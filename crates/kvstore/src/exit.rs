@@ -35,6 +35,7 @@ pub(crate) enum Exit {
     /// restart the server with `--archive`.
     Unarchived = 9,
     /// A signal interrupted the command, or a second signal interrupted the server's shutdown.
+    /// A command that has nothing to clean up ends by the signal itself.
     Interrupted = 130,
 }
 

@@ -191,15 +191,18 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
 impl Cli {
     /// Returns `None` if the command handles signals alone, or if their default action is enough.
     pub(crate) fn interruption(&self) -> Option<Interruption> {
-        let resume = "if it has saved its progress, run the same command with --resume";
-        Some(match self.command {
+        let resume = "run it again, with --resume if it has left a state file";
+        Some(match &self.command {
             CliSubcommand::Serve(_) | CliSubcommand::Bench(_) => return None,
             CliSubcommand::Backup(_) => {
                 Interruption::new("the backup", "the partial backup was removed")
             }
             CliSubcommand::Restore(_) => Interruption::new("the restore", "run it again"),
             CliSubcommand::Check(_) => Interruption::new("the check", "run it again"),
-            CliSubcommand::Undo(_) => Interruption::new("the undo", undo::INCOMPLETE).with_hangup(),
+            CliSubcommand::Undo(command) => {
+                let advice = if command.dry_run { "nothing was changed" } else { undo::INCOMPLETE };
+                Interruption::new("the undo", advice).with_hangup()
+            }
             CliSubcommand::Import(_) => Interruption::new("the import", resume).with_grace_period(),
             CliSubcommand::Export(_) => Interruption::new("the export", resume).with_grace_period(),
             CliSubcommand::Usage(_) => {

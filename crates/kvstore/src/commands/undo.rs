@@ -101,7 +101,7 @@ pub(super) struct UndoCommand {
 
     /// Count the keys without writing anything
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
 
     /// Directory with room for a temporary copy of the whole store [default: the system's]
     #[arg(long, value_name = "DIR")]
