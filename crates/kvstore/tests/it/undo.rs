@@ -329,3 +329,21 @@ fn commands_that_share_a_pipeline_with_a_flushing_script_are_not_reversed() {
     );
     assert_eq!(wire.query("SELECT 0; KEYS *; GET n"), "+OK; [fresh n]; new");
 }
+
+#[test]
+fn batch_in_a_list_of_calls_has_its_own_audit_line() {
+    let fixture = ArchiveFixture::new();
+    let server = serve(&fixture);
+    let batch = |field: &str| {
+        let items = (0..100).map(|number| json!({"key": format!("k/{number}"), field: true}));
+        json!({"items": Vec::from_iter(items)})
+    };
+    http(&server, "POST", "kv/batch/", &batch("value").to_string());
+
+    let call = json!({"method": "POST", "path": "/kv-store/v1/kv/batch/", "body": batch("delete")});
+    http(&server, "POST", "calls/", &json!({"calls": [call]}).to_string());
+    assert!(contents(&server, "k/").is_empty());
+
+    cli(&server, &undo_from_audit_line(&server, &fixture, "batch"), 0);
+    assert_eq!(contents(&server, "k/").len(), 100);
+}
