@@ -176,17 +176,16 @@ fn record_cache_leaves_budget_for_pages() {
     for _ in 0..50 {
         harness.feed.cached_record(1);
         harness.commit_group(200, 100);
-        assert!(budget.used() <= MIB, "{} bytes are reserved", budget.used());
+        assert!(budget.separately_used() <= MIB, "{budget:?}");
     }
-    assert!(budget.used() > MIB / 2, "{} bytes are reserved", budget.used());
-    let reserved = budget.reserve(4 * MIB - budget.used()).expect("the rest of the budget");
+    assert!(budget.separately_used() > MIB / 2, "{budget:?}");
+
+    let reserved = budget.reserve(4 * MIB).expect("the whole budget");
     harness.commit_group(200, 100);
-    assert!(
-        reserved.bytes() + MIB >= budget.used() && budget.used() <= 4 * MIB + MIB / 2,
-        "{} bytes are reserved",
-        budget.used()
-    );
+    assert_eq!(budget.used(), reserved.bytes());
+    assert!(budget.separately_used() <= MIB, "{budget:?}");
     drop(reserved);
+
     let mut query = query_after(start, "42/");
     while query.after != harness.feed.end() {
         query.after = read(&harness.feed, &query, ReadTier::Disk).expect("readable").next;

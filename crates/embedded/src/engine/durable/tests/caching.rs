@@ -162,7 +162,7 @@ fn bulk_load_into_a_new_store_is_cached() {
 fn entries_borrow_unused_memory_and_return_it_to_requests() {
     const MIB: u64 = 1 << 20;
     let dir = tempfile::TempDir::new().expect("a directory");
-    let memory = MemoryPlan { spare: 32 * MIB, ..MemoryPlan::from_mb(64) };
+    let memory = MemoryPlan { spare: 32 * MIB, usable: 64 * MIB, ..MemoryPlan::from_mb(64) };
     let requests = Budget::new(memory.in_flight);
     let budget = requests.sub_budget(memory.responses);
     let engine =
