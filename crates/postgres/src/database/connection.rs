@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::try_join_all;
 use tokio::{
     task::AbortHandle,
     time::{error::Elapsed, timeout},
@@ -41,8 +42,10 @@ pub(super) struct DatabaseConnection {
 }
 
 impl DatabaseConnection {
+    /// Sends all of its messages at the first poll, so that statements can be pipelined behind it.
     pub(super) async fn begin_transaction(&self, purpose: TransactionKind) -> Result<(), Error> {
-        self.client.batch_execute(self.begin.get(purpose)).await
+        let messages = self.begin.get(purpose).iter();
+        try_join_all(messages.map(|message| self.client.batch_execute(message))).await.map(drop)
     }
 
     /// Returns whether a statement has its timeouts and a durable commit even outside a transaction.

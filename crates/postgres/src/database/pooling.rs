@@ -71,10 +71,10 @@ pub(super) enum TransactionKind {
     Write,
 }
 
-/// The statements that begin each kind of transaction on one connection, each as a single message.
+/// The messages that begin each kind of transaction on one connection.
 pub(super) struct BeginStatements {
     snapshot: String,
-    write: String,
+    write: Vec<String>,
 }
 
 impl BeginStatements {
@@ -82,12 +82,12 @@ impl BeginStatements {
     pub(super) fn new(pooling: PoolingMode) -> Self {
         let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ";
         if pooling == PoolingMode::Session {
-            return Self { snapshot: snapshot.into(), write: "BEGIN".into() };
+            return Self { snapshot: snapshot.into(), write: vec!["BEGIN".into()] };
         }
 
         let limits = format!(
             "{}; SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}",
-            set_statement_limits()
+            statement_limits().join("; ")
         );
         // Only write transactions run this SELECT, because a SELECT, unlike a SET, would make a
         // REPEATABLE READ transaction take its snapshot at this point.
@@ -95,10 +95,10 @@ impl BeginStatements {
             WHERE current_setting('synchronous_commit') = 'off'";
         Self {
             snapshot: format!("{snapshot}; {limits}"),
-            write: format!(
+            write: vec![format!(
                 "BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {ENABLE_WARNINGS}; \
                  {enable_synchronous_commit}"
-            ),
+            )],
         }
     }
 
@@ -109,17 +109,17 @@ impl BeginStatements {
             "local" | "remote_write" | "remote_apply" => synchronous_commit,
             _ => "on",
         };
-        self.write = format!(
-            "{}; SET LOCAL citus.propagate_set_commands = 'local'; \
-             SET LOCAL synchronous_commit = '{mode}'; {}; {ENABLE_WARNINGS}",
-            self.write,
-            set_statement_limits()
-        );
+
+        // Citus forwards the whole message that contains a setting, so each one has its own.
+        self.write.push("SET LOCAL citus.propagate_set_commands = 'local'".into());
+        self.write.push(format!("SET LOCAL synchronous_commit = '{mode}'"));
+        self.write.extend(statement_limits());
+        self.write.push(ENABLE_WARNINGS.into());
     }
 
-    pub(super) fn get(&self, kind: TransactionKind) -> &str {
+    pub(super) fn get(&self, kind: TransactionKind) -> &[String] {
         match kind {
-            TransactionKind::Snapshot => &self.snapshot,
+            TransactionKind::Snapshot => std::slice::from_ref(&self.snapshot),
             TransactionKind::Write => &self.write,
         }
     }
@@ -128,9 +128,9 @@ impl BeginStatements {
 /// PostgreSQL sends a warning if a standby did not confirm a commit.
 const ENABLE_WARNINGS: &str = "SET LOCAL client_min_messages = warning";
 
-fn set_statement_limits() -> String {
-    format!(
-        "SET LOCAL statement_timeout = {DATABASE_STATEMENT_MS_MAX}; \
-         SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}"
-    )
+fn statement_limits() -> [String; 2] {
+    [
+        format!("SET LOCAL statement_timeout = {DATABASE_STATEMENT_MS_MAX}"),
+        format!("SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}"),
+    ]
 }

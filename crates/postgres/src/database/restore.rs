@@ -35,11 +35,12 @@ use super::{
 use crate::boot_instant::BootInstant;
 
 /// Locks out all writers. Writers queue behind this lock, so any autovacuum is interrupted first to
-/// keep the wait short.
+/// keep the wait short. Citus must not forward this message to its workers.
 static LOCK_TABLE: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "{SET_VACUUM_LOCK_TIMEOUT}; {LOCK_OUT_VACUUM}; SET LOCAL lock_timeout = \
-         {DATABASE_LOCK_MS_MAX}; LOCK TABLE kv IN SHARE ROW EXCLUSIVE MODE"
+        "SET LOCAL citus.propagate_set_commands = 'none'; {SET_VACUUM_LOCK_TIMEOUT}; \
+         {LOCK_OUT_VACUUM}; SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}; \
+         LOCK TABLE kv IN SHARE ROW EXCLUSIVE MODE"
     )
 });
 

@@ -1,6 +1,6 @@
 //! Tests a node on a real Citus cluster. Citus is not packaged, so the developer must install it.
 
-use std::thread;
+use std::{fs, thread};
 
 use kvstore_testkit::{PostgresOptions, PostgresServer, http_status};
 use rustix::process::{Pid, Signal, kill_process};
@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::pooler::serve;
 use crate::support::{
     collections::{http, succeed, with_workers},
-    resp_client::{LISTEN, RespClient, encode, split_command},
+    resp_client::{LISTEN, RespClient, encode, split_command, start},
     running::{JSON, ServerProcess, eventually, expect_exit, kvstore, run},
 };
 
@@ -200,4 +200,27 @@ fn health_and_doctor_examine_the_workers() {
     worker.signal(Signal::STOP).expect("a running worker");
     assert_problem_is_reported(&citus, &node, &format!(":{} cannot be queried", worker.port()));
     worker.signal(Signal::CONT).expect("a paused worker");
+}
+
+#[test]
+#[ignore = "needs Citus"]
+fn workers_accept_the_settings_of_writes_and_restores() {
+    for pooling in ["session", "transaction"] {
+        let (source, _dir) = start(&[]);
+        http(&source, "PUT", "kv/key/", r#"{"value": 1}"#);
+        let export = source.client(&["export", "--with-metadata"], b"").stdout;
+
+        let citus = Citus::start();
+        let node = serve(&citus.url, &["--database-pooling", pooling]);
+        expect_exit(
+            &node.client(&["import", "-", "--with-metadata", "--retry-for", "1"], &export),
+            0,
+        );
+        http(&node, "PATCH", "kv/key/", r#"{"increment": 1}"#);
+
+        for worker in &citus.workers {
+            let log = fs::read_to_string(worker.log()).expect("a log");
+            assert!(!log.contains("WARNING"), "{log}");
+        }
+    }
 }
