@@ -17,14 +17,14 @@ use crate::{
     exit::{self, Exit},
 };
 
-/// The time that a command has to stop by itself, if it can save or print its progress.
+/// The time that a command has for an orderly stop, if it can save or print its progress.
 const GRACE_PERIOD: Duration = Duration::from_millis(800);
 /// How long the last message may wait for stderr.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// How a command reacts to signals.
 pub(crate) struct Interruption {
-    /// What is interrupted, such as "the backup".
+    /// The interrupted work, such as "the backup".
     subject: &'static str,
     /// What remains, or what to do next.
     advice: &'static str,

@@ -39,7 +39,7 @@ drop_reasons! {
     IdleTimeout       "idle_timeout"       "it was idle"
     ReceiveTimeout    "receive_timeout"    "the rest of its request did not arrive in time"
     SendTimeout       "send_timeout"       "it stopped reading its responses"
-    ConnectionLimit   "connection_limit"   "a new connection needed its place; raise --max-connections"
+    ConnectionLimit   "connection_limit"   "a new connection needed its slot; raise --max-connections"
     MemoryFull        "memory_full"        "there was no memory for its buffers; raise --memory-mb"
     ProtocolError     "protocol_error"     "its request was malformed or too large"
     SubscriberBacklog "subscriber_backlog" "it had too many unread messages"

@@ -54,7 +54,7 @@ impl Budget {
     }
 
     /// Creates a budget for state that outlives requests. It takes nothing from this budget, because
-    /// the caches make room for it instead.
+    /// the caches shrink instead.
     #[must_use]
     pub fn separate_share(&self, limit: u64) -> Self {
         self.shares().sub_budget(limit)

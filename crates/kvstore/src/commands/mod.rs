@@ -189,7 +189,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
 }
 
 impl Cli {
-    /// Returns `None` if the command handles signals alone, or if their default action is enough.
+    /// Returns `None` if the command has its own signal handlers, or if their default action is enough.
     pub(crate) fn interruption(&self) -> Option<Interruption> {
         let resume = "run it again, with --resume if it has left a state file";
         Some(match &self.command {
