@@ -10,8 +10,9 @@ use std::{
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use crate::support::resp_client::{
-    CommandArgs, RespClient, WireReply, script, split_command, start,
+use crate::support::{
+    resp_client::{CommandArgs, RespClient, WireReply, script, split_command, start},
+    running::PRODUCTION_LIMITS,
 };
 
 const CLIENTS: u64 = 4;
@@ -180,7 +181,8 @@ fn send_until(mut wire: RespClient, seed: u64, end: Instant) -> [usize; 2] {
 #[test]
 #[expect(clippy::print_stdout, reason = "a long run reports how much it has tested")]
 fn the_server_survives_random_programs_and_commands_with_extreme_sizes() {
-    let (server, _dir) = start(&["--memory-mb", "2048"]);
+    // With the long time limits, two endless scripts would outlast the timeout of a waiting client.
+    let (server, _dir) = start(&[["--memory-mb", "2048"], PRODUCTION_LIMITS].concat());
     let (seed, end) = (
         setting("EXTREMES_SEED", 1),
         Instant::now() + Duration::from_secs(setting("EXTREMES_SECONDS", 3)),
