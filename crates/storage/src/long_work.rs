@@ -5,7 +5,14 @@
 //! Only one step of long work runs for each core. More would not finish sooner, and every additional
 //! thread keeps memory in the allocator. A step gives up its turn whenever it waits for anything.
 
-use std::{cell::Cell, future::poll_fn, num::NonZero, pin::pin, sync::LazyLock, task::Poll};
+use std::{
+    cell::Cell,
+    future::poll_fn,
+    num::NonZero,
+    pin::pin,
+    sync::{Arc, LazyLock},
+    task::Poll,
+};
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
@@ -38,7 +45,7 @@ pub async fn run<T>(is_long: impl Fn() -> bool, work: impl Future<Output = T>) -
         let Poll::Ready(permit) = permit else { return Poll::Pending };
         waiting = None;
         tokio::task::block_in_place(|| {
-            let _turn = Turn::begin(permit);
+            let _step = LongStep::begin(Turn(Some(permit)));
             work.as_mut().poll(context)
         })
     })
@@ -60,21 +67,39 @@ async fn next_turn() -> SemaphorePermit<'static> {
     }
 }
 
-/// One step of long work. Dropping it, even during a panic, lets the next one start.
+/// The right to run one step. Dropping it lets the next one start.
 struct Turn(Option<SemaphorePermit<'static>>);
-
-impl Turn {
-    fn begin(permit: SemaphorePermit<'static>) -> Self {
-        HAS_TURN.set(true);
-        Self(Some(permit))
-    }
-}
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        HAS_TURN.set(false);
         drop(self.0.take());
         TURN_ENDED.notify_waiters();
+    }
+}
+
+/// A step that is running on this thread. It ends when it is dropped, even during a panic.
+struct LongStep {
+    _turn: Arc<Turn>,
+}
+
+impl LongStep {
+    /// Call this inside `block_in_place`, which has asked the blocking pool for a thread by then.
+    fn begin(turn: Turn) -> Self {
+        let turn = Arc::new(turn);
+
+        // A short step can end before that thread runs, and each further step would then start
+        // another one. The pool works in order, so this task keeps the turn until it has caught up.
+        let shared_turn = Arc::clone(&turn);
+        tokio::task::spawn_blocking(move || drop(shared_turn));
+
+        HAS_TURN.set(true);
+        Self { _turn: turn }
+    }
+}
+
+impl Drop for LongStep {
+    fn drop(&mut self) {
+        HAS_TURN.set(false);
     }
 }
 
@@ -123,6 +148,37 @@ mod tests {
         for task in Vec::from_iter((0..8 * cores).map(start)) {
             tokio::time::timeout(Duration::from_secs(60), task).await.unwrap().unwrap();
         }
+    }
+
+    /// The pool's only thread is busy, as if new threads could not get a core.
+    #[test]
+    fn short_steps_do_not_outrun_the_blocking_pool() {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).max_blocking_threads(1).build().unwrap();
+        let (release, released) = mpsc::channel::<()>();
+        runtime.spawn_blocking(move || released.recv());
+
+        let test = async move {
+            let steps = AtomicUsize::new(0);
+            let mut work = pin!(run(|| true, async {
+                while steps.fetch_add(1, Ordering::SeqCst) < 1_000 {
+                    tokio::task::yield_now().await;
+                }
+            }));
+            for _ in 0..1_000 {
+                let _ = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await;
+            }
+            let early_steps = steps.load(Ordering::SeqCst);
+
+            drop(release);
+            work.await;
+            early_steps
+        };
+        let early_steps = runtime.block_on(runtime.spawn(test)).unwrap();
+        assert!(
+            early_steps <= std::thread::available_parallelism().unwrap().get(),
+            "{early_steps}"
+        );
     }
 
     #[tokio::test]
