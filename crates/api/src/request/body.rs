@@ -25,7 +25,7 @@ use crate::{
     state::{Delivery, RequestContext},
 };
 
-/// The maximum initial capacity of a body buffer, unless more than this has already arrived.
+/// How much of its declared length a body gets before that data has arrived.
 const INITIAL_CAPACITY_BYTES: usize = 64 << 10;
 
 /// A body size limit and the name of the setting that controls it.
@@ -139,14 +139,10 @@ pub(super) async fn receive_with_allowance<'a>(
             return Err(over_budget(api));
         }
         received.reserve(peak_memory(length)).await.map_err(ApiProblem::close)?;
-        // A small body usually arrives in one chunk. For a large body, the buffer never grows
-        // beyond twice the bytes received.
-        let additional = if received.bytes.is_empty() {
-            declared.clamp(data.len(), data.len().max(INITIAL_CAPACITY_BYTES))
-        } else {
-            data.len()
-        };
-        received.bytes.try_reserve(additional).map_err(|_| memory_exhausted())?;
+        if length > received.bytes.capacity() {
+            let additional = buffer_capacity(length, declared) - received.bytes.len();
+            received.bytes.try_reserve_exact(additional).map_err(|_| memory_exhausted())?;
+        }
         received.bytes.extend_from_slice(&data);
         deadlines.record_progress(data.len());
         if length / long_work::BYTES_MIN > (length - data.len()) / long_work::BYTES_MIN {
@@ -160,6 +156,13 @@ pub(super) async fn receive_with_allowance<'a>(
         tokio::task::yield_now().await;
     }
     Ok(received)
+}
+
+/// Returns the capacity for a body of which `length` bytes have arrived. It does not exceed the
+/// `declared` length, because the unused part of a recycled buffer is resident too.
+fn buffer_capacity(length: usize, declared: usize) -> usize {
+    let doubled = length.saturating_mul(2);
+    if declared < length { doubled } else { doubled.max(INITIAL_CAPACITY_BYTES).min(declared) }
 }
 
 /// Returns the value of `Content-Length`, or 0 if there is none.
@@ -293,5 +296,23 @@ impl HttpBody for UnknownLengthBody {
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         Poll::Ready(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffer_doubles_up_to_the_declared_length() {
+        for (length, declared, capacity) in [
+            (10, 10, 10),
+            (10, 1 << 30, INITIAL_CAPACITY_BYTES),
+            (100_000, 400_000, 200_000),
+            (300_000, 400_000, 400_000),
+            (300_000, 0, 600_000),
+        ] {
+            assert_eq!(buffer_capacity(length, declared), capacity, "{length} of {declared}");
+        }
     }
 }
