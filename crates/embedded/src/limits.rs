@@ -22,7 +22,7 @@ pub(crate) const DIRTY_BYTES_MAX: u64 = 8 << 20;
 pub(crate) const UNFLUSHED_LOG_BYTES_MAX: u64 = LOG_BYTES_MAX - 3 * DIRTY_BYTES_MAX;
 /// A log record with this many keys is a bulk write, which rarely evicts cached entries.
 pub(crate) const BULK_RECORD_KEYS_MIN: usize = 64;
-/// The entry cache has one shard for this much of its guaranteed memory, which is eight segments.
+/// The entry cache has one shard for this much of its own share, which is eight segments.
 pub(crate) const CACHE_SHARD_BYTES_MIN: u64 = 2 << 20;
 /// A shard has at most this size, because the addresses of its records have 32 bits.
 pub(crate) const CACHE_SHARD_BYTES_MAX: u64 = 2 << 30;

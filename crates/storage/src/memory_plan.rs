@@ -16,7 +16,7 @@ pub struct MemoryPlan {
     pub block_cache: u64,
     /// The part of `block_cache` that write buffers may use.
     pub write_buffers: u64,
-    /// The entry cache's own share, which it gives up only in the largest bursts.
+    /// The entry cache's own share, most of which it gives up only in the largest bursts.
     pub entry_cache: u64,
     /// The checked pages of collections that reads share.
     pub shared_pages: u64,

@@ -30,10 +30,10 @@ pub(super) struct HotEntries {
 }
 
 impl HotEntries {
-    /// Creates a cache that may always use `guaranteed_bytes`.
-    pub(super) fn new(guaranteed_bytes: u64) -> Self {
-        let dirty_bytes = guaranteed_bytes / 16;
-        let large_bytes = guaranteed_bytes / 16 * 3;
+    /// Creates a cache whose own share of the budget is `own_bytes`.
+    pub(super) fn new(own_bytes: u64) -> Self {
+        let dirty_bytes = own_bytes / 16;
+        let large_bytes = own_bytes / 16 * 3;
         let options = OptionsBuilder::new()
             .estimated_items_capacity(LARGE_VALUE_CANDIDATES_MAX)
             .weight_capacity(large_bytes)
@@ -42,7 +42,7 @@ impl HotEntries {
             .expect("both capacities are set");
 
         Self {
-            small: SegmentCache::new(guaranteed_bytes - large_bytes - dirty_bytes),
+            small: SegmentCache::new(own_bytes - large_bytes - dirty_bytes),
             large: Cache::with_options(
                 options,
                 ByteWeighter,

@@ -51,11 +51,11 @@ pub(crate) struct EntryCache {
 }
 
 impl EntryCache {
-    /// Creates a cache for a storage engine whose last log record is `record`. It may always use
-    /// `guaranteed_bytes`.
-    pub(crate) fn new(guaranteed_bytes: u64, record: u64) -> Self {
+    /// Creates a cache for a storage engine whose last log record is `record`. Its own share of the
+    /// budget is `own_bytes`.
+    pub(crate) fn new(own_bytes: u64, record: u64) -> Self {
         Self {
-            hot: HotEntries::new(guaranteed_bytes),
+            hot: HotEntries::new(own_bytes),
             dirty: DirtyIndex::new(STRIPES),
             write_lock: RwLock::new(()),
             visible: AtomicU64::new(record),
@@ -148,7 +148,7 @@ impl EntryCache {
         self.hot.bytes()
     }
 
-    /// Sets the capacity, but never below the guaranteed size. This may block while it evicts.
+    /// Sets the capacity. This may block while it evicts.
     pub(crate) fn resize(&self, capacity_bytes: u64) {
         self.hot.resize(capacity_bytes);
     }

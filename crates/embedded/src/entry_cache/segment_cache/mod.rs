@@ -33,8 +33,8 @@ use crate::limits::{CACHE_SHARD_BYTES_MAX, CACHE_SHARD_BYTES_MIN, CACHE_SHARDS_M
 pub(super) struct SegmentCache {
     shards: Box<[RwLock<Shard>]>,
     hasher: RandomState,
-    /// The part of each shard's capacity that is never taken away.
-    guaranteed_shard_bytes: u64,
+    /// The part of each shard's capacity that is not borrowed.
+    own_shard_bytes: u64,
     shard_capacity: AtomicU64,
 }
 
@@ -45,22 +45,22 @@ pub(super) enum CacheAdmission {
     FirstUse,
     /// The key starts with one use.
     Reused,
-    /// The key may only use guaranteed memory that is free. It therefore evicts nothing, not even
-    /// later when the cache has to shrink.
+    /// The key may only use the free part of the cache's own share. It therefore evicts nothing,
+    /// not even later when the cache returns borrowed memory.
     IntoFreeSpace,
 }
 
 impl SegmentCache {
-    /// Creates a cache with a capacity of `guaranteed_bytes`, which [`Self::resize`] can raise.
-    pub(super) fn new(guaranteed_bytes: u64) -> Self {
-        let count = (guaranteed_bytes / CACHE_SHARD_BYTES_MIN).clamp(1, CACHE_SHARDS_MAX);
-        let shard_bytes = (guaranteed_bytes / count).min(CACHE_SHARD_BYTES_MAX);
+    /// Creates a cache with a capacity of `own_bytes`, which [`Self::resize`] can change.
+    pub(super) fn new(own_bytes: u64) -> Self {
+        let count = (own_bytes / CACHE_SHARD_BYTES_MIN).clamp(1, CACHE_SHARDS_MAX);
+        let shard_bytes = (own_bytes / count).min(CACHE_SHARD_BYTES_MAX);
         let hasher = RandomState::default();
 
         Self {
             shards: (0..count).map(|_| RwLock::new(Shard::new(hasher.clone()))).collect(),
             hasher,
-            guaranteed_shard_bytes: shard_bytes,
+            own_shard_bytes: shard_bytes,
             shard_capacity: AtomicU64::new(shard_bytes),
         }
     }
@@ -90,8 +90,10 @@ impl SegmentCache {
         if shard.replace(hash, record, capacity) {
             return;
         }
+
+        let unborrowed_bytes = capacity.min(self.own_shard_bytes);
         match admission {
-            CacheAdmission::IntoFreeSpace if !shard.fits(record, self.guaranteed_shard_bytes) => {}
+            CacheAdmission::IntoFreeSpace if !shard.fits(record, unborrowed_bytes) => {}
             CacheAdmission::IntoFreeSpace | CacheAdmission::FirstUse => {
                 shard.insert(hash, record, 0, capacity);
             }
@@ -104,11 +106,11 @@ impl SegmentCache {
         self.shard(hash).write().remove(hash, key);
     }
 
-    /// Sets the capacity, and frees the memory beyond it. This can take tens of milliseconds, but
-    /// it holds a lock for only one segment at a time.
+    /// Sets the capacity, and frees the memory beyond it. The cache always keeps a quarter of its own
+    /// share. This can take tens of milliseconds, but it holds a lock for only one segment at a time.
     pub(super) fn resize(&self, capacity_bytes: u64) {
         let wanted = capacity_bytes / self.shards.len() as u64;
-        let capacity = wanted.clamp(self.guaranteed_shard_bytes, CACHE_SHARD_BYTES_MAX);
+        let capacity = wanted.clamp(self.own_shard_bytes / 4, CACHE_SHARD_BYTES_MAX);
         self.shard_capacity.store(capacity, Ordering::Relaxed);
 
         for shard in &self.shards {

@@ -130,7 +130,7 @@ fn replaced_records_neither_grow_the_cache_nor_evict_others() {
 }
 
 #[test]
-fn free_space_ends_at_the_guaranteed_capacity() {
+fn free_space_ends_at_the_own_share() {
     let cache = SegmentCache::new(2 * MIB);
     cache.resize(16 * MIB);
     put_all(&cache, 0..1_000, 200, FirstUse);
@@ -138,7 +138,20 @@ fn free_space_ends_at_the_guaranteed_capacity() {
     let cached = cached_count(&cache, 0..50_000);
     assert!(cached > 3_000);
 
-    cache.resize(0);
+    cache.resize(2 * MIB);
     assert_eq!(cached_count(&cache, 0..1_000), 1_000);
     assert_eq!(cached_count(&cache, 0..50_000), cached);
+}
+
+#[test]
+fn cache_shrinks_to_a_quarter_of_its_share_and_a_load_still_evicts_nothing() {
+    let cache = SegmentCache::new(2 * MIB);
+    put_all(&cache, 0..50_000, 200, FirstUse);
+
+    (0..3).for_each(|_| cache.resize(0));
+    assert!((1..=MIB / 2).contains(&cache.bytes()), "{} bytes", cache.bytes());
+
+    let kept = cached_count(&cache, 0..50_000);
+    put_all(&cache, 50_000..100_000, 200, IntoFreeSpace);
+    assert_eq!(cached_count(&cache, 0..50_000), kept);
 }
