@@ -32,8 +32,20 @@ const OPTION_PURGE_DELAY: c_int = 15;
 const SHORT_PURGE_DELAY: Duration = Duration::from_millis(10);
 /// How long the server keeps freed memory otherwise. Reusing it saves a page fault for each 4 KiB.
 const LONG_PURGE_DELAY: Duration = Duration::from_secs(1);
+/// Within this distance of the budget, freed memory is released immediately. Even briefly retained
+/// memory adds up, because it stays resident when a buffer reuses only a part of it.
+const RESERVE_BYTES: u64 = 48 << 20;
+/// A server with a smaller budget is always within that distance, and is given headroom instead.
+const STRICT_BUDGET_BYTES_MIN: u64 = 256 << 20;
 /// How often the server checks whether memory has become scarce.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The value of `mi_option_generic_collect`, which is the number of slow allocations after which a
+/// thread looks for its pages that other threads have emptied.
+const OPTION_COLLECT_INTERVAL: c_int = 34;
+/// The value of `mi_option_page_reclaim_on_free`. With 0, a thread takes back a page that it has
+/// filled when it frees a block there. With -1, any thread can release the page once it is empty.
+const OPTION_RECLAIM_ON_FREE: c_int = 35;
 
 /// The value of `mi_option_allow_thp`, which enables transparent huge pages. A few live bytes can
 /// keep an entire 2 MiB huge page resident.
@@ -65,31 +77,70 @@ pub(crate) fn configure() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Starts a thread that releases freed memory for as long as the process runs. Memory is scarce
-/// while the process uses more than three quarters of `budget_bytes`.
+/// Starts a thread that releases freed memory for as long as the process runs.
 ///
 /// A server cannot rely on mimalloc's own timer. In version 3.3.2, the timer stops for good if one
 /// thread frees memory just as another one finds nothing to release.
 pub(crate) fn start_purging(budget_bytes: u64) -> io::Result<()> {
-    let scarce_bytes = budget_bytes / 4 * 3;
-    thread::Builder::new().name("memory-purge".into()).spawn(move || purge(scarce_bytes))?;
+    thread::Builder::new().name("memory-purge".into()).spawn(move || purge(budget_bytes))?;
     Ok(())
 }
 
 #[expect(clippy::disallowed_methods, reason = "no event announces that memory was freed")]
-fn purge(scarce_bytes: u64) -> ! {
+fn purge(budget_bytes: u64) -> ! {
     let mut purged_at = Instant::now();
+    let mut previous = MemorySupply::Ample;
     loop {
-        let is_scarce = resources::resident_bytes().is_none_or(|bytes| bytes > scarce_bytes);
+        let supply = MemorySupply::measure(budget_bytes);
 
-        // During a burst, this thread cannot keep up, so the threads that free memory help.
-        set_purge_delay(if is_scarce { SHORT_PURGE_DELAY } else { LONG_PURGE_DELAY });
-        if is_scarce || purged_at.elapsed() >= LONG_PURGE_DELAY {
+        let is_due = supply == MemorySupply::Scarce || purged_at.elapsed() >= LONG_PURGE_DELAY;
+        if is_due || supply != previous {
+            // `mi_collect` releases nothing while the delay is zero.
+            set_purge_delay(SHORT_PURGE_DELAY);
             mi_collect(true);
             purged_at = Instant::now();
         }
 
-        thread::sleep(if is_scarce { SHORT_PURGE_DELAY } else { CHECK_INTERVAL });
+        supply.set_options();
+        previous = supply;
+
+        let is_ample = supply == MemorySupply::Ample;
+        thread::sleep(if is_ample { CHECK_INTERVAL } else { SHORT_PURGE_DELAY });
+    }
+}
+
+/// How much of the budget is left. The less there is, the more speed the allocator gives up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MemorySupply {
+    Ample,
+    /// The process uses more than three quarters of its budget.
+    Scarce,
+    /// The process has reached the last [`RESERVE_BYTES`] of its budget.
+    Critical,
+}
+
+impl MemorySupply {
+    fn measure(budget_bytes: u64) -> Self {
+        let critical_bytes = budget_bytes.max(STRICT_BUDGET_BYTES_MIN) - RESERVE_BYTES;
+        match resources::resident_bytes() {
+            Some(bytes) if bytes > critical_bytes => Self::Critical,
+            Some(bytes) if bytes <= budget_bytes / 4 * 3 => Self::Ample,
+            _ => Self::Scarce,
+        }
+    }
+
+    /// During a burst, the purging thread cannot keep up, so the threads that free memory help.
+    fn set_options(self) {
+        set_purge_delay(match self {
+            Self::Ample => LONG_PURGE_DELAY,
+            Self::Scarce => SHORT_PURGE_DELAY,
+            Self::Critical => Duration::ZERO,
+        });
+
+        // By default, each thread keeps the pages that others have emptied for a long time.
+        let is_critical = self == Self::Critical;
+        mi_option_set_default(OPTION_COLLECT_INTERVAL, if is_critical { 1_000 } else { 10_000 });
+        mi_option_set_default(OPTION_RECLAIM_ON_FREE, if is_critical { -1 } else { 0 });
     }
 }
 
@@ -126,6 +177,9 @@ mod tests {
             (mi_option_get(OPTION_PURGE_DELAY), mi_option_get(OPTION_ALLOW_THP)),
             (1_000, 1)
         );
+        assert_eq!(mi_option_get(OPTION_COLLECT_INTERVAL), 10_000);
+        assert_eq!(mi_option_get(OPTION_RECLAIM_ON_FREE), 0);
+
         configure();
         assert_eq!((mi_option_get(OPTION_PURGE_DELAY), mi_option_get(OPTION_ALLOW_THP)), (10, 0));
     }
