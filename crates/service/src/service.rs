@@ -315,6 +315,13 @@ impl Service {
         error
     }
 
+    /// Rejects the writes whose commit has not started, near the end of a shutdown.
+    pub async fn reject_waiting_writes(&self) {
+        // The store closes at once, but a follower then also waits for its leader.
+        let end_waits = async { self.transactions.end_waits() };
+        tokio::join!(self.store.reject_waiting_writes(), end_waits);
+    }
+
     /// Writes the batch of one request, after the transactions that hold its keys.
     pub(crate) async fn write(
         &self,

@@ -207,14 +207,17 @@ async fn serve_store(
     let release_redis = stop.child_token();
     let serving_redis =
         redis_listener::serve(redis_listener, redis.clone(), &serve_options, &release_redis, &stop);
-    drop(service);
     let mut serving = Box::pin(async {
         let redis = redis;
+        let service = service;
         tokio::select! {
             (served, redis_aborted) = async { tokio::join!(kvstore_api::serve(listener, app.clone(), serve_options, stop.clone()), serving_redis) } => {
                 served.map(|aborted| aborted + redis_aborted)
             }
-            never = stop_after_signal(shutdown, &app, &redis, &*store, drain, &release_redis, &stop) => match never {},
+            never = async {
+                stop_after_signal(shutdown, &app, &redis, &*store, drain, &release_redis, &stop).await;
+                reject_late_writes(&service, drain).await
+            } => match never {},
         }
     });
     tokio::select! {
@@ -290,7 +293,7 @@ async fn stop_after_signal(
     drain: Duration,
     release_redis: &CancellationToken,
     stop: &CancellationToken,
-) -> Infallible {
+) {
     shutdown.cancelled().await;
     let is_probed = app.mark_not_ready();
     // The other nodes' clients must not depend on this node while it drains.
@@ -310,10 +313,12 @@ async fn stop_after_signal(
         let _ = tokio::time::timeout(drain / 10, redis.clients_gone()).await;
     }
     stop.cancel();
+}
 
-    // The rest of the drain is for the commits in progress, and for the responses.
+/// Leaves the last quarter of the drain for the commits in progress, and for the responses.
+async fn reject_late_writes(service: &Service, drain: Duration) -> Infallible {
     tokio::time::sleep(drain * 3 / 4).await;
-    store.reject_waiting_writes().await;
+    service.reject_waiting_writes().await;
     std::future::pending().await
 }
 

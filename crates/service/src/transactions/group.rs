@@ -8,6 +8,7 @@ use std::{
 };
 
 use foldhash::HashSet;
+use kvstore_storage::RejectionReason;
 use kvstore_types::{CommitHold, Key};
 use tokio::runtime::Handle;
 
@@ -224,11 +225,19 @@ pub(super) fn watch_lock_queue(service: &Arc<Service>) {
         loop {
             tokio::time::sleep(Duration::from_millis(OVERDUE_CHECK_MS)).await;
             let now = Instant::now();
-            let is_overdue =
-                |job: &mut TransactionJob| now > job.deadline(now, service.limits().time);
+            let is_closed = service.transactions.closed.is_cancelled();
+            let is_overdue = |job: &mut TransactionJob| {
+                is_closed || now > job.deadline(now, service.limits().time)
+            };
+
             let Some(ready) = locks.withdraw(is_overdue, &mut overdue.jobs) else { return };
             start_released(&service, ready, &Handover::default());
-            overdue.take_next_steps(Some(&AttemptOutcome::Overdue));
+            let outcome = if is_closed {
+                AttemptOutcome::Failed(RejectionReason::ShuttingDown.into())
+            } else {
+                AttemptOutcome::Overdue
+            };
+            overdue.take_next_steps(Some(&outcome));
         }
     });
 }

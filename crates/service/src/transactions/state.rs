@@ -9,6 +9,7 @@ use foldhash::{HashMap, HashSet};
 use futures_util::future::BoxFuture;
 use kvstore_storage::WriteGate;
 use kvstore_types::{Key, Mutation, WriteBatch};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     job::{LockGuard, TransactionJob},
@@ -27,6 +28,8 @@ pub(crate) struct TransactionState {
     pub(super) returning: ReturningClients,
     /// The locks that followers hold, by the IDs of their requests.
     lent: Mutex<HashMap<u64, LentLocks>>,
+    /// Canceled near the end of a shutdown, after which no write waits for a lock.
+    pub(super) closed: CancellationToken,
 }
 
 pub(super) struct LentLocks {
@@ -37,6 +40,13 @@ pub(super) struct LentLocks {
 }
 
 impl TransactionState {
+    /// Ends the waits of writes for locks and threads, now and in the future.
+    pub(crate) fn end_waits(&self) {
+        self.closed.cancel();
+        self.threads.blocking.close();
+        self.threads.heavy_writes.close();
+    }
+
     pub(super) fn lend(&self, id: u64, locks: LentLocks) {
         // Dropping a guard starts other jobs, so it happens after the mutex is released.
         let _repeated = self.lent().insert(id, locks);
@@ -72,11 +82,12 @@ impl WriteGate for TransactionState {
         if releases.is_empty() || self.is_from_holder(batch) {
             return None;
         }
-        let released = async {
+
+        let released = self.closed.clone().run_until_cancelled_owned(async {
             for release in releases {
                 release.cancelled().await;
             }
-        };
+        });
         Some(Box::pin(async {
             // It is safe to stop waiting, because each transaction validates its reads.
             let _ = tokio::time::timeout(Duration::from_millis(PLAIN_WRITE_WAIT_MS_MAX), released)

@@ -61,6 +61,11 @@ pub(super) struct ThreadPool {
 }
 
 impl ThreadPool {
+    /// Makes every present and later wait for a thread fail.
+    pub(super) fn close(&self) {
+        self.permits.close();
+    }
+
     /// Waits for a free thread, and fails if none is available by `deadline`.
     pub(super) async fn acquire(&self, deadline: Instant) -> Result<ThreadPermit, ServiceError> {
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::support::{
     collections::metric,
+    resp_client::{RespClient, encode, script, split_command, start},
     running::{ServerProcess, eventually, kvstore},
 };
 
@@ -64,6 +65,30 @@ fn planned_stop_rejects_the_writes_that_still_wait() {
     let server = ServerProcess::start(&data, &[]);
     let rejected = assert_rejected_writes_are_missing(&server, &statuses);
     assert!(rejected >= 5, "at most one write has reached the disk: {statuses:?}");
+}
+
+/// The script runs for longer than the drain, and holds the lock of its key.
+#[test]
+fn planned_stop_rejects_the_writes_that_wait_for_a_lock() {
+    let (server, _dir) = start(&["--drain-ms", "2000"]);
+    let mut holder = RespClient::connect(&server);
+    let endless = script("redis.call('SET', KEYS[1], 1) while true do end", &["key"]);
+    holder.send(&encode(&[endless])).expect("an open connection");
+    let mut observer = RespClient::connect(&server);
+    eventually("the script runs", || observer.query("CLIENT LIST").contains("cmd=eval"));
+
+    let waiting = ["SET key 2", "INCR key", "RPUSH key job"].map(|command| {
+        let mut wire = RespClient::connect(&server);
+        wire.send(&encode(&[split_command(command)])).expect("an open connection");
+        wire
+    });
+    eventually("the writes wait", || !observer.query("CLIENT LIST").contains("cmd=NULL"));
+    server.signal(Signal::TERM);
+
+    for mut wire in waiting {
+        let reply = wire.next();
+        assert!(reply.starts_with("-TRYAGAIN") && reply.contains("shutting_down"), "{reply}");
+    }
 }
 
 /// Returns the number of rejected writes.
