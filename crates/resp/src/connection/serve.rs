@@ -357,6 +357,10 @@ impl RespConnection<'_> {
             Some(_) => self.is_closing = true,
             None => {}
         }
+
+        let queued_commands = self.queue.as_ref().map(|queue| queue.calls.len());
+        self.client.activity.set_modes(self.monitor.is_some(), queued_commands);
+
         // The input buffer can be reused only if nothing refers to it.
         drop(requests);
         drop(bytes);

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The fields of `CLIENT LIST` that kvstore does not track. Clients parse each line as a fixed record.
-const CONSTANT_FIELDS: &str = "fd=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 \
+const CONSTANT_FIELDS: &str = "fd=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 \
     obl=0 oll=0 omem=0 tot-mem=0 events=r redir=-1";
 
 /// A connection's settings. They are copied on write, because `CLIENT LIST` shares them and a
@@ -99,24 +99,34 @@ impl ClientSettings {
         false
     }
 
+    fn flags(&self) -> String {
+        let flags = [
+            ('O', self.activity.is_monitor()),
+            ('P', self.activity.is_subscriber()),
+            ('x', self.activity.queued_commands().is_some()),
+            ('b', self.activity.is_blocked()),
+            ('r', self.consistency == Consistency::Stale),
+            ('e', self.no_evict),
+        ];
+        let set: String =
+            flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).collect();
+        if set.is_empty() { "N".to_owned() } else { set }
+    }
+
     /// Returns this connection's line in the output of `CLIENT LIST`.
     pub(crate) fn info_line(&self, listener: SocketAddr) -> String {
         let Self { id, name, library, library_version, .. } = self;
         let (command, active_at) =
             self.activity.last_command().unwrap_or(("NULL", self.connected_at));
+        let queued = self.activity.queued_commands().map_or(-1, i64::from);
         format!(
             "id={id} addr={} name={name} age={} idle={} flags={} db={} cmd={command} user={} \
              resp={} lib-name={library} lib-ver={library_version} sub={} psub={} ssub={} \
-             laddr={listener} {CONSTANT_FIELDS}\n",
+             laddr={listener} multi={queued} {CONSTANT_FIELDS}\n",
             self.address(),
             self.connected_at.elapsed().as_secs(),
             active_at.elapsed().as_secs(),
-            match (self.activity.is_blocked(), self.consistency) {
-                (true, Consistency::Stale) => "br",
-                (true, _) => "b",
-                (false, Consistency::Stale) => "r",
-                (false, _) => "N",
-            },
+            self.flags(),
             self.database.number(),
             self.listed_user(),
             self.version as u8,

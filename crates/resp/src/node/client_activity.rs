@@ -3,7 +3,7 @@
 //! every idle connection.
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
     task::Waker,
     time::Instant,
 };
@@ -15,6 +15,9 @@ use crate::node::subscriber_counts::SubscriptionKind;
 #[derive(Debug, Default)]
 pub(crate) struct ClientActivity {
     is_killed: AtomicBool,
+    is_monitor: AtomicBool,
+    /// One more than the number of queued commands, or 0 outside of `MULTI`.
+    multi_length: AtomicU32,
     state: Mutex<ActivityState>,
 }
 
@@ -64,6 +67,26 @@ impl ClientActivity {
 
     pub(crate) fn clear_subscriptions(&self) {
         self.state.lock().subscriptions.fill(0);
+    }
+
+    /// Publishes the state that the connection keeps until its next commands.
+    pub(crate) fn set_modes(&self, is_monitor: bool, queued_commands: Option<usize>) {
+        let length = queued_commands.map_or(0, |count| count + 1);
+        self.multi_length.store(u32::try_from(length).unwrap_or(u32::MAX), Ordering::Relaxed);
+        self.is_monitor.store(is_monitor, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_monitor(&self) -> bool {
+        self.is_monitor.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.state.lock().subscriptions.iter().any(|count| *count > 0)
+    }
+
+    /// Returns the number of commands in the connection's open `MULTI` block, if it has one.
+    pub(crate) fn queued_commands(&self) -> Option<u32> {
+        self.multi_length.load(Ordering::Relaxed).checked_sub(1)
     }
 
     pub(crate) fn set_blocked(&self, is_blocked: bool) {

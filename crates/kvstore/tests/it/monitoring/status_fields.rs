@@ -7,7 +7,7 @@ use kvstore_testkit::RedisServer;
 
 use crate::support::{
     collections::{items, succeed},
-    resp_client::{RespClient, WireReply, split_command, start},
+    resp_client::{RespClient, WireReply, port, split_command, start},
 };
 
 /// Returns the keys of all maps in a reply, and the names in its `name:value` and `name=value` texts.
@@ -78,6 +78,26 @@ fn status_replies_have_every_field_of_redis() {
         let first_record = |wire| items(items(ask(wire, command)).remove(0));
         let [expected, found] = wires.each_mut().map(first_record);
         assert_eq!(found.len(), expected.len(), "{command}");
+    }
+}
+
+#[test]
+fn client_list_shows_the_modes_that_redis_shows() {
+    let redis = RedisServer::start(&[]).expect("Redis");
+    let (server, _dir) = start(&[]);
+    for commands in
+        ["PING", "SUBSCRIBE a", "PSUBSCRIBE a", "MONITOR", "CLIENT NO-EVICT on", "MULTI; INCR a"]
+    {
+        let [expected, found] = [redis.port(), port(&server)].map(|port| {
+            let mut wire = RespClient::connect_to_port(port);
+            let id = wire.query("CLIENT ID").replace(':', "");
+            succeed(&mut wire, commands);
+
+            let line = RespClient::connect_to_port(port).query(&format!("CLIENT LIST ID {id}"));
+            let is_mode = |field: &&str| field.starts_with("flags=") || field.starts_with("multi=");
+            line.split(' ').filter(is_mode).map(String::from).collect::<Vec<_>>()
+        });
+        assert_eq!((found.len(), found), (2, expected), "{commands}");
     }
 }
 
