@@ -227,7 +227,7 @@ pub struct Rejection {
     pub reason: RejectionReason,
     /// The class of the reason, or `OutcomeUnknown` if the write may have been applied.
     pub class: RejectionClass,
-    /// The underlying error, for the log. Clients see it only if the disk is full.
+    /// The underlying error, for the log. Clients see it only if the disk or the memory is full.
     pub cause: Option<Box<str>>,
     /// The URL of the cluster node that the rejection refers to.
     pub node: Option<Box<str>>,
@@ -262,6 +262,9 @@ impl Rejection {
     pub fn detail(&self) -> String {
         let public = Self { cause: None, ..self.clone() };
         match self.class {
+            RejectionClass::Overloaded if self.reason == RejectionReason::MemoryFull => {
+                format!("{self}; try again later")
+            }
             RejectionClass::RateLimited | RejectionClass::Overloaded => {
                 format!("{public}; try again later")
             }

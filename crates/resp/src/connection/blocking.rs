@@ -34,6 +34,7 @@ use crate::{
     limits::{BLOCKED_RETRY_INTERVAL, DISCONNECT_CHECK_INTERVAL},
     node::{
         client_activity::Interruption,
+        memory_shares::waiting_commands_full,
         wait_queues::{QueuedClient, WakeTurn},
     },
     protocol::reply::Reply,
@@ -88,7 +89,7 @@ impl RespConnection<'_> {
         let result = if self.socket.charge_input_to(&self.node.shares.waiting_commands) {
             self.repeat_attempts(caller, blocking).await?
         } else {
-            Err(RejectionReason::MemoryFull.into())
+            Err(waiting_commands_full())
         };
         self.socket.charge_input_to(self.node.service.budget());
 
@@ -108,7 +109,7 @@ impl RespConnection<'_> {
         let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
         let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
         let Some(_reservation) = node.shares.waiting_commands.reserve(bytes as u64) else {
-            return Ok(Err(RejectionReason::MemoryFull.into()));
+            return Ok(Err(waiting_commands_full()));
         };
         // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
         let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };

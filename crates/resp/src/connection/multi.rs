@@ -15,6 +15,7 @@ use crate::{
         command::{CommandCall, CommandResult},
         properties::{CommandKind, ConnectionAction},
     },
+    node::memory_shares::waiting_commands_full,
     protocol::reply::Reply,
 };
 
@@ -64,7 +65,11 @@ impl RespConnection<'_> {
                 queue.reservation = self.node.shares.waiting_commands.empty_reservation();
             }
             if !queue.reservation.grow(bytes as u64) {
-                return Err(RejectionReason::MemoryFull.into());
+                return Err(if outlives_group {
+                    waiting_commands_full()
+                } else {
+                    RejectionReason::MemoryFull.into()
+                });
             }
             if outlives_group {
                 // Copy the arguments, because a slice would keep its whole receive buffer alive.
@@ -110,7 +115,7 @@ impl RespConnection<'_> {
         let bytes: usize = keys.iter().map(|key| key.as_bytes().len() + ITEM_OVERHEAD_BYTES).sum();
         let revisions = session.revisions(&keys).await?;
         if !watched.reservation.grow(bytes as u64) {
-            return Err(RejectionReason::MemoryFull.into());
+            return Err(waiting_commands_full());
         }
         watched.keys.extend(revisions);
         watched.has_failed = had_failed;

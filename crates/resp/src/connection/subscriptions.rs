@@ -3,7 +3,7 @@
 use std::{collections::HashMap, future::poll_fn, io, sync::Arc};
 
 use bytes::Bytes;
-use kvstore_service::{Caller, Permission, RejectionReason, Session};
+use kvstore_service::{Caller, Permission, Session};
 
 use crate::{
     connection::{
@@ -17,6 +17,7 @@ use crate::{
     node::{
         channels::{Subscription, SubscriptionKind, parse_channel},
         mailbox::{Mailbox, MessageRoute},
+        memory_shares::subscriptions_full,
         notifications::is_notification_topic,
     },
     protocol::reply::Reply,
@@ -135,7 +136,7 @@ impl RespConnection<'_> {
 
         let reservation =
             self.node.shares.subscriptions.reserve(name.len() as u64 + SUBSCRIPTION_BYTES);
-        Ok(reservation.ok_or(RejectionReason::MemoryFull)?.attach(Bytes::copy_from_slice(name)))
+        Ok(reservation.ok_or_else(subscriptions_full)?.attach(Bytes::copy_from_slice(name)))
     }
 
     /// Ends subscriptions at a new barrier, and returns the confirmations. If `names` is empty, ends

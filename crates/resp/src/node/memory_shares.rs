@@ -1,7 +1,9 @@
 //! The memory for state that outlives its command. Idle clients can hold such state indefinitely, so
 //! each kind has its own share, and a full share fails only the commands that ask for more of it.
 
-use kvstore_service::Budget;
+use kvstore_service::{Budget, RejectionReason, ServiceError};
+
+use crate::error::CommandError;
 
 pub(crate) struct MemoryShares {
     pub(crate) subscriptions: Budget,
@@ -25,4 +27,16 @@ impl MemoryShares {
             waiting_commands: requests.separate_share(limit / 4 * 3),
         }
     }
+}
+
+pub(crate) fn subscriptions_full() -> CommandError {
+    share_full("the share for subscriptions is full")
+}
+
+pub(crate) fn waiting_commands_full() -> CommandError {
+    share_full("the share for open transactions, watched keys and blocked commands is full")
+}
+
+fn share_full(cause: &str) -> CommandError {
+    ServiceError::from(RejectionReason::MemoryFull.caused_by(cause)).into()
 }

@@ -31,7 +31,7 @@ fn fill(
 fn subscribe(wire: &mut RespClient, command: &str, names: &str) -> bool {
     let reply = wire.query(&format!("{command}{names}"));
     if reply.starts_with('-') {
-        assert!(reply.contains("memory_full"), "{reply}");
+        assert!(reply.contains("memory_full") && reply.contains("for subscriptions"), "{reply}");
         return false;
     }
     names.split(' ').skip(2).for_each(|_| drop(wire.next()));
