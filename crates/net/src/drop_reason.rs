@@ -38,7 +38,7 @@ macro_rules! drop_reasons {
 drop_reasons! {
     IdleTimeout       "idle_timeout"       "it was idle"
     ReceiveTimeout    "receive_timeout"    "the rest of its request did not arrive in time"
-    SendTimeout       "send_timeout"       "it stopped reading its responses"
+    SendTimeout       "send_timeout"       "it read its responses too slowly, or not at all"
     ConnectionLimit   "connection_limit"   "a new connection needed its slot; raise --max-connections"
     MemoryFull        "memory_full"        "there was no memory for its buffers; raise --memory-mb"
     ProtocolError     "protocol_error"     "its request was malformed or too large"
