@@ -10,7 +10,7 @@ use crate::support::{
     resp_client::{RespClient, WireReply, port, split_command, start},
 };
 
-/// Returns the keys of all maps in a reply, and the names in its `name:value` and `name=value` texts.
+/// Returns the keys of all maps in a reply, and the names in its `name:value` and `name=value` strings.
 fn field_names(reply: &WireReply) -> BTreeSet<String> {
     match reply {
         WireReply::List('%', pairs) => {
