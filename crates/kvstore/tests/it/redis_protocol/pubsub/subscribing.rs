@@ -1,5 +1,7 @@
 //! A subscription starts when the server reads it, even if earlier messages are still on their way.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::json;
 
@@ -83,13 +85,15 @@ fn messages_arrive_once_and_between_their_confirmations(backend: Backend) {
     let (server, _storage) = backend.start(&LISTEN);
     let mut counted = [const { Vec::new() }; 3];
     let mut received = [const { Vec::new() }; 3];
+    let total_counted = &AtomicUsize::new(0);
     let publishers = counted.iter_mut().enumerate().map(|(channel, counted)| {
         let (mut wire, mut number) = (RespClient::connect(&server), 0);
         move || {
             number += 1;
-            counted.extend(
-                (wire.query(&format!("PUBLISH {channel} {number}")) != ":0").then_some(number),
-            );
+            if wire.query(&format!("PUBLISH {channel} {number}")) != ":0" {
+                counted.push(number);
+                total_counted.fetch_add(1, Relaxed);
+            }
         }
     });
     with_workers(publishers, || {
@@ -123,6 +127,14 @@ fn messages_arrive_once_and_between_their_confirmations(backend: Backend) {
                     confirmed.remove(&channel)
                 };
                 assert_eq!(reply, format!("[{command} {channel} :{}]", confirmed.len()));
+            }
+
+            // Each message is a commit, so all rounds could otherwise end during one slow sync.
+            if round % 10 == 0 && !confirmed.is_empty() {
+                let before = total_counted.load(Relaxed);
+                eventually("a publisher counts the client", || {
+                    total_counted.load(Relaxed) > before
+                });
             }
         }
     });
