@@ -1,5 +1,5 @@
-//! Tests upgrades from the last release, and from a binary that does not support collections.
-//! `make test-upgrade` builds both and runs these tests.
+//! Tests upgrades from the last release, and from binaries that do not support collections or the
+//! `reserve` permission. `make test-upgrade` builds them and runs these tests.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
@@ -102,7 +102,7 @@ fn reserve_token_needs_every_member_upgraded_and_survives_a_downgrade() {
         command.args(REDIS).env("KVSTORE_TOKEN", "root-secret");
         ServerProcess::start_command(command)
     };
-    let released = || binary_in("KVSTORE_TEST_EARLIER_BINARY", &[]);
+    let released = || binary_in("KVSTORE_TEST_BINARY_WITHOUT_RESERVE", &[]);
     let upgraded = [0, 1].map(|node| start(kvstore(&[]), node));
     let create = || {
         let mut command = kvstore(&["token", "create", "worker", "--rights", "read,write,reserve"]);
