@@ -1,5 +1,5 @@
 //! Enforces the rules for source files that the compiler does not check, such as where certain
-//! names may be used, module comments and the maximum file length.
+//! names may be used, module comments and the maximum length of files and functions.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,7 @@ const BACKEND_CRATES: [&str; 3] = ["crates/embedded", "crates/cluster", "crates/
 /// The files that may exceed the line limit, each with a reason.
 const LONG_FILES: &[(&str, &str)] = &[];
 const LINES_MAX: usize = 500;
+const FUNCTION_LINES_MAX: usize = 80;
 
 /// Returns the relative path and content of every Rust file in this subdirectory of any crate.
 fn sources(dir: &str) -> Vec<(String, String)> {
@@ -45,6 +46,33 @@ fn contains_at_name_start(line: &str, part: &str) -> bool {
     let is_name_char = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(part)
         .any(|(at, _)| line.get(..at).is_some_and(|before| !before.ends_with(is_name_char)))
+}
+
+/// Counts the lines that are not blank, so that no limit discourages paragraphs.
+fn count_filled<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
+    lines.filter(|line| !line.trim().is_empty()).count()
+}
+
+/// Returns the first line's number and the body's length for each function outside unit tests. This
+/// relies on rustfmt, which indents a function's closing brace like its signature.
+fn function_lengths(source: &str) -> Vec<(usize, usize)> {
+    let mut lengths = Vec::new();
+    for (number, line) in code_lines(source, "fn ") {
+        let Some((qualifiers, _)) = line.split_once("fn ") else { continue };
+        let is_qualifier = |word: &str| word.starts_with("pub") || word.ends_with(')');
+        if !qualifiers.split_whitespace().all(|w| is_qualifier(w) || w == "const" || w == "async") {
+            continue;
+        }
+
+        let mut lines = source.lines().skip(number - 1);
+        let signature_end = lines.find(|line| line.ends_with(['{', '}', ';']));
+        if signature_end.is_some_and(|line| line.ends_with('{')) {
+            let indentation = line.len() - line.trim_start().len();
+            let closing_brace = format!("{}}}", " ".repeat(indentation));
+            lengths.push((number, count_filled(lines.take_while(|line| *line != closing_brace))));
+        }
+    }
+    lengths
 }
 
 #[test]
@@ -231,7 +259,7 @@ fn files_stay_short() {
     let exempt: BTreeMap<_, _> = LONG_FILES.iter().copied().collect();
     let long: BTreeMap<_, _> = sources("src")
         .into_iter()
-        .map(|(path, source)| (path, source.lines().count()))
+        .map(|(path, source)| (path, count_filled(source.lines())))
         .filter(|(_, lines)| *lines > LINES_MAX)
         .collect();
     assert_no_violations(
@@ -245,6 +273,31 @@ fn files_stay_short() {
         exempt.keys().filter(|path| !long.contains_key(**path)).map(ToString::to_string).collect(),
         "unnecessary entries in LONG_FILES",
     );
+}
+
+#[test]
+fn functions_stay_short() {
+    let mut violations = Vec::new();
+    for (path, source) in sources("src") {
+        let is_test = path.ends_with("tests.rs") || path.contains("/tests/");
+        if is_test || !path.starts_with("crates/") {
+            continue;
+        }
+
+        for (at, lines) in function_lengths(&source) {
+            if lines > FUNCTION_LINES_MAX {
+                violations.push(format!("{path}:{at}: {lines} lines"));
+            }
+        }
+    }
+    assert_no_violations(violations, "functions that are too long and must be split");
+}
+
+#[test]
+fn blank_lines_do_not_count_toward_the_length_of_a_function() {
+    let source =
+        "fn a();\nimpl A {\n    pub(crate) async fn b(\n    ) {\n        x;\n\n        y\n    }\n}";
+    assert_eq!(function_lengths(source), [(3, 2)]);
 }
 
 #[test]
