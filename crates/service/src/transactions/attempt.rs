@@ -36,12 +36,14 @@ impl TransactionGroup {
         let Some(deadline) = deadlines.max().filter(|latest| now <= *latest) else {
             return Ok(AttemptOutcome::Overdue);
         };
+
         // A database ends an idle snapshot, so a snapshot must not wait for its thread.
         let mut thread = None;
         if matches!(self.source, ReadSource::Snapshot) {
             thread =
                 Some(self.service.transactions.threads.blocking.acquire(deadline.into()).await?);
         }
+
         let mut view = self.read().await?;
         let thread = thread.filter(|_| view.snapshot.is_some());
         // The batch can contain values that were read, and it outlives the view.
@@ -101,6 +103,7 @@ impl TransactionGroup {
     async fn read(&mut self) -> Result<Box<TransactionView>, ServiceError> {
         let service = &self.service;
         let keys = declared_reads(&self.jobs);
+
         match std::mem::take(&mut self.source) {
             ReadSource::Store => {}
             ReadSource::Validation(view) => return Ok(view),

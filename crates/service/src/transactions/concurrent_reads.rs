@@ -35,6 +35,7 @@ pub(super) async fn read_concurrently(
                 Poll::Pending => pending.push(read.map(move |entry| (key, entry))),
             }
         }
+
         // Wait for all reads even after an error. An abandoned read would still hold its memory
         // when the jobs are retried separately.
         for (key, entry) in join_all(pending).await {
@@ -68,6 +69,7 @@ pub(super) async fn read_limited(
         if bytes > limit {
             return Err(StoreError::TooLarge { limit });
         }
+
         let mut read = store.start_read(key, *projection, consistency);
         let entry = match poll!(&mut read) {
             Poll::Ready(entry) => entry?,
@@ -77,15 +79,18 @@ pub(super) async fn read_limited(
                 read.await?
             }
         };
+
         consistency = Consistency::Stale;
         bytes += entry.as_ref().map_or(0, |entry| entry.header.value_len);
         found(key, entry);
     }
+
     // The store limits the size of a read of several keys.
     let values: Vec<Key> = values.iter().map(|(key, _)| (*key).clone()).collect();
     let reads = values.chunks(READ_KEYS_MAX).map(|keys| store.read_many(keys, consistency));
     let (reads, result) =
         tokio::join!(join_all(reads), read_concurrently(store, headers, consistency, &mut found));
+
     let mut reservations = Vec::new();
     for (keys, read) in values.chunks(READ_KEYS_MAX).zip(reads) {
         let read = read?;

@@ -90,6 +90,7 @@ impl TransactionGroup {
         if let Some(owner) = self.jobs.first_mut().and_then(|job| job.lock_owner.take()) {
             return drop(owner.send(Box::new(self)));
         }
+
         let mut conflicts = 0;
         let mut leader_locks = None;
         while !self.jobs.is_empty() {
@@ -101,11 +102,13 @@ impl TransactionGroup {
             {
                 Box::pin(self.lock_on_leader(&mut leader_locks)).await;
             }
+
             let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::GroupFailed);
             if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
                 drop(leader_locks);
                 return self.finish().await;
             }
+
             self.take_next_steps(Some(&outcome));
             if self.jobs.is_empty() {
                 self.jobs.extend(self.in_turn.pop_front());
@@ -129,6 +132,7 @@ impl TransactionGroup {
             self.unlock();
         }
         self.take_next_steps(Some(&AttemptOutcome::Committed));
+
         if let Some(wait) = wait {
             Box::pin(wait).await;
         }
@@ -150,6 +154,7 @@ impl TransactionGroup {
         if shared.is_none() && self.jobs.iter().all(|job| job.outcome.is_none()) {
             return;
         }
+
         let mut requeued = Vec::new();
         let mut split = Vec::new();
         for mut job in std::mem::take(&mut self.jobs) {
@@ -167,6 +172,7 @@ impl TransactionGroup {
                 }
             }
         }
+
         if !split.is_empty() {
             let moved: HashSet<&Key> = split.iter().flat_map(LockRequest::keys).collect();
             self.keys.retain(|key| !moved.contains(key));
@@ -203,6 +209,7 @@ impl Drop for TransactionGroup {
 fn start_released(service: &Arc<Service>, ready: Vec<Vec<TransactionJob>>, handover: &Handover) {
     // Pages of a remote store are read on a thread, which a combined group cannot use.
     let may_combine = handover.pages.is_none();
+
     for (kind, jobs) in ready.into_iter().flat_map(|jobs| group_released(jobs, may_combine)) {
         // The store must not wait for a job that may be slow.
         let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);

@@ -41,6 +41,7 @@ pub(super) fn group_released(
             groups.push((GroupKind::Queued, jobs));
         }
     }
+
     groups.append(&mut combined);
     groups
 }
@@ -94,6 +95,7 @@ pub(super) fn split_by_keys<J: LockRequest>(jobs: Vec<J>) -> Vec<Vec<J>> {
             parents.get_mut(a.max(b)).into_iter().for_each(|parent| *parent = a.min(b));
         }
     }
+
     let mut lists = BTreeMap::<_, Vec<J>>::new();
     for (index, job) in jobs.into_iter().enumerate() {
         lists.entry(root(&parents, index)).or_default().push(job);

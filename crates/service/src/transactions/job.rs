@@ -144,12 +144,14 @@ impl Job<dyn TransactionWork> {
             let factor = 1 + (self.spec.steps / INLINE_TIME_STEPS) as u32;
             Some(now + view.time_limits().inline * factor)
         };
+
         view.begin_job(&self.spec.caller, now, time_limit);
         let result = view.atomically(|view| {
             (self.work.run(view) && !view.is_interrupted()).then_some(()).ok_or(())
         });
         self.usage = std::mem::take(&mut view.usage);
         self.state.has_written = self.usage.writes > 0;
+
         if result.is_ok() {
             return view.detach_single_read(&self.usage).then_some(AttemptOutcome::Committed);
         }
@@ -182,11 +184,13 @@ pub(super) fn run_jobs(
     let limit = if view.is_on_thread() { limits.group } else { 2 * limits.inline };
     let mut now = Instant::now();
     let group_end = (jobs.len() > 1).then(|| now + limit);
+
     for (index, job) in jobs.iter_mut().enumerate() {
         if index > 0 && (job.state.mode > JobMode::Quick || view.is_on_thread()) {
             now = Instant::now();
         }
         job.outcome = job.run(&mut view, now, group_end);
     }
+
     view.into_commit()
 }

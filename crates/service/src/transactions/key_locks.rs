@@ -119,6 +119,7 @@ impl<J: LockRequest> KeyLocks<J> {
             self.is_watched.store(false, Ordering::Relaxed);
             return None;
         }
+
         for mut job in std::mem::take(&mut table.waiting) {
             if is_overdue(&mut job) {
                 job.keys().for_each(|key| table.stop_awaiting(key));
@@ -127,6 +128,7 @@ impl<J: LockRequest> KeyLocks<J> {
                 table.waiting.push_back(job);
             }
         }
+
         Some(if withdrawn.is_empty() { Vec::new() } else { self.ready_lists(&mut table) })
     }
 
@@ -165,6 +167,7 @@ impl<J: LockRequest> KeyLocks<J> {
         if !self.is_in_use.load(Ordering::Relaxed) {
             return Vec::new();
         }
+
         let LockTable { held, releases, .. } = &mut *self.table();
         let locked = keys.filter(|key| held.contains(*key));
         locked.map(|key| releases.entry(key.clone()).or_default().clone()).collect()
@@ -206,6 +209,7 @@ impl<J: LockRequest> LockTable<J> {
         let mut size = 0;
         let mut mode = JobMode::Quick;
         let mut blocked = HashSet::new();
+
         for job in std::mem::take(&mut self.waiting) {
             let keys = job.keys().count();
             let is_compatible = mode.max(job.mode()) != JobMode::Alone;
@@ -219,6 +223,7 @@ impl<J: LockRequest> LockTable<J> {
                 self.waiting.push_back(job);
             }
         }
+
         for key in ready.iter().flat_map(LockRequest::keys) {
             self.stop_awaiting(key);
             if !self.held.contains(key) {

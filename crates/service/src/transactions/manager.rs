@@ -103,6 +103,7 @@ impl TransactionManager {
     async fn start_arrivals(self) {
         // Tokio resumes this task after the other ready tasks, which may add their jobs first.
         tokio::task::yield_now().await;
+
         let mut jobs = self.arrivals().split_off(0);
         while !jobs.is_empty() {
             TransactionGroup::new(&self.service, take_combined(&mut jobs), GroupKind::Combined)

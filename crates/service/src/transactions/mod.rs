@@ -131,11 +131,14 @@ impl Session<'_> {
             std::ptr::eq(self.caller, &*transaction.caller),
             "the transaction must belong to the session's caller"
         );
+
         let fits = transaction.keys.len() <= TRANSACTION_KEYS_MAX;
+
         // A caller must not be able to lock or prefetch keys that it cannot access.
         transaction.keys.retain(|(key, _)| {
             self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
         });
+
         let mode = if transaction.may_block { JobMode::Trial } else { JobMode::Quick };
         let result = if fits { Some(transactions.run(transaction, mode, closure)) } else { None };
         async move { Ok(result.ok_or(ViewError::TooManyKeys)?.await?) }
@@ -156,6 +159,7 @@ impl Session<'_> {
         let marker = messages::silence_item_for(&key).filter(|_| self.has_change_feed());
         let item = Item { key, mutation: Mutation::Patch(patch), condition: None };
         self.check_item(0, &item)?;
+
         let name = name.and_then(|name| name.to_item(&*self.store));
         let batch =
             WriteBatch::last_of_each([item].into_iter().chain(marker).chain(name).collect());
@@ -188,8 +192,10 @@ impl Session<'_> {
         {
             return Ok(false);
         }
+
         items.extend(names.iter().filter_map(|name| name.to_item(&*self.store)));
         let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
+
         let claim = SpaceClaim { class: self.caller.space_class(&batch), is_divisible };
         self.write_ignoring_locks(&Arc::new(batch), claim).await.map(|_| true)
     }

@@ -77,6 +77,7 @@ pub(super) enum NextStep {
 pub(super) fn next_step(outcome: &AttemptOutcome, job: JobState, group: GroupKind) -> NextStep {
     use AttemptOutcome as Outcome;
     use GroupKind::{Combined, Queued, Single};
+
     match (outcome, group) {
         (Outcome::Committed, _) => NextStep::Reply,
         (Outcome::Conflict, _) if job.conflicts > job.conflicts_max => NextStep::GiveUp,

@@ -52,6 +52,7 @@ impl Session<'_> {
         loop {
             view.begin_read();
             let result = read(view);
+
             if view.interruption.take().is_some() {
                 drop(result);
                 if Box::pin(view.fetch_awaited_part()).await? {
@@ -59,6 +60,7 @@ impl Session<'_> {
                 }
                 return Ok(InlineRead::Unfinished(ReadObstacle::NeedsThread(ReadPool::Parts)));
             }
+
             if view.validate_parts().await? {
                 return Ok(InlineRead::Finished(result));
             }
@@ -71,6 +73,7 @@ impl Session<'_> {
             {
                 break;
             }
+
             let Ok(entries) = self.store.read_many(&keys, Consistency::Stale).await else { break };
             *view = self.view(&view.caller, keys.len());
             view.insert_all(&keys, entries);
@@ -98,6 +101,7 @@ impl Session<'_> {
                 return Ok((result, Some(view)));
             }
         }
+
         let caller = Arc::clone(&view.caller);
         let keys = view.keys();
         drop(view);
@@ -136,6 +140,7 @@ impl Session<'_> {
         may_split: bool,
     ) -> Result<(), ServiceError> {
         assert!(std::ptr::eq(self.caller, &*view.caller), "the view has another caller");
+
         let needs_values = keys.iter().any(|(_, need)| *need >= ReadRequirement::Bytes);
         let projection = if needs_values { Projection::Full } else { Projection::Header };
         let mut distinct = SmallVec::<[Key; 1]>::with_capacity(keys.len());
@@ -144,6 +149,7 @@ impl Session<'_> {
                 distinct.push(key);
             }
         }
+
         let mut reads_separately = distinct.len() == 1;
         let mut chunks = distinct.chunks(READ_KEYS_MAX);
         while !reads_separately && let Some(keys) = chunks.next() {
@@ -164,6 +170,7 @@ impl Session<'_> {
                 }
             }
         }
+
         view.allow_undeclared_reads(!distinct.is_empty());
         Ok(())
     }
@@ -202,6 +209,7 @@ impl Service {
         let mut view = Box::new(self.view(Caller::unrestricted(), 1));
         view.insert(&head.key.clone(), Some(head));
         view.allow_undeclared_reads(true);
+
         let thread = self.read_thread(ReadPool::Parts).await?;
         let (result, mut view, _) = read_on_thread(thread, view, read).await?;
         Ok(view.validate_parts().await?.then_some(result).transpose()?)
@@ -234,6 +242,7 @@ impl Service {
     ) -> Result<Option<Box<TransactionView>>, ServiceError> {
         let Some(snapshot) = self.store.snapshot().await? else { return Ok(None) };
         let mut view = Box::new(self.view(caller, keys.len()));
+
         for keys in keys.chunks(READ_KEYS_MAX) {
             match snapshot.read_many(keys).await.map_err(ServiceError::from) {
                 // These keys are read one at a time when they are used.
@@ -241,6 +250,7 @@ impl Service {
                 entries => view.insert_all(keys, entries?),
             }
         }
+
         view.snapshot = Some(snapshot);
         Ok(Some(view))
     }

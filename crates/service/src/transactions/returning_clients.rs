@@ -49,6 +49,7 @@ impl ReturningClients {
         if jobs < 2 || commit_time < Duration::from_millis(SLOW_COMMIT_MS_MIN) || is_paused() {
             return None;
         }
+
         let all_returned = self.all_returned.notified();
         self.expected.fetch_add(jobs * 3, Relaxed);
         // The other half of the hold is for running the next groups.

@@ -120,6 +120,7 @@ impl KeySlot {
                 }
             }
         };
+
         Some(Item { key: self.key, mutation, condition })
     }
 }

@@ -40,6 +40,7 @@ impl UndoLog {
     /// records of the slots that it has not saved yet.
     pub(super) fn release(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
         self.depth -= 1;
+
         // Each slot has one record here, so their order does not matter.
         let mut at = start;
         while let Some(record) = self.records.get(at) {

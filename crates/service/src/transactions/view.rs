@@ -230,6 +230,7 @@ impl TransactionView {
     /// Returns the length of a key's value without reading the value.
     pub fn value_len(&mut self, key: &Key) -> Result<Option<u64>, ViewError> {
         let Some(content) = self.get(key, Projection::Header)? else { return Ok(None) };
+
         let (_, slot) = self.slot(key)?;
         let unchanged = slot.entry().filter(|_| slot.change.is_none());
         Ok(Some(unchanged.map_or(content.bytes.len() as u64, |entry| entry.header.value_len)))
@@ -277,6 +278,7 @@ impl TransactionView {
     ) -> Result<(), ViewError> {
         let is_valid = self.find_slot(key).is_some_and(KeySlot::is_missing_or_valid_json);
         self.put(key, TransactionValue { bytes, media_type: Some(MediaType::json()), ttl })?;
+
         if is_valid {
             self.slot(key)?.1.mark_as_valid_json();
         }
@@ -338,6 +340,7 @@ impl TransactionView {
     ) -> Result<T, E> {
         let (savepoint, written) = (self.undo_log.begin(), (self.written_bytes, self.written_keys));
         let result = step(self);
+
         if result.is_ok() {
             self.undo_log.release(savepoint, &mut self.slots);
         } else {
@@ -377,6 +380,7 @@ impl TransactionView {
         if !Arc::ptr_eq(&self.caller, caller) {
             self.caller = Arc::clone(caller);
         }
+
         self.job += 1;
         self.started = Some(now);
         self.time_limit = time_limit;

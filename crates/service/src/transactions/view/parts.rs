@@ -107,10 +107,12 @@ impl TransactionView {
         if let Some(written) = self.written_part(key) {
             return Ok(written);
         }
+
         self.parts.needs_validation = true;
         if let Some(cached) = self.parts.fetched.0.get(key) {
             return Ok(cached.clone());
         }
+
         if self.reads_locally {
             return Ok(self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value));
         }
@@ -119,6 +121,7 @@ impl TransactionView {
             // Validating the head is then not enough, so each part needs its own condition.
             return self.read_validated_part(key);
         }
+
         let value = self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value);
         self.cache_part(key.clone(), value.clone());
         Ok(value)
@@ -250,15 +253,18 @@ impl TransactionView {
     pub(crate) fn check_time(&mut self) -> Result<(), ViewError> {
         // A job that uses parts must wait for the validation of its group.
         self.usage.may_see_others = true;
+
         self.parts.accesses = self.parts.accesses.wrapping_add(1);
         if !self.parts.accesses.is_multiple_of(ACCESSES_PER_TIME_CHECK) {
             return Ok(());
         }
+
         let now = Instant::now();
         let elapsed = now - *self.started.get_or_insert(now);
         if elapsed > self.time_limits().inline && !self.is_on_thread() {
             self.require_thread()?;
         }
+
         let is_over = elapsed > self.time_limits().transaction
             || self.time_limit.is_some_and(|limit| now >= limit);
         if is_over { Err(ViewError::TimedOut) } else { Ok(()) }

@@ -52,6 +52,7 @@ impl TransactionView {
     ) -> Result<Option<Key>, ViewError> {
         self.caller.check_range(Permission::Read, &query.range)?;
         self.usage.may_see_others = true;
+
         let store = Arc::clone(&self.resources.store);
         let page = self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
         let is_visible = |key: &str| !messages::is_reserved(key) && !is_part(key);
@@ -96,6 +97,7 @@ impl TransactionView {
         for slot in self.slots.iter().filter(|slot| is_on_page(&slot.key)) {
             slot.change.iter().flatten().for_each(|content| visit(&slot.key, content));
         }
+
         next
     }
 
@@ -195,6 +197,7 @@ impl TransactionView {
             (_, slot) = self.slot(key)?;
             slot.stored = Some(entry);
         }
+
         slot.dependency = slot.dependency.max(dependency);
         Ok(slot.entry().map(TransactionValue::from_entry))
     }
