@@ -188,7 +188,7 @@ impl PagedElements<'_> {
     pub(super) fn sort_key_of(&mut self, member: &[u8]) -> Result<Option<u128>, ViewError> {
         let key = self.head.tree.index_key(hash(member));
         let stored = if self.view.parts.new_trees.contains(&self.head.tree) {
-            self.view.written_part(&key).flatten()
+            self.view.written_part(&key)
         } else {
             self.view.read_part(&key)?
         };

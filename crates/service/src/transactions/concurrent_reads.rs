@@ -26,22 +26,31 @@ pub(super) async fn read_concurrently(
         found(key, store.start_read(key, *projection, consistency).await?);
         consistency = Consistency::Stale;
     }
-    for keys in keys.chunks(TRANSACTION_READS_MAX) {
-        let (mut pending, mut result) = (Vec::new(), Ok(()));
-        for (key, projection) in keys {
+
+    for chunk in keys.chunks(TRANSACTION_READS_MAX) {
+        let mut pending = Vec::new();
+        let mut first_error = None;
+        for (key, projection) in chunk {
             let mut read = store.start_read(key, *projection, consistency);
             match poll!(&mut read) {
-                Poll::Ready(entry) => result = result.and(entry.map(|entry| found(key, entry))),
-                Poll::Pending => pending.push(read.map(move |entry| (key, entry))),
+                Poll::Ready(Ok(entry)) => found(key, entry),
+                Poll::Ready(Err(error)) => first_error = first_error.or(Some(error)),
+                Poll::Pending => pending.push(read.map(move |result| (key, result))),
             }
         }
 
         // Wait for all reads even after an error. An abandoned read would still hold its memory
         // when the jobs are retried separately.
-        for (key, entry) in join_all(pending).await {
-            result = result.and(entry.map(|entry| found(key, entry)));
+        for (key, result) in join_all(pending).await {
+            match result {
+                Ok(entry) => found(key, entry),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
         }
-        result?;
+
+        if let Some(error) = first_error {
+            return Err(error);
+        }
     }
     Ok(())
 }
@@ -56,14 +65,16 @@ pub(super) async fn read_limited(
     mut found: impl FnMut(&Key, Option<Entry>),
     budget_bytes: u64,
 ) -> Result<Vec<Reservation>, StoreError> {
-    let (mut values, headers) =
-        keys.split_at(keys.partition_point(|(_, projection)| *projection == Projection::Full));
-    if values.len() < 2 {
-        return read_concurrently(store, keys, consistency, found).await.map(|()| Vec::new());
+    let value_count = keys.partition_point(|(_, projection)| *projection == Projection::Full);
+    let (mut values, headers) = keys.split_at(value_count);
+    if value_count < 2 {
+        read_concurrently(store, keys, consistency, found).await?;
+        return Ok(Vec::new());
     }
+
+    // Single reads are the fastest for as long as the values are in memory.
     let limit = (PAGE_BYTES_MAX as u64).min(budget_bytes / 4);
     let mut bytes = 0;
-    // Single reads are the fastest for as long as the values are in memory.
     let mut is_in_memory = store.capabilities().store_wide_order;
     while is_in_memory && let Some((key, projection)) = values.split_off_first() {
         if bytes > limit {
@@ -88,14 +99,18 @@ pub(super) async fn read_limited(
     // The store limits the size of a read of several keys.
     let values: Vec<Key> = values.iter().map(|(key, _)| (*key).clone()).collect();
     let reads = values.chunks(READ_KEYS_MAX).map(|keys| store.read_many(keys, consistency));
-    let (reads, result) =
+    let (reads, headers_read) =
         tokio::join!(join_all(reads), read_concurrently(store, headers, consistency, &mut found));
 
     let mut reservations = Vec::new();
     for (keys, read) in values.chunks(READ_KEYS_MAX).zip(reads) {
         let read = read?;
-        keys.iter().zip(read.value).for_each(|(key, entry)| found(key, entry));
+        for (key, entry) in keys.iter().zip(read.value) {
+            found(key, entry);
+        }
         reservations.push(read.reservation);
     }
-    result.map(|()| reservations)
+
+    headers_read?;
+    Ok(reservations)
 }

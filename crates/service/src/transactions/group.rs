@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 
 use super::{
     grouping::{group_released, split_by_keys},
-    job::TransactionJob,
+    job::{JobEnd, TransactionJob},
     key_locks::LockRequest,
     leader_locks::LeaderLocks,
     next_step::{AttemptOutcome, GroupKind, JobMode, NextStep, next_step},
@@ -66,9 +66,9 @@ impl TransactionGroup {
         let mut keys = Vec::with_capacity(jobs.len());
         keys.extend(jobs.iter().flat_map(LockRequest::keys).cloned());
         let kind = if jobs.len() == 1 { GroupKind::Single } else { kind };
-        let service = Arc::clone(service);
+
         Self {
-            service,
+            service: Arc::clone(service),
             kind,
             keys,
             jobs,
@@ -86,9 +86,16 @@ impl TransactionGroup {
         }
     }
 
+    /// Returns whether the store postpones its next commit until this group has submitted its batch.
+    pub(super) fn holds_back_next_commit(&self) -> bool {
+        self.handover.as_ref().is_some_and(|handover| handover.hold.is_some())
+    }
+
     async fn run(mut self) {
         if let Some(owner) = self.jobs.first_mut().and_then(|job| job.lock_owner.take()) {
-            return drop(owner.send(Box::new(self)));
+            // The job only wants the locks. They are released when its owner drops the group.
+            let _ = owner.send(Box::new(self));
+            return;
         }
 
         let mut conflicts = 0;
@@ -97,9 +104,7 @@ impl TransactionGroup {
             if self.jobs.len() == 1 && self.kind == GroupKind::Queued {
                 self.kind = GroupKind::Single;
             }
-            if self.jobs.iter().any(|job| job.state.conflicts > 0 && job.state.has_written)
-                && self.service.is_follower()
-            {
+            if self.needs_leader_locks() {
                 Box::pin(self.lock_on_leader(&mut leader_locks)).await;
             }
 
@@ -111,6 +116,7 @@ impl TransactionGroup {
 
             self.take_next_steps(Some(&outcome));
             if self.jobs.is_empty() {
+                // The next of the separated jobs starts afresh.
                 self.jobs.extend(self.in_turn.pop_front());
                 self.source = ReadSource::Store;
                 conflicts = 0;
@@ -124,9 +130,12 @@ impl TransactionGroup {
     /// Replies to the jobs after their commit, and passes the locks on.
     async fn finish(&mut self) {
         let service = Arc::clone(&self.service);
-        let handover = self.handover.as_ref().filter(|handover| handover.hold.is_some());
-        let returning = &service.transactions.returning;
-        let wait = handover.and_then(|_| returning.expect(self.jobs.len(), self.commit_time));
+        let wait = if self.holds_back_next_commit() {
+            service.transactions.returning.expect(self.jobs.len(), self.commit_time)
+        } else {
+            None
+        };
+
         if wait.is_none() {
             // A client's next command should find its keys free.
             self.unlock();
@@ -138,15 +147,23 @@ impl TransactionGroup {
         }
     }
 
+    /// Returns whether this node is a follower on which a job's write has conflicted.
+    fn needs_leader_locks(&self) -> bool {
+        self.jobs.iter().any(|job| job.state.conflicts > 0 && job.state.has_written)
+            && self.service.is_follower()
+    }
+
     /// Makes sure that the leader has locked the keys of the previous attempt for this group.
     async fn lock_on_leader(&mut self, locks: &mut Option<Box<LeaderLocks>>) {
         let used = self.jobs.iter().flat_map(|job| job.keys().chain(&job.usage.keys));
         let keys = used.cloned().collect();
-        // The new request would wait for the old locks.
-        drop(locks.take_if(|locks| !locks.cover(&keys)));
-        if locks.is_none() {
-            *locks = Some(Box::new(LeaderLocks::acquire(&self.service.store, keys).await));
+        if locks.as_ref().is_some_and(|locks| locks.cover(&keys)) {
+            return;
         }
+
+        // The new request would wait for the old locks.
+        *locks = None;
+        *locks = Some(Box::new(LeaderLocks::acquire(&self.service.store, keys).await));
     }
 
     /// Takes the next step for each job that has its own outcome, or else the `shared` one.
@@ -159,11 +176,12 @@ impl TransactionGroup {
         let mut split = Vec::new();
         for mut job in std::mem::take(&mut self.jobs) {
             let own = job.outcome.take();
-            match own.as_ref().or(shared).map(|outcome| next_step(outcome, job.state, self.kind)) {
+            let outcome = own.as_ref().or(shared);
+            match outcome.map(|outcome| next_step(outcome, job.state, self.kind)) {
                 None | Some(NextStep::Retry) => self.jobs.push(job),
-                Some(NextStep::Reply) => job.work.finish(Ok(true)),
-                Some(NextStep::GiveUp) => job.work.finish(Ok(false)),
-                Some(NextStep::Fail(error)) => job.work.finish(Err(error)),
+                Some(NextStep::Reply) => job.work.finish(JobEnd::Committed),
+                Some(NextStep::GiveUp) => job.work.finish(JobEnd::GaveUp),
+                Some(NextStep::Fail(error)) => job.work.finish(JobEnd::Failed(error)),
                 Some(NextStep::RunInTurn) => self.in_turn.push_back(job),
                 Some(NextStep::Split) => split.push(job),
                 Some(NextStep::Requeue(mode)) => {
@@ -174,19 +192,29 @@ impl TransactionGroup {
         }
 
         if !split.is_empty() {
-            let moved: HashSet<&Key> = split.iter().flat_map(LockRequest::keys).collect();
-            self.keys.retain(|key| !moved.contains(key));
-            for jobs in split_by_keys(split) {
-                let mut group = Self::new(&self.service, jobs, GroupKind::Queued);
-                group.handover.clone_from(&self.handover);
-                group.spawn();
-            }
+            self.split_off(split);
         }
         if !requeued.is_empty() {
-            let ready = self.service.transactions.locks.requeue(requeued);
-            start_released(&self.service, ready, &Handover::default());
-            watch_lock_queue(&self.service);
+            self.requeue(requeued);
         }
+    }
+
+    /// Starts new groups for these jobs, which take over their locks.
+    fn split_off(&mut self, jobs: Vec<TransactionJob>) {
+        let moved: HashSet<&Key> = jobs.iter().flat_map(LockRequest::keys).collect();
+        self.keys.retain(|key| !moved.contains(key));
+
+        for jobs in split_by_keys(jobs) {
+            let mut group = Self::new(&self.service, jobs, GroupKind::Queued);
+            group.handover.clone_from(&self.handover);
+            group.spawn();
+        }
+    }
+
+    fn requeue(&self, jobs: Vec<TransactionJob>) {
+        let ready = self.service.transactions.locks.requeue(jobs);
+        start_released(&self.service, ready, &Handover::default());
+        watch_lock_queue(&self.service);
     }
 
     fn unlock(&mut self) {
@@ -213,40 +241,45 @@ fn start_released(service: &Arc<Service>, ready: Vec<Vec<TransactionJob>>, hando
     for (kind, jobs) in ready.into_iter().flat_map(|jobs| group_released(jobs, may_combine)) {
         // The store must not wait for a job that may be slow.
         let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);
-        let hold = handover.hold.clone().filter(|_| is_short);
+        let hold = if is_short { handover.hold.clone() } else { None };
+
         let mut group = TransactionGroup::new(service, jobs, kind);
-        group.handover = Some(Handover { hold, ..handover.clone() });
+        group.handover = Some(Handover { hold, pages: handover.pages.clone() });
         group.spawn();
     }
 }
 
 /// Ends overdue jobs for as long as any job waits for locks, so that no job needs its own timer.
 pub(super) fn watch_lock_queue(service: &Arc<Service>) {
-    if !service.transactions.locks.begin_watch() {
-        return;
+    if service.transactions.locks.begin_watch() {
+        tokio::spawn(end_overdue_jobs(Arc::clone(service)));
     }
-    let service = Arc::clone(service);
-    tokio::spawn(async move {
-        let locks = &service.transactions.locks;
-        let mut overdue = TransactionGroup::new(&service, Vec::new(), GroupKind::Queued);
-        loop {
-            tokio::time::sleep(Duration::from_millis(OVERDUE_CHECK_MS)).await;
-            let now = Instant::now();
-            let is_closed = service.transactions.closed.is_cancelled();
-            let is_overdue = |job: &mut TransactionJob| {
-                is_closed || now > job.deadline(now, service.limits().time)
-            };
+}
 
-            let Some(ready) = locks.withdraw(is_overdue, &mut overdue.jobs) else { return };
-            start_released(&service, ready, &Handover::default());
-            let outcome = if is_closed {
-                AttemptOutcome::Failed(RejectionReason::ShuttingDown.into())
-            } else {
-                AttemptOutcome::Overdue
-            };
-            overdue.take_next_steps(Some(&outcome));
-        }
-    });
+/// Runs until the lock queue is empty. During a shutdown, every waiting job is overdue.
+async fn end_overdue_jobs(service: Arc<Service>) {
+    let locks = &service.transactions.locks;
+    let mut overdue = TransactionGroup::new(&service, Vec::new(), GroupKind::Queued);
+
+    loop {
+        tokio::time::sleep(Duration::from_millis(OVERDUE_CHECK_MS)).await;
+
+        let now = Instant::now();
+        let is_closed = service.transactions.closed.is_cancelled();
+        let ready = locks.withdraw(
+            |job| is_closed || now > job.deadline(now, service.limits().time),
+            &mut overdue.jobs,
+        );
+        let Some(ready) = ready else { return };
+        start_released(&service, ready, &Handover::default());
+
+        let outcome = if is_closed {
+            AttemptOutcome::Failed(RejectionReason::ShuttingDown.into())
+        } else {
+            AttemptOutcome::Overdue
+        };
+        overdue.take_next_steps(Some(&outcome));
+    }
 }
 
 /// Waits for a random time, because nodes that retry in lockstep would conflict again.

@@ -22,23 +22,28 @@ pub(super) fn group_released(
     jobs: Vec<TransactionJob>,
     may_combine: bool,
 ) -> Vec<(GroupKind, Vec<TransactionJob>)> {
-    let is_short = |job: &TransactionJob| job.mode() <= JobMode::Trial;
-    let (mut groups, mut combined, mut total) = (Vec::new(), Vec::new(), 0);
+    let mut groups = Vec::new();
+    let mut combined: Vec<(GroupKind, Vec<TransactionJob>)> = Vec::new();
+    // The total cost of the last group in `combined`.
+    let mut combined_steps = 0;
+
     for jobs in split_by_keys(jobs) {
         let steps: usize = jobs.iter().map(steps_of).sum();
-        if may_combine && jobs.iter().all(is_short) && steps <= COMBINED_STEPS_MAX {
-            total += steps;
-            if total <= COMBINED_STEPS_MAX
-                && let Some((kind, earlier)) = combined.last_mut()
-            {
-                *kind = GroupKind::Combined;
-                Vec::extend(earlier, jobs);
-            } else {
-                combined.push((GroupKind::Queued, jobs));
-                total = steps;
-            }
-        } else {
+        let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);
+        if !may_combine || !is_short || steps > COMBINED_STEPS_MAX {
             groups.push((GroupKind::Queued, jobs));
+            continue;
+        }
+
+        if combined_steps + steps <= COMBINED_STEPS_MAX
+            && let Some((kind, earlier_jobs)) = combined.last_mut()
+        {
+            *kind = GroupKind::Combined;
+            earlier_jobs.extend(jobs);
+            combined_steps += steps;
+        } else {
+            combined.push((GroupKind::Queued, jobs));
+            combined_steps = steps;
         }
     }
 
@@ -49,12 +54,17 @@ pub(super) fn group_released(
 /// Removes the next combined group from jobs that have arrived together and share no keys.
 pub(super) fn take_combined(jobs: &mut Vec<TransactionJob>) -> Vec<TransactionJob> {
     let mut steps = 0;
-    let fits = |job: &&TransactionJob| {
+    let mut count = 0;
+    for job in jobs.iter().rev() {
         steps += steps_of(job);
-        steps <= COMBINED_STEPS_MAX
-    };
-    let count = jobs.iter().rev().take_while(fits).count().max(1);
-    jobs.split_off(jobs.len().saturating_sub(count))
+        if steps > COMBINED_STEPS_MAX {
+            break;
+        }
+        count += 1;
+    }
+
+    // A job that exceeds the limit by itself runs alone.
+    jobs.split_off(jobs.len().saturating_sub(count.max(1)))
 }
 
 /// Returns whether the batch of a combined group has a larger size class than one of its jobs. That
@@ -73,34 +83,45 @@ pub(super) fn delays_smaller_job(batch: &WriteBatch, jobs: &[TransactionJob]) ->
     })
 }
 
-fn steps_of(job: &TransactionJob) -> usize {
-    job.spec.steps.max(job.spec.keys.len())
-}
-
 /// Divides jobs into as many lists as possible that share no keys. Each list keeps its order.
 pub(super) fn split_by_keys<J: LockRequest>(jobs: Vec<J>) -> Vec<Vec<J>> {
     // A union-find forest, in which the root of each list is its first job.
     let mut parents = Vec::from_iter(0..jobs.len());
-    let root = |parents: &[usize], mut index: usize| {
-        while let Some(&parent) = parents.get(index).filter(|parent| **parent != index) {
-            index = parent;
-        }
-        index
-    };
     let mut first_users = HashMap::new();
     for (index, job) in jobs.iter().enumerate() {
         for key in job.keys() {
-            let first = *first_users.entry(key).or_insert(index);
-            let (a, b) = (root(&parents, first), root(&parents, index));
-            parents.get_mut(a.max(b)).into_iter().for_each(|parent| *parent = a.min(b));
+            let first_user = *first_users.entry(key).or_insert(index);
+            join_lists(&mut parents, first_user, index);
         }
     }
 
     let mut lists = BTreeMap::<_, Vec<J>>::new();
     for (index, job) in jobs.into_iter().enumerate() {
-        lists.entry(root(&parents, index)).or_default().push(job);
+        lists.entry(root_of(&parents, index)).or_default().push(job);
     }
     lists.into_values().collect()
+}
+
+/// Joins the lists of two jobs under the earlier of their roots.
+fn join_lists(parents: &mut [usize], first: usize, second: usize) {
+    let first_root = root_of(parents, first);
+    let second_root = root_of(parents, second);
+    if let Some(parent) = parents.get_mut(first_root.max(second_root)) {
+        *parent = first_root.min(second_root);
+    }
+}
+
+fn root_of(parents: &[usize], mut index: usize) -> usize {
+    while let Some(&parent) = parents.get(index)
+        && parent != index
+    {
+        index = parent;
+    }
+    index
+}
+
+fn steps_of(job: &TransactionJob) -> usize {
+    job.spec.steps.max(job.spec.keys.len())
 }
 
 #[cfg(test)]

@@ -88,7 +88,10 @@ impl TransactionView {
     /// Attaches the response of a forwarded request to the transaction's writes, if it has any.
     /// This must be the last step of a transaction that succeeds.
     pub fn attach_receipt(&mut self, id: Option<ForwardId>, receipt: impl FnOnce() -> Receipt) {
-        self.usage.receipt = id.filter(|_| self.usage.writes > 0).map(|id| (id, receipt()));
+        self.usage.receipt = match id {
+            Some(id) if self.usage.writes > 0 => Some((id, receipt())),
+            _ => None,
+        };
     }
 }
 
@@ -96,8 +99,16 @@ impl TransactionView {
 pub(super) trait TransactionWork: Send {
     /// Runs the closure and stores its result. Returns `false` if its writes must be rolled back.
     fn run(&mut self, view: &mut TransactionView) -> bool;
-    /// Sends the last result if it was committed.
-    fn finish(&mut self, is_committed: Result<bool, ServiceError>);
+    /// Sends the last result if it was committed, and otherwise the reason why it was not.
+    fn finish(&mut self, end: JobEnd);
+}
+
+/// How a job has ended.
+pub(super) enum JobEnd {
+    Committed,
+    /// Every attempt conflicted.
+    GaveUp,
+    Failed(ServiceError),
 }
 
 pub(super) type TransactionJob = Box<Job<dyn TransactionWork>>;
@@ -130,13 +141,16 @@ impl Job<dyn TransactionWork> {
         now: Instant,
         group_end: Option<Instant>,
     ) -> Option<AttemptOutcome> {
-        let time_limit = if now > self.deadline(now, view.time_limits()) {
+        if now > self.deadline(now, view.time_limits()) {
             return Some(AttemptOutcome::Overdue);
-        } else if self.state.mode == JobMode::Quick {
-            None
-        } else if group_end.is_some_and(|end| now >= end) {
+        }
+        if self.state.mode != JobMode::Quick && group_end.is_some_and(|end| now >= end) {
             // Groups have more time on a thread, so more jobs can share each commit on a busy key.
             return Some(AttemptOutcome::NeedsThread);
+        }
+
+        let time_limit = if self.state.mode == JobMode::Quick {
+            None
         } else if view.is_on_thread() {
             self.state.mode = self.state.mode.max(JobMode::Thread);
             group_end
@@ -147,16 +161,23 @@ impl Job<dyn TransactionWork> {
 
         view.begin_job(&self.spec.caller, now, time_limit);
         let result = view.atomically(|view| {
-            (self.work.run(view) && !view.is_interrupted()).then_some(()).ok_or(())
+            let has_succeeded = self.work.run(view);
+            if has_succeeded && !view.is_interrupted() { Ok(()) } else { Err(()) }
         });
         self.usage = std::mem::take(&mut view.usage);
         self.state.has_written = self.usage.writes > 0;
 
         if result.is_ok() {
-            return view.detach_single_read(&self.usage).then_some(AttemptOutcome::Committed);
+            let is_finished = view.detach_single_read(&self.usage);
+            return is_finished.then_some(AttemptOutcome::Committed);
         }
+
+        // The closure's own error is its result, which is valid once the commit has checked its reads.
         let is_late = time_limit.is_some_and(|limit| Instant::now() >= limit);
-        view.interruption.take().or(is_late.then_some(AttemptOutcome::TooSlow))
+        match view.interruption.take() {
+            None if is_late => Some(AttemptOutcome::TooSlow),
+            interruption => interruption,
+        }
     }
 }
 
@@ -186,6 +207,7 @@ pub(super) fn run_jobs(
     let group_end = (jobs.len() > 1).then(|| now + limit);
 
     for (index, job) in jobs.iter_mut().enumerate() {
+        // Quick jobs on an async worker take so little time that they share one clock reading.
         if index > 0 && (job.state.mode > JobMode::Quick || view.is_on_thread()) {
             now = Instant::now();
         }

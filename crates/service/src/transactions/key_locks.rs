@@ -75,12 +75,14 @@ impl<J: LockRequest> KeyLocks<J> {
     pub(super) fn lock(&self, job: J) -> Option<J> {
         let mut table = self.table();
         self.is_in_use.store(true, Ordering::Relaxed);
-        if !job.keys().any(|key| table.is_held_or_awaited(key)) {
-            table.held.extend(job.keys().cloned());
-            return Some(job);
+
+        if job.keys().any(|key| table.is_held_or_awaited(key)) {
+            table.enqueue(job);
+            return None;
         }
-        table.enqueue(job);
-        None
+
+        table.held.extend(job.keys().cloned());
+        Some(job)
     }
 
     /// Locks more keys for a running group, unless another job holds or awaits one of them.
@@ -97,7 +99,9 @@ impl<J: LockRequest> KeyLocks<J> {
     /// Puts jobs back at their original position in the queue. Returns the jobs that can start.
     pub(super) fn requeue(&self, jobs: Vec<J>) -> Vec<Vec<J>> {
         let mut table = self.table();
-        jobs.into_iter().for_each(|job| table.enqueue(job));
+        for job in jobs {
+            table.enqueue(job);
+        }
         self.ready_lists(&mut table)
     }
 
@@ -122,7 +126,9 @@ impl<J: LockRequest> KeyLocks<J> {
 
         for mut job in std::mem::take(&mut table.waiting) {
             if is_overdue(&mut job) {
-                job.keys().for_each(|key| table.stop_awaiting(key));
+                for key in job.keys() {
+                    table.stop_awaiting(key);
+                }
                 withdrawn.push(job);
             } else {
                 table.waiting.push_back(job);
@@ -136,12 +142,18 @@ impl<J: LockRequest> KeyLocks<J> {
     /// share no keys.
     pub(super) fn unlock(&self, keys: &[Key]) -> Vec<Vec<J>> {
         let mut table = self.table();
-        keys.iter().for_each(|key| drop(table.held.take(key)));
-        if !table.releases.is_empty() {
-            keys.iter()
-                .filter_map(|key| table.releases.remove(key))
-                .for_each(|release| release.cancel());
+        for key in keys {
+            table.held.remove(key);
         }
+
+        if !table.releases.is_empty() {
+            for key in keys {
+                if let Some(release) = table.releases.remove(key) {
+                    release.cancel();
+                }
+            }
+        }
+
         if keys.iter().any(|key| table.awaited.contains_key(key)) {
             return self.ready_lists(&mut table);
         }
@@ -152,10 +164,12 @@ impl<J: LockRequest> KeyLocks<J> {
     /// Returns whether a transaction holds any of these keys. This is only a hint, because
     /// correctness depends on the commit's conditions.
     pub(super) fn is_any_held<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> bool {
-        self.is_in_use.load(Ordering::Relaxed) && {
-            let table = self.table();
-            keys.any(|key| table.held.contains(key))
+        if !self.is_in_use.load(Ordering::Relaxed) {
+            return false;
         }
+
+        let table = self.table();
+        keys.any(|key| table.held.contains(key))
     }
 
     /// Returns a token for each of these keys that is held. It is canceled when the current holder
@@ -173,9 +187,17 @@ impl<J: LockRequest> KeyLocks<J> {
         locked.map(|key| releases.entry(key.clone()).or_default().clone()).collect()
     }
 
+    /// Dequeues and locks all waiting jobs that can start.
     fn ready_lists(&self, table: &mut LockTable<J>) -> Vec<Vec<J>> {
-        let lists = std::iter::from_fn(|| Some(table.take_ready()).filter(|list| !list.is_empty()))
-            .collect();
+        let mut lists = Vec::new();
+        loop {
+            let list = table.take_ready();
+            if list.is_empty() {
+                break;
+            }
+            lists.push(list);
+        }
+
         self.is_in_use.store(!table.held.is_empty(), Ordering::Relaxed);
         lists
     }
@@ -191,14 +213,20 @@ impl<J: LockRequest> LockTable<J> {
     }
 
     fn enqueue(&mut self, job: J) {
-        job.keys().for_each(|key| *self.awaited.entry(key.clone()).or_default() += 1);
-        self.waiting.insert(self.waiting.partition_point(|earlier| earlier.id() < job.id()), job);
+        for key in job.keys() {
+            *self.awaited.entry(key.clone()).or_default() += 1;
+        }
+
+        let position = self.waiting.partition_point(|earlier| earlier.id() < job.id());
+        self.waiting.insert(position, job);
     }
 
     fn stop_awaiting(&mut self, key: &Key) {
         match self.awaited.get_mut(key) {
             Some(count @ 2..) => *count -= 1,
-            _ => drop(self.awaited.remove(key)),
+            _ => {
+                self.awaited.remove(key);
+            }
         }
     }
 
@@ -206,16 +234,18 @@ impl<J: LockRequest> LockTable<J> {
     /// an earlier job that shares a key with it.
     fn take_ready(&mut self) -> Vec<J> {
         let mut ready = Vec::new();
-        let mut size = 0;
+        let mut ready_keys = 0;
         let mut mode = JobMode::Quick;
+        // The keys of the earlier jobs that stay in the queue.
         let mut blocked = HashSet::new();
 
         for job in std::mem::take(&mut self.waiting) {
             let keys = job.keys().count();
             let is_compatible = mode.max(job.mode()) != JobMode::Alone;
-            let fits = ready.is_empty() || (is_compatible && size + keys <= GROUP_KEYS_MAX);
+            let fits = ready.is_empty() || (is_compatible && ready_keys + keys <= GROUP_KEYS_MAX);
+
             if fits && !job.keys().any(|key| self.held.contains(key) || blocked.contains(key)) {
-                size += keys;
+                ready_keys += keys;
                 mode = mode.max(job.mode());
                 ready.push(job);
             } else {

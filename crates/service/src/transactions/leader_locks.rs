@@ -45,6 +45,8 @@ impl LeaderLocks {
     pub(crate) async fn acquire(store: &Arc<dyn Store>, keys: HashSet<Key>) -> Self {
         let id = getrandom::u64().unwrap_or_default();
         let names = keys.iter().map(|key| key.as_str().to_owned()).collect();
+
+        // This value exists before the request, so that a canceled wait also sends the unlock.
         let mut locks = Self { store: Arc::clone(store), id, keys, since: Instant::now() };
         send(&**store, &LockMessage::Lock { id, keys: names }).await;
         locks.since = Instant::now();
@@ -59,7 +61,8 @@ impl LeaderLocks {
 
 impl Drop for LeaderLocks {
     fn drop(&mut self) {
-        let (store, id) = (Arc::clone(&self.store), self.id);
+        let store = Arc::clone(&self.store);
+        let id = self.id;
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move { send(&*store, &LockMessage::Unlock { id }).await });
         }

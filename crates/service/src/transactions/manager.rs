@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::{
     group::{TransactionGroup, watch_lock_queue},
     grouping::take_combined,
-    job::{Job, LockGuard, TransactionJob, TransactionSpec, TransactionWork},
+    job::{Job, JobEnd, LockGuard, TransactionJob, TransactionSpec, TransactionWork},
     next_step::{GroupKind, JobMode, JobState},
     view::{KeyUsage, TransactionView},
 };
@@ -45,9 +45,12 @@ impl TransactionManager {
         let (reply, response) = oneshot::channel();
         let work = ClosureWork { closure, result: None, reply: Some(reply) };
         self.submit(self.job(spec, mode, work));
-        let interrupted =
-            |_| RejectionReason::StoreFailed.outcome_unknown("the transaction was interrupted");
-        async move { response.await.map_err(interrupted)? }
+
+        async move {
+            response.await.map_err(|_| {
+                RejectionReason::StoreFailed.outcome_unknown("the transaction was interrupted")
+            })?
+        }
     }
 
     /// Keeps this node's transactions from using some keys. A conditional write of a busy key would
@@ -56,11 +59,15 @@ impl TransactionManager {
         &self,
         keys: impl Iterator<Item = Key>,
     ) -> Result<LockGuard, ServiceError> {
-        let (owner, guard) = oneshot::channel();
         let spec = TransactionSpec::new(Arc::clone(Caller::unrestricted()), keys);
-        let closure = |_: &mut TransactionView| Ok::<(), ()>(());
-        let mut job =
-            self.job(spec, JobMode::Alone, ClosureWork { closure, result: None, reply: None });
+        let no_work = ClosureWork {
+            closure: |_: &mut TransactionView| Ok::<(), ()>(()),
+            result: None,
+            reply: None,
+        };
+        let mut job = self.job(spec, JobMode::Alone, no_work);
+
+        let (owner, guard) = oneshot::channel();
         job.lock_owner = Some(owner);
         self.submit(job);
         guard.await.map_err(|_| RejectionReason::WriteQueueTimeout.into())
@@ -92,6 +99,8 @@ impl TransactionManager {
         if job.state.mode == JobMode::Alone {
             return TransactionGroup::new(&self.service, vec![job], GroupKind::Single).spawn();
         }
+
+        // The first arrival spawns the task that starts all of them.
         let mut arrivals = self.arrivals();
         arrivals.push(job);
         if arrivals.len() == 1 {
@@ -106,8 +115,8 @@ impl TransactionManager {
 
         let mut jobs = self.arrivals().split_off(0);
         while !jobs.is_empty() {
-            TransactionGroup::new(&self.service, take_combined(&mut jobs), GroupKind::Combined)
-                .spawn();
+            let combined = take_combined(&mut jobs);
+            TransactionGroup::new(&self.service, combined, GroupKind::Combined).spawn();
         }
     }
 
@@ -128,13 +137,17 @@ impl<T: Send, E: Send, F: FnMut(&mut TransactionView) -> Result<T, E> + Send> Tr
     fn run(&mut self, view: &mut TransactionView) -> bool {
         // Drop the previous attempt's result first, because it may hold memory.
         self.result = None;
-        self.result.insert((self.closure)(view)).is_ok()
+        let result = (self.closure)(view);
+        self.result.insert(result).is_ok()
     }
 
-    fn finish(&mut self, is_committed: Result<bool, ServiceError>) {
-        if let Some(reply) = self.reply.take() {
-            let _ =
-                reply.send(is_committed.map(|is_committed| self.result.take_if(|_| is_committed)));
-        }
+    fn finish(&mut self, end: JobEnd) {
+        let Some(reply) = self.reply.take() else { return };
+        let result = match end {
+            JobEnd::Committed => Ok(self.result.take()),
+            JobEnd::GaveUp => Ok(None),
+            JobEnd::Failed(error) => Err(error),
+        };
+        let _ = reply.send(result);
     }
 }

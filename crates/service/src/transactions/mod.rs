@@ -70,6 +70,7 @@
 mod attempt;
 #[cfg(test)]
 mod busy_key_tests;
+mod commit;
 mod concurrent_reads;
 mod group;
 mod grouping;
@@ -141,7 +142,10 @@ impl Session<'_> {
 
         let mode = if transaction.may_block { JobMode::Trial } else { JobMode::Quick };
         let result = if fits { Some(transactions.run(transaction, mode, closure)) } else { None };
-        async move { Ok(result.ok_or(ViewError::TooManyKeys)?.await?) }
+        async move {
+            let result = result.ok_or(ViewError::TooManyKeys)?;
+            Ok(result.await?)
+        }
     }
 
     /// Applies a patch instead of a transaction that keeps conflicting. The store computes a patch
@@ -156,14 +160,15 @@ impl Session<'_> {
         name: Option<LongName>,
         patch: Patch,
     ) -> Result<BatchOutcome, ServiceError> {
-        let marker = messages::silence_item_for(&key).filter(|_| self.has_change_feed());
+        let marker = self.silence_marker_if_needed(&key);
         let item = Item { key, mutation: Mutation::Patch(patch), condition: None };
         self.check_item(0, &item)?;
 
         let name = name.and_then(|name| name.to_item(&*self.store));
+        let items = [item].into_iter().chain(marker).chain(name).collect();
         let batch =
-            WriteBatch::last_of_each([item].into_iter().chain(marker).chain(name).collect());
-        self.write_checked(batch.map_err(|_| ServiceError::unexpected_outcome())?, None).await
+            WriteBatch::last_of_each(items).map_err(|_| ServiceError::unexpected_outcome())?;
+        self.write_checked(batch, None).await
     }
 
     /// Commits unconditional puts as one batch, in which the last value for each key wins.
@@ -181,13 +186,7 @@ impl Session<'_> {
         names: &[LongName],
         is_divisible: bool,
     ) -> Result<bool, ServiceError> {
-        let is_permitted = |item: &Item| {
-            matches!(&item.mutation, Mutation::Put { value, .. } if self.check_value_size(value.len(), None).is_ok())
-                && item.condition.is_none()
-                && Channel::from_key(&item.key).is_none()
-                && self.caller.check_key(Permission::Write, &item.key).is_ok()
-        };
-        if !items.iter().all(is_permitted)
+        if !items.iter().all(|item| self.is_plain_put(item))
             || self.transactions.locks.is_any_held(items.iter().map(|item| &item.key))
         {
             return Ok(false);
@@ -197,7 +196,23 @@ impl Session<'_> {
         let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
 
         let claim = SpaceClaim { class: self.caller.space_class(&batch), is_divisible };
-        self.write_ignoring_locks(&Arc::new(batch), claim).await.map(|_| true)
+        self.write_ignoring_locks(&Arc::new(batch), claim).await?;
+        Ok(true)
+    }
+
+    /// Returns whether an item is a permitted, unconditional put that would publish no message.
+    fn is_plain_put(&self, item: &Item) -> bool {
+        let Mutation::Put { value, .. } = &item.mutation else { return false };
+        self.check_value_size(value.len(), None).is_ok()
+            && item.condition.is_none()
+            && Channel::from_key(&item.key).is_none()
+            && self.caller.check_key(Permission::Write, &item.key).is_ok()
+    }
+
+    /// Returns the item that keeps the change feed from publishing a write of this key.
+    fn silence_marker_if_needed(&self, key: &Key) -> Option<Item> {
+        let marker = messages::silence_item_for(key)?;
+        self.has_change_feed().then_some(marker)
     }
 }
 
@@ -211,8 +226,10 @@ impl Service {
         closure: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
     ) -> Result<T, ServiceError> {
         let spec = TransactionSpec { steps, ..TransactionSpec::new(caller, [key]) };
-        let result =
-            TransactionManager::new(self.clone()).run(spec, JobMode::Trial, closure).await?;
-        Ok(result.ok_or(RejectionReason::Contention)??)
+        let manager = TransactionManager::new(self.clone());
+        let Some(result) = manager.run(spec, JobMode::Trial, closure).await? else {
+            return Err(RejectionReason::Contention.into());
+        };
+        Ok(result?)
     }
 }

@@ -65,6 +65,7 @@ impl Session<'_> {
                 return Ok(InlineRead::Finished(result));
             }
 
+            // A head has changed, so read the keys again if that is cheap.
             attempt += 1;
             let keys = view.keys();
             if attempt >= INLINE_READ_ATTEMPTS_MAX
@@ -94,18 +95,21 @@ impl Session<'_> {
         mut read: impl FnMut(&mut TransactionView) -> T + Send + 'static,
     ) -> Result<(T, Option<Box<TransactionView>>), ServiceError> {
         if let ReadObstacle::NeedsThread(pool) = obstacle {
-            let result;
-            (result, view, read) =
-                read_on_thread(self.read_thread(pool).await?, view, read).await?;
-            if view.validate_parts().await? {
-                return Ok((result, Some(view)));
+            let thread = self.read_thread(pool).await?;
+            let mut finished = read_on_thread(thread, view, read).await?;
+            if finished.view.validate_parts().await? {
+                return Ok((finished.result, Some(finished.view)));
             }
+            view = finished.view;
+            read = finished.read;
         }
 
         let caller = Arc::clone(&view.caller);
         let keys = view.keys();
         drop(view);
-        Ok((Box::pin(self.read_snapshot(caller, keys, u32::MAX, read)).await?, None))
+
+        let result = Box::pin(self.read_snapshot(caller, keys, u32::MAX, read)).await?;
+        Ok((result, None))
     }
 
     /// Returns each key with its current revision, or with `None` if it does not exist.
@@ -116,7 +120,10 @@ impl Session<'_> {
         &self,
         keys: &[Key],
     ) -> Result<Vec<(Key, Option<Revision>)>, ServiceError> {
-        keys.iter().try_for_each(|key| self.caller.check_key(Permission::Read, key))?;
+        for key in keys {
+            self.caller.check_key(Permission::Read, key)?;
+        }
+
         let keys: Vec<_> = keys.iter().map(|key| (key, Projection::Header)).collect();
         let mut revisions = Vec::with_capacity(keys.len());
         read_concurrently(&*self.store, &keys, Consistency::Linearizable, |key, entry| {
@@ -126,7 +133,7 @@ impl Session<'_> {
         Ok(revisions)
     }
 
-    /// Fills an empty view for a read. Each group of up to [`READ_KEYS_MAX`] keys comes from one
+    /// Fills an empty view for a read. Each chunk of up to [`READ_KEYS_MAX`] keys comes from one
     /// snapshot. If their values are too large for that and `may_split` is set, the keys are read
     /// separately. Keys that the caller may not read are omitted.
     ///
@@ -161,12 +168,18 @@ impl Session<'_> {
                 entries => view.insert_all(keys, entries?),
             }
         }
-        for key in distinct.iter().take_while(|_| reads_separately) {
-            match self.store.start_read(key, projection, consistency).await {
-                Ok(entry) => view.insert(key, entry),
-                Err(error) => {
-                    *view = self.view(&view.caller, 0);
-                    return Err(Box::pin(self.classify_read_error(error.into(), &distinct)).await);
+
+        if reads_separately {
+            for key in &distinct {
+                match self.store.start_read(key, projection, consistency).await {
+                    Ok(entry) => view.insert(key, entry),
+                    Err(error) => {
+                        // Release the values that were read.
+                        *view = self.view(&view.caller, 0);
+                        return Err(
+                            Box::pin(self.classify_read_error(error.into(), &distinct)).await
+                        );
+                    }
                 }
             }
         }
@@ -211,8 +224,11 @@ impl Service {
         view.allow_undeclared_reads(true);
 
         let thread = self.read_thread(ReadPool::Parts).await?;
-        let (result, mut view, _) = read_on_thread(thread, view, read).await?;
-        Ok(view.validate_parts().await?.then_some(result).transpose()?)
+        let mut finished = read_on_thread(thread, view, read).await?;
+        if !finished.view.validate_parts().await? {
+            return Ok(None);
+        }
+        Ok(Some(finished.result?))
     }
 
     /// Repeats a read whose keys have changed. `retries` only applies to a store without snapshots.
@@ -225,12 +241,14 @@ impl Service {
     ) -> Result<T, ServiceError> {
         let thread = self.read_thread(ReadPool::Parts).await?;
         if let Some(view) = self.snapshot_view(&caller, &keys).await? {
-            return Ok(read_on_thread(thread, view, read).await?.0);
+            return Ok(read_on_thread(thread, view, read).await?.result);
         }
         drop(thread);
+
+        // The store has no snapshots, so only a transaction can keep the keys from changing.
         let spec = TransactionSpec { retries, ..TransactionSpec::new(caller, keys) };
-        let read = move |view: &mut TransactionView| Ok(read(view));
-        let result = TransactionManager::new(self.clone()).run(spec, JobMode::Alone, read).await?;
+        let manager = TransactionManager::new(self.clone());
+        let result = manager.run(spec, JobMode::Alone, move |view| Ok(read(view))).await?;
         result.ok_or(RejectionReason::Contention)?
     }
 
@@ -266,17 +284,30 @@ impl Service {
     }
 }
 
+/// The result of a read on a thread, with the view and the closure that were moved there.
+struct FinishedRead<T, F> {
+    result: T,
+    view: Box<TransactionView>,
+    read: F,
+}
+
 async fn read_on_thread<T: Send + 'static, F: FnMut(&mut TransactionView) -> T + Send + 'static>(
     thread: ThreadPermit,
     mut view: Box<TransactionView>,
     mut read: F,
-) -> Result<(T, Box<TransactionView>, F), ServiceError> {
+) -> Result<FinishedRead<T, F>, ServiceError> {
     view.begin_read();
     view.runtime = Some(Handle::current());
-    let (result, mut view, read) = thread.run(move || (read(&mut view), view, read)).await?;
-    view.runtime = None;
-    match view.interruption.take() {
+
+    let running = thread.run(move || {
+        let result = read(&mut view);
+        FinishedRead { result, view, read }
+    });
+    let mut finished = running.await?;
+
+    finished.view.runtime = None;
+    match finished.view.interruption.take() {
         Some(AttemptOutcome::Failed(error)) => Err(error),
-        _ => Ok((result, view, read)),
+        _ => Ok(finished),
     }
 }

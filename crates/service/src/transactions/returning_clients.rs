@@ -21,6 +21,11 @@ use tokio::{sync::Notify, time::timeout};
 
 use crate::limits::{RETURN_PAUSE_COMMITS, SLOW_COMMIT_MS_MIN};
 
+/// An arrival counts as one whole job.
+const QUARTERS_PER_ARRIVAL: usize = 4;
+/// Three quarters of the jobs that get a reply are expected to return.
+const QUARTERS_PER_REPLY: usize = 3;
+
 /// All groups share the count, because a client's next command may be for another key.
 #[derive(Default)]
 pub(super) struct ReturningClients {
@@ -33,8 +38,12 @@ pub(super) struct ReturningClients {
 impl ReturningClients {
     /// Call this after a new job has joined the lock queue.
     pub(super) fn record_arrival(&self) {
-        let count_down = |count: usize| (count > 0).then(|| count.saturating_sub(4));
-        if matches!(self.expected.fetch_update(Relaxed, Relaxed, count_down), Ok(..=4)) {
+        let before = self.expected.fetch_update(Relaxed, Relaxed, |expected| {
+            (expected > 0).then(|| expected.saturating_sub(QUARTERS_PER_ARRIVAL))
+        });
+
+        let was_last = before.is_ok_and(|expected| expected <= QUARTERS_PER_ARRIVAL);
+        if was_last {
             self.all_returned.notify_waiters();
         }
     }
@@ -45,13 +54,14 @@ impl ReturningClients {
         jobs: usize,
         commit_time: Duration,
     ) -> Option<impl Future<Output = ()>> {
-        let is_paused = || self.paused_until().is_some_and(|until| Instant::now() < until);
-        if jobs < 2 || commit_time < Duration::from_millis(SLOW_COMMIT_MS_MIN) || is_paused() {
+        let is_slow = commit_time >= Duration::from_millis(SLOW_COMMIT_MS_MIN);
+        if jobs < 2 || !is_slow || self.is_paused() {
             return None;
         }
 
         let all_returned = self.all_returned.notified();
-        self.expected.fetch_add(jobs * 3, Relaxed);
+        self.expected.fetch_add(jobs * QUARTERS_PER_REPLY, Relaxed);
+
         // The other half of the hold is for running the next groups.
         let limit = hold_time(commit_time) / 2;
         Some(async move {
@@ -61,6 +71,10 @@ impl ReturningClients {
                 self.all_returned.notify_waiters();
             }
         })
+    }
+
+    fn is_paused(&self) -> bool {
+        self.paused_until().is_some_and(|until| Instant::now() < until)
     }
 
     fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {

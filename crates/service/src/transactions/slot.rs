@@ -2,7 +2,9 @@
 //! depends on, and the pending write.
 
 use bytes::Bytes;
-use kvstore_types::{Condition, Entry, Item, Key, MediaType, Mutation, Ttl, Value};
+use kvstore_types::{
+    Condition, Entry, Header, Item, Key, MediaType, Mutation, Projection, Ttl, Value,
+};
 
 /// A value and its expiry, as a transaction sees them.
 #[derive(Debug, Clone, Default)]
@@ -34,16 +36,64 @@ pub(super) enum ReadDependency {
     Revision,
 }
 
-/// A pending write, which is the new value or `None` for a delete.
-pub(super) type BufferedWrite = Option<TransactionValue>;
+impl ReadDependency {
+    /// Returns the condition that the entry with this header, or its absence, is unchanged.
+    const fn condition(self, header: Option<&Header>) -> Option<Condition> {
+        match (self, header) {
+            (Self::Nothing, _) => None,
+            (_, None) => Some(Condition::Absent),
+            (Self::Presence, Some(_)) => Some(Condition::Present),
+            (Self::Revision, Some(header)) => Some(Condition::Revision(header.revision)),
+        }
+    }
+}
+
+/// What a transaction knows about the stored entry of a key.
+#[derive(Clone)]
+pub(super) enum StoredEntry {
+    Unread,
+    Absent,
+    Present(Entry),
+}
+
+impl From<Option<Entry>> for StoredEntry {
+    fn from(entry: Option<Entry>) -> Self {
+        entry.map_or(Self::Absent, Self::Present)
+    }
+}
+
+/// What the commit will do to a key.
+#[derive(Clone)]
+pub(super) enum PendingWrite {
+    Unchanged,
+    Delete,
+    Put(TransactionValue),
+}
+
+impl PendingWrite {
+    pub(super) const fn is_unchanged(&self) -> bool {
+        matches!(self, Self::Unchanged)
+    }
+
+    /// Returns the value that will be stored, if any.
+    pub(super) const fn value(&self) -> Option<&TransactionValue> {
+        match self {
+            Self::Put(value) => Some(value),
+            Self::Unchanged | Self::Delete => None,
+        }
+    }
+
+    pub(super) fn value_bytes(&self) -> usize {
+        self.value().map_or(0, |value| value.bytes.len())
+    }
+}
 
 #[derive(Clone)]
 pub(super) struct KeySlot {
     pub(super) key: Key,
-    /// The stored entry, once it has been read.
-    pub(super) stored: Option<Option<Entry>>,
+    pub(super) stored: StoredEntry,
     pub(super) dependency: ReadDependency,
-    pub(super) change: Option<BufferedWrite>,
+    pub(super) change: PendingWrite,
     /// The latest pending value that is known to be valid JSON.
     valid_json: Option<Bytes>,
     /// The number of the last job that used the key.
@@ -53,67 +103,73 @@ pub(super) struct KeySlot {
 }
 
 impl KeySlot {
-    pub(super) const fn new(key: Key, stored: Option<Option<Entry>>) -> Self {
+    pub(super) const fn new(key: Key) -> Self {
         Self {
             key,
-            stored,
+            stored: StoredEntry::Unread,
             dependency: ReadDependency::Nothing,
-            change: None,
+            change: PendingWrite::Unchanged,
             valid_json: None,
             last_job: 0,
             saved_at_depth: 0,
         }
     }
 
-    pub(super) fn entry(&self) -> Option<&Entry> {
-        self.stored.as_ref()?.as_ref()
+    /// Returns the stored entry, if it has been read and exists.
+    pub(super) const fn entry(&self) -> Option<&Entry> {
+        match &self.stored {
+            StoredEntry::Present(entry) => Some(entry),
+            StoredEntry::Unread | StoredEntry::Absent => None,
+        }
+    }
+
+    /// Returns whether the store must be read before the slot can serve this projection.
+    pub(super) fn needs_read(&self, projection: Projection) -> bool {
+        match &self.stored {
+            StoredEntry::Unread => true,
+            StoredEntry::Absent => false,
+            StoredEntry::Present(entry) => projection == Projection::Full && entry.value.is_none(),
+        }
     }
 
     /// Returns whether the transaction sees no value, or JSON that needs no validation.
     pub(super) fn is_missing_or_valid_json(&self) -> bool {
-        let is_json = |it: &Option<MediaType>| it.as_ref().is_some_and(MediaType::is_json);
-        let stored_json = self.entry().filter(|entry| is_json(&entry.media_type));
+        let stored_json = self.entry().filter(|entry| is_json(entry.media_type.as_ref()));
         match &self.change {
-            None => self.entry().is_none() || stored_json.is_some(),
-            Some(None) => true,
-            // These buffers are kept alive, so no other value can have their address.
-            Some(Some(value)) => {
-                let mut valid =
-                    self.valid_json.iter().chain(stored_json.and_then(|it| it.value.as_ref()));
-                is_json(&value.media_type)
+            PendingWrite::Unchanged => self.entry().is_none() || stored_json.is_some(),
+            PendingWrite::Delete => true,
+            PendingWrite::Put(value) => {
+                // These buffers are kept alive, so no other value can have their address.
+                let stored_bytes = stored_json.and_then(|entry| entry.value.as_ref());
+                let mut valid = self.valid_json.iter().chain(stored_bytes);
+                is_json(value.media_type.as_ref())
                     && valid.any(|bytes| std::ptr::eq(&**bytes, &*value.bytes))
             }
         }
     }
 
     pub(super) fn mark_as_valid_json(&mut self) {
-        self.valid_json = self.change.iter().flatten().next().map(|value| value.bytes.clone());
+        self.valid_json = self.change.value().map(|value| value.bytes.clone());
     }
 
+    /// Returns the key's item in the commit, or `None` if there is nothing to write or check.
     pub(super) fn into_item(self) -> Option<Item> {
-        let is_valid = self.is_missing_or_valid_json();
-        let header = self.stored.flatten().map(|entry| entry.header);
-        let condition = match (self.dependency, header) {
-            (ReadDependency::Nothing, _) => None,
-            (_, None) => Some(Condition::Absent),
-            (ReadDependency::Presence, Some(_)) => Some(Condition::Present),
-            (ReadDependency::Revision, Some(header)) => Some(Condition::Revision(header.revision)),
-        };
+        let is_valid_json = self.is_missing_or_valid_json();
+        let header = self.entry().map(|entry| entry.header);
+        let condition = self.dependency.condition(header.as_ref());
+
         let mutation = match self.change {
-            None => condition.map(|_| Mutation::Check)?,
-            Some(None) => Mutation::Delete,
-            Some(Some(TransactionValue { bytes, media_type, ttl })) => {
-                let value = match media_type {
-                    None => bytes.into(),
-                    _ if is_valid => Value::from_stored(bytes, media_type),
-                    _ => Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into()),
-                };
-                let depends_on_revision = self.dependency == ReadDependency::Revision;
-                let current_expiry =
-                    header.filter(|_| depends_on_revision).and_then(|it| it.expires_at);
+            PendingWrite::Unchanged if condition.is_none() => return None,
+            PendingWrite::Unchanged => Mutation::Check,
+            PendingWrite::Delete => Mutation::Delete,
+            PendingWrite::Put(TransactionValue { bytes, media_type, ttl }) => {
+                let value = stored_value(bytes, media_type, is_valid_json);
+
                 // An update keeps the expiry without sending it as an absolute time, which a leader
                 // of an earlier version could not decode.
-                if ttl.is_some() && ttl == current_expiry.map(Ttl::until) {
+                let current_ttl = header.and_then(|header| header.expires_at).map(Ttl::until);
+                let is_header_checked = self.dependency == ReadDependency::Revision;
+                if is_header_checked && ttl.is_some() && ttl == current_ttl {
                     Mutation::Update { value }
                 } else {
                     Mutation::Put { value, ttl }
@@ -122,5 +178,20 @@ impl KeySlot {
         };
 
         Some(Item { key: self.key, mutation, condition })
+    }
+}
+
+fn is_json(media_type: Option<&MediaType>) -> bool {
+    media_type.is_some_and(MediaType::is_json)
+}
+
+/// Builds the value to store. It loses its media type if the bytes are not valid for that type.
+fn stored_value(bytes: Bytes, media_type: Option<MediaType>, is_valid_json: bool) -> Value {
+    if media_type.is_none() {
+        bytes.into()
+    } else if is_valid_json {
+        Value::from_stored(bytes, media_type)
+    } else {
+        Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into())
     }
 }

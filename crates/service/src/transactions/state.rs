@@ -88,10 +88,11 @@ impl WriteGate for TransactionState {
                 release.cancelled().await;
             }
         });
-        Some(Box::pin(async {
+
+        let limit = Duration::from_millis(PLAIN_WRITE_WAIT_MS_MAX);
+        Some(Box::pin(async move {
             // It is safe to stop waiting, because each transaction validates its reads.
-            let _ = tokio::time::timeout(Duration::from_millis(PLAIN_WRITE_WAIT_MS_MAX), released)
-                .await;
+            let _ = tokio::time::timeout(limit, released).await;
         }))
     }
 }

@@ -38,19 +38,15 @@ pub(super) struct ThreadPools {
 
 impl Default for ThreadPools {
     fn default() -> Self {
-        let pool = |threads, on_timeout| ThreadPool {
-            permits: Arc::new(Semaphore::new(threads)),
-            on_timeout,
-        };
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self {
-            blocking: pool(TRANSACTION_THREADS, RejectionReason::WriteQueueTimeout),
-            heavy_writes: pool(TRANSACTION_THREADS, RejectionReason::WriteQueueTimeout),
+            blocking: ThreadPool::for_writes(TRANSACTION_THREADS),
+            heavy_writes: ThreadPool::for_writes(TRANSACTION_THREADS),
             // These reads only use the CPU. More threads would not finish sooner, and each one
             // needs memory.
-            heavy_reads: pool(cores.max(HEAVY_READ_THREADS_MIN), RejectionReason::ReadQueueFull),
-            part_reads: pool(TRANSACTION_THREADS, RejectionReason::ReadQueueFull),
-            listings: pool(TRANSACTION_THREADS, RejectionReason::ReadQueueFull),
+            heavy_reads: ThreadPool::for_reads(cores.max(HEAVY_READ_THREADS_MIN)),
+            part_reads: ThreadPool::for_reads(TRANSACTION_THREADS),
+            listings: ThreadPool::for_reads(TRANSACTION_THREADS),
         }
     }
 }
@@ -61,6 +57,16 @@ pub(super) struct ThreadPool {
 }
 
 impl ThreadPool {
+    fn for_writes(threads: usize) -> Self {
+        let permits = Arc::new(Semaphore::new(threads));
+        Self { permits, on_timeout: RejectionReason::WriteQueueTimeout }
+    }
+
+    fn for_reads(threads: usize) -> Self {
+        let permits = Arc::new(Semaphore::new(threads));
+        Self { permits, on_timeout: RejectionReason::ReadQueueFull }
+    }
+
     /// Makes every present and later wait for a thread fail.
     pub(super) fn close(&self) {
         self.permits.close();
@@ -68,8 +74,11 @@ impl ThreadPool {
 
     /// Waits for a free thread, and fails if none is available by `deadline`.
     pub(super) async fn acquire(&self, deadline: Instant) -> Result<ThreadPermit, ServiceError> {
-        let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
-        Ok(ThreadPermit(permit.ok().and_then(Result::ok).ok_or(self.on_timeout)?))
+        match timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(ThreadPermit(permit)),
+            // The deadline has passed, or the pool is closed.
+            _ => Err(self.on_timeout.into()),
+        }
     }
 }
 

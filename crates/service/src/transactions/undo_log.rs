@@ -1,7 +1,7 @@
 //! The undo log that implements the nested savepoints of a transaction. It has at most one record
 //! per key and open savepoint, however often the transaction overwrites the key.
 
-use super::slot::{BufferedWrite, KeySlot};
+use super::slot::{KeySlot, PendingWrite};
 
 #[derive(Default)]
 pub(super) struct UndoLog {
@@ -13,7 +13,7 @@ pub(super) struct UndoLog {
 /// The state of a slot before its first change under a savepoint.
 struct UndoRecord {
     slot: usize,
-    change: Option<BufferedWrite>,
+    change: PendingWrite,
     saved_at_depth: u32,
 }
 
@@ -27,12 +27,14 @@ impl UndoLog {
     }
 
     /// Replaces the pending write of a slot.
-    pub(super) fn replace(&mut self, slots: &mut [KeySlot], index: usize, change: BufferedWrite) {
+    pub(super) fn replace(&mut self, slots: &mut [KeySlot], index: usize, change: PendingWrite) {
         let Some(slot) = slots.get_mut(index) else { return };
-        let change = slot.change.replace(change);
+        let previous = std::mem::replace(&mut slot.change, change);
         let saved_at_depth = std::mem::replace(&mut slot.saved_at_depth, self.depth);
-        if saved_at_depth != self.depth {
-            self.records.push(UndoRecord { slot: index, change, saved_at_depth });
+
+        let is_first_change = saved_at_depth != self.depth;
+        if is_first_change {
+            self.records.push(UndoRecord { slot: index, change: previous, saved_at_depth });
         }
     }
 
@@ -47,7 +49,9 @@ impl UndoLog {
             if let Some(slot) = slots.get_mut(record.slot) {
                 slot.saved_at_depth = self.depth;
             }
-            if record.saved_at_depth == self.depth {
+
+            let is_saved_by_enclosing = record.saved_at_depth == self.depth;
+            if is_saved_by_enclosing {
                 self.records.swap_remove(at);
             } else {
                 at += 1;
@@ -58,9 +62,10 @@ impl UndoLog {
     /// Undoes the changes since the innermost savepoint.
     pub(super) fn roll_back(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
         self.depth -= 1;
-        for UndoRecord { slot, change, saved_at_depth } in self.records.drain(start..) {
-            if let Some(slot) = slots.get_mut(slot) {
-                (slot.change, slot.saved_at_depth) = (change, saved_at_depth);
+        for record in self.records.drain(start..) {
+            if let Some(slot) = slots.get_mut(record.slot) {
+                slot.change = record.change;
+                slot.saved_at_depth = record.saved_at_depth;
             }
         }
     }
@@ -77,14 +82,14 @@ mod tests {
     #[test]
     fn nested_savepoints_match_full_copies() {
         for sequence in 0..5_u32.pow(8) {
-            let mut slots = ["a", "b"].map(|name| KeySlot::new(Key::new(name).unwrap(), None));
+            let mut slots = ["a", "b"].map(|name| KeySlot::new(Key::new(name).unwrap()));
             let (mut log, mut open, mut expected) = (UndoLog::default(), Vec::new(), [None; 2]);
             for step in 0..8_u8 {
                 match sequence / 5_u32.pow(step.into()) % 5 {
                     index @ (0 | 1) => {
                         let bytes = vec![step].into();
                         let value = TransactionValue { bytes, ..TransactionValue::default() };
-                        log.replace(&mut slots, index as usize, Some(value));
+                        log.replace(&mut slots, index as usize, PendingWrite::Put(value));
                         expected[index as usize] = Some(step);
                     }
                     2 => open.push((log.begin(), expected)),
@@ -97,8 +102,7 @@ mod tests {
                     }
                     _ => {}
                 }
-                let found =
-                    slots.each_ref().map(|slot| Some(slot.change.as_ref()?.as_ref()?.bytes[0]));
+                let found = slots.each_ref().map(|slot| Some(slot.change.value()?.bytes[0]));
                 assert_eq!(found, expected, "sequence {sequence}, step {step}");
                 assert!(log.records.len() <= slots.len() * open.len(), "sequence {sequence}");
             }

@@ -4,10 +4,12 @@
 
 mod clock;
 mod cost;
+mod memory;
 mod names;
 mod part_state;
 mod parts;
 mod publishing;
+mod slots;
 mod store_reads;
 mod validation;
 
@@ -15,17 +17,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use foldhash::{HashMap, HashMapExt, HashSet};
-use kvstore_storage::{
-    Budget, RejectionReason, Reservation, ReservedRead, Store, StoreError, StoreSnapshot,
-    TimeLimits,
-};
+use kvstore_storage::{Budget, Reservation, Store, StoreSnapshot, TimeLimits};
 use kvstore_types::{
     Consistency, Entry, ForwardId, Key, MediaType, Projection, Receipt, Revision, Timestamp, Ttl,
     WriteBatch,
-    limits::{
-        BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX, ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX,
-        TRANSACTION_KEYS_MAX,
-    },
 };
 use smallvec::SmallVec;
 use tokio::runtime::Handle;
@@ -33,15 +28,13 @@ use tokio::runtime::Handle;
 use self::part_state::PartState;
 use super::{
     next_step::AttemptOutcome,
-    slot::{BufferedWrite, KeySlot, ReadDependency, TransactionValue},
+    slot::{KeySlot, PendingWrite, ReadDependency, TransactionValue},
     undo_log::UndoLog,
     view_error::ViewError,
 };
 use crate::{
-    Caller, CollectionSettings, DeletionAudit, LongName, Permission, ServiceError,
-    change_feed::messages,
-    collections::{CheckedPages, SharedPages, is_paged_head, is_part},
-    limits::UNRESERVED_BYTES_MAX,
+    Caller, CollectionSettings, DeletionAudit, LongName, Permission,
+    collections::{CheckedPages, SharedPages, is_paged_head},
 };
 
 /// The keys that one job has used, not counting messages and parts.
@@ -209,14 +202,6 @@ impl TransactionView {
         self.runtime.is_some()
     }
 
-    /// Returns a declared key with these bytes if it is next in order, which saves building it again.
-    pub fn next_key(&self, bytes: &[u8]) -> Option<Key> {
-        let has_bytes =
-            |index| self.slots.get(index).filter(|slot: &&KeySlot| slot.key.as_bytes() == bytes);
-        let slot = has_bytes(self.last_slot + 1).or_else(|| has_bytes(self.last_slot));
-        slot.map(|slot| slot.key.clone())
-    }
-
     /// Reads a key. With [`Projection::Header`], the value's bytes may be omitted.
     pub fn get(
         &mut self,
@@ -232,8 +217,10 @@ impl TransactionView {
         let Some(content) = self.get(key, Projection::Header)? else { return Ok(None) };
 
         let (_, slot) = self.slot(key)?;
-        let unchanged = slot.entry().filter(|_| slot.change.is_none());
-        Ok(Some(unchanged.map_or(content.bytes.len() as u64, |entry| entry.header.value_len)))
+        match slot.entry() {
+            Some(entry) if slot.change.is_unchanged() => Ok(Some(entry.header.value_len)),
+            _ => Ok(Some(content.bytes.len() as u64)),
+        }
     }
 
     /// Returns whether a key exists, if the caller has `permission` for it. Write permission can be
@@ -258,7 +245,7 @@ impl TransactionView {
     ) -> Result<bool, ViewError> {
         self.get(key, Projection::Header)?;
         let (_, slot) = self.slot(key)?;
-        Ok(slot.change.is_none() && slot.entry().map(|entry| entry.header.revision) == revision)
+        Ok(slot.change.is_unchanged() && revision_of(slot.entry()) == revision)
     }
 
     /// Stores a value.
@@ -280,7 +267,8 @@ impl TransactionView {
         self.put(key, TransactionValue { bytes, media_type: Some(MediaType::json()), ttl })?;
 
         if is_valid {
-            self.slot(key)?.1.mark_as_valid_json();
+            let (_, slot) = self.slot(key)?;
+            slot.mark_as_valid_json();
         }
         Ok(())
     }
@@ -297,7 +285,7 @@ impl TransactionView {
     /// Deletes a key without reading it.
     pub fn delete(&mut self, key: &Key) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, key)?;
-        self.change(key, None)
+        self.change(key, PendingWrite::Delete)
     }
 
     /// Logs a bulk delete after the commit, because only then is its revision known.
@@ -305,28 +293,6 @@ impl TransactionView {
         // An undo reverses the whole commit, so other transactions must not share it.
         self.needs_own_commit = true;
         self.usage.audits.push(audit);
-    }
-
-    /// Reserves memory for data that the transaction builds.
-    ///
-    /// # Errors
-    /// Fails if the memory budget is exhausted. The error is permanent if this transaction needs
-    /// most of the budget, because a retry would fail too.
-    pub fn reserve(&mut self, bytes: usize) -> Result<Reservation, ServiceError> {
-        self.resources.budget.reserve(bytes as u64).ok_or_else(|| {
-            self.needs_own_commit = true;
-            let limit = self.resources.budget.limit() / 2;
-            let is_too_large = (self.bytes_read()
-                + self.written_bytes
-                + self.slots.len() * ITEM_OVERHEAD_BYTES
-                + bytes) as u64
-                > limit;
-            if is_too_large {
-                StoreError::TooLarge { limit }.into()
-            } else {
-                RejectionReason::MemoryFull.into()
-            }
-        })
     }
 
     /// Runs `step` under a savepoint, and rolls back its writes if it fails. Its reads are still
@@ -338,37 +304,21 @@ impl TransactionView {
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
-        let (savepoint, written) = (self.undo_log.begin(), (self.written_bytes, self.written_keys));
+        let savepoint = self.undo_log.begin();
+        let written_bytes = self.written_bytes;
+        let written_keys = self.written_keys;
+
         let result = step(self);
 
         if result.is_ok() {
             self.undo_log.release(savepoint, &mut self.slots);
         } else {
             self.undo_log.roll_back(savepoint, &mut self.slots);
-            (self.written_bytes, self.written_keys) = written;
+            self.written_bytes = written_bytes;
+            self.written_keys = written_keys;
             self.parts.pages.clear();
         }
         result
-    }
-
-    /// Adds a key whose entry will be inserted later. Returns `false` if the view already has it.
-    pub(super) fn declare(&mut self, key: &Key) -> bool {
-        self.slots.len() == self.find_or_add(key)
-    }
-
-    /// Records the stored entry for a key.
-    pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
-        entry.iter().for_each(|entry| self.advance_time(entry.header.updated_at));
-        self.parts.has_paged_heads |= entry.as_ref().is_some_and(is_paged_entry);
-        let index = self.find_or_add(key);
-        if let Some(slot) = self.slots.get_mut(index) {
-            slot.stored = Some(entry);
-        }
-    }
-
-    pub(super) fn insert_all(&mut self, keys: &[Key], read: ReservedRead<Vec<Option<Entry>>>) {
-        keys.iter().zip(read.value).for_each(|(key, entry)| self.insert(key, entry));
-        self.reservations.push(read.reservation);
     }
 
     pub(super) fn begin_job(
@@ -386,116 +336,10 @@ impl TransactionView {
         self.time_limit = time_limit;
         self.parts.slow_reads = 0;
     }
-
-    fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
-        if self.slots.len() >= TRANSACTION_KEYS_MAX && self.index_of(key).is_none() {
-            self.needs_own_commit = true;
-            return Err(ViewError::TooManyKeys);
-        }
-        let index = self.find_or_add(key);
-        let slot = self.slots.get_mut(index).ok_or(ViewError::TooManyKeys)?;
-        let last_job = std::mem::replace(&mut slot.last_job, self.job);
-        if last_job != self.job && !messages::is_reserved(key.as_str()) && !is_part(key.as_str()) {
-            self.usage.may_see_others |= last_job != 0;
-            self.usage.keys.push(key.clone());
-        }
-        Ok((index, slot))
-    }
-
-    /// Checks that a value or an element of a collection does not exceed `max_value_bytes`.
-    ///
-    /// # Errors
-    /// Fails if it is too large.
-    pub const fn check_value_size(&self, bytes: usize) -> Result<(), ServiceError> {
-        let limit = self.resources.value_bytes_max;
-        if bytes > limit {
-            Err(ServiceError::ValueTooLarge { bytes, limit, item: None })
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Checks the size of a new value and reserves memory for it.
-    fn admit(&mut self, value: Bytes) -> Result<Bytes, ServiceError> {
-        self.check_value_size(value.len())?;
-        self.reserve_if_large(value)
-    }
-
-    fn reserve_if_large(&mut self, value: Bytes) -> Result<Bytes, ServiceError> {
-        let bytes = value.len();
-        Ok(if bytes > INLINE_VALUE_BYTES_MAX { self.reserve(bytes)?.attach(value) } else { value })
-    }
-
-    /// Charges the memory budget for a slot that admission control has not reserved memory for,
-    /// such as an undeclared key or a part. A large value is not counted here, because it has its
-    /// own reservation.
-    fn charge_slot(&mut self, key: &Key, value: Option<&Bytes>) -> Result<(), ServiceError> {
-        let value_bytes = value.map(Bytes::len).filter(|bytes| *bytes <= INLINE_VALUE_BYTES_MAX);
-        self.unreserved_bytes +=
-            ITEM_OVERHEAD_BYTES.max(key.as_bytes().len()) + value_bytes.unwrap_or(0);
-        if self.unreserved_bytes >= UNRESERVED_BYTES_MAX {
-            let reservation = self.reserve(self.unreserved_bytes)?;
-            self.reservations.push(reservation);
-            self.unreserved_bytes = 0;
-        }
-        Ok(())
-    }
-
-    fn find_slot(&self, key: &Key) -> Option<&KeySlot> {
-        self.slots.get(self.index_of(key)?)
-    }
-
-    fn index_of(&self, key: &Key) -> Option<usize> {
-        let is_first = || self.slots.first().is_some_and(|slot| slot.key == *key);
-        self.slot_indexes.get(key).copied().or_else(|| is_first().then_some(0))
-    }
-
-    #[inline]
-    fn find_or_add(&mut self, key: &Key) -> usize {
-        let has_key = |index| self.slots.get(index).is_some_and(|slot: &KeySlot| slot.key == *key);
-        self.last_slot = match self.last_slot {
-            last if has_key(last) => last,
-            last if has_key(last + 1) => last + 1,
-            _ => self.index_of(key).unwrap_or_else(|| self.add_slot(key)),
-        };
-        self.last_slot
-    }
-
-    #[inline(never)]
-    fn add_slot(&mut self, key: &Key) -> usize {
-        if !self.slots.is_empty() {
-            self.slot_indexes.insert(key.clone(), self.slots.len());
-        }
-        self.slots.push(KeySlot::new(key.clone(), None));
-        self.slots.len() - 1
-    }
-
-    fn change(&mut self, key: &Key, change: BufferedWrite) -> Result<(), ViewError> {
-        if self.slots.len() >= BATCH_ITEMS_MAX && self.find_slot(key).is_none() {
-            self.charge_slot(key, None)?;
-        }
-        let (written_bytes, limit) = (self.written_bytes, self.resources.written_bytes_max);
-        let (index, slot) = self.slot(key)?;
-        let written_bytes =
-            written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(Some(&change));
-        let written_keys = usize::from(slot.change.is_none()) + self.written_keys;
-        if written_keys > TRANSACTION_ITEMS_MAX {
-            self.needs_own_commit = true;
-            return Err(ViewError::TooManyKeys);
-        }
-        if written_bytes > limit {
-            self.needs_own_commit = true;
-            return Err(ViewError::TooManyBytes(limit));
-        }
-        (self.written_bytes, self.written_keys) = (written_bytes, written_keys);
-        self.usage.writes += 1;
-        self.undo_log.replace(&mut self.slots, index, change);
-        Ok(())
-    }
 }
 
-fn bytes_of(change: Option<&BufferedWrite>) -> usize {
-    change.and_then(Option::as_ref).map_or(0, |content| content.bytes.len())
+fn revision_of(entry: Option<&Entry>) -> Option<Revision> {
+    entry.map(|entry| entry.header.revision)
 }
 
 fn is_paged_entry(entry: &Entry) -> bool {

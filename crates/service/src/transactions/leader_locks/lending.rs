@@ -4,6 +4,7 @@ use bytes::Bytes;
 use foldhash::HashSet;
 use kvstore_storage::{ForwardTopic, ForwardedRequest};
 use kvstore_types::Key;
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::{LENDING_TIME, LockMessage};
@@ -21,25 +22,40 @@ impl Service {
 
     async fn respond_about_locks(self, request: ForwardedRequest) {
         let ForwardedRequest { body, id: origin, response, .. } = request;
-        let id = match serde_json::from_slice(&body).ok().zip(origin) {
-            Some((LockMessage::Lock { id, keys }, origin)) => {
-                let keys: HashSet<Key> = keys.iter().filter_map(|key| Key::new(key).ok()).collect();
-                let manager = TransactionManager::new(self.clone());
-                let Ok(_guard) = manager.lock_keys(keys.iter().cloned()).await else {
-                    return drop(response.send(None));
-                };
-                self.transactions.lend(id, LentLocks { sender: origin.sender, keys, _guard });
-                if response.send(Some(Bytes::new())).is_ok() {
-                    tokio::time::sleep(LENDING_TIME).await;
-                }
-                id
-            }
-            Some((LockMessage::Unlock { id }, _)) => {
-                let _ = response.send(None);
-                id
-            }
-            None => return drop(response.send(None)),
+        let (Ok(message), Some(origin)) = (serde_json::from_slice(&body), origin) else {
+            let _ = response.send(None);
+            return;
         };
+
+        match message {
+            LockMessage::Lock { id, keys } => self.lend(id, &keys, origin.sender, response).await,
+            LockMessage::Unlock { id } => {
+                let _ = response.send(None);
+                self.transactions.take_back(id);
+            }
+        }
+    }
+
+    /// Locks the keys for the follower `sender`, and takes them back after [`LENDING_TIME`].
+    async fn lend(
+        &self,
+        id: u64,
+        keys: &[String],
+        sender: u64,
+        response: oneshot::Sender<Option<Bytes>>,
+    ) {
+        let keys: HashSet<Key> = keys.iter().filter_map(|key| Key::new(key).ok()).collect();
+        let manager = TransactionManager::new(self.clone());
+        let Ok(guard) = manager.lock_keys(keys.iter().cloned()).await else {
+            let _ = response.send(None);
+            return;
+        };
+        self.transactions.lend(id, LentLocks { sender, keys, _guard: guard });
+
+        let is_follower_waiting = response.send(Some(Bytes::new())).is_ok();
+        if is_follower_waiting {
+            tokio::time::sleep(LENDING_TIME).await;
+        }
         self.transactions.take_back(id);
     }
 }

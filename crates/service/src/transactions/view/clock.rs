@@ -15,14 +15,18 @@ impl TransactionView {
     /// Moves the view's time up to that of a write that it has seen. If the store orders all of its
     /// timestamps, one far in the future is from before the clock moved back, so it is ignored.
     pub(super) fn advance_time(&mut self, written_at: Timestamp) {
-        let store = &self.resources.store;
-        let is_future = |now: Timestamp| {
-            written_at.as_micros().saturating_sub(now.as_micros()) > CLOCK_TOLERANCE_MICROS
-        };
-        if written_at > self.now
-            && !(store.capabilities().store_wide_order && store.time().is_some_and(is_future))
-        {
+        if written_at > self.now && !self.is_from_before_clock_correction(written_at) {
             self.now = written_at;
         }
+    }
+
+    fn is_from_before_clock_correction(&self, written_at: Timestamp) -> bool {
+        let store = &self.resources.store;
+        if !store.capabilities().store_wide_order {
+            return false;
+        }
+
+        let Some(now) = store.time() else { return false };
+        written_at.as_micros().saturating_sub(now.as_micros()) > CLOCK_TOLERANCE_MICROS
     }
 }

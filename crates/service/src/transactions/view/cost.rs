@@ -9,6 +9,9 @@ use crate::{
     transactions::slot::KeySlot,
 };
 
+/// The number of bytes by which each step is assumed to enlarge the values.
+const GROWTH_BYTES_PER_STEP: usize = 64;
+
 impl TransactionView {
     /// Returns whether `steps` operations on the values that were read could occupy an async worker
     /// for too long.
@@ -24,12 +27,16 @@ impl TransactionView {
         parsed: impl Iterator<Item = &'a Key>,
     ) -> bool {
         let bytes = self.bytes_read();
-        let parsed_bytes = || {
-            let distinct = HashSet::from_iter(parsed).into_iter();
-            distinct.filter_map(|key| self.find_slot(key)).map(stored_bytes).sum()
-        };
-        is_heavy(steps, bytes)
-            && (bytes > INLINE_COPIED_BYTES_MAX || is_heavy(steps, parsed_bytes()))
+        if !is_heavy(steps, bytes) {
+            return false;
+        }
+        if bytes > INLINE_COPIED_BYTES_MAX {
+            return true;
+        }
+
+        let distinct = HashSet::from_iter(parsed).into_iter();
+        let parsed_bytes = distinct.filter_map(|key| self.find_slot(key)).map(stored_bytes).sum();
+        is_heavy(steps, parsed_bytes)
     }
 
     /// Returns the total size of the values that were read.
@@ -39,9 +46,9 @@ impl TransactionView {
 }
 
 const fn is_heavy(steps: usize, parsed_bytes: usize) -> bool {
+    let bytes_per_step = parsed_bytes.saturating_add(steps.saturating_mul(GROWTH_BYTES_PER_STEP));
     parsed_bytes > INLINE_READ_BYTES_MAX
-        || steps.saturating_mul(parsed_bytes.saturating_add(steps.saturating_mul(64)))
-            > INLINE_WORK_BYTES_MAX
+        || steps.saturating_mul(bytes_per_step) > INLINE_WORK_BYTES_MAX
 }
 
 fn stored_bytes(slot: &KeySlot) -> usize {

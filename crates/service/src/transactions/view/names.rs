@@ -31,11 +31,12 @@ impl TransactionView {
         Ok(stored.into_iter().zip(pending).map(|(stored, pending)| stored.or(pending)).collect())
     }
 
+    /// Returns the items that store the names of the keys that get a value.
     pub(super) fn name_writes(&self) -> Vec<Item> {
-        let is_stored = |name: &&LongName| {
-            self.find_slot(&name.key).is_some_and(|slot| matches!(slot.change, Some(Some(_))))
-        };
-        let names = self.long_names.values().filter(is_stored);
-        names.filter_map(|name| name.to_item(&*self.resources.store)).collect()
+        self.long_names
+            .values()
+            .filter(|name| self.pending_value(&name.key).is_some())
+            .filter_map(|name| name.to_item(&*self.resources.store))
+            .collect()
     }
 }

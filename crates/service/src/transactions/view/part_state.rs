@@ -4,9 +4,12 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use foldhash::{HashMap, HashSet};
-use kvstore_types::Key;
+use kvstore_types::{Key, limits::ITEM_OVERHEAD_BYTES};
 
-use crate::collections::{CheckedPages, SplitHeads, TreeId, UnsharedPages};
+use crate::{
+    collections::{CheckedPages, SplitHeads, TreeId, UnsharedPages},
+    limits::{PART_CACHE_BYTES_MAX, PREFETCHED_PART_BYTES_MAX},
+};
 
 #[derive(Default)]
 pub(crate) struct PartState {
@@ -20,8 +23,7 @@ pub(crate) struct PartState {
     /// The part whose absence from memory has interrupted the view on an async worker.
     pub(super) awaited: Option<Key>,
     pub(super) accesses: u32,
-    /// Parts that were prefetched or read from a remote store, and their total size.
-    pub(super) fetched: (HashMap<Key, Option<Bytes>>, usize),
+    pub(super) fetched: PartCache,
     /// Includes pending writes, so a rollback clears it.
     pub(crate) pages: CheckedPages,
     pub(crate) unshared_pages: UnsharedPages,
@@ -30,4 +32,30 @@ pub(crate) struct PartState {
     pub(crate) new_trees: HashSet<TreeId>,
     /// A collection of which the view has seen an incomplete commit.
     pub(super) incomplete: OnceLock<Key>,
+}
+
+/// Parts that were prefetched or read from a remote store.
+#[derive(Default)]
+pub(super) struct PartCache {
+    /// `None` records that the part does not exist.
+    pub(super) values: HashMap<Key, Option<Bytes>>,
+    pub(super) total_bytes: usize,
+}
+
+impl PartCache {
+    /// Adds a part unless it is too large. A full cache is emptied first.
+    pub(super) fn insert(&mut self, key: Key, value: Option<Bytes>) {
+        let bytes = value.as_ref().map_or(0, Bytes::len);
+        if bytes as u64 > PREFETCHED_PART_BYTES_MAX {
+            return;
+        }
+
+        if self.total_bytes > PART_CACHE_BYTES_MAX {
+            self.values.clear();
+            self.total_bytes = 0;
+        }
+
+        self.total_bytes += bytes + ITEM_OVERHEAD_BYTES;
+        self.values.insert(key, value);
+    }
 }

@@ -12,15 +12,14 @@ use kvstore_types::{
 };
 use tokio::runtime::Handle;
 
-use super::{TransactionView, is_paged_entry};
+use super::{TransactionView, is_paged_entry, part_state::PartCache};
 use crate::{
     CollectionSettings, ServiceError, TransactionValue, ViewError,
     collections::{HeadState, SharedPages, TreeId, is_part},
     limits::{
-        AWAITED_PARTS_MAX, PART_CACHE_BYTES_MAX, PREFETCHED_PART_BYTES_MAX, PREFETCHED_PARTS_MAX,
-        SLOW_READS_BEFORE_PREFETCH,
+        AWAITED_PARTS_MAX, PART_CACHE_BYTES_MAX, PREFETCHED_PARTS_MAX, SLOW_READS_BEFORE_PREFETCH,
     },
-    transactions::slot::{KeySlot, ReadDependency},
+    transactions::slot::{KeySlot, PendingWrite, ReadDependency},
 };
 
 /// The clock is read once in this many accesses.
@@ -104,12 +103,14 @@ impl TransactionView {
 
     pub(crate) fn read_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {
         self.check_time()?;
-        if let Some(written) = self.written_part(key) {
-            return Ok(written);
+        if let Some(slot) = self.find_slot(key)
+            && !slot.change.is_unchanged()
+        {
+            return Ok(slot.change.value().map(|value| value.bytes.clone()));
         }
 
         self.parts.needs_validation = true;
-        if let Some(cached) = self.parts.fetched.0.get(key) {
+        if let Some(cached) = self.parts.fetched.values.get(key) {
             return Ok(cached.clone());
         }
 
@@ -123,7 +124,7 @@ impl TransactionView {
         }
 
         let value = self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value);
-        self.cache_part(key.clone(), value.clone());
+        self.parts.fetched.insert(key.clone(), value.clone());
         Ok(value)
     }
 
@@ -137,13 +138,13 @@ impl TransactionView {
 
         let store = &self.resources.store;
         let entry = store.start_read(&key, Projection::Full, self.consistency).await?;
-        self.cache_part(key.clone(), entry.and_then(|entry| entry.value));
+        self.parts.fetched.insert(key.clone(), entry.and_then(|entry| entry.value));
         Ok(self.has_part(&key))
     }
 
-    /// Returns the pending write of a part, in which `None` is a delete.
-    pub(crate) fn written_part(&self, key: &Key) -> Option<Option<Bytes>> {
-        Some(self.find_slot(key)?.change.as_ref()?.as_ref().map(|content| content.bytes.clone()))
+    /// Returns the bytes that the commit will store in a part, if any.
+    pub(crate) fn written_part(&self, key: &Key) -> Option<Bytes> {
+        self.pending_value(key).map(|value| value.bytes.clone())
     }
 
     /// Reads a part that no head guards, and makes it a condition of the commit.
@@ -160,29 +161,39 @@ impl TransactionView {
         ttl: Option<Ttl>,
     ) -> Result<(), ViewError> {
         self.check_time()?;
-        if bytes.is_some() && self.find_slot(key).is_none() {
-            self.charge_slot(key, bytes.as_ref())?;
+        let Some(bytes) = bytes else { return self.change(key, PendingWrite::Delete) };
+
+        if self.find_slot(key).is_none() {
+            self.charge_slot(key, Some(&bytes))?;
         }
-        let bytes = bytes.map(|bytes| self.reserve_if_large(bytes)).transpose()?;
-        self.change(key, bytes.map(|bytes| TransactionValue { bytes, media_type: None, ttl }))
+        let bytes = self.reserve_if_large(bytes)?;
+        self.change(key, PendingWrite::Put(TransactionValue { bytes, media_type: None, ttl }))
     }
 
     /// Returns the pending writes of parts, from a view that will not commit.
     pub(crate) fn part_writes(&self) -> Vec<Item> {
-        let is_written = |slot: &&KeySlot| slot.change.is_some() && is_part(slot.key.as_str());
-        self.slots.iter().filter(is_written).cloned().filter_map(KeySlot::into_item).collect()
+        self.slots
+            .iter()
+            .filter(|slot| !slot.change.is_unchanged() && is_part(slot.key.as_str()))
+            .cloned()
+            .filter_map(KeySlot::into_item)
+            .collect()
     }
 
     /// Reads several parts into the cache at once, unless they seem to be in local memory. It stops
     /// before the first part that the transaction has already cached or written.
     pub(crate) fn prefetch_parts(&mut self, tree: TreeId, numbers: impl Iterator<Item = u64>) {
-        if self.benefits_from_prefetch() {
-            let keys = numbers
-                .take_while(|number| !self.parts.pages.contains_key(&(tree, *number)))
-                .map(|number| tree.part_key(number));
-            let keys = keys.take(PREFETCHED_PARTS_MAX).take_while(|key| !self.has_part(key));
-            self.fetch_parts(keys.collect());
+        if !self.benefits_from_prefetch() {
+            return;
         }
+
+        let keys = numbers
+            .take_while(|number| !self.parts.pages.contains_key(&(tree, *number)))
+            .map(|number| tree.part_key(number))
+            .take(PREFETCHED_PARTS_MAX)
+            .take_while(|key| !self.has_part(key))
+            .collect();
+        self.fetch_parts(keys);
     }
 
     /// Returns whether parts are on a disk or in a remote store, and the view can wait for them.
@@ -194,8 +205,8 @@ impl TransactionView {
 
     /// Makes sure that most of the cache is free, so that a series of fetches stays in it.
     pub(crate) fn trim_part_cache(&mut self) {
-        if self.parts.fetched.1 > PART_CACHE_BYTES_MAX / 4 {
-            self.parts.fetched = Default::default();
+        if self.parts.fetched.total_bytes > PART_CACHE_BYTES_MAX / 4 {
+            self.parts.fetched = PartCache::default();
         }
     }
 
@@ -203,35 +214,49 @@ impl TransactionView {
     /// parts are then read one at a time, and the read of the affected part reports the error.
     pub(crate) fn fetch_parts(&mut self, mut keys: Vec<Key>) {
         keys.retain(|key| !self.has_part(key));
-        let ([_, _, ..], Some(runtime)) = (&*keys, &self.runtime) else { return };
-        let read = runtime.block_on(match &self.snapshot {
+        if keys.len() < 2 {
+            return;
+        }
+        let Some(runtime) = &self.runtime else { return };
+
+        let read = match &self.snapshot {
             Some(snapshot) => snapshot.read_many(&keys),
             None => self.resources.store.read_many(&keys, self.consistency),
-        });
-        let Ok(read) = read else { return };
-        let needs_conditions = !self.resources.store.capabilities().common_snapshot;
+        };
+        let Ok(read) = runtime.block_on(read) else { return };
+        self.parts.needs_validation = true;
+
+        if self.resources.store.capabilities().common_snapshot {
+            for (key, entry) in keys.into_iter().zip(read.value) {
+                self.parts.fetched.insert(key, entry.and_then(|entry| entry.value));
+            }
+            return;
+        }
+
+        // Each part needs its own condition, so it gets a slot.
         for (key, entry) in keys.into_iter().zip(read.value) {
-            if !needs_conditions {
-                self.cache_part(key, entry.and_then(|entry| entry.value));
-            } else if !self.has_part(&key) {
+            if !self.has_part(&key) {
                 self.insert(&key, entry);
             }
         }
-        self.parts.needs_validation = true;
-        self.reservations.extend(needs_conditions.then_some(read.reservation));
+        self.reservations.push(read.reservation);
     }
 
     /// Reads parts in the background so that the store caches them. The values and any error are
     /// discarded, because the transaction that needs a part reads it again.
     pub(crate) fn warm_cache(&self, keys: Vec<Key>) {
-        let runtime = self.runtime.clone().or_else(|| Handle::try_current().ok());
-        if let Some(runtime) = runtime.filter(|_| !keys.is_empty()) {
-            let store = Arc::clone(&self.resources.store);
-            runtime.spawn(async move {
-                let keys: Vec<&str> = keys.iter().map(Key::as_str).collect();
-                let _ = store.read_each(&keys, Consistency::Stale, &mut |_| true).await;
-            });
+        if keys.is_empty() {
+            return;
         }
+        let Some(runtime) = self.runtime.clone().or_else(|| Handle::try_current().ok()) else {
+            return;
+        };
+
+        let store = Arc::clone(&self.resources.store);
+        runtime.spawn(async move {
+            let keys: Vec<&str> = keys.iter().map(Key::as_str).collect();
+            let _ = store.read_each(&keys, Consistency::Stale, &mut |_| true).await;
+        });
     }
 
     /// Returns the error for parts that do not fit together. Usually another node has changed the
@@ -271,19 +296,6 @@ impl TransactionView {
     }
 
     fn has_part(&self, key: &Key) -> bool {
-        self.parts.fetched.0.contains_key(key) || self.find_slot(key).is_some()
-    }
-
-    fn cache_part(&mut self, key: Key, value: Option<Bytes>) {
-        let ((parts, total), bytes) =
-            (&mut self.parts.fetched, value.as_ref().map_or(0, Bytes::len));
-        if bytes as u64 <= PREFETCHED_PART_BYTES_MAX {
-            if *total > PART_CACHE_BYTES_MAX {
-                parts.clear();
-                *total = 0;
-            }
-            *total += bytes + ITEM_OVERHEAD_BYTES;
-            parts.insert(key, value);
-        }
+        self.parts.fetched.values.contains_key(key) || self.find_slot(key).is_some()
     }
 }

@@ -7,23 +7,30 @@ use kvstore_types::Key;
 use super::TransactionView;
 use crate::{
     Channel, Permission, TransactionValue, ViewError, change_feed::messages, limits::MESSAGES_MAX,
+    transactions::slot::PendingWrite,
 };
 
 impl TransactionView {
     /// Publishes a message when the transaction commits.
     pub fn publish(&mut self, channel: &Channel, payload: Bytes) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, channel.permission_key())?;
-        let key = channel.message_key(self.messages).filter(|_| self.messages < MESSAGES_MAX);
+
+        let key =
+            if self.messages < MESSAGES_MAX { channel.message_key(self.messages) } else { None };
         self.messages += 1;
-        self.needs_own_commit |= key.is_none();
-        let reserved =
-            |bytes| Some(TransactionValue { bytes, media_type: None, ttl: messages::ttl() });
+        if key.is_none() {
+            // Other jobs may have used up the limit, so this one may succeed alone.
+            self.needs_own_commit = true;
+        }
+
         let payload = self.admit(payload)?;
         if let Some((name_key, name)) = channel.name_entry() {
             let name = self.reserve_if_large(name)?;
-            self.change(&name_key, reserved(name))?;
+            self.change(&name_key, message_write(name))?;
         }
-        self.change(&key.ok_or(ViewError::TooManyKeys)?, reserved(payload))
+
+        let key = key.ok_or(ViewError::TooManyKeys)?;
+        self.change(&key, message_write(payload))
     }
 
     /// Writes an ordinary key, and makes sure that the write publishes no message.
@@ -32,13 +39,20 @@ impl TransactionView {
         key: &Key,
         content: TransactionValue,
     ) -> Result<(), ViewError> {
-        let has_feed = || {
-            !matches!(self.resources.store.check_change_feed(), Err(StoreError::NotSupported(_)))
-        };
-        if let Some(marker) = messages::silence_marker_for(key).filter(|_| has_feed()) {
-            let value = TransactionValue { ttl: messages::ttl(), ..TransactionValue::default() };
-            self.change(&marker, Some(value))?;
+        if let Some(marker) = messages::silence_marker_for(key)
+            && self.has_change_feed()
+        {
+            self.change(&marker, message_write(Bytes::new()))?;
         }
-        self.change(key, Some(content))
+        self.change(key, PendingWrite::Put(content))
     }
+
+    fn has_change_feed(&self) -> bool {
+        !matches!(self.resources.store.check_change_feed(), Err(StoreError::NotSupported(_)))
+    }
+}
+
+/// Returns the write of an entry that exists only to appear in the change feed.
+fn message_write(bytes: Bytes) -> PendingWrite {
+    PendingWrite::Put(TransactionValue { bytes, media_type: None, ttl: messages::ttl() })
 }

@@ -3,18 +3,23 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use kvstore_storage::{RejectionReason, ReservedRead, StartedRead, StoreError, reserve_for_entry};
+use kvstore_storage::{
+    RejectionReason, ReservedRead, StartedRead, StoreError, StoreSnapshot, reserve_for_entry,
+};
 use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
 use tokio::runtime::Handle;
 
-use super::TransactionView;
+use super::{TransactionView, revision_of};
 use crate::{
     Permission, ServiceError, TransactionValue, ViewError,
     change_feed::messages,
     collections::is_part,
     entries::read_range::page::read_page,
     limits::INLINE_READ_BYTES_MAX,
-    transactions::{next_step::AttemptOutcome, slot::ReadDependency},
+    transactions::{
+        next_step::AttemptOutcome,
+        slot::{ReadDependency, StoredEntry},
+    },
 };
 
 impl TransactionView {
@@ -55,8 +60,7 @@ impl TransactionView {
 
         let store = Arc::clone(&self.resources.store);
         let page = self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
-        let is_visible = |key: &str| !messages::is_reserved(key) && !is_part(key);
-        Ok(self.visit_page(query, page, is_visible, visit))
+        Ok(self.visit_page(query, page, is_ordinary_key, visit))
     }
 
     /// Like [`Self::list`], but for parts that a head guards.
@@ -67,7 +71,9 @@ impl TransactionView {
     ) -> Result<Option<Key>, ViewError> {
         self.check_time()?;
         self.parts.needs_validation = true;
-        let (store, snapshot) = (Arc::clone(&self.resources.store), self.snapshot.clone());
+
+        let store = Arc::clone(&self.resources.store);
+        let snapshot = self.snapshot.clone();
         let page = self.block_on_read(match &snapshot {
             Some(snapshot) => snapshot.read_range(query),
             None => store.read_range(query, self.consistency),
@@ -84,18 +90,21 @@ impl TransactionView {
         mut visit: impl FnMut(&Key, &TransactionValue),
     ) -> Option<Key> {
         let Page { entries, next, .. } = page.value;
-        let is_changed = |key| self.find_slot(key).is_some_and(|slot| slot.change.is_some());
-        for entry in entries.iter().filter(|entry| !is_changed(&entry.key)) {
-            visit(&entry.key, &TransactionValue::from_entry(entry));
+        for entry in &entries {
+            if self.find_slot(&entry.key).is_none_or(|slot| slot.change.is_unchanged()) {
+                visit(&entry.key, &TransactionValue::from_entry(entry));
+            }
         }
-        let is_on_page = |key: &Key| {
-            query.range.contains(key)
+
+        for slot in &self.slots {
+            let key = &slot.key;
+            let is_on_page = query.range.contains(key)
                 && is_visible(key.as_str())
                 && query.after.as_ref().is_none_or(|after| key > after)
-                && next.as_ref().is_none_or(|last| key <= last)
-        };
-        for slot in self.slots.iter().filter(|slot| is_on_page(&slot.key)) {
-            slot.change.iter().flatten().for_each(|content| visit(&slot.key, content));
+                && next.as_ref().is_none_or(|last| key <= last);
+            if is_on_page && let Some(content) = slot.change.value() {
+                visit(key, content);
+            }
         }
 
         next
@@ -125,10 +134,11 @@ impl TransactionView {
     /// Lets the caller report its own error for a read that failed for lack of memory. The caller
     /// must roll back the command that made the read.
     pub fn take_memory_failure(&mut self) {
-        self.interruption.take_if(|outcome| match outcome {
-            AttemptOutcome::Failed(error) => error.reason() == Some(RejectionReason::MemoryFull),
-            _ => false,
-        });
+        if let Some(AttemptOutcome::Failed(error)) = &self.interruption
+            && error.reason() == Some(RejectionReason::MemoryFull)
+        {
+            self.interruption = None;
+        }
     }
 
     pub(crate) const fn reads_locally(&self) -> bool {
@@ -143,22 +153,18 @@ impl TransactionView {
         projection: Projection,
     ) -> Result<Option<Entry>, ViewError> {
         if let Some(snapshot) = self.snapshot.clone() {
-            let read = self.block_on_read(snapshot.read_many(std::slice::from_ref(key)))?;
-            let entry = read.value.into_iter().flatten().next();
-            drop(read.reservation);
-            let reserved = entry.map(|entry| reserve_for_entry(&self.resources.budget, entry));
-            let reserved = reserved.transpose().map_err(StoreError::from);
-            return Ok(reserved.map_err(ServiceError::from)?);
+            return self.read_from_snapshot(&*snapshot, key);
         }
-        let mut read = self.resources.store.start_read(key, projection, self.consistency);
-        let is_small = |entry: &Option<Entry>| {
-            entry.iter().flat_map(|entry| &entry.value).all(|v| v.len() <= INLINE_READ_BYTES_MAX)
-        };
+
         // A stale read that has not finished at once needs the disk, and polling it would queue it.
+        let mut read = self.resources.store.start_read(key, projection, self.consistency);
         let may_be_ready = self.reads_locally
             && (self.consistency != Consistency::Stale || matches!(read, StartedRead::Left(_)));
-        let entry = match may_be_ready.then(|| (&mut read).now_or_never()).flatten() {
-            Some(Ok(entry)) if self.is_on_thread() || is_small(&entry) => entry,
+        let ready = if may_be_ready { (&mut read).now_or_never() } else { None };
+
+        let entry = match ready {
+            Some(Ok(entry)) if self.is_on_thread() || is_small(entry.as_ref()) => entry,
+            // This interrupts a job on an async worker, and records the error of one on a thread.
             Some(result) => block_on(&self.runtime, &mut self.interruption, async { result })?,
             None => {
                 self.parts.slow_reads += 1;
@@ -168,12 +174,31 @@ impl TransactionView {
                 block_on(&self.runtime, &mut self.interruption, read)?
             }
         };
+
+        // The first read has waited for the read barrier.
         if self.reads_locally {
             self.consistency = Consistency::Stale;
         }
         Ok(entry)
     }
 
+    fn read_from_snapshot(
+        &mut self,
+        snapshot: &dyn StoreSnapshot,
+        key: &Key,
+    ) -> Result<Option<Entry>, ViewError> {
+        let read = self.block_on_read(snapshot.read_many(std::slice::from_ref(key)))?;
+        let Some(entry) = read.value.into_iter().flatten().next() else { return Ok(None) };
+
+        // The entry gets a reservation of its own instead of that of the read.
+        drop(read.reservation);
+        match reserve_for_entry(&self.resources.budget, entry) {
+            Ok(entry) => Ok(Some(entry)),
+            Err(error) => Err(ServiceError::from(StoreError::from(error)).into()),
+        }
+    }
+
+    /// Returns the value that the transaction sees, and records how it depends on the stored entry.
     pub(super) fn read_value(
         &mut self,
         key: &Key,
@@ -182,20 +207,22 @@ impl TransactionView {
     ) -> Result<Option<TransactionValue>, ViewError> {
         self.usage.has_read = true;
         let (_, mut slot) = self.slot(key)?;
-        if let Some(change) = &slot.change {
-            return Ok(change.clone());
+        if !slot.change.is_unchanged() {
+            return Ok(slot.change.value().cloned());
         }
-        let lacks_value = |entry: &Entry| projection == Projection::Full && entry.value.is_none();
-        if slot.stored.as_ref().is_none_or(|stored| stored.as_ref().is_some_and(lacks_value)) {
-            let revision =
-                |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
-            let before = slot.stored.as_ref().map(revision);
+
+        if slot.needs_read(projection) {
+            let was_read = !matches!(slot.stored, StoredEntry::Unread);
+            let earlier_revision = revision_of(slot.entry());
+
             let entry = self.read_stored(key, projection)?;
             self.charge_slot(key, entry.as_ref().and_then(|entry| entry.value.as_ref()))?;
-            self.torn
-                .extend(before.filter(|before| *before != revision(&entry)).map(|_| key.clone()));
+            if was_read && revision_of(entry.as_ref()) != earlier_revision {
+                self.torn.push(key.clone());
+            }
+
             (_, slot) = self.slot(key)?;
-            slot.stored = Some(entry);
+            slot.stored = entry.into();
         }
 
         slot.dependency = slot.dependency.max(dependency);
@@ -210,6 +237,17 @@ impl TransactionView {
     }
 }
 
+fn is_ordinary_key(key: &str) -> bool {
+    !messages::is_reserved(key) && !is_part(key)
+}
+
+fn is_small(entry: Option<&Entry>) -> bool {
+    let value = entry.and_then(|entry| entry.value.as_ref());
+    value.is_none_or(|value| value.len() <= INLINE_READ_BYTES_MAX)
+}
+
+/// Waits for a read if the view is on a thread. Any failure is also recorded as the view's
+/// interruption, so that the job cannot commit by ignoring it.
 fn block_on<T>(
     runtime: &Option<Handle>,
     interruption: &mut Option<AttemptOutcome>,
@@ -219,6 +257,10 @@ fn block_on<T>(
         *interruption = Some(AttemptOutcome::NeedsThread);
         return Err(ViewError::Interrupted);
     };
-    let result = runtime.block_on(read).map_err(ServiceError::from);
-    Ok(result.inspect_err(|error| *interruption = Some(AttemptOutcome::Failed(error.clone())))?)
+
+    runtime.block_on(read).map_err(|error| {
+        let error = ServiceError::from(error);
+        *interruption = Some(AttemptOutcome::Failed(error.clone()));
+        error.into()
+    })
 }

@@ -2,7 +2,7 @@
 
 use kvstore_types::{Entry, Item, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 
-use super::{KeyUsage, PendingCommit, TransactionView, is_paged_entry};
+use super::{KeyUsage, PendingCommit, TransactionView, is_paged_entry, revision_of};
 use crate::{
     ServiceError,
     collections::{CheckedPages, is_part},
@@ -17,15 +17,17 @@ impl TransactionView {
     /// If a job only read one stored entry, removes that read from the commit and returns `true`.
     /// Such a read is already linearizable, so the job does not have to wait for its group.
     pub(in crate::transactions) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
-        if let [key] = &*usage.keys
-            && !(usage.writes > 0 || usage.may_see_others || self.may_be_stale)
-            && self.torn.is_empty()
-            && let Some(slot) = self.index_of(key).and_then(|at| self.slots.get_mut(at))
-        {
-            (slot.dependency, slot.last_job) = (ReadDependency::Nothing, 0);
-            return true;
+        let [key] = &*usage.keys else { return false };
+        if usage.writes > 0 || usage.may_see_others || self.may_be_stale || !self.torn.is_empty() {
+            return false;
         }
-        false
+
+        let Some(slot) = self.index_of(key).and_then(|at| self.slots.get_mut(at)) else {
+            return false;
+        };
+        slot.dependency = ReadDependency::Nothing;
+        slot.last_job = 0;
+        true
     }
 
     /// Returns the keys of a batch whose conditions fail for the entries in this view.
@@ -33,28 +35,32 @@ impl TransactionView {
         &self,
         batch: &WriteBatch,
     ) -> impl Iterator<Item = Key> {
-        let fails = |item: &&Item| {
-            let entry = self.find_slot(&item.key).and_then(KeySlot::entry);
-            item.condition
-                .is_some_and(|condition| !condition.holds(entry.map(|entry| &entry.header)))
-        };
-        batch.items().iter().filter(fails).map(|item| item.key.clone())
+        batch.items().iter().filter(|item| !self.satisfies(item)).map(|item| item.key.clone())
+    }
+
+    fn satisfies(&self, item: &Item) -> bool {
+        let header = self.stored_entry(&item.key).map(|entry| &entry.header);
+        item.condition.is_none_or(|condition| condition.holds(header))
     }
 
     /// Builds the batch that commits the writes on the condition that all reads are still valid.
     /// Reads of a single key or from a single snapshot need none, unless they include parts.
     pub(in crate::transactions) fn into_commit(mut self) -> PendingCommit {
-        let is_snapshot = self.slots.len() == self.snapshot_slot_count;
-        // Local pages are cheap to read again. Without a common snapshot, each one needs a condition.
-        let keeps_pages =
-            !self.reads_locally && self.resources.store.capabilities().common_snapshot;
+        let is_one_read = self.slots.len() == self.snapshot_slot_count;
         let mut names = self.name_writes();
         let mut items = Vec::with_capacity(self.slots.len());
         items.extend(self.slots.into_iter().filter_map(KeySlot::into_item));
         items.append(&mut names);
-        let needs_nothing = (self.snapshot.is_some()
-            || !self.parts.needs_validation && (is_snapshot || items.len() == 1))
-            && items.iter().all(|item| item.mutation == Mutation::Check);
+
+        let is_consistent = self.snapshot.is_some()
+            || !self.parts.needs_validation && (is_one_read || items.len() == 1);
+        let needs_nothing =
+            is_consistent && items.iter().all(|item| item.mutation == Mutation::Check);
+
+        // Local pages are cheap to read again. Without a common snapshot, each one needs a condition.
+        let keeps_pages =
+            !self.reads_locally && self.resources.store.capabilities().common_snapshot;
+
         PendingCommit {
             batch: if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() },
             torn: self.torn.into_iter().chain(self.parts.incomplete.take()).collect(),
@@ -83,39 +89,59 @@ impl TransactionView {
     }
 
     async fn are_heads_unchanged(&mut self) -> Result<bool, ServiceError> {
-        let mut is_valid = self.torn.is_empty() && self.parts.incomplete.get().is_none();
-        if is_valid && std::mem::take(&mut self.parts.needs_validation) {
-            let guards = self.slots.iter().filter(|slot| {
-                slot.dependency == ReadDependency::Revision
-                    && (is_part(slot.key.as_str()) || slot.entry().is_some_and(is_paged_entry))
-            });
-            let revision = |entry: Option<&Entry>| entry.map(|entry| entry.header.revision);
-            if self.reads_locally {
-                for slot in guards {
-                    let store = &self.resources.store;
-                    let current = store.start_read(&slot.key, Projection::Header, self.consistency);
-                    is_valid &= revision(current.await?.as_ref()) == revision(slot.entry());
-                }
-                return Ok(is_valid);
-            }
+        if !self.torn.is_empty() || self.parts.incomplete.get().is_some() {
+            return Ok(false);
+        }
+        if !self.parts.needs_validation {
+            return Ok(true);
+        }
+        self.parts.needs_validation = false;
+
+        let guards = self.slots.iter().filter(|slot| guards_parts(slot));
+        if !self.reads_locally {
             let keys: Vec<_> = guards.map(|slot| (&slot.key, Projection::Header)).collect();
-            let mut check = |key: &Key, current: Option<Entry>| {
-                is_valid &= revision(current.as_ref())
-                    == revision(self.find_slot(key).and_then(KeySlot::entry));
-            };
-            for keys in keys.chunks(READ_KEYS_MAX) {
-                // Each statement on a sharded table visits every shard, so few statements are faster.
-                if keys.len() > TRANSACTION_READS_MAX
-                    && let keys = Vec::from_iter(keys.iter().map(|(key, _)| (*key).clone()))
-                    && let Ok(read) = self.resources.store.read_many(&keys, self.consistency).await
-                {
-                    keys.iter().zip(read.value).for_each(|(key, current)| check(key, current));
-                } else {
-                    let store = &*self.resources.store;
-                    Box::pin(read_concurrently(store, keys, self.consistency, &mut check)).await?;
-                }
-            }
+            return self.are_remote_keys_unchanged(&keys).await;
+        }
+
+        let store = &self.resources.store;
+        let mut is_valid = true;
+        for slot in guards {
+            let current = store.start_read(&slot.key, Projection::Header, self.consistency).await?;
+            is_valid &= revision_of(current.as_ref()) == revision_of(slot.entry());
         }
         Ok(is_valid)
     }
+
+    async fn are_remote_keys_unchanged(
+        &self,
+        keys: &[(&Key, Projection)],
+    ) -> Result<bool, ServiceError> {
+        let store = &*self.resources.store;
+        let mut is_valid = true;
+        let mut check = |key: &Key, current: Option<Entry>| {
+            is_valid &= revision_of(current.as_ref()) == revision_of(self.stored_entry(key));
+        };
+
+        for chunk in keys.chunks(READ_KEYS_MAX) {
+            // Each statement on a sharded table visits every shard, so few statements are faster.
+            if chunk.len() > TRANSACTION_READS_MAX {
+                let keys: Vec<Key> = chunk.iter().map(|(key, _)| (*key).clone()).collect();
+                if let Ok(read) = store.read_many(&keys, self.consistency).await {
+                    for (key, current) in keys.iter().zip(read.value) {
+                        check(key, current);
+                    }
+                    continue;
+                }
+            }
+
+            Box::pin(read_concurrently(store, chunk, self.consistency, &mut check)).await?;
+        }
+        Ok(is_valid)
+    }
+}
+
+/// Returns whether a change of this key would invalidate parts that were read.
+fn guards_parts(slot: &KeySlot) -> bool {
+    slot.dependency == ReadDependency::Revision
+        && (is_part(slot.key.as_str()) || slot.entry().is_some_and(is_paged_entry))
 }

@@ -1,0 +1,150 @@
+//! The table of a view's keys. Each key has one slot with its stored entry and its pending write.
+
+use kvstore_storage::ReservedRead;
+use kvstore_types::{
+    Entry, Key,
+    limits::{BATCH_ITEMS_MAX, TRANSACTION_ITEMS_MAX, TRANSACTION_KEYS_MAX},
+};
+
+use super::{TransactionView, is_paged_entry};
+use crate::{
+    TransactionValue, ViewError,
+    change_feed::messages,
+    collections::is_part,
+    transactions::slot::{KeySlot, PendingWrite},
+};
+
+impl TransactionView {
+    /// Returns a declared key with these bytes if it is next in order, which saves building it again.
+    pub fn next_key(&self, bytes: &[u8]) -> Option<Key> {
+        let key = self
+            .key_at_if_equal(self.last_slot + 1, bytes)
+            .or_else(|| self.key_at_if_equal(self.last_slot, bytes));
+        key.cloned()
+    }
+
+    /// Adds a key whose entry will be inserted later. Returns `false` if the view already has it.
+    pub(in crate::transactions) fn declare(&mut self, key: &Key) -> bool {
+        let next_index = self.slots.len();
+        self.find_or_add(key) == next_index
+    }
+
+    /// Records the stored entry for a key.
+    pub(in crate::transactions) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
+        if let Some(entry) = &entry {
+            self.advance_time(entry.header.updated_at);
+            self.parts.has_paged_heads |= is_paged_entry(entry);
+        }
+
+        let index = self.find_or_add(key);
+        if let Some(slot) = self.slots.get_mut(index) {
+            slot.stored = entry.into();
+        }
+    }
+
+    pub(in crate::transactions) fn insert_all(
+        &mut self,
+        keys: &[Key],
+        read: ReservedRead<Vec<Option<Entry>>>,
+    ) {
+        for (key, entry) in keys.iter().zip(read.value) {
+            self.insert(key, entry);
+        }
+        self.reservations.push(read.reservation);
+    }
+
+    /// Returns the index and the slot of a key, which it adds if necessary. It also records that
+    /// the running job uses the key.
+    pub(super) fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
+        if self.slots.len() >= TRANSACTION_KEYS_MAX && self.index_of(key).is_none() {
+            self.needs_own_commit = true;
+            return Err(ViewError::TooManyKeys);
+        }
+
+        let index = self.find_or_add(key);
+        let slot = self.slots.get_mut(index).ok_or(ViewError::TooManyKeys)?;
+
+        let previous_job = std::mem::replace(&mut slot.last_job, self.job);
+        let is_first_use = previous_job != self.job;
+        if is_first_use && !messages::is_reserved(key.as_str()) && !is_part(key.as_str()) {
+            self.usage.may_see_others |= previous_job != 0;
+            self.usage.keys.push(key.clone());
+        }
+        Ok((index, slot))
+    }
+
+    /// Replaces the pending write of a key, unless the transaction would exceed its limits.
+    pub(super) fn change(&mut self, key: &Key, change: PendingWrite) -> Result<(), ViewError> {
+        if self.slots.len() >= BATCH_ITEMS_MAX && self.find_slot(key).is_none() {
+            self.charge_slot(key, None)?;
+        }
+
+        let (index, slot) = self.slot(key)?;
+        let is_first_write = slot.change.is_unchanged();
+        let replaced_bytes = slot.change.value_bytes();
+        let written_keys = if is_first_write { self.written_keys + 1 } else { self.written_keys };
+        let written_bytes = self.written_bytes - replaced_bytes + change.value_bytes();
+
+        if written_keys > TRANSACTION_ITEMS_MAX {
+            self.needs_own_commit = true;
+            return Err(ViewError::TooManyKeys);
+        }
+        if written_bytes > self.resources.written_bytes_max {
+            self.needs_own_commit = true;
+            return Err(ViewError::TooManyBytes(self.resources.written_bytes_max));
+        }
+
+        self.written_bytes = written_bytes;
+        self.written_keys = written_keys;
+        self.usage.writes += 1;
+        self.undo_log.replace(&mut self.slots, index, change);
+        Ok(())
+    }
+
+    /// Returns the value that the commit will store under a key, if any.
+    pub(super) fn pending_value(&self, key: &Key) -> Option<&TransactionValue> {
+        self.find_slot(key)?.change.value()
+    }
+
+    pub(super) fn find_slot(&self, key: &Key) -> Option<&KeySlot> {
+        self.slots.get(self.index_of(key)?)
+    }
+
+    pub(super) fn index_of(&self, key: &Key) -> Option<usize> {
+        match self.slot_indexes.get(key) {
+            Some(&index) => Some(index),
+            // The table omits the first slot.
+            None => self.has_key_at(0, key).then_some(0),
+        }
+    }
+
+    #[inline]
+    fn find_or_add(&mut self, key: &Key) -> usize {
+        self.last_slot = match self.last_slot {
+            last if self.has_key_at(last, key) => last,
+            last if self.has_key_at(last + 1, key) => last + 1,
+            _ => self.index_of(key).unwrap_or_else(|| self.add_slot(key)),
+        };
+        self.last_slot
+    }
+
+    #[inline(never)]
+    fn add_slot(&mut self, key: &Key) -> usize {
+        let index = self.slots.len();
+        if index > 0 {
+            self.slot_indexes.insert(key.clone(), index);
+        }
+        self.slots.push(KeySlot::new(key.clone()));
+        index
+    }
+
+    #[inline]
+    fn has_key_at(&self, index: usize, key: &Key) -> bool {
+        self.slots.get(index).is_some_and(|slot| slot.key == *key)
+    }
+
+    fn key_at_if_equal(&self, index: usize, bytes: &[u8]) -> Option<&Key> {
+        let key = &self.slots.get(index)?.key;
+        (key.as_bytes() == bytes).then_some(key)
+    }
+}
