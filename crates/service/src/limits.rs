@@ -34,18 +34,18 @@ pub(crate) const OVERDUE_CHECK_MS: u64 = 100;
 pub(crate) const PLAIN_WRITE_WAIT_MS_MAX: u64 = 5_000;
 /// How long a follower may hold the leader's key locks.
 pub(crate) const LENT_LOCKS_MS_MAX: u64 = 2_000;
-/// The maximum number of declared keys in a group of transactions that commit together. A single
+/// The maximum number of declared keys in a bundle of transactions that commit together. A single
 /// transaction may exceed it.
-pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
-/// The maximum total cost of a group that combines unrelated transactions. The cost of a transaction
+pub(crate) const BUNDLE_KEYS_MAX: usize = 2_000;
+/// The maximum total cost of a bundle that combines unrelated transactions. The cost of a transaction
 /// is its estimated work (`TransactionSpec::steps`) or its number of keys, whichever is greater.
-/// Such a group is small enough to run on an async worker if its values are small.
+/// Such a bundle is small enough to run on an async worker if its values are small.
 pub(crate) const COMBINED_STEPS_MAX: usize = 128;
 /// The maximum number of concurrent reads for a request without a snapshot. With this limit, the
 /// 100 connections of one client cannot fill a store's read queue, and `join_all` does not
 /// allocate for each read.
 pub(crate) const INDEPENDENT_READS_MAX: usize = 30;
-/// The maximum number of concurrent reads for a group of transactions.
+/// The maximum number of concurrent reads for a bundle of transactions.
 pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 /// The number of threads for transactions that may block. Listings and heavy writes (see
 /// `TransactionView::is_heavy`) each have a separate pool of this size.
@@ -59,7 +59,7 @@ pub(crate) const INLINE_TIME_STEPS: usize = 64;
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
 /// The higher limit for values that commands only return or store again, as `EXPIRE` does.
 pub(crate) const INLINE_COPIED_BYTES_MAX: usize = 1 << 20;
-/// A group of transactions runs on an async worker thread only if it processes at most this many
+/// A bundle of transactions runs on an async worker thread only if it processes at most this many
 /// bytes in the worst case.
 pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of messages in one commit. Their keys have space for four digits.
@@ -67,10 +67,10 @@ pub(crate) const MESSAGES_MAX: usize = 10_000;
 /// A transaction reserves memory for undeclared keys and for the parts of collections each time
 /// their unreserved total reaches this size.
 pub(crate) const UNRESERVED_BYTES_MAX: usize = 1 << 20;
-/// A group on busy keys waits for its clients to return only if its commit took at least this long.
+/// A bundle on busy keys waits for its clients to return only if its commit took at least this long.
 /// Timers cannot end a shorter wait in time.
 pub(crate) const SLOW_COMMIT_MS_MIN: u64 = 1;
-/// If those clients do not return in time, no group waits for about this many commits.
+/// If those clients do not return in time, no bundle waits for about this many commits.
 pub(crate) const RETURN_PAUSE_COMMITS: u32 = 32;
 /// The maximum delay before a transaction that keeps conflicting is retried.
 pub(crate) const RETRY_DELAY_MS_MAX: u32 = 32;

@@ -1,4 +1,4 @@
-//! One attempt of a group: it reads the declared keys, runs the jobs and commits one batch
+//! One attempt of a bundle: it reads the declared keys, runs the jobs and commits one batch
 //! (`commit.rs`).
 //!
 //! An attempt reports outcomes, and `next_step.rs` decides what follows from them. The attempt itself
@@ -11,18 +11,18 @@ use kvstore_types::{Consistency, Key, Projection};
 use tokio::runtime::Handle;
 
 use super::{
+    bundle::{ReadSource, TransactionBundle},
+    bundling::delays_smaller_job,
     concurrent_reads::{read_concurrently, read_limited},
-    group::{ReadSource, TransactionGroup},
-    grouping::delays_smaller_job,
     job::{ReadRequirement, TransactionJob, run_jobs},
     key_locks::LockRequest,
-    next_step::{AttemptOutcome, GroupKind, JobMode},
+    next_step::{AttemptOutcome, BundleKind, JobMode},
     threads::{ThreadPermit, ThreadPool, ThreadPools},
     view::{PendingCommit, TransactionView},
 };
 use crate::{Caller, ServiceError};
 
-impl TransactionGroup {
+impl TransactionBundle {
     /// Returns the outcome for the jobs that have no separate outcome.
     pub(super) async fn attempt(&mut self) -> Result<AttemptOutcome, ServiceError> {
         let Some(deadline) = self.latest_deadline() else {
@@ -49,7 +49,7 @@ impl TransactionGroup {
         let changes = match pool_for(&self.service.transactions.threads, &view, &self.jobs) {
             None => run_jobs(view, &mut self.jobs),
             // A job must not wait for a thread that only unrelated jobs need.
-            Some(_) if self.kind == GroupKind::Combined => return Ok(AttemptOutcome::CannotShare),
+            Some(_) if self.kind == BundleKind::Combined => return Ok(AttemptOutcome::CannotShare),
             Some(pool) => {
                 let thread = match thread {
                     Some(thread) => thread,
@@ -167,10 +167,10 @@ impl TransactionGroup {
     /// Returns whether the jobs must not commit these changes together.
     fn must_separate(&self, changes: &PendingCommit) -> bool {
         match self.kind {
-            GroupKind::Single => false,
+            BundleKind::Single => false,
             _ if changes.needs_own_commit => true,
-            GroupKind::Queued => false,
-            GroupKind::Combined => {
+            BundleKind::Queued => false,
+            BundleKind::Combined => {
                 changes.batch.as_ref().is_some_and(|batch| delays_smaller_job(batch, &self.jobs))
             }
         }

@@ -1,4 +1,4 @@
-//! Tests the series of groups on busy keys, one commit at a time.
+//! Tests the series of bundles on busy keys, one commit at a time.
 
 use futures_util::future::join_all;
 use kvstore_storage::{Budget, StoreError, TimeLimits};
@@ -135,7 +135,7 @@ impl BusyFixture {
 }
 
 #[tokio::test]
-async fn only_short_jobs_share_a_group_with_other_keys() {
+async fn only_short_jobs_share_a_bundle_with_other_keys() {
     for (mode, expected) in [
         (JobMode::Quick, &["a b c: 4"][..]),
         (JobMode::Trial, &["a b c: 4"]),
@@ -181,7 +181,7 @@ async fn store_waits_only_for_a_short_successor() {
 }
 
 #[tokio::test]
-async fn combined_group_splits_into_its_original_groups() {
+async fn combined_bundle_splits_into_its_original_bundles() {
     let errors = [RejectionReason::MemoryFull.into(), StoreError::Corrupt("one key".into())];
     for error in errors.map(Some).into_iter().chain([None]) {
         let mut fixture = BusyFixture::new(StoreKind::Local);

@@ -1,4 +1,4 @@
-//! The last step of an attempt: it writes the group's batch, or validates a batch that only reads.
+//! The last step of an attempt: it writes the bundle's batch, or validates a batch that only reads.
 
 use std::{sync::Arc, time::Instant};
 
@@ -8,10 +8,10 @@ use kvstore_types::{Consistency, Key, Mutation, WriteBatch, limits::READ_KEYS_MA
 
 use super::{
     attempt::declared_reads,
-    group::{ReadSource, TransactionGroup},
+    bundle::{ReadSource, TransactionBundle},
     job::{ReadRequirement, TransactionJob},
     key_locks::LockRequest,
-    next_step::{AttemptOutcome, GroupKind, JobMode},
+    next_step::{AttemptOutcome, BundleKind, JobMode},
     view::{PendingCommit, TransactionView},
 };
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
     service::BatchWriteOutcome,
 };
 
-impl TransactionGroup {
+impl TransactionBundle {
     pub(super) async fn commit(
         &mut self,
         changes: PendingCommit,
@@ -163,11 +163,11 @@ impl TransactionGroup {
 
     fn space_claim(&self, batch: &WriteBatch) -> SpaceClaim {
         let is_divisible =
-            self.kind != GroupKind::Single || self.jobs.iter().any(|job| job.spec.is_divisible);
+            self.kind != BundleKind::Single || self.jobs.iter().any(|job| job.spec.is_divisible);
         SpaceClaim { class: space_class(&self.jobs, batch), is_divisible }
     }
 
-    /// Adds the receipts of forwarded jobs, and tells the store if another group is likely to follow.
+    /// Adds the receipts of forwarded jobs, and tells the store if another bundle is likely to follow.
     fn complete_batch(&mut self, mut batch: WriteBatch) -> Arc<WriteBatch> {
         if let Some(handover) = &mut self.handover {
             batch = batch.with_successor(handover.hold.take());
@@ -178,7 +178,7 @@ impl TransactionGroup {
     }
 
     /// Fails only the jobs of other nodes if this node may no longer commit them, so that those
-    /// nodes repeat them. Any other error concerns the whole group.
+    /// nodes repeat them. Any other error concerns the whole bundle.
     fn outcome_of_failed_write(
         &mut self,
         error: ServiceError,

@@ -1,4 +1,4 @@
-//! Defines a queued transaction, and runs the transactions of a group one after another on a shared
+//! Defines a queued transaction, and runs the transactions of a bundle one after another on a shared
 //! view.
 
 use std::{sync::Arc, time::Instant};
@@ -52,7 +52,7 @@ pub struct TransactionSpec {
     /// many large values, so that the caller can split it.
     pub is_pipeline: bool,
     /// The deadline for waiting for locks, threads and retries. By default it is set on first use,
-    /// so that a group reads the clock once for all of its jobs.
+    /// so that a bundle reads the clock once for all of its jobs.
     pub deadline: Option<Instant>,
 }
 
@@ -122,7 +122,7 @@ pub(super) struct Job<W: ?Sized> {
     pub(super) state: JobState,
     /// The keys that the latest attempt used.
     pub(super) usage: KeyUsage,
-    /// Set if the attempt has ended earlier for this job than for its group.
+    /// Set if the attempt has ended earlier for this job than for its bundle.
     pub(super) outcome: Option<AttemptOutcome>,
     /// If this is set, the job passes its locks on instead of running.
     pub(super) lock_owner: Option<oneshot::Sender<LockGuard>>,
@@ -139,13 +139,13 @@ impl Job<dyn TransactionWork> {
         &mut self,
         view: &mut TransactionView,
         now: Instant,
-        group_end: Option<Instant>,
+        bundle_end: Option<Instant>,
     ) -> Option<AttemptOutcome> {
         if now > self.deadline(now, view.time_limits()) {
             return Some(AttemptOutcome::Overdue);
         }
-        if self.state.mode != JobMode::Quick && group_end.is_some_and(|end| now >= end) {
-            // Groups have more time on a thread, so more jobs can share each commit on a busy key.
+        if self.state.mode != JobMode::Quick && bundle_end.is_some_and(|end| now >= end) {
+            // Bundles have more time on a thread, so more jobs can share each commit on a busy key.
             return Some(AttemptOutcome::NeedsThread);
         }
 
@@ -153,7 +153,7 @@ impl Job<dyn TransactionWork> {
             None
         } else if view.is_on_thread() {
             self.state.mode = self.state.mode.max(JobMode::Thread);
-            group_end
+            bundle_end
         } else {
             let factor = 1 + (self.spec.steps / INLINE_TIME_STEPS) as u32;
             Some(now + view.time_limits().inline * factor)
@@ -200,18 +200,18 @@ pub(super) fn run_jobs(
     mut view: Box<TransactionView>,
     jobs: &mut [TransactionJob],
 ) -> PendingCommit {
-    // A group holds the locks of all its jobs, so one slow job would delay the clients of the others.
+    // A bundle holds the locks of all its jobs, so one slow job would delay the clients of the others.
     let limits = view.time_limits();
     let limit = if view.is_on_thread() { limits.group } else { 2 * limits.inline };
     let mut now = Instant::now();
-    let group_end = (jobs.len() > 1).then(|| now + limit);
+    let bundle_end = (jobs.len() > 1).then(|| now + limit);
 
     for (index, job) in jobs.iter_mut().enumerate() {
         // Quick jobs on an async worker take so little time that they share one clock reading.
         if index > 0 && (job.state.mode > JobMode::Quick || view.is_on_thread()) {
             now = Instant::now();
         }
-        job.outcome = job.run(&mut view, now, group_end);
+        job.outcome = job.run(&mut view, now, bundle_end);
     }
 
     view.into_commit()

@@ -18,7 +18,7 @@ use kvstore_types::Key;
 use tokio_util::sync::CancellationToken;
 
 use super::next_step::JobMode;
-use crate::limits::GROUP_KEYS_MAX;
+use crate::limits::BUNDLE_KEYS_MAX;
 
 /// A job that can wait for key locks.
 pub(super) trait LockRequest {
@@ -85,7 +85,7 @@ impl<J: LockRequest> KeyLocks<J> {
         Some(job)
     }
 
-    /// Locks more keys for a running group, unless another job holds or awaits one of them.
+    /// Locks more keys for a running bundle, unless another job holds or awaits one of them.
     pub(super) fn try_lock(&self, keys: &[Key]) -> bool {
         let mut table = self.table();
         let is_free = !keys.iter().any(|key| table.is_held_or_awaited(key));
@@ -173,7 +173,7 @@ impl<J: LockRequest> KeyLocks<J> {
     }
 
     /// Returns a token for each of these keys that is held. It is canceled when the current holder
-    /// unlocks the key, even if another group then takes over.
+    /// unlocks the key, even if another bundle then takes over.
     pub(super) fn releases_of<'a>(
         &self,
         keys: impl Iterator<Item = &'a Key>,
@@ -242,7 +242,7 @@ impl<J: LockRequest> LockTable<J> {
         for job in std::mem::take(&mut self.waiting) {
             let keys = job.keys().count();
             let is_compatible = mode.max(job.mode()) != JobMode::Alone;
-            let fits = ready.is_empty() || (is_compatible && ready_keys + keys <= GROUP_KEYS_MAX);
+            let fits = ready.is_empty() || (is_compatible && ready_keys + keys <= BUNDLE_KEYS_MAX);
 
             if fits && !job.keys().any(|key| self.held.contains(key) || blocked.contains(key)) {
                 ready_keys += keys;
@@ -302,8 +302,8 @@ mod tests {
         locks
     }
 
-    fn ids(groups: &[Vec<TestLockRequest>]) -> Vec<Vec<u64>> {
-        groups.iter().map(|group| group.iter().map(LockRequest::id).collect()).collect()
+    fn ids(bundles: &[Vec<TestLockRequest>]) -> Vec<Vec<u64>> {
+        bundles.iter().map(|bundle| bundle.iter().map(LockRequest::id).collect()).collect()
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Turns a transaction into a job, and starts it.
 //!
-//! Jobs that arrive at the same time start together (`grouping.rs`). No timer is involved: they start
+//! Jobs that arrive at the same time start together (`bundling.rs`). No timer is involved: they start
 //! as soon as their async worker has no other ready task, so a single client does not wait.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -10,10 +10,10 @@ use kvstore_types::Key;
 use tokio::sync::oneshot;
 
 use super::{
-    group::{TransactionGroup, watch_lock_queue},
-    grouping::take_combined,
+    bundle::{TransactionBundle, watch_lock_queue},
+    bundling::take_combined,
     job::{Job, JobEnd, LockGuard, TransactionJob, TransactionSpec, TransactionWork},
-    next_step::{GroupKind, JobMode, JobState},
+    next_step::{BundleKind, JobMode, JobState},
     view::{KeyUsage, TransactionView},
 };
 use crate::{Caller, Service, ServiceError};
@@ -97,7 +97,7 @@ impl TransactionManager {
             return watch_lock_queue(&self.service);
         };
         if job.state.mode == JobMode::Alone {
-            return TransactionGroup::new(&self.service, vec![job], GroupKind::Single).spawn();
+            return TransactionBundle::new(&self.service, vec![job], BundleKind::Single).spawn();
         }
 
         // The first arrival spawns the task that starts all of them.
@@ -116,7 +116,7 @@ impl TransactionManager {
         let mut jobs = self.arrivals().split_off(0);
         while !jobs.is_empty() {
             let combined = take_combined(&mut jobs);
-            TransactionGroup::new(&self.service, combined, GroupKind::Combined).spawn();
+            TransactionBundle::new(&self.service, combined, BundleKind::Combined).spawn();
         }
     }
 

@@ -6,15 +6,16 @@
 //! and the keys that it declares.
 //!
 //! 1. **Lock.** The job locks its keys on this node, or waits for them in arrival order.
-//! 2. **Group.** Jobs that leave the lock queue together and share keys form a *queued* group, and a
-//!    group of one job is *single*. Short groups that are ready at the same time are merged into one
-//!    *combined* group (`grouping.rs`).
-//! 3. **Read.** The group reads the declared keys into a view. This may wait for the disk, so a cache
+//! 2. **Bundle.** A *bundle* is a list of jobs that share one read and one commit. Jobs that leave
+//!    the lock queue together and share keys form a *queued* bundle, and a bundle of one job is
+//!    *single*. Short bundles that are ready at the same time are merged into one *combined* bundle
+//!    (`bundling.rs`).
+//! 3. **Read.** The bundle reads the declared keys into a view. This may wait for the disk, so a cache
 //!    miss on a declared key repeats nothing.
 //! 4. **Run.** The closures run in order, and one that fails or is interrupted is rolled back. A job's
 //!    `JobMode` says where. A `Quick` job runs on an async worker unless its values are large, and a
 //!    `Trial` job tries that under a time limit. A `Thread` job needs a blocking thread, and an `Alone`
-//!    job also needs a single group.
+//!    job also needs a single bundle.
 //! 5. **Commit.** All writes form one batch, on the condition that the keys that were read are
 //!    unchanged. Writes outside transactions, including the batches that followers forward, first wait
 //!    for the locks at the write gate (`state.rs`). A conflict therefore needs a write that has passed
@@ -26,20 +27,20 @@
 //! | Outcome | Cause | Next step |
 //! |---|---|---|
 //! | `Committed` | The batch is durable, or nothing had to be written. | Reply. |
-//! | `Conflict` | A condition failed, so nothing was written. | Retry with the locks held, separately if the group is combined. A job gives up if its own keys have conflicted more often than it allows. |
-//! | `NeedsThread` | On an async worker, the job needs a listing, or an undeclared key or a collection's page that is not in memory. Or it has a time limit, and its group used up its own before the job began. | Requeue for a thread, where reads may block. |
-//! | `TooSlow` | A script or a command on a paged collection passed its time limit: 1 ms on an async worker, or 100 ms for a group of several jobs on a thread. | Requeue for a thread. If it was on one, requeue as a single job, where only the 5 s limit of `resp` can fail it. |
+//! | `Conflict` | A condition failed, so nothing was written. | Retry with the locks held, separately if the bundle is combined. A job gives up if its own keys have conflicted more often than it allows. |
+//! | `NeedsThread` | On an async worker, the job needs a listing, or an undeclared key or a collection's page that is not in memory. Or it has a time limit, and its bundle used up its own before the job began. | Requeue for a thread, where reads may block. |
+//! | `TooSlow` | A script or a command on a paged collection passed its time limit: 1 ms on an async worker, or 100 ms for a bundle of several jobs on a thread. | Requeue for a thread. If it was on one, requeue as a single job, where only the 5 s limit of `resp` can fail it. |
 //! | `MissingLocks` | The job used an undeclared key that is locked. | Declare that key, and requeue. |
-//! | `Invalidated` | Another job's writes were dropped from the batch, or the group skipped its read barrier and has nothing to commit. | Retry. |
-//! | `CannotShare` | The group reached a size limit or has a bulk delete, or a combined group needs a thread or would turn a small job into a bulk write. | Separate. |
+//! | `Invalidated` | Another job's writes were dropped from the batch, or the bundle skipped its read barrier and has nothing to commit. | Retry. |
+//! | `CannotShare` | The bundle reached a size limit or has a bulk delete, or a combined bundle needs a thread or would turn a small job into a bulk write. | Separate. |
 //! | `Overdue` | The job has waited or retried for 10 s. | Fail, or give up if it has conflicted. |
 //! | `Failed` | The job's own read failed on a thread. | Fail. |
-//! | `GroupFailed` | The group's read or commit failed. | Separate after a full disk, a lack of memory or corruption, unless the group is single. Otherwise fail, but separate the combined jobs that wrote nothing. |
+//! | `BundleFailed` | The bundle's read or commit failed. | Separate after a full disk, a lack of memory or corruption, unless the bundle is single. Otherwise fail, but separate the combined jobs that wrote nothing. |
 //!
-//! A *requeued* job returns to its old place in the lock queue. The rest of its group commits first,
+//! A *requeued* job returns to its old place in the lock queue. The rest of its bundle commits first,
 //! which is safe because a connection has only one job at a time.
-//! *Separated* jobs keep their locks and their order. A combined group becomes its original groups
-//! (`Split`), and the jobs of a queued group run one after another (`RunInTurn`). A full disk accepts a
+//! *Separated* jobs keep their locks and their order. A combined bundle becomes its original bundles
+//! (`Split`), and the jobs of a queued bundle run one after another (`RunInTurn`). A full disk accepts a
 //! batch that only deletes, pops or trims (`low_space.rs`), so in the end only the jobs that add data
 //! fail.
 //!
@@ -55,25 +56,25 @@
 //!
 //! # Busy keys
 //!
-//! A key stays locked until its batch is durable, so its next group would miss the store's next
-//! commit. A group that has waited for its locks therefore passes a `Handover` to the groups that it
+//! A key stays locked until its batch is durable, so its next bundle would miss the store's next
+//! commit. A bundle that has waited for its locks therefore passes a `Handover` to the bundles that it
 //! releases:
 //!
-//! - The store postpones its next commit until those groups have submitted their batches, unless they
+//! - The store postpones its next commit until those bundles have submitted their batches, unless they
 //!   may be slow ([`kvstore_types::CommitHold`]). In a cluster they skip the read barrier, because their
 //!   commit validates their reads.
 //! - If the store is remote, they reuse the pages of collections (`collections/committed_pages.rs`).
 //!
-//! After a slow commit, the group may also wait for its clients' next commands
+//! After a slow commit, the bundle may also wait for its clients' next commands
 //! (`returning_clients.rs`).
 
 mod attempt;
+mod bundle;
+mod bundling;
 #[cfg(test)]
 mod busy_key_tests;
 mod commit;
 mod concurrent_reads;
-mod group;
-mod grouping;
 mod job;
 mod key_locks;
 pub(crate) mod leader_locks;

@@ -7,13 +7,13 @@ use crate::ServiceError;
 /// Where and with which other jobs a job runs. A job only ever moves down this list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum JobMode {
-    /// It is known to be short, so it has no time limit and can be grouped with any such job.
+    /// It is known to be short, so it has no time limit and can be bundled with any such job.
     Quick,
     /// It may be slow, and tries an async worker under a time limit.
     Trial,
-    /// It runs on a blocking thread, under a time limit if it shares its group.
+    /// It runs on a blocking thread, under a time limit if it shares its bundle.
     Thread,
-    /// It runs on a blocking thread in a group of one.
+    /// It runs on a blocking thread in a bundle of one.
     Alone,
 }
 
@@ -28,11 +28,11 @@ pub(super) struct JobState {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum GroupKind {
+pub(super) enum BundleKind {
     Single,
     /// The jobs left the lock queue together, and are connected by shared keys.
     Queued,
-    /// Several single or queued groups that share no keys with each other.
+    /// Several single or queued bundles that share no keys with each other.
     Combined,
 }
 
@@ -41,9 +41,9 @@ pub(super) enum GroupKind {
 pub(super) enum AttemptOutcome {
     /// The job's result is valid, and any writes are durable.
     Committed,
-    /// A key that the group read has changed.
+    /// A key that the bundle read has changed.
     Conflict,
-    /// Another job has left the group, and the batch contained its writes.
+    /// Another job has left the bundle, and the batch contained its writes.
     Invalidated,
     NeedsThread,
     TooSlow,
@@ -54,8 +54,8 @@ pub(super) enum AttemptOutcome {
     Overdue,
     /// An error that concerns only this job.
     Failed(ServiceError),
-    /// An error of the group's read or commit.
-    GroupFailed(ServiceError),
+    /// An error of the bundle's read or commit.
+    BundleFailed(ServiceError),
 }
 
 #[derive(Debug)]
@@ -64,21 +64,21 @@ pub(super) enum NextStep {
     Fail(ServiceError),
     /// Report that every attempt conflicted.
     GiveUp,
-    /// Run again in the same group.
+    /// Run again in the same bundle.
     Retry,
     /// Return to the job's original place in the lock queue.
     Requeue(JobMode),
-    /// Start a new group at once with the jobs that share its keys, which takes over their locks.
+    /// Start a new bundle at once with the jobs that share its keys, which takes over their locks.
     Split,
-    /// Commit separately after the earlier jobs of the group, which keeps all locks.
+    /// Commit separately after the earlier jobs of the bundle, which keeps all locks.
     RunInTurn,
 }
 
-pub(super) fn next_step(outcome: &AttemptOutcome, job: JobState, group: GroupKind) -> NextStep {
+pub(super) fn next_step(outcome: &AttemptOutcome, job: JobState, bundle: BundleKind) -> NextStep {
     use AttemptOutcome as Outcome;
-    use GroupKind::{Combined, Queued, Single};
+    use BundleKind::{Combined, Queued, Single};
 
-    match (outcome, group) {
+    match (outcome, bundle) {
         (Outcome::Committed, _) => NextStep::Reply,
         (Outcome::Conflict, _) if job.conflicts > job.conflicts_max => NextStep::GiveUp,
         (Outcome::Conflict | Outcome::CannotShare, Combined) => NextStep::Split,
@@ -91,13 +91,13 @@ pub(super) fn next_step(outcome: &AttemptOutcome, job: JobState, group: GroupKin
         (Outcome::CannotShare, Queued | Single) => NextStep::RunInTurn,
         (Outcome::Overdue, _) if job.conflicts > 0 => NextStep::GiveUp,
         (Outcome::Overdue, _) => NextStep::Fail(RejectionReason::WriteQueueTimeout.into()),
-        (Outcome::GroupFailed(error), Combined)
+        (Outcome::BundleFailed(error), Combined)
             if may_spare_some_jobs(error) || !job.has_written =>
         {
             NextStep::Split
         }
-        (Outcome::GroupFailed(error), Queued) if may_spare_some_jobs(error) => NextStep::RunInTurn,
-        (Outcome::Failed(error) | Outcome::GroupFailed(error), _) => NextStep::Fail(error.clone()),
+        (Outcome::BundleFailed(error), Queued) if may_spare_some_jobs(error) => NextStep::RunInTurn,
+        (Outcome::Failed(error) | Outcome::BundleFailed(error), _) => NextStep::Fail(error.clone()),
     }
 }
 
@@ -110,9 +110,9 @@ fn may_spare_some_jobs(error: &ServiceError) -> bool {
 mod tests {
     use kvstore_storage::StoreError;
 
-    use super::{AttemptOutcome::*, GroupKind::*, JobMode::*, *};
+    use super::{AttemptOutcome::*, BundleKind::*, JobMode::*, *};
 
-    /// Returns each outcome with the steps for a single, a queued and a combined group.
+    /// Returns each outcome with the steps for a single, a queued and a combined bundle.
     fn expected_steps(job: JobState) -> Vec<(AttemptOutcome, [&'static str; 3])> {
         let modes = ["Requeue(Quick)", "Requeue(Trial)", "Requeue(Thread)", "Requeue(Alone)"];
         let requeue = |next: [JobMode; 4]| [modes[next[job.mode as usize] as usize]; 3];
@@ -143,7 +143,7 @@ mod tests {
             .extend(RejectionReason::ALL.iter().map(|reason| (reason.outcome_unknown(""), shared)));
         for (error, steps) in errors {
             rows.push((Failed(error.clone().into()), ["Fail"; 3]));
-            rows.push((GroupFailed(error.into()), steps));
+            rows.push((BundleFailed(error.into()), steps));
         }
         rows
     }
@@ -154,11 +154,11 @@ mod tests {
             for (conflicts, has_written) in (0..=2).flat_map(|n| [(n, false), (n, true)]) {
                 let job = JobState { mode, conflicts, conflicts_max: 1, has_written };
                 for (outcome, steps) in expected_steps(job) {
-                    for (group, expected) in [Single, Queued, Combined].into_iter().zip(steps) {
-                        let step = format!("{:?}", next_step(&outcome, job, group));
+                    for (bundle, expected) in [Single, Queued, Combined].into_iter().zip(steps) {
+                        let step = format!("{:?}", next_step(&outcome, job, bundle));
                         assert!(
                             step.starts_with(expected),
-                            "{outcome:?}, {job:?}, {group:?}: {step}"
+                            "{outcome:?}, {job:?}, {bundle:?}: {step}"
                         );
                     }
                 }

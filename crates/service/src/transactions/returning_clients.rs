@@ -1,12 +1,12 @@
 //! Lets clients that write to a busy key in a loop share one commit.
 //!
 //! Such a client sends its next command as soon as it has a reply. That is just too late for the next
-//! group, so the clients fall into two halves, and each command waits for two commits. After a slow
-//! commit, a group therefore replies first, and keeps its locks until three quarters as many jobs have
+//! bundle, so the clients fall into two halves, and each command waits for two commits. After a slow
+//! commit, a bundle therefore replies first, and keeps its locks until three quarters as many jobs have
 //! joined the lock queue as it has replied to.
 //!
 //! Waiting is useless if the clients do other work between their commands. It lasts at most as long
-//! as the commit did, and after a wait that reaches this limit, no group waits for many commits.
+//! as the commit did, and after a wait that reaches this limit, no bundle waits for many commits.
 
 use std::{
     sync::{
@@ -26,7 +26,7 @@ const QUARTERS_PER_ARRIVAL: usize = 4;
 /// Three quarters of the jobs that get a reply are expected to return.
 const QUARTERS_PER_REPLY: usize = 3;
 
-/// All groups share the count, because a client's next command may be for another key.
+/// All bundles share the count, because a client's next command may be for another key.
 #[derive(Default)]
 pub(super) struct ReturningClients {
     /// The number of jobs that are still expected, in quarters.
@@ -62,7 +62,7 @@ impl ReturningClients {
         let all_returned = self.all_returned.notified();
         self.expected.fetch_add(jobs * QUARTERS_PER_REPLY, Relaxed);
 
-        // The other half of the hold is for running the next groups.
+        // The other half of the hold is for running the next bundles.
         let limit = hold_time(commit_time) / 2;
         Some(async move {
             if timeout(limit, all_returned).await.is_err() {
@@ -91,18 +91,18 @@ mod tests {
     const SLOW: Duration = Duration::from_millis(SLOW_COMMIT_MS_MIN);
 
     #[tokio::test]
-    async fn groups_wait_until_three_quarters_of_their_clients_have_returned() {
-        for (groups, arrivals) in [(&[2][..], 2), (&[4], 3), (&[40], 30), (&[3, 3, 2], 6)] {
+    async fn bundles_wait_until_three_quarters_of_their_clients_have_returned() {
+        for (bundles, arrivals) in [(&[2][..], 2), (&[4], 3), (&[40], 30), (&[3, 3, 2], 6)] {
             let clients = ReturningClients::default();
             // An arrival before the replies does not count.
             clients.record_arrival();
             let wait = |jobs: &usize| Box::pin(clients.expect(*jobs, SLOW).unwrap());
-            let mut waits = Vec::from_iter(groups.iter().map(wait));
+            let mut waits = Vec::from_iter(bundles.iter().map(wait));
             for _ in 0..arrivals {
-                assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_none()), "{groups:?}");
+                assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_none()), "{bundles:?}");
                 clients.record_arrival();
             }
-            assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_some()), "{groups:?}");
+            assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_some()), "{bundles:?}");
             assert_eq!(*clients.paused_until(), None);
         }
     }

@@ -128,7 +128,7 @@ async fn read_of_a_pending_write_waits_for_its_commit() {
         store.take().inspect(|store| overwrite(store, "a"));
         append(view, "a")
     };
-    // The first transaction holds the lock, so the other three run as the next group.
+    // The first transaction holds the lock, so the other three run as the next bundle.
     let (_, before, written, after) = tokio::join!(
         fixture.append("a"),
         fixture.run("a", false, read),
@@ -167,7 +167,7 @@ async fn listing_of_a_pending_write_waits_for_its_commit() {
         let mut keys = 0;
         view.list(&RangeQuery::of(KeyRange::all()), |_, _| keys += 1).map(|_| keys)
     };
-    // The first transaction holds the lock, so the other two run in the same groups.
+    // The first transaction holds the lock, so the other two run in the same bundles.
     let (_, _, listed) =
         tokio::join!(fixture.append("a"), fixture.run("a", true, write_b), async {
             (fixture.run("a", true, list).await, fixture.service.applied_revision())

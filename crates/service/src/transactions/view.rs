@@ -51,11 +51,11 @@ pub(super) struct KeyUsage {
     pub(super) receipt: Option<(ForwardId, Receipt)>,
     /// The bulk deletes to log if the job commits.
     pub(super) audits: Vec<DeletionAudit>,
-    /// Whether the job may have seen the pending writes of an earlier job in its group.
+    /// Whether the job may have seen the pending writes of an earlier job in its bundle.
     may_see_others: bool,
 }
 
-/// The changes that the jobs of a group have made to their view.
+/// The changes that the jobs of a bundle have made to their view.
 pub(super) struct PendingCommit {
     /// `None` if there is nothing to commit or validate.
     pub(super) batch: Option<WriteBatch>,
@@ -64,7 +64,7 @@ pub(super) struct PendingCommit {
     pub(super) has_read_parts: bool,
     pub(super) may_be_stale: bool,
     pub(super) needs_own_commit: bool,
-    /// The pages that are worth passing on to the next group.
+    /// The pages that are worth passing on to the next bundle.
     pub(super) pages: CheckedPages,
 }
 

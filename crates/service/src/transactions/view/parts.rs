@@ -276,7 +276,7 @@ impl TransactionView {
 
     /// Counts an access to a part. Fails if the job must move to a thread or has run out of time.
     pub(crate) fn check_time(&mut self) -> Result<(), ViewError> {
-        // A job that uses parts must wait for the validation of its group.
+        // A job that uses parts must wait for the validation of its bundle.
         self.usage.may_see_others = true;
 
         self.parts.accesses = self.parts.accesses.wrapping_add(1);

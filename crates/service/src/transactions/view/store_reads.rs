@@ -112,7 +112,7 @@ impl TransactionView {
 
     /// Prepares for reads of undeclared keys. `has_read` says whether a linearizable read has
     /// finished since the transactions arrived. A cluster node's own data is then recent enough, so
-    /// a group waits for only one read barrier.
+    /// a bundle waits for only one read barrier.
     pub(in crate::transactions) fn allow_undeclared_reads(&mut self, has_read: bool) {
         self.reads_locally = self.resources.store.capabilities().store_wide_order;
         if self.reads_locally && has_read {

@@ -15,7 +15,7 @@ use crate::{
 
 impl TransactionView {
     /// If a job only read one stored entry, removes that read from the commit and returns `true`.
-    /// Such a read is already linearizable, so the job does not have to wait for its group.
+    /// Such a read is already linearizable, so the job does not have to wait for its bundle.
     pub(in crate::transactions) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
         let [key] = &*usage.keys else { return false };
         if usage.writes > 0 || usage.may_see_others || self.may_be_stale || !self.torn.is_empty() {

@@ -1,4 +1,4 @@
-//! A group of jobs that hold their locks. It makes attempts, and takes the step that
+//! A bundle of jobs that hold their locks. It makes attempts, and takes the step that
 //! [`next_step`] chooses for each job, until no job is left.
 
 use std::{
@@ -13,11 +13,11 @@ use kvstore_types::{CommitHold, Key};
 use tokio::runtime::Handle;
 
 use super::{
-    grouping::{group_released, split_by_keys},
+    bundling::{bundle_released, split_by_keys},
     job::{JobEnd, TransactionJob},
     key_locks::LockRequest,
     leader_locks::LeaderLocks,
-    next_step::{AttemptOutcome, GroupKind, JobMode, NextStep, next_step},
+    next_step::{AttemptOutcome, BundleKind, JobMode, NextStep, next_step},
     view::TransactionView,
 };
 use crate::{
@@ -26,10 +26,10 @@ use crate::{
     limits::{OVERDUE_CHECK_MS, RETRY_DELAY_MS_MAX},
 };
 
-/// Dropping a group, even during a panic, releases its locks and starts the waiting groups.
-pub(super) struct TransactionGroup {
+/// Dropping a bundle, even during a panic, releases its locks and starts the waiting bundles.
+pub(super) struct TransactionBundle {
     pub(super) service: Arc<Service>,
-    pub(super) kind: GroupKind,
+    pub(super) kind: BundleKind,
     /// The locked keys.
     pub(super) keys: Vec<Key>,
     /// The jobs of the current attempt.
@@ -43,7 +43,7 @@ pub(super) struct TransactionGroup {
     in_turn: VecDeque<TransactionJob>,
 }
 
-/// The state that a group on busy keys passes on to the groups that it releases.
+/// The state that a bundle on busy keys passes on to the bundles that it releases.
 #[derive(Default, Clone)]
 pub(super) struct Handover {
     pub(super) hold: Option<CommitHold>,
@@ -61,11 +61,11 @@ pub(super) enum ReadSource {
     Snapshot,
 }
 
-impl TransactionGroup {
-    pub(super) fn new(service: &Arc<Service>, jobs: Vec<TransactionJob>, kind: GroupKind) -> Self {
+impl TransactionBundle {
+    pub(super) fn new(service: &Arc<Service>, jobs: Vec<TransactionJob>, kind: BundleKind) -> Self {
         let mut keys = Vec::with_capacity(jobs.len());
         keys.extend(jobs.iter().flat_map(LockRequest::keys).cloned());
-        let kind = if jobs.len() == 1 { GroupKind::Single } else { kind };
+        let kind = if jobs.len() == 1 { BundleKind::Single } else { kind };
 
         Self {
             service: Arc::clone(service),
@@ -79,21 +79,21 @@ impl TransactionGroup {
         }
     }
 
-    /// Each group is a separate task, so a client that disconnects does not stop the other jobs.
+    /// Each bundle is a separate task, so a client that disconnects does not stop the other jobs.
     pub(super) fn spawn(self) {
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(self.run());
         }
     }
 
-    /// Returns whether the store postpones its next commit until this group has submitted its batch.
+    /// Returns whether the store postpones its next commit until this bundle has submitted its batch.
     pub(super) fn holds_back_next_commit(&self) -> bool {
         self.handover.as_ref().is_some_and(|handover| handover.hold.is_some())
     }
 
     async fn run(mut self) {
         if let Some(owner) = self.jobs.first_mut().and_then(|job| job.lock_owner.take()) {
-            // The job only wants the locks. They are released when its owner drops the group.
+            // The job only wants the locks. They are released when its owner drops the bundle.
             let _ = owner.send(Box::new(self));
             return;
         }
@@ -101,14 +101,14 @@ impl TransactionGroup {
         let mut conflicts = 0;
         let mut leader_locks = None;
         while !self.jobs.is_empty() {
-            if self.jobs.len() == 1 && self.kind == GroupKind::Queued {
-                self.kind = GroupKind::Single;
+            if self.jobs.len() == 1 && self.kind == BundleKind::Queued {
+                self.kind = BundleKind::Single;
             }
             if self.needs_leader_locks() {
                 Box::pin(self.lock_on_leader(&mut leader_locks)).await;
             }
 
-            let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::GroupFailed);
+            let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::BundleFailed);
             if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
                 drop(leader_locks);
                 return self.finish().await;
@@ -153,7 +153,7 @@ impl TransactionGroup {
             && self.service.is_follower()
     }
 
-    /// Makes sure that the leader has locked the keys of the previous attempt for this group.
+    /// Makes sure that the leader has locked the keys of the previous attempt for this bundle.
     async fn lock_on_leader(&mut self, locks: &mut Option<Box<LeaderLocks>>) {
         let used = self.jobs.iter().flat_map(|job| job.keys().chain(&job.usage.keys));
         let keys = used.cloned().collect();
@@ -199,15 +199,15 @@ impl TransactionGroup {
         }
     }
 
-    /// Starts new groups for these jobs, which take over their locks.
+    /// Starts new bundles for these jobs, which take over their locks.
     fn split_off(&mut self, jobs: Vec<TransactionJob>) {
         let moved: HashSet<&Key> = jobs.iter().flat_map(LockRequest::keys).collect();
         self.keys.retain(|key| !moved.contains(key));
 
         for jobs in split_by_keys(jobs) {
-            let mut group = Self::new(&self.service, jobs, GroupKind::Queued);
-            group.handover.clone_from(&self.handover);
-            group.spawn();
+            let mut bundle = Self::new(&self.service, jobs, BundleKind::Queued);
+            bundle.handover.clone_from(&self.handover);
+            bundle.spawn();
         }
     }
 
@@ -227,7 +227,7 @@ impl TransactionGroup {
     }
 }
 
-impl Drop for TransactionGroup {
+impl Drop for TransactionBundle {
     fn drop(&mut self) {
         self.unlock();
     }
@@ -235,17 +235,17 @@ impl Drop for TransactionGroup {
 
 /// Starts jobs that have left the lock queue.
 fn start_released(service: &Arc<Service>, ready: Vec<Vec<TransactionJob>>, handover: &Handover) {
-    // Pages of a remote store are read on a thread, which a combined group cannot use.
+    // Pages of a remote store are read on a thread, which a combined bundle cannot use.
     let may_combine = handover.pages.is_none();
 
-    for (kind, jobs) in ready.into_iter().flat_map(|jobs| group_released(jobs, may_combine)) {
+    for (kind, jobs) in ready.into_iter().flat_map(|jobs| bundle_released(jobs, may_combine)) {
         // The store must not wait for a job that may be slow.
         let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);
         let hold = if is_short { handover.hold.clone() } else { None };
 
-        let mut group = TransactionGroup::new(service, jobs, kind);
-        group.handover = Some(Handover { hold, pages: handover.pages.clone() });
-        group.spawn();
+        let mut bundle = TransactionBundle::new(service, jobs, kind);
+        bundle.handover = Some(Handover { hold, pages: handover.pages.clone() });
+        bundle.spawn();
     }
 }
 
@@ -259,7 +259,7 @@ pub(super) fn watch_lock_queue(service: &Arc<Service>) {
 /// Runs until the lock queue is empty. During a shutdown, every waiting job is overdue.
 async fn end_overdue_jobs(service: Arc<Service>) {
     let locks = &service.transactions.locks;
-    let mut overdue = TransactionGroup::new(&service, Vec::new(), GroupKind::Queued);
+    let mut overdue = TransactionBundle::new(&service, Vec::new(), BundleKind::Queued);
 
     loop {
         tokio::time::sleep(Duration::from_millis(OVERDUE_CHECK_MS)).await;

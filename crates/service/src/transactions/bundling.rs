@@ -1,7 +1,7 @@
-//! Decides which jobs run as one group.
+//! Decides which jobs run as one bundle.
 //!
 //! Reading, committing and waiting for the store cost much more than a typical transaction itself.
-//! Short jobs that are ready at the same time therefore form one group, even if they share no keys.
+//! Short jobs that are ready at the same time therefore form one bundle, even if they share no keys.
 
 use std::collections::BTreeMap;
 
@@ -12,46 +12,46 @@ use kvstore_types::WriteBatch;
 use super::{
     job::TransactionJob,
     key_locks::LockRequest,
-    next_step::{GroupKind, JobMode},
+    next_step::{BundleKind, JobMode},
 };
 use crate::limits::COMBINED_STEPS_MAX;
 
-/// Forms the groups of jobs that have left the lock queue together. Only jobs that are expected to
-/// be short share a group with jobs for other keys, and only if `may_combine` is set.
-pub(super) fn group_released(
+/// Forms the bundles of jobs that have left the lock queue together. Only jobs that are expected to
+/// be short share a bundle with jobs for other keys, and only if `may_combine` is set.
+pub(super) fn bundle_released(
     jobs: Vec<TransactionJob>,
     may_combine: bool,
-) -> Vec<(GroupKind, Vec<TransactionJob>)> {
-    let mut groups = Vec::new();
-    let mut combined: Vec<(GroupKind, Vec<TransactionJob>)> = Vec::new();
-    // The total cost of the last group in `combined`.
+) -> Vec<(BundleKind, Vec<TransactionJob>)> {
+    let mut bundles = Vec::new();
+    let mut combined: Vec<(BundleKind, Vec<TransactionJob>)> = Vec::new();
+    // The total cost of the last bundle in `combined`.
     let mut combined_steps = 0;
 
     for jobs in split_by_keys(jobs) {
         let steps: usize = jobs.iter().map(steps_of).sum();
         let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);
         if !may_combine || !is_short || steps > COMBINED_STEPS_MAX {
-            groups.push((GroupKind::Queued, jobs));
+            bundles.push((BundleKind::Queued, jobs));
             continue;
         }
 
         if combined_steps + steps <= COMBINED_STEPS_MAX
             && let Some((kind, earlier_jobs)) = combined.last_mut()
         {
-            *kind = GroupKind::Combined;
+            *kind = BundleKind::Combined;
             earlier_jobs.extend(jobs);
             combined_steps += steps;
         } else {
-            combined.push((GroupKind::Queued, jobs));
+            combined.push((BundleKind::Queued, jobs));
             combined_steps = steps;
         }
     }
 
-    groups.append(&mut combined);
-    groups
+    bundles.append(&mut combined);
+    bundles
 }
 
-/// Removes the next combined group from jobs that have arrived together and share no keys.
+/// Removes the next combined bundle from jobs that have arrived together and share no keys.
 pub(super) fn take_combined(jobs: &mut Vec<TransactionJob>) -> Vec<TransactionJob> {
     let mut steps = 0;
     let mut count = 0;
@@ -67,7 +67,7 @@ pub(super) fn take_combined(jobs: &mut Vec<TransactionJob>) -> Vec<TransactionJo
     jobs.split_off(jobs.len().saturating_sub(count.max(1)))
 }
 
-/// Returns whether the batch of a combined group has a larger size class than one of its jobs. That
+/// Returns whether the batch of a combined bundle has a larger size class than one of its jobs. That
 /// job would then wait behind bulk writes only because of an unrelated command.
 pub(super) fn delays_smaller_job(batch: &WriteBatch, jobs: &[TransactionJob]) -> bool {
     let shared_size = WriteSize::of_cost(WriteSize::cost(batch, batch.weight()) / jobs.len());
