@@ -7,13 +7,16 @@ fn main() {
     if env::var_os("KVSTORE_COMMIT").is_some_and(|commit| !commit.is_empty()) {
         return;
     }
+
     // An unpacked source archive may be inside an unrelated repository.
     if !Path::new("../../.git").exists() {
         return;
     }
+
     if let Some(commit) = git(&["rev-parse", "--short=8", "HEAD"]) {
         println!("cargo::rustc-env=KVSTORE_COMMIT={commit}");
     }
+
     for name in ["HEAD", "logs/HEAD"] {
         // A missing file would make Cargo run this script for every build.
         let path = git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).exists());

@@ -181,6 +181,7 @@ impl From<OpenError> for FatalError {
             OpenError::Database(_) => Exit::Error,
             OpenError::DiskFull(_) | OpenError::Other(_) => Exit::DataDir,
         };
+
         let mut text = error.to_string();
         if matches!(error, OpenError::Unusable { .. }) && text.contains("Read-only file system") {
             text.push_str(
@@ -188,6 +189,7 @@ impl From<OpenError> for FatalError {
                  and add it to ReadWritePaths= (see kvstore.env)",
             );
         }
+
         Self::new(exit, text)
     }
 }
@@ -239,12 +241,14 @@ pub(crate) fn report_usage(error: &clap::Error) -> Exit {
     // untrusted data.
     let text = error.to_string();
     let escaped = escape_for_terminal(&text);
+
     // Ignore a write error, because there is nowhere to report it.
     let _ = if escaped == text && !systemd::logs_to_journal() {
         error.print()
     } else {
         write!(std::io::stderr(), "{}", systemd::as_error(&escaped))
     };
+
     if error.use_stderr() { Exit::Error } else { Exit::Ok }
 }
 
@@ -268,6 +272,7 @@ pub(crate) fn report_json(error: &anyhow::Error) -> Exit {
     if is_closed_pipe(error) {
         return Exit::Ok;
     }
+
     let exit = exit_code(error);
     let document = serde_json::to_string(&ErrorDocument::new(error, exit))
         .map(|document| escape_json(&document));

@@ -70,6 +70,7 @@ impl Interruption {
         let name = signal_name(signal).unwrap_or("a signal");
         let message = format!("{} was interrupted by {name}; {}", self.subject, self.advice);
         let error = FatalError::new(Exit::Interrupted, message).into();
+
         let (sender, reported) = mpsc::channel();
         let _ = thread::Builder::new().spawn(move || sender.send(report(&error)));
         let _ = reported.recv_timeout(REPORT_TIMEOUT);

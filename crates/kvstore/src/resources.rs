@@ -21,6 +21,7 @@ pub(crate) fn raise_open_file_limit() {
     if limit.current == limit.maximum {
         return;
     }
+
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
         tracing::warn!(%error, "failed to raise the open file limit");

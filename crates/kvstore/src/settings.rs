@@ -168,6 +168,7 @@ fn parse_mib(text: &str) -> Result<u64, String> {
         Some(number) => (number, 1_024),
         None => (text.strip_suffix(['M', 'm']).unwrap_or(text), 1),
     };
+
     let mib = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
     mib.ok_or_else(|| "expected an integer number of MiB, optionally with the suffix M or G".into())
 }

@@ -83,6 +83,7 @@ pub(crate) struct ServerArgs {
 impl ServerArgs {
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         self.check_shell_syntax()?;
+
         let local = self.local_server().map(|server| &server.settings);
         let local_tls = local.filter(|settings| settings.scheme() == "https");
         // The server's files may be readable only by the server's user.
@@ -120,6 +121,7 @@ impl ServerArgs {
     fn local_token(&self) -> Option<String> {
         let local = &self.local_server()?.settings;
         let Some(path) = &local.token_file else { return local.token.clone() };
+
         // Reading a pipe would block, or consume the command's input.
         if path.exists() && !path.is_file() {
             return None;
@@ -138,13 +140,16 @@ impl ServerArgs {
         if let Some(syntax) = ShellSyntax::find(&self.url) {
             bail!("the server's URL (--url, KVSTORE_URL) {syntax}; {}", syntax.advice());
         }
+
         let token = self.token.as_deref().unwrap_or_default();
         if let Some(character) = settings::invisible_character(token) {
             bail!("the token (--token, KVSTORE_TOKEN) contains {character}; remove it");
         }
+
         if let Some(warning) = settings::secret_warning("the token", token) {
             writeln!(io::stderr(), "warning: {warning}")?;
         }
+
         Ok(())
     }
 

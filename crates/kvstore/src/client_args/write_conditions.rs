@@ -55,6 +55,7 @@ fn parse_match(text: &str) -> Result<Condition, String> {
     if text == "*" {
         return Ok(Condition::Present);
     }
+
     let number = text
         .trim_matches('"')
         .parse()

@@ -49,19 +49,23 @@ fn commands_page_is_up_to_date() {
         "{COMMANDS_INTRODUCTION}## Exit codes\n\n{}",
         table(["Code", "Meaning"], exit_codes())
     );
+
     page += "## Connection options\n\nAll commands that connect to a server accept these \
         options.\n\n";
     page += &options_table(arguments_of::<ServerArgs>().iter());
     page += &format!("### Retries\n\n{RETRIES}");
+
     for command in built(Cli::command()).get_subcommands() {
         page += &command_section(command, "##");
     }
+
     assert_page("commands.md", &page);
 }
 
 #[test]
 fn settings_page_is_up_to_date() {
     let settings = arguments_of::<ServerSettings>();
+
     let mut headings = Vec::new();
     for heading in settings
         .iter()
@@ -71,6 +75,7 @@ fn settings_page_is_up_to_date() {
             headings.push(heading);
         }
     }
+
     let mut page = SETTINGS_INTRODUCTION.to_owned();
     for heading in headings {
         let rows = settings
@@ -82,6 +87,7 @@ fn settings_page_is_up_to_date() {
             table(["Flag", "Variable", "Name in file", "Default", "Description"], rows)
         );
     }
+
     assert_page("settings.md", &page);
 }
 
@@ -108,10 +114,12 @@ fn command_section(command: &Command, heading_level: &str) -> String {
         .expect("every command has a description")
         .to_string();
     let mut section = format!("{heading_level} {name}\n\n{}\n\n", as_sentences(&about));
+
     let mut notes = Vec::new();
     if command.get_visible_aliases().next().is_some() {
         notes.push(format!("Aliases: {}.", code_list(command.get_visible_aliases())));
     }
+
     let mut options: Vec<_> = visible_arguments(command).collect();
     for (shared, link) in [
         (arguments_of::<ServerArgs>(), "[connection options](#connection-options)"),
@@ -125,11 +133,13 @@ fn command_section(command: &Command, heading_level: &str) -> String {
             notes.push(format!("Accepts the {link}."));
         }
     }
+
     let after_help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     if let Some(list) = after_help.lines().find_map(|line| line.strip_prefix("Exit codes: ")) {
         let codes: Vec<_> = list.split("; ").filter_map(|item| item.split(' ').next()).collect();
         notes.push(format!("[Exit codes](#exit-codes): {}.", codes.join(", ")));
     }
+
     if !notes.is_empty() {
         section += &format!("{}\n\n", notes.join(" "));
     }
@@ -168,17 +178,20 @@ fn description_and_default(
     help: Option<&clap::builder::StyledStr>,
 ) -> (String, String) {
     let mut help = help.expect("every argument has a help text").to_string();
+
     let mut default = String::new();
     let mut values = Vec::new();
     if argument.get_action().takes_values() {
         default = code_list(argument.get_default_values().iter().map(|value| value.display()));
         values = argument.get_possible_values();
     }
+
     if let Some((before, rest)) = help.split_once(" [default: ") {
         let (stated, after) = rest.split_once(']').unwrap();
         default = stated.to_owned();
         help = format!("{before}{after}");
     }
+
     let mut description = as_sentences(&help);
     if !values.is_empty() {
         description +=
@@ -206,6 +219,7 @@ fn exit_codes() -> Vec<[String; 2]> {
         syn::Item::Enum(item) if item.ident == name => Some(item.variants),
         _ => None,
     });
+
     let rows = variants.flatten().filter_map(|variant| {
         let (_, syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(code), .. })) =
             variant.discriminant?
@@ -217,6 +231,7 @@ fn exit_codes() -> Vec<[String; 2]> {
         });
         Some([code.to_string(), lines.collect()])
     });
+
     let rows: Vec<_> = rows.collect();
     assert!(!rows.is_empty(), "the enum {name} was not found");
     rows

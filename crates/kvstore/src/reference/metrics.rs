@@ -113,6 +113,7 @@ fn collect_metrics() -> BTreeMap<String, DocumentedMetric> {
     for file in parse_sources(&["counter!", "gauge!", "histogram!", "\"kvstore_"]) {
         collector.visit_file(&file);
     }
+
     let mut metrics = BTreeMap::<String, DocumentedMetric>::new();
     for call in collector.calls {
         let name = match &call.arguments[0] {
@@ -131,6 +132,7 @@ fn collect_metrics() -> BTreeMap<String, DocumentedMetric> {
             );
             continue;
         };
+
         let metric = metrics.entry(name).or_default();
         let mut literals = call.arguments[1..].iter().filter_map(string_literal);
         if call.is_description {
@@ -156,6 +158,7 @@ fn section_of(name: &str) -> &'static str {
 #[test]
 fn metrics_page_is_up_to_date() {
     let metrics = collect_metrics();
+
     let mut page = INTRODUCTION.to_owned();
     for (title, _) in SECTIONS {
         let rows =
@@ -174,5 +177,6 @@ fn metrics_page_is_up_to_date() {
         page +=
             &format!("## {title}\n\n{}", table(["Metric", "Type", "Labels", "Description"], rows));
     }
+
     assert_page("metrics.md", &page);
 }

@@ -25,6 +25,7 @@ fn assert_page(name: &str, content: &str) {
     if std::env::var_os("UPDATE_REFERENCE").is_some() {
         fs::write(&path, &page).unwrap();
     }
+
     assert!(
         fs::read_to_string(&path).unwrap() == page,
         "docs/reference/{name} is out of date. Run `make reference`."
@@ -58,6 +59,7 @@ fn parse_sources(needles: &[&str]) -> Vec<syn::File> {
         |directory: &Path| fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut pending: Vec<_> =
         children(&repository_root().join("crates")).map(|path| path.join("src")).collect();
+
     let mut files = Vec::new();
     while let Some(path) = pending.pop() {
         if path.is_dir() {

@@ -50,11 +50,13 @@ pub(crate) fn serve(settings: ServerSettings, unknown: &[String]) -> anyhow::Res
     for warning in settings.warnings().into_iter().chain(settings.memory_warning()) {
         tracing::warn!("{warning}");
     }
+
     resources::raise_open_file_limit();
     resources::keep_files_private();
     allocator::start_purging(settings.memory_mb << 20)
         .context("failed to start the server threads")?;
     let metrics = telemetry::start_metrics()?;
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("kvstore")
         // A script can use almost 2 MiB of stack, which is the default size.
@@ -62,6 +64,7 @@ pub(crate) fn serve(settings: ServerSettings, unknown: &[String]) -> anyhow::Res
         .enable_all()
         .build()
         .context("failed to start the server threads")?;
+
     let exit = runtime.block_on(run(settings, metrics));
     // Use a timeout so that a read that hangs on a failed disk cannot prevent the process from
     // exiting.
@@ -74,9 +77,11 @@ async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow:
     settings.mutant.clone().into_iter().for_each(kvstore_storage::mutant::mutate);
     let signals = ShutdownSignals::register().context("failed to register signal handlers")?;
     let hangup = SighupHandler::register().context("failed to register signal handlers")?;
+
     let shutdown = CancellationToken::new();
     tokio::spawn(signals.watch(hangup, shutdown.clone()));
     tokio::spawn(telemetry::upkeep(metrics.clone()));
+
     loop {
         match serve_store(&settings, &metrics, &shutdown).await? {
             ServeOutcome::Exit(exit) => return Ok(exit),
@@ -86,6 +91,7 @@ async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow:
                 settings.redis_listen = redis_address.map(RedisListen::Address);
             }
         }
+
         // The token file may have changed since startup.
         if let Some(token) =
             settings.token_file.as_deref().and_then(|path| settings::read_token(path).ok())
@@ -117,6 +123,7 @@ async fn serve_store(
         .transpose()?;
     // Load the certificate first, because opening the store can take minutes.
     let configured_tls = ServerTls::from_settings(settings)?;
+
     let archive = archive::from_settings(settings)?;
     let plan = MemoryPlan::from_mb(settings.memory_mb);
     let budget = Budget::new(plan.in_flight);
@@ -300,6 +307,7 @@ async fn stop_after_signal(
     if let Some(cluster) = store.cluster() {
         cluster.resign().await;
     }
+
     if is_probed {
         let grace_period = drain / 2;
         tracing::info!(
@@ -312,6 +320,7 @@ async fn stop_after_signal(
         // Idle connections are closed by the drain.
         let _ = tokio::time::timeout(drain / 10, redis.clients_gone()).await;
     }
+
     stop.cancel();
 }
 
@@ -400,6 +409,7 @@ fn announce(
         ),
     };
     let archive = settings.archive_location().ok().flatten();
+
     let banner = banner::Banner {
         scheme: settings.scheme(),
         address,
@@ -410,10 +420,12 @@ fn announce(
         needs_token: settings.token.is_some(),
         self_signed_cert: tls.and_then(ServerTls::self_signed_path),
     };
+
     if !systemd::logs_to_journal() {
         // Keep serving even if stderr is closed.
         let _ = std::io::stderr().write_all(banner.text().as_bytes());
     }
+
     tracing::info!(%address, data, "serving");
     if let Err(error) = systemd::notify_ready() {
         tracing::warn!(%error, "failed to notify the service manager that the server is ready");

@@ -36,6 +36,7 @@ fn open(location: &ArchiveLocation) -> Result<ArchiveHandle, FatalError> {
         .and_then(|dir| std::path::absolute(dir).ok())
         .map(|dir| ArchiveLocation::from(&*dir));
     let location = absolute.as_ref().unwrap_or(location);
+
     let objects = kvstore_objects::open(location, &aws_settings())
         .map_err(|error| FatalError::new(Exit::Error, error.to_string()))?;
     let archive = ArchiveHandle::new(objects, &location.to_string());
@@ -112,9 +113,11 @@ pub(crate) async fn start(
     else {
         return Ok(None);
     };
+
     if archive.is_new_to(&*source) {
         check_location(settings)?;
     }
+
     let options = ArchiverOptions {
         every: settings.archive_interval(),
         keep: settings.archive_retention(),

@@ -45,6 +45,7 @@ impl Banner<'_> {
         let _ = writeln!(text, "  browse   {root}/kv-store/admin/");
         let _ = writeln!(text, "  docs     {root}/   schema {root}/kv-store/schema/");
         let _ = writeln!(text, "  health   {root}/kv-store/v1/health/   metrics {root}/metrics");
+
         let _ = writeln!(text, "  data     {} (memory budget {} MiB)", self.data, self.memory_mb);
         if let Some(location) = self.archive {
             let _ = writeln!(text, "  archive  {location}");

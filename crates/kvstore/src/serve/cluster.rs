@@ -18,6 +18,7 @@ pub(crate) fn membership(
     bootstrap_blocker: Option<String>,
 ) -> anyhow::Result<Option<MembershipSettings>> {
     let Some(nodes) = settings.cluster_node_urls()? else { return Ok(None) };
+
     let clients =
         Arc::new(PeerClients { options: settings.client_options(), by_url: Mutex::default() });
     let connect: PeerConnector = Arc::new(move |url| {
@@ -34,6 +35,7 @@ pub(crate) fn membership(
              an existing cluster should rotate it"
         );
     }
+
     let bootstrap_blocker = weak_secret.or(bootstrap_blocker);
     Ok(Some(MembershipSettings {
         nodes,
@@ -72,6 +74,7 @@ impl PeerClients {
     async fn connect(&self, url: &str) -> io::Result<BoxStream> {
         let cached = self.by_url.lock().get(url).cloned();
         let client = cached.map_or_else(|| self.client(url), Ok)?;
+
         let connected = match client.link().await {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => self.connect_tls(url).await,
             connected => connected.map(|stream| (client, stream)),

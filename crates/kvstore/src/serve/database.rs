@@ -28,6 +28,7 @@ pub(crate) async fn open(
         Duration::from_secs(settings.changes_kept_hours * 3_600),
     );
     let store = open_postgres(config).await.map_err(|error| open_error(settings, &error))?;
+
     let cache = CacheConfig {
         budget: budget.clone(),
         ..settings.cache().unwrap_or_else(CacheConfig::none)
@@ -105,6 +106,7 @@ fn open_error(settings: &ServerSettings, error: &OpenError) -> FatalError {
              POSTGRES_SSLROOTCERT"
         }
     };
+
     // The message may end with an SQL statement.
     let message = error.to_string();
     let error = message.trim_end_matches(';');

@@ -24,6 +24,7 @@ const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 pub(crate) fn write(text: &[u8]) {
     static IS_STUCK: AtomicBool = AtomicBool::new(false);
     let mut stderr = io::stderr().lock();
+
     // A writable pipe accepts at least `PIPE_BUF` bytes without blocking.
     let is_written = text.chunks(PIPE_BUF).all(|chunk| {
         let wait = if IS_STUCK.load(Ordering::Relaxed) { NO_WAIT } else { WAIT_MAX };

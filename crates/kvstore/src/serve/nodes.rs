@@ -15,11 +15,13 @@ pub(crate) fn spawn_probes(clients: Vec<Client>) -> OtherNodes {
     if clients.is_empty() {
         return OtherNodes::default();
     }
+
     tracing::info!(
         others = clients.len(),
         "REPLICA_NODES is only used for health checks, because PostgreSQL, not kvstore, \
          replicates the data"
     );
+
     let nodes =
         OtherNodes::new(clients.iter().map(|client| format!("{}/kv-store/v1", client.url())));
     for (node_index, client) in clients.into_iter().enumerate() {
@@ -32,6 +34,7 @@ pub(crate) fn spawn_probes(clients: Vec<Client>) -> OtherNodes {
 async fn probe_loop(nodes: OtherNodes, node_index: usize, client: Client) {
     let mut ticks = interval(Duration::from_millis(OTHER_NODE_PROBE_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         ticks.tick().await;
         let (state, reason) = probe(&client).await;
@@ -49,6 +52,7 @@ async fn probe_loop(nodes: OtherNodes, node_index: usize, client: Client) {
 async fn probe(client: &Client) -> (NodeProbeState, String) {
     let result =
         timeout(Duration::from_millis(OTHER_NODE_PROBE_TIMEOUT_MS), client.readiness()).await;
+
     match result {
         Ok(Ok(readiness)) => match StoreState::from_name(&readiness.state) {
             Some(state) if !readiness.ready && NodeProbeState::Reported(state).can_serve() => (

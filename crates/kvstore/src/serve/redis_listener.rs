@@ -39,6 +39,7 @@ pub(crate) fn serve(
         .clone()
         .map(|config| ListenerTls { config, handshake_timeout: http.header_timeout });
     let options = ListenerOptions { connections: http.connections.clone(), drain: http.drain, tls };
+
     server.spawn_cluster_tasks(stop.clone());
     let serving =
         listener.map(|listener| server.listen(listener, options, release.clone(), stop.clone()));

@@ -29,6 +29,7 @@ impl ReloadWatcher {
         let content = fingerprint(&files);
         let mut ticks = interval(Duration::from_millis(RELOAD_POLL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         Ok(Self {
             files,
             hangup: signal(SignalKind::hangup())?,
@@ -46,6 +47,7 @@ impl ReloadWatcher {
                 _ = self.hangup.recv() => true,
                 _ = self.ticks.tick() => false,
             };
+
             let content = fingerprint(&self.files);
             let is_stable = std::mem::replace(&mut self.hash_at_last_poll, content) == content;
             if is_signaled || (is_stable && content != self.hash_at_last_reload) {

@@ -48,6 +48,7 @@ impl ShutdownSignals {
         };
         tracing::info!(signal = name, "shutting down; send a second signal to exit immediately");
         shutdown.cancel();
+
         let first = Instant::now();
         let name = loop {
             let name = self.next().await;
@@ -55,6 +56,7 @@ impl ShutdownSignals {
                 break name;
             }
         };
+
         log_writer::write(
             format!("received a second signal ({name}); exiting immediately\n").as_bytes(),
         );

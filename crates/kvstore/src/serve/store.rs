@@ -53,6 +53,7 @@ async fn open_data_dir(
         time_limits: settings.time_limits(),
         ..EmbeddedConfig::new(&settings.data_dir)
     };
+
     let clock = Arc::new(SystemClock::default());
     let election_timeout = Duration::from_millis(settings.election_timeout_ms);
     let opened = tokio::task::spawn_blocking(move || match membership {
@@ -92,6 +93,7 @@ pub(super) async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
         while Arc::strong_count(&store) > 1 {
             pause().await;
         }
+
         // Dropping the store joins its threads. The threads of a cluster node exit slightly later,
         // so poll the lock.
         let _ = tokio::task::spawn_blocking(|| drop(store)).await;
@@ -102,6 +104,7 @@ pub(super) async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
             pause().await;
         }
     };
+
     // If the store is still in use after the timeout, reopening it fails with an error that
     // explains why.
     let _ = tokio::time::timeout(RELEASE_TIMEOUT, released).await;

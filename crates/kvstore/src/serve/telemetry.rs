@@ -36,6 +36,7 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
              pairs"
         )
     })?;
+
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogEventWriterFactory);
     if std::io::stderr().is_terminal() {
         logs.with_target(false).try_init().map_err(anyhow::Error::from_boxed)
@@ -73,6 +74,7 @@ pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
         })
         .and_then(PrometheusBuilder::install_recorder)
         .context("failed to install the metrics recorder")?;
+
     kvstore_storage::describe_metrics();
     metrics::describe_gauge!(
         "process_resident_memory_bytes",

@@ -61,12 +61,14 @@ impl ServerTls {
         if !settings.tls_self_signed {
             return Ok(None);
         }
+
         let files = SelfSigned::load_or_generate(
             &settings.data_dir.join(TLS_DIR),
             &required_names(address),
             host_name(),
         )
         .map_err(|error| anyhow!(error))?;
+
         if files.is_new {
             tracing::info!(certificate = %files.certificate.display(), "generated a self-signed certificate");
         }
@@ -82,8 +84,10 @@ impl ServerTls {
         let files = [certificate, key].into_iter().chain(ca_file).map(Path::to_owned);
         let reloads =
             ReloadWatcher::new(files.collect()).context("failed to register signal handlers")?;
+
         let identity =
             Arc::new(TlsIdentity::read(certificate, key, ca_file).map_err(|error| anyhow!(error))?);
+
         let mut upkeep = JoinSet::new();
         upkeep.spawn(watch_certificate(Arc::clone(&identity), reloads, renewal(is_self_signed)));
         Ok(Self { identity, is_self_signed, _upkeep: upkeep })
@@ -132,6 +136,7 @@ fn host_name() -> Option<String> {
         .or_else(|_| fs::read_to_string("/etc/hostname"))
         .unwrap_or_default();
     let host = host.trim();
+
     let is_name = !host.is_empty()
         && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
     (is_name && host != "localhost").then(|| host.to_ascii_lowercase())
@@ -151,23 +156,28 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
          Requires TLS."
     );
     let expiry_gauge = metrics::gauge!("kvstore_tls_certificate_expiry_timestamp_seconds");
+
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned: Option<Instant> = None;
     let mut last_reload = Ok(());
+
     loop {
         let is_requested = tokio::select! {
             _ = ticks.tick() => false,
             () = reloads.next() => true,
         };
+
         // Try a rejected certificate again, because it may have become valid.
         let is_reload = is_requested || (last_reload.is_err() && identity.has_regular_files());
         if is_reload {
             last_reload = identity.reload();
         }
+
         expiry_gauge.set(identity.not_after() as f64);
         job_health::record_without_retry("reload the TLS certificate", &last_reload);
         job_health::record_without_retry("serve TLS", &check_usable(&identity, renewal));
+
         match &last_reload {
             Ok(()) if is_reload => {
                 tracing::info!("reloaded the TLS certificate, which new connections will use");

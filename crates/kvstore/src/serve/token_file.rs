@@ -14,10 +14,12 @@ pub(crate) async fn watch(path: PathBuf, service: Service) {
     loop {
         reloads.next().await;
         let result = settings::read_token(&path);
+
         // The health response needs no token, so it must not describe the file's content.
         let public =
             result.as_ref().map_err(|_| "the previous token stays valid until you fix the file");
         job_health::record_without_retry("reload the token file", &public);
+
         match result {
             Ok(token) => {
                 service.token_cache().set_root(&token);

@@ -33,6 +33,7 @@ impl ServerSettings {
         let Some((name, _)) = given.into_iter().find(|(_, is_given)| *is_given) else {
             return Ok(());
         };
+
         match self.storage {
             StorageBackend::Embedded => {}
             StorageBackend::Postgres => {
@@ -43,10 +44,12 @@ impl ServerSettings {
                 )
             }
         }
+
         ensure!(
             self.archive_location()?.is_some(),
             "{name} is set, but there is no archive location; set --archive"
         );
+
         ensure!(self.archive_every != Some(0), "archive_every is 0; it must be at least 1 second");
         ensure!(
             self.archive_every.is_none_or(|seconds| seconds <= 86_400),

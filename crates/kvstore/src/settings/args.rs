@@ -51,6 +51,7 @@ impl SettingsArgs {
             let is_empty = self.source(name).is_none() && is_set_to_empty(variable);
             ensure!(!is_empty, "{variable} is set but empty; set it to a value, or unset it");
         }
+
         let mut settings = self
             .merged(with_path_expansion)
             .map_err(|error| self.parsed.explain_stray_text(error))?;
@@ -70,12 +71,14 @@ impl SettingsArgs {
         if self.source("memory_mb").is_none() {
             settings.memory_mb = memory_limit::default_budget_mb();
         }
+
         if let Some(file) = self.file() {
             ensure!(
                 file.is_file(),
                 "the settings file {} does not exist or is not a file",
                 file.display()
             );
+
             let layers = Figment::from(Serialized::defaults(&settings))
                 .merge(Serialized::defaults(file::read(file, expand_paths)?));
             let all = layers.merge(Serialized::defaults(self.explicit_settings()?));
@@ -83,6 +86,7 @@ impl SettingsArgs {
                 "the settings are invalid; `kvstore serve --help` lists the valid settings",
             )?;
         }
+
         Ok(settings.normalized())
     }
 
@@ -98,6 +102,7 @@ impl SettingsArgs {
         if SERVER_VARIABLES.iter().all(|(variable, _)| std::env::var_os(variable).is_none()) {
             return None;
         }
+
         let command =
             with_lenient_path_expansion(ServerSettings::augment_args(Command::new("settings")))
                 .mut_args(without_ignored_variable);

@@ -31,6 +31,7 @@ impl ServerSettings {
         let Some((name, _)) = given.into_iter().find(|(_, is_given)| *is_given) else {
             return Ok(());
         };
+
         match self.storage {
             StorageBackend::Embedded => {}
             StorageBackend::Postgres => bail!(
@@ -38,6 +39,7 @@ impl ServerSettings {
                  its own files; unset it, and back up the database with pg_basebackup or pg_dump"
             ),
         }
+
         ensure!(
             self.backup_dir.is_some(),
             "{name} is set, but there is no backup directory; set --backup-dir"
@@ -46,6 +48,7 @@ impl ServerSettings {
             self.backup_dir.as_ref().is_some_and(|dir| !dir.as_os_str().is_empty()),
             "backup_dir is empty; specify a directory"
         );
+
         ensure!(
             self.backup_every != Some(0),
             "backup_every is 0; it must be at least 1 second, or omit backup_dir to disable \
@@ -55,6 +58,7 @@ impl ServerSettings {
             self.backup_every.is_none_or(|seconds| seconds <= 366 * 86_400),
             "backup_every is more than a year"
         );
+
         ensure!(
             self.backup_keep != Some(0),
             "backup_keep is 0; it must be at least 1, because the last intact backup is always \

@@ -39,6 +39,7 @@ impl ServerSettings {
              `session` or `transaction`",
             self.database_pooling
         );
+
         match self.storage {
             StorageBackend::Postgres => {}
             StorageBackend::Embedded => {
@@ -60,6 +61,7 @@ impl ServerSettings {
                  the URL or the POSTGRES_* variables"
             );
         }
+
         ensure!(
             self.database_url.is_some() || !parts.is_empty(),
             "the storage is postgres, but no database is configured; set KVSTORE_DATABASE_URL \

@@ -35,6 +35,7 @@ pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow:
         .with_context(|| format!("cannot read the settings file {file_name}"))?;
     let command = expand_paths(ServerSettings::augment_args(Command::new("settings")))
         .mut_args(|argument| argument.env(None));
+
     let mut settings = Dict::new();
     for (key, value) in &given {
         let location =
@@ -63,6 +64,7 @@ fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Va
     else {
         return Err(unknown_setting_error(command, &flag, given));
     };
+
     let text = to_flag_value(argument, given)?;
     if !argument.get_action().takes_values() {
         return Ok(text.parse::<bool>().context("expected true or false")?.into());
@@ -70,6 +72,7 @@ fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Va
     if text.is_empty() && argument.get_value_delimiter().is_some() {
         return Ok(Vec::<String>::new().into());
     }
+
     let matches = command
         .clone()
         .try_get_matches_from(["settings".to_owned(), format!("{flag}={text}")])
@@ -99,12 +102,14 @@ fn unknown_setting_error(command: &Command, flag: &str, given: &RawSetting) -> a
     if given.is_object() {
         return anyhow!("the settings file does not support sections; remove the line in brackets");
     }
+
     let parse_error = command.clone().try_get_matches_from(["settings", flag]).err();
     let nearest =
         parse_error.as_ref().and_then(|error| match error.get(ContextKind::SuggestedArg)? {
             ContextValue::String(flag) => Some(flag.trim_start_matches('-').replace('-', "_")),
             _ => None,
         });
+
     match nearest {
         Some(nearest) => anyhow!("unknown setting; did you mean {nearest}?"),
         None => anyhow!("unknown setting; `kvstore serve --help` lists the valid settings"),

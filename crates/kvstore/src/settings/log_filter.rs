@@ -23,6 +23,7 @@ const SYNONYMS: &[(&str, &str)] = &[
 /// Returns an error that names the invalid part.
 pub(super) fn parse(text: &str) -> anyhow::Result<String> {
     let text = text.trim().trim_matches(['"', '\'']);
+
     let mut directives = Vec::new();
     let mut has_default = false;
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -45,12 +46,14 @@ pub(super) fn parse(text: &str) -> anyhow::Result<String> {
         };
         directives.push(directive);
     }
+
     if directives.is_empty() {
         bail!(
             "the log level is empty; set --log (KVSTORE_LOG) to error, warn, info, debug, trace \
              or off, or omit it"
         );
     }
+
     if !has_default {
         directives.insert(0, DEFAULT_LEVEL.to_owned());
     }

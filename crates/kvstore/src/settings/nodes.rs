@@ -54,6 +54,7 @@ impl ServerSettings {
             StorageBackend::Embedded => {}
             StorageBackend::Postgres => return Ok(None),
         }
+
         let mut nodes: Vec<_> =
             self.configured_nodes(None)?.iter().map(|node| node.url().to_owned()).collect();
         if nodes.is_empty() {
@@ -68,6 +69,7 @@ impl ServerSettings {
             nodes.push(own.url().to_owned());
         }
         nodes.sort();
+
         ensure!(
             CLUSTER_SIZES.contains(&nodes.len()),
             "{VARIABLE} lists {}; a cluster must have three or five nodes, and every node must \
@@ -136,6 +138,7 @@ fn urls(text: &str) -> anyhow::Result<Vec<String>> {
         })?;
         return Ok(elements.into_iter().map(|element| element.url).collect());
     }
+
     Ok(text.split(',').map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned).collect())
 }
 

@@ -107,6 +107,7 @@ fn without_password(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return HIDDEN.to_owned() };
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(end);
+
     match authority.rsplit_once('@') {
         None if rest.contains('@') => HIDDEN.to_owned(),
         None => url.to_owned(),

@@ -64,6 +64,7 @@ fn expand_text(text: &str) -> anyhow::Result<String> {
     if text.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) {
         return Ok(text.to_owned());
     }
+
     let expanded = expand(text.into())?.into_os_string().into_string();
     expanded.ok().context("HOME is not valid UTF-8; write the full path")
 }
@@ -72,6 +73,7 @@ fn expand(literal: PathBuf) -> anyhow::Result<PathBuf> {
     if ShellSyntax::find_in_path(&literal).is_none() || is_bucket(&literal) {
         return Ok(literal);
     }
+
     let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
     let expanded = literal.strip_prefix("~").ok().zip(home).map(|(rest, home)| home.join(rest));
     // Prefer the expanded path if it exists and the literal path is an empty directory. The user
@@ -80,9 +82,11 @@ fn expand(literal: PathBuf) -> anyhow::Result<PathBuf> {
     if may_exist(&literal) && !was_moved {
         return Ok(literal);
     }
+
     if expanded.is_none() && literal.starts_with("~") {
         bail!("the path starts with ~, but HOME is not set to a directory; write the full path");
     }
+
     let path = expanded.unwrap_or(literal);
     if let Some(syntax) = ShellSyntax::find_in_path(&missing_part(&path)) {
         bail!("the path {syntax}; {}, or create the path first if it is correct", syntax.advice());

@@ -32,6 +32,7 @@ impl ServerSettings {
             }
             _ => {}
         }
+
         let has_both = self.tls_self_signed && self.tls_cert.is_some();
         ensure!(
             !has_both,

@@ -29,6 +29,7 @@ pub(crate) fn with_shell_syntax_tip(mut error: clap::Error) -> clap::Error {
     if let Some(tip) = shell_syntax_tip(&error) {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
+
     if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
         && let Some((first, stray)) = first_setting(value).zip(SettingMistake::find(value))
         && let Some(flag) = error.get(ContextKind::InvalidArg)
@@ -47,6 +48,7 @@ pub(super) fn shell_syntax_tip(error: &clap::Error) -> Option<String> {
     if let Some(SettingMistake { description, advice }) = SettingMistake::find(value) {
         return Some(format!("the value {description}; {advice}"));
     }
+
     let syntax = ShellSyntax::find_untrimmed(value)?;
     let tip = format!("the value {syntax}; {}", syntax.advice());
     (!error.to_string().contains(syntax.advice())).then_some(tip)
@@ -73,6 +75,7 @@ impl ServerSettings {
         // character.
         let database_url = self.database_url.as_deref();
         let unusable_url = database_url.filter(|url| url.starts_with(['"', '\'', '$', '%', '`']));
+
         for (name, value) in [
             ("database_url", unusable_url),
             ("database_pooling", Some(&*self.database_pooling)),
@@ -138,6 +141,7 @@ impl ServerSettings {
     fn texts(&self) -> Vec<SettingText> {
         let values = serde_json::to_value(self).unwrap_or_default();
         let flags = Self::augment_args(Command::new("settings"));
+
         let texts = flags.get_arguments().filter_map(|flag| {
             let name = flag.get_id().to_string();
             let text = match values.get(&name) {

@@ -18,6 +18,7 @@ impl ServerSettings {
         if self.archive_location().ok().flatten().is_some_and(|at| at.directory().is_none()) {
             warnings.extend(aws_variable_warnings());
         }
+
         warnings.extend(self.redis_listen_warning());
         warnings.extend(self.cache_warning().map(str::to_owned));
         if self.cache.is_some() {
@@ -27,6 +28,7 @@ impl ServerSettings {
                     .to_owned(),
             );
         }
+
         warnings.extend(self.unreachable_limit_warnings());
         if matches!(self.storage, StorageBackend::Embedded) {
             warnings.extend(processor::checksum_warning().map(str::to_owned));
@@ -79,6 +81,7 @@ impl ServerSettings {
     /// Reports limits that the operator changed but that the memory budget overrides.
     fn unreachable_limit_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+
         let body_bytes_max = (self.memory_mb << 20) / 8;
         if self.max_value_bytes != VALUE_BYTES_MAX_DEFAULT
             && self.max_value_bytes as u64 > body_bytes_max
@@ -89,6 +92,7 @@ impl ServerSettings {
                 self.max_value_bytes
             ));
         }
+
         let connections_max = self.connections_allowed_by_memory();
         if self.max_connections > connections_max.max(CONNECTIONS_MAX_DEFAULT) {
             warnings.push(format!(

@@ -31,6 +31,7 @@ pub(crate) fn escape_for_terminal(message: &str) -> String {
             }
         };
     }
+
     show_binary(text + rest)
 }
 
@@ -40,6 +41,7 @@ pub(crate) fn show_binary(text: String) -> String {
     if !has_escapes(&text) {
         return text;
     }
+
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
         match binary_byte(character) {
@@ -74,6 +76,7 @@ pub(crate) fn unescape(shown: &str) -> Result<String, String> {
             rest = after;
         }
     }
+
     bytes.extend(to_bytes(rest));
     Ok(to_text(&bytes).into_owned())
 }

@@ -71,11 +71,13 @@ pub(crate) fn print_rows<const N: usize>(
 pub(crate) fn table(header: &[&str]) -> Table {
     const STYLE: TableStyle =
         TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
+
     let mut table = Table::new();
     table
         .load_style(STYLE)
         .set_content_arrangement(ContentArrangement::Dynamic)
         .set_header(header.iter().copied());
+
     if table.width().is_none_or(|columns| columns < TABLE_COLUMNS_MIN) {
         table.set_width(TABLE_COLUMNS_MIN);
     }

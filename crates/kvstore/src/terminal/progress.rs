@@ -81,6 +81,7 @@ impl TerminalProgress {
         } else {
             ProgressBar::hidden()
         };
+
         let now = Instant::now();
         Self {
             printer: StatusPrinter { mode, bar },
@@ -113,6 +114,7 @@ impl TerminalProgress {
             self.last_frame = Some(Instant::now());
             self.draw(amount);
         }
+
         if self.last_line.elapsed() >= JSON_LINE_INTERVAL {
             self.last_line = Instant::now();
             self.print_json_line("progress", amount);
@@ -219,6 +221,7 @@ impl TerminalProgress {
             ProgressTotal::Items(_) => self.initial.entries,
             ProgressTotal::Keys { .. } | ProgressTotal::Unknown => 0,
         };
+
         let rate = per_second(done.saturating_sub(initial), elapsed);
         (rate > 0).then(|| total_count.saturating_sub(done).div_ceil(rate))
     }

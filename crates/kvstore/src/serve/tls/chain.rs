@@ -90,6 +90,7 @@ impl CertificateChain {
         if self.authorities.iter().any(|trusted| trusted.der == self.leaf.der) {
             return Ok(ChainTrust::KnownCa);
         }
+
         self.check_key_usage_of_issuers()?;
         // rustls ignores the dates of a trusted certificate, but OpenSSL does not.
         let current = |link: &ChainLink| link.is_valid_at(time).then(|| link.der.clone());
@@ -98,6 +99,7 @@ impl CertificateChain {
         if self.verify_against(&roots, time).is_ok() {
             return Ok(ChainTrust::KnownCa);
         }
+
         // Clients trust a self-signed certificate directly, even if it is marked as a CA.
         if self.leaf.is_self_signed() {
             return Ok(ChainTrust::OwnFile);
@@ -132,9 +134,11 @@ impl CertificateChain {
         if self.leaf.is_self_signed() {
             return !previous.leaf.is_self_signed();
         }
+
         if top.is_self_signed() || top.fields.issuer == previous.top().fields.issuer {
             return false;
         }
+
         let mut others = self.others.iter().chain(&previous.others);
         let expects_intermediate = others.any(|link| !link.is_self_signed());
         (expects_intermediate && top.der == self.leaf.der)
@@ -205,6 +209,7 @@ impl ChainLink {
     fn check_as_server_certificate(&self, time: u64) -> Result<(), ChainFault> {
         let (not_before, not_after) = self.period();
         let usage = self.fields.get::<ExtendedKeyUsage>().ok().flatten();
+
         if time > not_after {
             Err(ChainFault::Expired)
         } else if time < not_before {
@@ -269,6 +274,7 @@ fn classify(error: Error) -> Result<ChainTrust, ChainFault> {
     let Error::InvalidCertificate(error) = error else {
         return Err(ChainFault::Other(error.to_string()));
     };
+
     match error {
         CertificateError::UnknownIssuer => Ok(ChainTrust::Unverified),
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }

@@ -148,6 +148,7 @@ impl LoadedCertificate {
         let parsed = CertificateChain::parse(&chain, &authorities).map_err(|reason| {
             format!("the certificate in {} is invalid: {reason}", certificate.display())
         })?;
+
         let private_key = read_key(key)?;
         let signer = kvstore_tls::provider()
             .key_provider
@@ -217,6 +218,7 @@ impl LoadedCertificate {
             (Err(fault), Err(previous_fault)) if *fault == previous_fault => return None,
             (Err(fault), _) => return Some(format!("{fault}; replace the file")),
         };
+
         if trust == ChainTrust::UnknownAlgorithm && previous_trust != trust {
             let reason = "uses a signature algorithm that some clients reject, including kvstore's; \
                 sign it with SHA-256 or SHA-384, or restart the server to use it anyway";
@@ -232,6 +234,7 @@ impl LoadedCertificate {
                 self.chain.required_ca()
             ));
         }
+
         let name = self.chain.lost_name(&previous.chain)?;
         Some(format!(
             "is no longer valid for {name}; add that name, or restart the server if no client uses it"
@@ -247,6 +250,7 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
         CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(|error| {
             format!("the certificate in {file_name} is invalid: {}", describe_pem_error(&error))
         })?;
+
     if chain.is_empty() {
         return Err(format!(
             "{file_name} contains no certificate; use a PEM file with the line -----BEGIN \

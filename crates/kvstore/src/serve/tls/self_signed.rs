@@ -88,12 +88,14 @@ fn covers_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
 
 fn generate(names: &[String]) -> Result<(String, String), rcgen::Error> {
     let key = KeyPair::generate()?;
+
     let mut parameters = CertificateParams::new(names)?;
     parameters.distinguished_name = rcgen::DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, "kvstore, self-signed");
     parameters.is_ca = IsCa::ExplicitNoCa;
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
     let now = UNIX_EPOCH + Duration::from_secs(seconds_now());
     // Backdate the certificate by a day, because client clocks may be behind.
     parameters.not_before = (now - Duration::from_secs(86_400)).into();
@@ -110,6 +112,7 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
         .truncate(true)
         .mode(0o600)
         .open(&temp_path)?;
+
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(temp_path, path)
