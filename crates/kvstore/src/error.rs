@@ -46,20 +46,15 @@ impl ErrorFields {
             ClientError::ConditionFailed { problem, .. }
             | ClientError::Refused { problem }
             | ClientError::Failed { problem, .. } => {
-                let kind = problem
-                    .kind
-                    .rsplit(':')
-                    .next()
-                    .filter(|kind| !kind.is_empty())
-                    .unwrap_or("failed");
-                let title = Some(problem.title.clone()).filter(|title| !title.is_empty());
-                let (request_id, errors) = (problem.request_id.clone(), problem.errors.clone());
+                let last_segment = problem.kind.rsplit(':').next();
+                let kind = last_segment.filter(|kind| !kind.is_empty()).unwrap_or("failed");
+
                 Self {
                     kind: kind.to_owned(),
                     status: Some(problem.status),
-                    title,
-                    request_id,
-                    errors,
+                    title: Some(problem.title.clone()).filter(|title| !title.is_empty()),
+                    request_id: problem.request_id.clone(),
+                    errors: problem.errors.clone(),
                 }
             }
         }
@@ -116,11 +111,10 @@ impl RequestError {
 }
 
 fn exit_code(error: &anyhow::Error) -> Exit {
-    let request_error =
-        error.downcast_ref::<RequestError>().map(|request_error| request_error.exit);
-    request_error
-        .or_else(|| error.downcast_ref::<FatalError>().map(FatalError::exit))
-        .unwrap_or(Exit::Error)
+    if let Some(request_error) = error.downcast_ref::<RequestError>() {
+        return request_error.exit;
+    }
+    error.downcast_ref::<FatalError>().map_or(Exit::Error, FatalError::exit)
 }
 
 /// The JSON representation of an error, including its exit code.
@@ -128,24 +122,22 @@ fn exit_code(error: &anyhow::Error) -> Exit {
 pub(crate) struct ErrorDocument {
     event: &'static str,
     #[serde(flatten)]
-    facts: ErrorFields,
+    fields: ErrorFields,
     detail: String,
     exit: u8,
 }
 
 impl ErrorDocument {
     pub(crate) fn new(error: &anyhow::Error, exit: Exit) -> Self {
-        let request_error =
-            error.downcast_ref::<RequestError>().map(|request_error| request_error.fields.clone());
-        let fields = request_error.or_else(|| {
-            error.downcast_ref::<FatalError>().map(|fatal| ErrorFields::from_exit(fatal.exit()))
-        });
-        Self {
-            event: "error",
-            facts: fields.unwrap_or_else(|| ErrorFields::local("error")),
-            detail: format!("{error:#}"),
-            exit: exit as u8,
-        }
+        let fields = if let Some(request_error) = error.downcast_ref::<RequestError>() {
+            request_error.fields.clone()
+        } else if let Some(fatal) = error.downcast_ref::<FatalError>() {
+            ErrorFields::from_exit(fatal.exit())
+        } else {
+            ErrorFields::local("error")
+        };
+
+        Self { event: "error", fields, detail: format!("{error:#}"), exit: exit as u8 }
     }
 }
 
@@ -229,10 +221,10 @@ impl From<ArchiveError> for FatalError {
 
 /// Returns whether writing the output failed because the reader closed the pipe.
 pub(crate) fn is_closed_pipe(error: &anyhow::Error) -> bool {
-    let closed = |cause: &(dyn std::error::Error + 'static)| {
-        cause.downcast_ref::<std::io::Error>().is_some_and(|io| io.kind() == ErrorKind::BrokenPipe)
-    };
-    error.chain().any(closed)
+    error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+        .any(|cause| cause.kind() == ErrorKind::BrokenPipe)
 }
 
 /// Prints a usage error, or the help or version text that was requested.
@@ -258,12 +250,11 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
         // The reader does not need any more output, as in `kvstore list | head`.
         return Exit::Ok;
     }
+
+    let message = format!("error: {}", escape_for_terminal(&format!("{error:#}")));
     // Ignore a write error, because there is nowhere to report it.
-    let _ = writeln!(
-        std::io::stderr(),
-        "{}",
-        systemd::as_error(&format!("error: {}", escape_for_terminal(&format!("{error:#}"))))
-    );
+    let _ = writeln!(std::io::stderr(), "{}", systemd::as_error(&message));
+
     exit_code(error)
 }
 
@@ -274,13 +265,12 @@ pub(crate) fn report_json(error: &anyhow::Error) -> Exit {
     }
 
     let exit = exit_code(error);
-    let document = serde_json::to_string(&ErrorDocument::new(error, exit))
-        .map(|document| escape_json(&document));
-    let _ = writeln!(
-        std::io::stderr(),
-        "{}",
-        document.unwrap_or_else(|_| escape_for_terminal(&format!("error: {error:#}")))
-    );
+    let line = match serde_json::to_string(&ErrorDocument::new(error, exit)) {
+        Ok(document) => escape_json(&document),
+        Err(_) => escape_for_terminal(&format!("error: {error:#}")),
+    };
+
+    let _ = writeln!(std::io::stderr(), "{line}");
     exit
 }
 

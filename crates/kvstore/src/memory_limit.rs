@@ -6,6 +6,9 @@ use kvstore_types::limits::MEMORY_MB_DEFAULT;
 
 use crate::limits::MEMORY_MB_MIN;
 
+/// In cgroup v1, a limit of at least this size means that there is no limit.
+const CGROUP_V1_UNLIMITED_BYTES: u64 = 1 << 62;
+
 /// The lower of the machine's memory and the cgroup limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemoryLimit {
@@ -44,7 +47,8 @@ pub(crate) const fn recommended_budget_max(limit: u64) -> u64 {
 /// Returns a field of `/proc/meminfo`, converted to bytes.
 pub(crate) fn meminfo_bytes(meminfo: &str, name: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse::<u64>().ok().map(|size_kib| size_kib << 10)
+    let size_kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(size_kib << 10)
 }
 
 fn own_cgroup_limit() -> Option<u64> {
@@ -54,33 +58,36 @@ fn own_cgroup_limit() -> Option<u64> {
 /// Returns the lowest memory limit among the cgroups (v1 or v2) that contain this process. `groups`
 /// is the content of `/proc/self/cgroup`.
 fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
-    let limits = groups.lines().flat_map(|line| {
-        let mut parts = line.splitn(3, ':').skip(1);
-        let (controllers, path) =
-            (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-        let (base, file) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            controllers if controllers.split(',').any(|name| name == "memory") => {
-                (root.join("memory"), "memory.limit_in_bytes")
-            }
-            _ => return Vec::new(),
-        };
-        // Read every ancestor too, because its limit also applies. Skip missing directories,
-        // because in a container, `path` may name a cgroup that is only visible on the host.
-        let inner = base.join(path.trim_start_matches('/'));
-        inner
-            .ancestors()
-            .take_while(|dir| dir.starts_with(&base))
-            .filter_map(|dir| limit(&dir.join(file)))
-            .collect()
-    });
-    limits.min()
+    groups.lines().filter_map(|line| hierarchy_limit(root, line)).min()
+}
+
+/// Returns the lowest memory limit in one cgroup hierarchy. `line` has the form
+/// `ID:CONTROLLERS:PATH`, and the list of controllers is empty for cgroup v2.
+fn hierarchy_limit(root: &Path, line: &str) -> Option<u64> {
+    let mut parts = line.splitn(3, ':').skip(1);
+    let controllers = parts.next().unwrap_or_default();
+    let path = parts.next().unwrap_or_default();
+
+    let (base, file) = if controllers.is_empty() {
+        (root.to_owned(), "memory.max")
+    } else if controllers.split(',').any(|name| name == "memory") {
+        (root.join("memory"), "memory.limit_in_bytes")
+    } else {
+        return None;
+    };
+
+    // Read every ancestor too, because its limit also applies. Skip missing directories,
+    // because in a container, `path` may name a cgroup that is only visible on the host.
+    let innermost = base.join(path.trim_start_matches('/'));
+    let directories = innermost.ancestors().take_while(|dir| dir.starts_with(&base));
+    directories.filter_map(|dir| limit(&dir.join(file))).min()
 }
 
 /// Reads a limit file. Returns `None` for `max` and for the very large number that cgroup v1 uses
 /// to mean unlimited.
 fn limit(path: &Path) -> Option<u64> {
-    fs::read_to_string(path).ok()?.trim().parse::<u64>().ok().filter(|limit| *limit < 1 << 62)
+    let bytes: u64 = fs::read_to_string(path).ok()?.trim().parse().ok()?;
+    (bytes < CGROUP_V1_UNLIMITED_BYTES).then_some(bytes)
 }
 
 #[cfg(test)]

@@ -32,8 +32,10 @@ pub(crate) fn raise_open_file_limit() {
 /// store.
 pub(crate) fn connections_max(requested: usize) -> usize {
     let Some(files) = getrlimit(Resource::Nofile).current else { return requested };
-    let max =
-        requested.min(usize::try_from(files - STORE_FILES.min(files / 2)).unwrap_or(usize::MAX));
+    let store_files = STORE_FILES.min(files / 2);
+    let connection_files = usize::try_from(files - store_files).unwrap_or(usize::MAX);
+    let max = requested.min(connection_files);
+
     if max < requested {
         tracing::warn!(
             max,

@@ -43,6 +43,10 @@ pub(crate) use self::{
 };
 use crate::limits::{CONNECTIONS_PER_MB_MAX, MEMORY_MB_MIN};
 
+/// The largest value of a setting in MiB. A larger number was probably meant as bytes.
+const SIZE_MB_MAX: u64 = 1 << 30;
+const CHANGES_KEPT_HOURS_MAX: u64 = 1 << 20;
+
 /// The storage backend. It does not implement `PartialEq`, so that adding a backend causes a
 /// compile error in every `match` on it.
 #[derive(Debug, Clone, Copy, ValueEnum, Serialize, Deserialize)]
@@ -103,17 +107,29 @@ impl ServerSettings {
         self.cluster_node_urls()?;
         self.check_backups()?;
         self.check_archive()?;
-        let minimum = MEMORY_MB_MIN;
+        self.check_memory_budget()?;
+        self.check_request_limits()?;
+        self.check_disk_limits()?;
+        self.check_election_timeout()?;
+        self.check_token()?;
+        self.check_listeners()
+    }
+
+    fn check_memory_budget(&self) -> anyhow::Result<()> {
         ensure!(
-            self.memory_mb >= minimum,
-            "memory_mb is {}; it must be at least {minimum}",
+            self.memory_mb >= MEMORY_MB_MIN,
+            "memory_mb is {}; it must be at least {MEMORY_MB_MIN}",
             self.memory_mb
         );
         ensure!(
-            self.memory_mb <= 1 << 30,
+            self.memory_mb <= SIZE_MB_MAX,
             "memory_mb is {}, which is too large; the unit is MiB",
             self.memory_mb
         );
+        Ok(())
+    }
+
+    fn check_request_limits(&self) -> anyhow::Result<()> {
         ensure!(self.max_value_bytes > 0, "max_value_bytes is 0; it must be at least 1");
         ensure!(
             self.max_body_bytes >= self.max_value_bytes,
@@ -123,35 +139,47 @@ impl ServerSettings {
             self.max_value_bytes
         );
         ensure!(self.max_connections > 0, "max_connections is 0; it must be at least 1");
+        Ok(())
+    }
+
+    fn check_disk_limits(&self) -> anyhow::Result<()> {
         ensure!(
-            self.free_space_floor_mb <= 1 << 30,
+            self.free_space_floor_mb <= SIZE_MB_MAX,
             "free_space_floor_mb is {}, which is too large; the unit is MiB",
             self.free_space_floor_mb
         );
         ensure!(
-            self.changes_kept_mb <= 1 << 30,
+            self.changes_kept_mb <= SIZE_MB_MAX,
             "changes_kept_mb is {}, which is too large; the unit is MiB",
             self.changes_kept_mb
         );
         ensure!(
-            self.changes_kept_hours <= 1 << 20,
+            self.changes_kept_hours <= CHANGES_KEPT_HOURS_MAX,
             "changes_kept_hours is {}, which is too large; use less than a hundred years",
             self.changes_kept_hours
         );
+        Ok(())
+    }
+
+    fn check_election_timeout(&self) -> anyhow::Result<()> {
         let election = self.election_timeout_ms;
         ensure!(
             (100..=60_000).contains(&election),
             "election_timeout_ms is {election}; use a value from 100 to 60000 milliseconds"
         );
-        self.check_token()?;
+        Ok(())
+    }
+
+    fn check_listeners(&self) -> anyhow::Result<()> {
         ensure!(
             !self.redis_address().is_some_and(|redis| listen::overlap(redis, self.listen)),
             "HTTP and the Redis protocol cannot share port {}; choose another port with \
              --redis-listen",
             self.listen.port()
         );
-        let exposed = self.exposed_address();
-        if let Some(address) = exposed.filter(|_| self.token.is_none() && !self.insecure_no_auth) {
+
+        let lacks_token = self.token.is_none() && !self.insecure_no_auth;
+        if lacks_token && let Some(address) = self.exposed_address() {
             bail!(
                 "listening on {address} would let other machines read and write without a token; \
                  set KVSTORE_TOKEN, listen on 127.0.0.1, or pass --insecure-no-auth if the \

@@ -20,7 +20,7 @@ use crate::{
     error::RequestError,
     exit::Exit,
     serve::tls::certificate_file,
-    settings::{self, LocalServer, SettingsArgs},
+    settings::{self, LocalServer, ServerSettings, SettingsArgs},
 };
 
 /// Options that select the server and authenticate with it.
@@ -86,29 +86,22 @@ impl ServerArgs {
 
         let local = self.local_server().map(|server| &server.settings);
         let local_tls = local.filter(|settings| settings.scheme() == "https");
-        // The server's files may be readable only by the server's user.
-        let is_readable = |path: &PathBuf| path.is_file() && File::open(path).is_ok();
+
+        let token = self.token.clone().or_else(|| self.local_token());
+        let ca_file = self.ca_file.clone().or_else(|| local_tls.and_then(readable_ca_file));
         let options = ClientOptions {
-            token: self
-                .token
-                .clone()
-                .or_else(|| self.local_token())
-                .filter(|token| !token.is_empty()),
+            token: token.filter(|token| !token.is_empty()),
             timeout: self.timeout(),
-            ca_file: self
-                .ca_file
-                .clone()
-                .or_else(|| local_tls?.ca_file.clone().filter(is_readable)),
+            ca_file,
             // Trust the local server's exact certificate, because the certificate may not list the
             // IP address that is used to reach it.
-            certificate: local_tls.and_then(|settings| {
-                certificate_file(settings)
-                    .filter(|path| !settings.tls_self_signed || is_readable(path))
-            }),
+            certificate: local_tls.and_then(pinned_certificate),
             proxy: settings::https_proxy().map(|(url, except)| HttpsProxy::new(&url, &except)),
         };
+
+        let client = Client::with_options(&self.url, &options).map_err(explain)?;
         let retries = self.retries.map_or(Retries::UntilTimeout, Retries::AtMost);
-        Ok(Client::with_options(&self.url, &options).map_err(explain)?.with_retries(retries))
+        Ok(client.with_retries(retries))
     }
 
     /// Returns the server that the environment configures, if `--url` refers to it.
@@ -126,11 +119,15 @@ impl ServerArgs {
         if path.exists() && !path.is_file() {
             return None;
         }
-        let token = settings::read_token(path).inspect_err(|error| {
-            // Ignore a write error, because there is nowhere to report it.
-            let _ = writeln!(io::stderr(), "warning: {error:#}; continuing without a token");
-        });
-        token.ok()
+
+        match settings::read_token(path) {
+            Ok(token) => Some(token),
+            Err(error) => {
+                // Ignore a write error, because there is nowhere to report it.
+                let _ = writeln!(io::stderr(), "warning: {error:#}; continuing without a token");
+                None
+            }
+        }
     }
 
     /// Reports unexpanded shell syntax in the URL or the token, and invisible characters in the
@@ -161,8 +158,8 @@ impl ServerArgs {
     /// Returns `None` unless `--url` refers to the server configured in the environment.
     pub(crate) fn unverified_local_client(&self) -> Option<Client> {
         let local_server = self.local_server()?;
-        Client::unverified(&local_server.url.replacen("http://", "https://", 1), self.timeout())
-            .ok()
+        let url = local_server.url.replacen("http://", "https://", 1);
+        Client::unverified(&url, self.timeout()).ok()
     }
 
     /// Returns the file with additional CA certificates, for connections to stores other than
@@ -204,8 +201,8 @@ pub(crate) fn block_on_multi_thread(
 ) -> anyhow::Result<Exit> {
     let threads =
         std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder
+
+    tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .enable_all()
         .build()
@@ -310,6 +307,20 @@ pub(crate) fn explain_write(error: ClientError) -> anyhow::Error {
             RequestError::with_message(&explained, text)
         }
     }
+}
+
+fn readable_ca_file(server: &ServerSettings) -> Option<PathBuf> {
+    server.ca_file.clone().filter(|path| is_readable(path))
+}
+
+/// Returns the server's certificate file, unless it is a self-signed one that cannot be read.
+fn pinned_certificate(server: &ServerSettings) -> Option<PathBuf> {
+    certificate_file(server).filter(|path| !server.tls_self_signed || is_readable(path))
+}
+
+/// The server's files may be readable only by the server's user.
+fn is_readable(path: &Path) -> bool {
+    path.is_file() && File::open(path).is_ok()
 }
 
 #[cfg(test)]

@@ -67,10 +67,8 @@ fn settings_page_is_up_to_date() {
     let settings = arguments_of::<ServerSettings>();
 
     let mut headings = Vec::new();
-    for heading in settings
-        .iter()
-        .map(|setting| setting.get_help_heading().expect("every setting has a help heading"))
-    {
+    for setting in &settings {
+        let heading = setting.get_help_heading().expect("every setting has a help heading");
         if !headings.contains(&heading) {
             headings.push(heading);
         }
@@ -125,10 +123,10 @@ fn command_section(command: &Command, heading_level: &str) -> String {
         (arguments_of::<ServerArgs>(), "[connection options](#connection-options)"),
         (arguments_of::<ServerSettings>(), "[settings](settings.md)"),
     ] {
-        if shared
+        let accepts_all = shared
             .iter()
-            .all(|argument| command.get_arguments().any(|own| own.get_id() == argument.get_id()))
-        {
+            .all(|argument| command.get_arguments().any(|own| own.get_id() == argument.get_id()));
+        if accepts_all {
             options.retain(|own| shared.iter().all(|argument| own.get_id() != argument.get_id()));
             notes.push(format!("Accepts the {link}."));
         }

@@ -71,11 +71,8 @@ impl Visit<'_> for MetricCallCollector {
         if let Some(value) =
             string_literal(&item.expr).filter(|value| value.starts_with("kvstore_"))
         {
-            assert!(
-                self.constants.insert(item.ident.to_string(), value).is_none(),
-                "two metric constants are named {}",
-                item.ident
-            );
+            let previous = self.constants.insert(item.ident.to_string(), value);
+            assert!(previous.is_none(), "two metric constants are named {}", item.ident);
         }
         visit::visit_item_const(self, item);
     }
@@ -155,25 +152,23 @@ fn section_of(name: &str) -> &'static str {
     longest.unwrap_or_else(|| panic!("{name} matches no section")).0
 }
 
+fn metric_row(name: &str, metric: &DocumentedMetric) -> [String; 4] {
+    let Some((metric_type, description)) = metric.type_and_description.clone() else {
+        panic!("{name} has no description");
+    };
+    [format!("`{name}`"), metric_type.to_owned(), code_list(&metric.labels), description]
+}
+
 #[test]
 fn metrics_page_is_up_to_date() {
     let metrics = collect_metrics();
 
     let mut page = INTRODUCTION.to_owned();
     for (title, _) in SECTIONS {
-        let rows =
-            metrics.iter().filter(|(name, _)| section_of(name) == *title).map(|(name, metric)| {
-                let (metric_type, description) = metric
-                    .type_and_description
-                    .clone()
-                    .unwrap_or_else(|| panic!("{name} has no description"));
-                [
-                    format!("`{name}`"),
-                    metric_type.to_owned(),
-                    code_list(&metric.labels),
-                    description,
-                ]
-            });
+        let rows = metrics
+            .iter()
+            .filter(|(name, _)| section_of(name) == *title)
+            .map(|(name, metric)| metric_row(name, metric));
         page +=
             &format!("## {title}\n\n{}", table(["Metric", "Type", "Labels", "Description"], rows));
     }

@@ -37,15 +37,17 @@ fn table<const N: usize>(
     columns: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
-    let cell =
-        |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|");
     let rows: String =
-        rows.into_iter().map(|row| format!("| {} |\n", row.map(cell).join(" | "))).collect();
+        rows.into_iter().map(|row| format!("| {} |\n", row.map(table_cell).join(" | "))).collect();
     if rows.is_empty() {
         rows
     } else {
         format!("| {} |\n|{}\n{rows}\n", columns.join(" | "), "---|".repeat(N))
     }
+}
+
+fn table_cell(text: String) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|")
 }
 
 /// Formats the items as comma-separated inline code.
@@ -55,8 +57,6 @@ fn code_list(items: impl IntoIterator<Item = impl std::fmt::Display>) -> String 
 
 /// Parses the files in `crates/*/src` that contain any of these strings.
 fn parse_sources(needles: &[&str]) -> Vec<syn::File> {
-    let children =
-        |directory: &Path| fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut pending: Vec<_> =
         children(&repository_root().join("crates")).map(|path| path.join("src")).collect();
 
@@ -72,6 +72,10 @@ fn parse_sources(needles: &[&str]) -> Vec<syn::File> {
         }
     }
     files
+}
+
+fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path())
 }
 
 fn string_literal(expression: &syn::Expr) -> Option<String> {

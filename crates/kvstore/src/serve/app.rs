@@ -1,28 +1,34 @@
 //! Builds the server's components from the settings, runs them until shutdown, and returns the exit
 //! code.
 
-use std::{convert::Infallible, io::Write, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io::{self, Write},
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::Context;
-use kvstore_api::{ApiOptions, ConnectionLimit, HttpApp, ServeOptions};
+use kvstore_api::{ApiOptions, HttpApp, ServeOptions};
+use kvstore_archive::Archiver;
 use kvstore_resp::RespServer;
-use kvstore_service::{CollectionSettings, Service, ServiceLimits};
-use kvstore_storage::{Budget, MemoryPlan, Store, SystemClock};
+use kvstore_service::Service;
+use kvstore_storage::{Budget, MemoryPlan, Store};
 use kvstore_types::Consistency;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    archive, banner, cluster, database,
+    archive,
+    background::BackgroundTasks,
+    banner, cluster, database,
     hangup::SighupHandler,
-    nodes, redis_listener,
+    nodes, options, redis_listener,
     shutdown::{ShutdownSignals, exit_if_interrupted},
-    socket::{bind, listen, listen_error},
+    socket::{BoundSockets, ListenAddresses, Listeners},
     store::{close, open_store, release},
     systemd, telemetry,
     tls::ServerTls,
-    token_file,
 };
 use crate::{
     allocator,
@@ -34,7 +40,6 @@ use crate::{
 
 /// How long in-flight requests have to complete after a storage failure, before the process exits.
 const FAILURE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-const REDIS_FLAG: &str = "--redis-listen";
 
 /// Runs the server until it receives a shutdown signal or the store fails. `unknown` lists the
 /// environment variables that look like settings but are not recognized.
@@ -74,7 +79,10 @@ pub(crate) fn serve(settings: ServerSettings, unknown: &[String]) -> anyhow::Res
 
 async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow::Result<Exit> {
     #[cfg(feature = "mutants")]
-    settings.mutant.clone().into_iter().for_each(kvstore_storage::mutant::mutate);
+    if let Some(mutant) = settings.mutant.clone() {
+        kvstore_storage::mutant::mutate(mutant);
+    }
+
     let signals = ShutdownSignals::register().context("failed to register signal handlers")?;
     let hangup = SighupHandler::register().context("failed to register signal handlers")?;
 
@@ -86,15 +94,15 @@ async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow:
         match serve_store(&settings, &metrics, &shutdown).await? {
             ServeOutcome::Exit(exit) => return Ok(exit),
             // Reuse the same addresses, even if the OS originally chose the ports.
-            ServeOutcome::Reopen(address, redis_address) => {
-                settings.listen = address;
-                settings.redis_listen = redis_address.map(RedisListen::Address);
+            ServeOutcome::Reopen(addresses) => {
+                settings.listen = addresses.http;
+                settings.redis_listen = addresses.redis.map(RedisListen::Address);
             }
         }
 
         // The token file may have changed since startup.
-        if let Some(token) =
-            settings.token_file.as_deref().and_then(|path| settings::read_token(path).ok())
+        if let Some(path) = &settings.token_file
+            && let Ok(token) = settings::read_token(path)
         {
             settings.token = Some(token);
         }
@@ -105,9 +113,10 @@ async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow:
 enum ServeOutcome {
     Exit(Exit),
     /// The store must be reopened, after which serving resumes on these addresses.
-    Reopen(SocketAddr, Option<SocketAddr>),
+    Reopen(ListenAddresses),
 }
 
+/// Opens the store, builds the server around it, and serves until shutdown or a store failure.
 async fn serve_store(
     settings: &ServerSettings,
     metrics: &PrometheusHandle,
@@ -115,177 +124,205 @@ async fn serve_store(
 ) -> anyhow::Result<ServeOutcome> {
     // Bind before creating anything in the data directory, but do not listen until the server can
     // handle requests.
-    let socket =
-        bind(settings.listen).map_err(|error| listen_error("--listen", settings.listen, &error))?;
-    let redis_socket = settings
-        .redis_address()
-        .map(|at| bind(at).map_err(|error| listen_error(REDIS_FLAG, at, &error)))
-        .transpose()?;
+    let sockets = BoundSockets::bind(settings)?;
     // Load the certificate first, because opening the store can take minutes.
     let configured_tls = ServerTls::from_settings(settings)?;
 
     let archive = archive::from_settings(settings)?;
-    let plan = MemoryPlan::from_mb(settings.memory_mb);
-    let budget = Budget::new(plan.in_flight);
-    let Some(bootstrap_blocker) =
-        shutdown.run_until_cancelled(archive::bootstrap_blocker(archive.as_ref(), settings)).await
-    else {
+    let checking_archive = archive::bootstrap_blocker(archive.as_ref(), settings);
+    let Some(bootstrap_blocker) = shutdown.run_until_cancelled(checking_archive).await else {
         return Ok(ServeOutcome::Exit(Exit::Ok));
     };
     let membership = cluster::membership(settings, configured_tls.as_ref(), bootstrap_blocker?)?;
+
+    let plan = MemoryPlan::from_mb(settings.memory_mb);
+    let budget = Budget::new(plan.in_flight);
     let responses = budget.sub_budget(plan.responses);
     let opening = open_store(settings, plan, &responses, membership);
     let (store, peer_handler) = exit_if_interrupted(shutdown, opening).await?;
-    let mut archiver = match shutdown
-        .run_until_cancelled(archive::start(archive, settings, &*store, &budget))
-        .await
-    {
+
+    let starting_archiver = archive::start(archive, settings, &*store, &budget);
+    let archiver = match shutdown.run_until_cancelled(starting_archiver).await {
         Some(Ok(archiver)) => archiver,
-        result => {
+        Some(Err(error)) => {
             close(&*store).await?;
-            return Ok(result.transpose().map(|_| ServeOutcome::Exit(Exit::Ok))?);
+            return Err(error.into());
+        }
+        None => {
+            close(&*store).await?;
+            return Ok(ServeOutcome::Exit(Exit::Ok));
         }
     };
-    let mut serve_options = serve_options(settings);
-    // Limit watchers to half of the connections, so that the rest remain free for short requests.
-    let watchers_max = serve_options.connections.max() / 2;
-    let limits = ServiceLimits {
-        value_bytes_max: settings.max_value_bytes,
-        body_bytes_max: settings.max_body_bytes,
-        watchers_max,
-        time: settings.time_limits(),
-        ..ServiceLimits::default()
-    };
-    let mut service = Service::new(Arc::clone(&store), budget, limits)
-        .with_slow_log_ms(settings.slow_log_ms)
-        .with_collection_settings(collection_settings(settings))
-        .with_other_nodes(nodes::spawn_probes(settings.other_nodes()?));
-    if let Some(archiver) = &archiver {
-        service = service.with_archive(archiver.control());
-    }
-    if let Some(token) = &settings.token {
-        service.token_cache().set_root(token);
-    }
+
+    let mut serve_options = options::serve_options(settings);
+    let service = build_service(settings, &store, budget, &serve_options, archiver.as_ref())?;
 
     // A cluster node loads the tokens with a stale read. A linearizable read needs a quorum, and
     // the node cannot reach its peers until it is serving.
     let consistency =
         if peer_handler.is_some() { Consistency::Stale } else { Consistency::Linearizable };
     exit_if_interrupted(shutdown, service.reload_tokens(consistency)).await;
-    if settings.token.is_none() && service.token_cache().has_tokens() {
-        close(&*store).await?;
-        let reason = "the store contains access tokens, but no root token is configured, so the \
-            server would reject every request; set KVSTORE_TOKEN and start it again";
-        return Err(FatalError::new(Exit::Error, reason).into());
-    }
-    let listener = listen(socket, ("--listen", settings.listen), &*store).await?;
-    let redis_listener = match redis_socket.zip(settings.redis_address()) {
-        Some((socket, address)) => Some(listen(socket, (REDIS_FLAG, address), &*store).await?),
-        None => None,
-    };
-    let redis_address = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
-    let address = listener.local_addr().context("failed to get the listener's address")?;
-    let redis = redis_listener::server(settings, &service, redis_address, &serve_options);
-    let options = ApiOptions {
+    check_root_token(settings, &service, &*store).await?;
+
+    let listeners = sockets.listen(&*store).await?;
+    let addresses = listeners.addresses;
+    let redis = redis_listener::server(settings, &service, addresses.redis, &serve_options);
+    let api_options = ApiOptions {
         redis_commands: Some(Arc::new(redis.clone())),
         peer_handler,
-        redis_listen: redis_address,
-        ..api_options(settings, address, telemetry::renderer(metrics.clone()))
+        redis_listen: addresses.redis,
+        ..options::api_options(settings, addresses.http, telemetry::renderer(metrics.clone()))
     };
-    let app = HttpApp::new(service.clone(), options);
-    let tls = configured_tls.map_or_else(
-        || ServerTls::self_signed(settings, address),
-        |configured_tls| Ok(Some(configured_tls)),
-    )?;
-    serve_options.tls = tls.as_ref().map(ServerTls::config);
-    announce(settings, address, redis_address, tls.as_ref());
+    let app = HttpApp::new(service.clone(), api_options);
 
-    let background = shutdown.child_token();
-    // Keep refreshing tokens while the last requests drain during shutdown.
-    let token_refresh = CancellationToken::new();
-    let _token_refresh_guard = token_refresh.clone().drop_guard();
-    spawn_token_refresh(settings, &service, &token_refresh);
-    tokio::spawn(service.clone().run_collection_tasks(background.clone()));
-    let mut backup_task = settings.backup_schedule().map(|schedule| {
-        let clock = Arc::new(SystemClock::default());
-        tokio::spawn(service.clone().run_scheduled_backups(schedule, clock, background.clone()))
-    });
-    let (stop, drain) = (CancellationToken::new(), serve_options.drain);
-    let release_redis = stop.child_token();
-    let serving_redis =
-        redis_listener::serve(redis_listener, redis.clone(), &serve_options, &release_redis, &stop);
-    let mut serving = Box::pin(async {
-        let redis = redis;
-        let service = service;
-        tokio::select! {
-            (served, redis_aborted) = async { tokio::join!(kvstore_api::serve(listener, app.clone(), serve_options, stop.clone()), serving_redis) } => {
-                served.map(|aborted| aborted + redis_aborted)
+    let tls = match configured_tls {
+        Some(tls) => Some(tls),
+        None => ServerTls::self_signed(settings, addresses.http)?,
+    };
+    serve_options.tls = tls.as_ref().map(ServerTls::config);
+    announce(settings, addresses, tls.as_ref());
+
+    let frontend = Frontend { service, redis, listeners, options: serve_options };
+    Server { store, archiver, frontend, app, tls }.run(settings, shutdown).await
+}
+
+fn build_service(
+    settings: &ServerSettings,
+    store: &Arc<dyn Store>,
+    budget: Budget,
+    serve_options: &ServeOptions,
+    archiver: Option<&Archiver>,
+) -> anyhow::Result<Service> {
+    let limits = options::service_limits(settings, serve_options);
+    let mut service = Service::new(Arc::clone(store), budget, limits)
+        .with_slow_log_ms(settings.slow_log_ms)
+        .with_collection_settings(options::collection_settings(settings))
+        .with_other_nodes(nodes::spawn_probes(settings.other_nodes()?));
+
+    if let Some(archiver) = archiver {
+        service = service.with_archive(archiver.control());
+    }
+    if let Some(token) = &settings.token {
+        service.token_cache().set_root(token);
+    }
+    Ok(service)
+}
+
+/// Closes the store and returns an error if it has access tokens but there is no root token.
+async fn check_root_token(
+    settings: &ServerSettings,
+    service: &Service,
+    store: &dyn Store,
+) -> Result<(), FatalError> {
+    if settings.token.is_some() || !service.token_cache().has_tokens() {
+        return Ok(());
+    }
+
+    close(store).await?;
+    let reason = "the store contains access tokens, but no root token is configured, so the \
+        server would reject every request; set KVSTORE_TOKEN and start it again";
+    Err(FatalError::new(Exit::Error, reason))
+}
+
+/// A server whose store is open and whose sockets are listening.
+struct Server {
+    store: Arc<dyn Store>,
+    archiver: Option<Archiver>,
+    frontend: Frontend,
+    app: HttpApp,
+    /// The certificate files are watched for as long as this value exists.
+    tls: Option<ServerTls>,
+}
+
+impl Server {
+    /// Serves clients until a shutdown signal or a store failure, and then stops every component.
+    async fn run(
+        self,
+        settings: &ServerSettings,
+        shutdown: &CancellationToken,
+    ) -> anyhow::Result<ServeOutcome> {
+        let Self { store, archiver, frontend, app, tls: _tls } = self;
+        let addresses = frontend.listeners.addresses;
+        let drain = frontend.options.drain;
+
+        let mut tasks = BackgroundTasks::spawn(settings, &frontend.service, shutdown);
+        let stop = CancellationToken::new();
+        let mut serving = Box::pin(frontend.serve(&app, &*store, shutdown, &stop));
+
+        let reason = tokio::select! {
+            served = &mut serving => {
+                let aborted = served.context("the server failed while serving requests")?;
+                tasks.wait_for_backup(FAILURE_DRAIN_TIMEOUT).await;
+                finish_shutdown(&*store, archiver, drain, aborted).await?;
+                return Ok(ServeOutcome::Exit(Exit::Ok));
             }
-            never = async {
-                stop_after_signal(shutdown, &app, &redis, &*store, drain, &release_redis, &stop).await;
-                reject_late_writes(&service, drain).await
-            } => match never {},
+            reason = store.failed() => reason,
+        };
+
+        stop.cancel();
+        tasks.cancel();
+        if !store.maintenance().is_some_and(|files| files.can_be_reopened()) {
+            return Err(stop_after_failure(&*store, &reason, serving, archiver).await.into());
         }
-    });
-    tokio::select! {
-        served = &mut serving => {
-            let aborted = served.context("the server failed while serving requests")?;
-            wait_for_backup(&mut backup_task).await;
-            if aborted > 0 {
-                tracing::warn!(connections = aborted, "closed connections that did not finish \
-                    before the drain timeout; raise --drain-ms if clients need more time");
-            }
-            // Close the store first, so that the archiver sees the last write.
-            let closed = close(&*store).await;
-            let is_archived = stop_archiver(&mut archiver, drain).await;
-            closed?;
-            if !is_archived {
-                let reason = "the server stopped before its last writes were archived; keep the \
-                    data directory and start it again with --archive";
-                return Err(FatalError::new(Exit::Unarchived, reason).into());
-            }
-            tracing::info!("stopped");
-            Ok(ServeOutcome::Exit(Exit::Ok))
-        }
-        reason = store.failed() => {
-            stop.cancel();
-            background.cancel();
-            token_refresh.cancel();
-            if store.maintenance().is_some_and(|files| files.can_be_reopened()) {
-                tracing::warn!(reason, "reopening the store to recover from an error; all \
-                    acknowledged writes are on disk");
-                // Shut the store down so that watchers release their references to it. Unflushed
-                // writes are safe in the log.
-                let _ = store.shutdown().await;
-                let _ = tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, &mut serving).await;
-                drop(serving);
-                drop(app);
-                wait_for_backup(&mut backup_task).await;
-                stop_archiver(&mut archiver, FAILURE_DRAIN_TIMEOUT).await;
-                release(store, &settings.data_dir).await;
-                return Ok(ServeOutcome::Reopen(address, redis_address));
-            }
-            let corruption = cluster::corruption_error(&*store, &reason);
-            if corruption.is_none() {
-                tracing::error!(reason, "exiting because the store failed and the state left by \
-                    the failed write is unknown. Check the disk, then restart the server");
-            }
-            // Give waiting clients a short time to receive the response that the outcome of their
-            // write is unknown.
-            let _ = tokio::join!(tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, serving), stop_archiver(&mut archiver, FAILURE_DRAIN_TIMEOUT));
-            let failure = || FatalError::new(Exit::StoreFailed, format!("the store failed: {reason}; \
-                check the disk, then restart the server"));
-            Err(corruption.unwrap_or_else(failure).into())
-        }
+
+        tracing::warn!(
+            reason,
+            "reopening the store to recover from an error; all acknowledged writes are on disk"
+        );
+        // Shut the store down so that watchers release their references to it. Unflushed writes
+        // are safe in the log.
+        let _ = store.shutdown().await;
+        let _ = tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, &mut serving).await;
+        drop(serving);
+        drop(app);
+
+        tasks.wait_for_backup(FAILURE_DRAIN_TIMEOUT).await;
+        stop_archiver(archiver, FAILURE_DRAIN_TIMEOUT).await;
+        release(store, &settings.data_dir).await;
+        Ok(ServeOutcome::Reopen(addresses))
     }
 }
 
-/// Spawns the tasks that track token changes until `stop` is canceled.
-fn spawn_token_refresh(settings: &ServerSettings, service: &Service, stop: &CancellationToken) {
-    tokio::spawn(service.clone().run_token_reloader(stop.clone()));
-    if let Some(path) = settings.token_file.clone() {
-        let reload_task = token_file::watch(path, service.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(reload_task));
+/// The components that are only needed while clients are being served.
+struct Frontend {
+    service: Service,
+    redis: RespServer,
+    listeners: Listeners,
+    options: ServeOptions,
+}
+
+impl Frontend {
+    /// Serves HTTP and Redis clients until `stop` is canceled and the connections have drained.
+    /// Returns the number of connections that were closed forcibly.
+    fn serve(
+        self,
+        app: &HttpApp,
+        store: &dyn Store,
+        shutdown: &CancellationToken,
+        stop: &CancellationToken,
+    ) -> impl Future<Output = io::Result<usize>> {
+        let Self { service, redis, listeners, options } = self;
+        let drain = options.drain;
+        let release_redis = stop.child_token();
+        let serving_redis =
+            redis_listener::serve(listeners.redis, redis.clone(), &options, &release_redis, stop);
+
+        async move {
+            let serving = async {
+                let serving_http =
+                    kvstore_api::serve(listeners.http, app.clone(), options, stop.clone());
+                tokio::join!(serving_http, serving_redis)
+            };
+            let stopping = async {
+                stop_after_signal(shutdown, app, &redis, store, drain, &release_redis, stop).await;
+                reject_late_writes(&service, drain).await
+            };
+
+            tokio::select! {
+                (http_aborted, redis_aborted) = serving => Ok(http_aborted? + redis_aborted),
+                never = stopping => match never {},
+            }
+        }
     }
 }
 
@@ -331,89 +368,82 @@ async fn reject_late_writes(service: &Service, drain: Duration) -> Infallible {
     std::future::pending().await
 }
 
-/// Waits for a canceled backup to delete its partial files. If that takes too long, the next backup
-/// deletes them.
-async fn wait_for_backup(backup_task: &mut Option<JoinHandle<()>>) {
-    if let Some(backup_task) = backup_task {
-        let _ = tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, backup_task).await;
+/// Closes the store and stops the archiver after the connections have drained. `aborted` is the
+/// number of connections that were closed forcibly.
+async fn finish_shutdown(
+    store: &dyn Store,
+    archiver: Option<Archiver>,
+    drain: Duration,
+    aborted: usize,
+) -> Result<(), FatalError> {
+    if aborted > 0 {
+        tracing::warn!(
+            connections = aborted,
+            "closed connections that did not finish before the drain timeout; raise --drain-ms if \
+             clients need more time"
+        );
     }
+
+    // Close the store first, so that the archiver sees the last write.
+    let closed = close(store).await;
+    let is_archived = stop_archiver(archiver, drain).await;
+    closed?;
+    if !is_archived {
+        let reason = "the server stopped before its last writes were archived; keep the data \
+            directory and start it again with --archive";
+        return Err(FatalError::new(Exit::Unarchived, reason));
+    }
+
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Stops the server after a store failure that reopening cannot repair. Returns the error to exit
+/// with.
+async fn stop_after_failure(
+    store: &dyn Store,
+    reason: &str,
+    serving: impl Future,
+    archiver: Option<Archiver>,
+) -> FatalError {
+    let corruption = cluster::corruption_error(store, reason);
+    if corruption.is_none() {
+        tracing::error!(
+            reason,
+            "exiting because the store failed and the state left by the failed write is unknown. \
+             Check the disk, then restart the server"
+        );
+    }
+
+    // Give waiting clients a short time to receive the response that the outcome of their write is
+    // unknown.
+    let draining = tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, serving);
+    let _ = tokio::join!(draining, stop_archiver(archiver, FAILURE_DRAIN_TIMEOUT));
+
+    corruption.unwrap_or_else(|| {
+        let message =
+            format!("the store failed: {reason}; check the disk, then restart the server");
+        FatalError::new(Exit::StoreFailed, message)
+    })
 }
 
 /// Gives the archiver time to upload the rest of the log. Returns `false` if writes remain
 /// unarchived.
-async fn stop_archiver(
-    archiver: &mut Option<kvstore_archive::Archiver>,
-    timeout: Duration,
-) -> bool {
-    let Some(archiver) = archiver.take() else { return true };
+async fn stop_archiver(archiver: Option<Archiver>, timeout: Duration) -> bool {
+    let Some(archiver) = archiver else { return true };
     archiver.stop(timeout).await
 }
 
-fn api_options(
-    settings: &ServerSettings,
-    address: SocketAddr,
-    render_metrics: Arc<dyn Fn() -> String + Send + Sync>,
-) -> ApiOptions {
-    ApiOptions {
-        allowed_hosts: settings.allowed_hosts.clone(),
-        listen: address,
-        redis_uses_tls: settings.scheme() == "https",
-        accepts_calls: !settings.disable_calls,
-        cors_origins: settings.cors_origins.clone(),
-        node_url: settings.node_url.clone().unwrap_or_else(|| {
-            format!("{}://{}/kv-store/v1", settings.scheme(), banner::local_client_address(address))
-        }),
-        render_metrics,
-        ..ApiOptions::default()
-    }
-}
-
-fn collection_settings(settings: &ServerSettings) -> CollectionSettings {
-    let mut collections = CollectionSettings::default();
-    collections.hash_document_bytes_max = settings.hash_document_max_kb.saturating_mul(1 << 10);
-    collections.shared_pages_bytes = MemoryPlan::from_mb(settings.memory_mb).shared_pages;
-    if let Some(bytes) = settings.collection_page_bytes {
-        collections.page_bytes = bytes.into();
-    }
-    if let Some(millis) = settings.collect_every_ms {
-        collections.collect_every = Duration::from_millis(millis.into());
-    }
-    collections
-}
-
-fn serve_options(settings: &ServerSettings) -> ServeOptions {
-    let max_connections = resources::connections_max(settings.max_connections)
-        .min(settings.connections_allowed_by_memory());
-    ServeOptions {
-        connections: ConnectionLimit::new(max_connections),
-        drain: Duration::from_millis(settings.drain_ms),
-        ..ServeOptions::default()
-    }
-}
-
-fn announce(
-    settings: &ServerSettings,
-    address: SocketAddr,
-    redis_address: Option<SocketAddr>,
-    tls: Option<&ServerTls>,
-) {
-    let data = match settings.storage {
-        StorageBackend::Embedded => std::path::absolute(&settings.data_dir)
-            .unwrap_or_else(|_| settings.data_dir.clone())
-            .display()
-            .to_string(),
-        // Show only the address, because the URL may contain a password.
-        StorageBackend::Postgres => database::config(settings).map_or_else(
-            |_| String::new(),
-            |config| format!("PostgreSQL at {}", config.display_address()),
-        ),
-    };
+/// Prints the banner, and tells the log and the service manager that the server is ready.
+fn announce(settings: &ServerSettings, addresses: ListenAddresses, tls: Option<&ServerTls>) {
+    let address = addresses.http;
+    let data = data_location(settings);
     let archive = settings.archive_location().ok().flatten();
 
     let banner = banner::Banner {
         scheme: settings.scheme(),
         address,
-        redis: redis_address,
+        redis: addresses.redis,
         data: &data,
         memory_mb: settings.memory_mb,
         archive: archive.as_ref(),
@@ -423,11 +453,26 @@ fn announce(
 
     if !systemd::logs_to_journal() {
         // Keep serving even if stderr is closed.
-        let _ = std::io::stderr().write_all(banner.text().as_bytes());
+        let _ = io::stderr().write_all(banner.text().as_bytes());
     }
 
     tracing::info!(%address, data, "serving");
     if let Err(error) = systemd::notify_ready() {
         tracing::warn!(%error, "failed to notify the service manager that the server is ready");
+    }
+}
+
+/// Describes where the data is stored.
+fn data_location(settings: &ServerSettings) -> String {
+    match settings.storage {
+        StorageBackend::Embedded => {
+            let path = std::path::absolute(&settings.data_dir);
+            path.as_ref().unwrap_or(&settings.data_dir).display().to_string()
+        }
+        // Show only the address, because the URL may contain a password.
+        StorageBackend::Postgres => match database::config(settings) {
+            Ok(config) => format!("PostgreSQL at {}", config.display_address()),
+            Err(_) => String::new(),
+        },
     }
 }

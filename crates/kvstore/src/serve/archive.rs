@@ -23,8 +23,11 @@ pub(crate) fn open_for_reading(location: &ArchiveLocation) -> Result<ArchiveHand
 /// A restorable range as it appears in JSON output.
 pub(crate) fn restorable_range_json(span: &RestorableRange) -> serde_json::Value {
     serde_json::json!({
-        "history": span.history.to_string(), "from": format_time(span.from.stamp), "to": format_time(span.to.stamp),
-        "from_revision": span.from.revision.0, "to_revision": span.to.revision.0,
+        "history": span.history.to_string(),
+        "from": format_time(span.from.stamp),
+        "to": format_time(span.to.stamp),
+        "from_revision": span.from.revision.0,
+        "to_revision": span.to.revision.0,
     })
 }
 
@@ -51,14 +54,12 @@ pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<
 /// Rejects an archive directory that belongs to a data directory or a backup. This accesses the
 /// directory, so it can block on a hung mount.
 pub(crate) fn check_location(settings: &ServerSettings) -> Result<(), FatalError> {
-    let location = settings.archive_location().ok().flatten();
-    let Some(location) = location.filter(|location| {
-        location
-            .directory()
-            .is_some_and(|dir| belongs_to_data_dir_or_backup(dir, &settings.data_dir))
-    }) else {
+    let Ok(Some(location)) = settings.archive_location() else { return Ok(()) };
+    let Some(dir) = location.directory() else { return Ok(()) };
+    if !belongs_to_data_dir_or_backup(dir, &settings.data_dir) {
         return Ok(());
-    };
+    }
+
     let reason = format!(
         "the archive location {location} is a data directory or a backup, or is inside one; \
          specify a dedicated directory, preferably on another disk"
@@ -67,10 +68,10 @@ pub(crate) fn check_location(settings: &ServerSettings) -> Result<(), FatalError
 }
 
 fn belongs_to_data_dir_or_backup(dir: &Path, data_dir: &Path) -> bool {
-    let is_in_data_dir = fs::canonicalize(dir)
-        .ok()
-        .zip(fs::canonicalize(data_dir).ok())
-        .is_some_and(|(dir, data_dir)| dir.starts_with(data_dir));
+    let is_in_data_dir = match (fs::canonicalize(dir), fs::canonicalize(data_dir)) {
+        (Ok(dir), Ok(data_dir)) => dir.starts_with(data_dir),
+        _ => false,
+    };
     is_in_data_dir || BackupDir::is_backup(dir) || find_enclosing_dir(&dir.join("files")).is_some()
 }
 
@@ -81,13 +82,15 @@ pub(crate) async fn bootstrap_blocker(
     archive: Option<&ArchiveHandle>,
     settings: &ServerSettings,
 ) -> anyhow::Result<Option<String>> {
-    let is_new = |archive: &&ArchiveHandle| {
-        kvstore_embedded::archive_location(&settings.data_dir).as_deref()
-            != Some(archive.location())
-    };
-    let Some((archive, _)) = archive.filter(is_new).zip(settings.cluster_node_urls()?) else {
+    let new_archive = archive.filter(|archive| {
+        let recorded_location = kvstore_embedded::archive_location(&settings.data_dir);
+        recorded_location.as_deref() != Some(archive.location())
+    });
+    if settings.cluster_node_urls()?.is_none() {
         return Ok(None);
-    };
+    }
+    let Some(archive) = new_archive else { return Ok(None) };
+
     match kvstore_archive::validate_location(archive, &[]).await {
         Ok(()) => Ok(None),
         Err(ArchiveError::OtherStore { location, written }) => Ok(Some(format!(
@@ -108,9 +111,8 @@ pub(crate) async fn start(
     store: &dyn Store,
     budget: &Budget,
 ) -> Result<Option<Archiver>, FatalError> {
-    let Some((archive, source)) =
-        archive.and_then(|archive| Some((archive, store.maintenance()?.archive_source()?)))
-    else {
+    let Some(archive) = archive else { return Ok(None) };
+    let Some(source) = store.maintenance().and_then(|files| files.archive_source()) else {
         return Ok(None);
     };
 

@@ -27,20 +27,16 @@ impl Banner<'_> {
         let root = format!("{}://{}", self.scheme, local_client_address(self.address));
         let token =
             if self.needs_token { " -H \"Authorization: Bearer $KVSTORE_TOKEN\"" } else { "" };
-        let file = self.self_signed_cert.map(|file| {
-            format!("'{}'", std::path::absolute(file).unwrap_or_else(|_| file.to_owned()).display())
-        });
-        let trust = file.as_ref().map(|file| format!(" --cacert {file}")).unwrap_or_default();
+        let certificate = self.self_signed_cert.map(quoted_absolute_path);
+        let trust =
+            certificate.as_ref().map(|file| format!(" --cacert {file}")).unwrap_or_default();
+
         let mut text = String::new();
         let _ = writeln!(text, "kvstore {} is serving", env!("CARGO_PKG_VERSION"));
         let _ = writeln!(text, "  API      {root}/kv-store/v1/");
         if let Some(address) = self.redis {
-            let _ = writeln!(
-                text,
-                "  Redis    {}://{}",
-                self.scheme.replace("http", "redis"),
-                local_client_address(address)
-            );
+            let scheme = self.scheme.replace("http", "redis");
+            let _ = writeln!(text, "  Redis    {scheme}://{}", local_client_address(address));
         }
         let _ = writeln!(text, "  browse   {root}/kv-store/admin/");
         let _ = writeln!(text, "  docs     {root}/   schema {root}/kv-store/schema/");
@@ -50,7 +46,8 @@ impl Banner<'_> {
         if let Some(location) = self.archive {
             let _ = writeln!(text, "  archive  {location}");
         }
-        if let Some(file) = &file {
+
+        if let Some(file) = &certificate {
             let _ = writeln!(text, "  trust    kvstore get hello --url {root} --ca-file {file}");
         }
         let _ = writeln!(
@@ -72,4 +69,9 @@ pub(crate) fn local_client_address(address: SocketAddr) -> SocketAddr {
         ip => ip,
     };
     SocketAddr::new(ip, address.port())
+}
+
+fn quoted_absolute_path(file: &Path) -> String {
+    let absolute = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    format!("'{}'", absolute.display())
 }

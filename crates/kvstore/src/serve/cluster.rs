@@ -25,8 +25,7 @@ pub(crate) fn membership(
         let clients = Arc::clone(&clients);
         Box::pin(async move { clients.connect(&url).await })
     });
-    let (secret, secondary_secret) =
-        (settings.cluster_secret.clone().unwrap_or_default(), settings.cluster_secret_also.clone());
+
     let weak_secret = settings.weak_secret_message();
     if let Some(reason) = &weak_secret {
         tracing::warn!(
@@ -39,8 +38,8 @@ pub(crate) fn membership(
     let bootstrap_blocker = weak_secret.or(bootstrap_blocker);
     Ok(Some(MembershipSettings {
         nodes,
-        secret,
-        secondary_secret,
+        secret: settings.cluster_secret.clone().unwrap_or_default(),
+        secondary_secret: settings.cluster_secret_also.clone(),
         bootstrap_blocker,
         listener_problem: certificate.map(ServerTls::health_check),
         connect,
@@ -51,7 +50,11 @@ pub(crate) fn membership(
 /// fail in the same way.
 pub(crate) fn corruption_error(store: &dyn Store, reason: &str) -> Option<FatalError> {
     let status = store.status();
-    let id = status.cluster.filter(|_| status.state == StoreState::Corrupt)?.nodes.first()?.id;
+    if status.state != StoreState::Corrupt {
+        return None;
+    }
+
+    let id = status.cluster?.nodes.first()?.id;
     let message = format!(
         "this node's data is corrupt: {reason}. Check the disk. If the other nodes are still \
          serving requests, move this node's data directory away, start the node with an empty \
@@ -79,13 +82,19 @@ impl PeerClients {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => self.connect_tls(url).await,
             connected => connected.map(|stream| (client, stream)),
         };
-        let (client, stream) = connected.inspect_err(|_| {
-            // Evict the client so that the next attempt reloads the CA certificates, which may have
-            // been replaced.
-            self.by_url.lock().remove(url);
-        })?;
-        self.by_url.lock().insert(url.to_owned(), client);
-        Ok(Box::new(stream))
+
+        match connected {
+            Ok((client, stream)) => {
+                self.by_url.lock().insert(url.to_owned(), client);
+                Ok(Box::new(stream))
+            }
+            Err(error) => {
+                // Evict the client so that the next attempt reloads the CA certificates, which may
+                // have been replaced.
+                self.by_url.lock().remove(url);
+                Err(error)
+            }
+        }
     }
 
     /// Connects over HTTPS to a peer that rejected plain HTTP. This is needed if the peer joined

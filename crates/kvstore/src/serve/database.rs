@@ -71,22 +71,12 @@ pub(crate) async fn examine(settings: &ServerSettings) -> anyhow::Result<(String
 
 /// Builds the connection configuration from the settings.
 pub(crate) fn config(settings: &ServerSettings) -> anyhow::Result<PostgresConfig> {
-    let mut config = match &settings.database_url {
-        Some(url) => PostgresConfig::from_url(url).map_err(|error| open_error(settings, &error))?,
-        None => {
-            let user = settings.postgres_user.clone().unwrap_or_else(|| "postgres".into());
-            let parts = DatabaseParts {
-                host: settings.postgres_host.clone().unwrap_or_else(|| "127.0.0.1".into()),
-                port: settings.postgres_port.unwrap_or(5432),
-                database: settings.postgres_db.clone().unwrap_or_else(|| user.clone()),
-                password: settings.postgres_password.clone(),
-                sslmode: settings.postgres_sslmode.clone(),
-                sslrootcert: settings.postgres_sslrootcert.clone(),
-                user,
-            };
-            PostgresConfig::from_parts(&parts).map_err(|error| open_error(settings, &error))?
-        }
+    let parsed = match &settings.database_url {
+        Some(url) => PostgresConfig::from_url(url),
+        None => PostgresConfig::from_parts(&database_parts(settings)),
     };
+    let mut config = parsed.map_err(|error| open_error(settings, &error))?;
+
     config.connections = settings.database_connections;
     config.pooling = settings.pooling();
     config.time_limits = settings.time_limits();
@@ -95,6 +85,20 @@ pub(crate) fn config(settings: &ServerSettings) -> anyhow::Result<PostgresConfig
         settings::MigrateSetting::Check => MigrationPolicy::Check,
     };
     Ok(config)
+}
+
+/// Collects the `POSTGRES_*` settings, with a default for each one that is required but not set.
+fn database_parts(settings: &ServerSettings) -> DatabaseParts {
+    let user = settings.postgres_user.clone().unwrap_or_else(|| "postgres".into());
+    DatabaseParts {
+        host: settings.postgres_host.clone().unwrap_or_else(|| "127.0.0.1".into()),
+        port: settings.postgres_port.unwrap_or(5432),
+        database: settings.postgres_db.clone().unwrap_or_else(|| user.clone()),
+        password: settings.postgres_password.clone(),
+        sslmode: settings.postgres_sslmode.clone(),
+        sslrootcert: settings.postgres_sslrootcert.clone(),
+        user,
+    }
 }
 
 /// Converts a database error to a fatal error that names the relevant settings.

@@ -5,6 +5,9 @@ use std::fs::{self, File};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+/// The bit for SIGHUP in the signal masks of `/proc/self/status`.
+const SIGHUP_BIT: u64 = 1;
+
 /// A registered SIGHUP handler. Without it, the signal would terminate the process.
 pub(crate) struct SighupHandler {
     signal: Signal,
@@ -43,5 +46,5 @@ fn is_ignored() -> bool {
     let ignored = status
         .lines()
         .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    ignored.is_some_and(|signals| signals & 1 != 0)
+    ignored.is_some_and(|signals| signals & SIGHUP_BIT != 0)
 }

@@ -22,20 +22,26 @@ const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 
 /// Writes to stderr, dropping the rest of the text if the reader stalls.
 pub(crate) fn write(text: &[u8]) {
-    static IS_STUCK: AtomicBool = AtomicBool::new(false);
     let mut stderr = io::stderr().lock();
 
     // A writable pipe accepts at least `PIPE_BUF` bytes without blocking.
-    let is_written = text.chunks(PIPE_BUF).all(|chunk| {
-        let wait = if IS_STUCK.load(Ordering::Relaxed) { NO_WAIT } else { WAIT_MAX };
-        let is_writable =
-            poll(&mut [PollFd::new(&io::stderr(), PollFlags::OUT)], Some(&wait)) != Ok(0);
-        IS_STUCK.store(!is_writable, Ordering::Relaxed);
-        is_writable && stderr.write_all(chunk).is_ok()
-    });
-    if !is_written {
-        metrics::counter!("kvstore_log_lines_lost_total").increment(1);
+    for chunk in text.chunks(PIPE_BUF) {
+        let is_written = wait_until_writable() && stderr.write_all(chunk).is_ok();
+        if !is_written {
+            metrics::counter!("kvstore_log_lines_lost_total").increment(1);
+            return;
+        }
     }
+}
+
+/// Returns `false` if stderr is still not writable after the wait.
+fn wait_until_writable() -> bool {
+    static IS_STUCK: AtomicBool = AtomicBool::new(false);
+
+    let wait = if IS_STUCK.load(Ordering::Relaxed) { NO_WAIT } else { WAIT_MAX };
+    let is_writable = poll(&mut [PollFd::new(&io::stderr(), PollFlags::OUT)], Some(&wait)) != Ok(0);
+    IS_STUCK.store(!is_writable, Ordering::Relaxed);
+    is_writable
 }
 
 /// Creates a writer for each log event. When logging to the journal, the writer prefixes the line

@@ -6,12 +6,14 @@
 
 pub(crate) mod app;
 pub(crate) mod archive;
+mod background;
 pub(crate) mod banner;
 mod cluster;
 pub(crate) mod database;
 mod hangup;
 mod log_writer;
 mod nodes;
+mod options;
 mod redis_listener;
 mod reload;
 pub(crate) mod shutdown;

@@ -39,16 +39,24 @@ async fn probe_loop(nodes: OtherNodes, node_index: usize, client: Client) {
         ticks.tick().await;
         let (state, reason) = probe(&client).await;
         let before = nodes.record(node_index, state);
-        let (node, state_name) = (client.url(), state.as_str());
-        if state.can_serve() && !before.can_serve() {
-            tracing::info!(node, state = state_name, "another node is ready");
-        } else if !state.can_serve() && (before.can_serve() || before == NodeProbeState::NotProbed)
-        {
-            tracing::warn!(node, state = state_name, reason, "another node is not ready");
-        }
+        log_transition(&client, before, state, &reason);
     }
 }
 
+/// Logs the result of a node's first probe, and every later change of its readiness.
+fn log_transition(client: &Client, before: NodeProbeState, after: NodeProbeState, reason: &str) {
+    let node = client.url();
+    let state = after.as_str();
+    let is_first_probe = before == NodeProbeState::NotProbed;
+
+    if after.can_serve() && !before.can_serve() {
+        tracing::info!(node, state, "another node is ready");
+    } else if !after.can_serve() && (before.can_serve() || is_first_probe) {
+        tracing::warn!(node, state, reason, "another node is not ready");
+    }
+}
+
+/// Returns the state of a node and the reason for it.
 async fn probe(client: &Client) -> (NodeProbeState, String) {
     let result =
         timeout(Duration::from_millis(OTHER_NODE_PROBE_TIMEOUT_MS), client.readiness()).await;

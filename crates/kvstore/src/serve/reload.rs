@@ -49,7 +49,9 @@ impl ReloadWatcher {
             };
 
             let content = fingerprint(&self.files);
-            let is_stable = std::mem::replace(&mut self.hash_at_last_poll, content) == content;
+            let is_stable = content == self.hash_at_last_poll;
+            self.hash_at_last_poll = content;
+
             if is_signaled || (is_stable && content != self.hash_at_last_reload) {
                 self.hash_at_last_reload = content;
                 return;

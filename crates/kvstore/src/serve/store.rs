@@ -7,7 +7,7 @@ use anyhow::Context;
 use kvstore_api::PeerConnectionHandler;
 use kvstore_cluster::{MembershipSettings, open_cluster_with_timeout};
 use kvstore_embedded::{ChangeRetention, EmbeddedConfig, open_embedded};
-use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
+use kvstore_storage::{Budget, MemoryPlan, OpenError, Store, StoreError, SystemClock};
 use kvstore_types::limits::ARCHIVE_HOLD_BYTES_MAX;
 
 use super::{cluster, database};
@@ -19,6 +19,7 @@ use crate::{
 
 /// How long to wait for in-flight requests to release the store before it is reopened.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An open store and, for a cluster node, the handler for incoming peer connections.
 pub(super) type OpenStore = (Arc<dyn Store>, Option<PeerConnectionHandler>);
@@ -56,15 +57,14 @@ async fn open_data_dir(
 
     let clock = Arc::new(SystemClock::default());
     let election_timeout = Duration::from_millis(settings.election_timeout_ms);
-    let opened = tokio::task::spawn_blocking(move || match membership {
+    let opening = tokio::task::spawn_blocking(move || match membership {
         Some(membership) => open_cluster_with_timeout(&config, clock, membership, election_timeout)
             .map(|(store, accept)| (store, Some(cluster::peer_connection_handler(accept)))),
         None => open_embedded(&config, clock).map(|store| (store, None)),
     });
-    Ok(opened
-        .await
-        .context("the task that opens the store was interrupted")?
-        .map_err(FatalError::from)?)
+
+    let opened = opening.await.context("the task that opens the store was interrupted")?;
+    Ok(opened.map_err(FatalError::from)?)
 }
 
 pub(super) async fn close(store: &dyn Store) -> Result<(), FatalError> {
@@ -89,19 +89,15 @@ pub(super) async fn close(store: &dyn Store) -> Result<(), FatalError> {
 /// directory.
 pub(super) async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
     let released = async {
-        let pause = || tokio::time::sleep(Duration::from_millis(10));
         while Arc::strong_count(&store) > 1 {
-            pause().await;
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
         }
 
         // Dropping the store joins its threads. The threads of a cluster node exit slightly later,
         // so poll the lock.
         let _ = tokio::task::spawn_blocking(|| drop(store)).await;
-        while matches!(
-            kvstore_embedded::identify(data_dir),
-            Err(kvstore_storage::OpenError::InUse(_))
-        ) {
-            pause().await;
+        while matches!(kvstore_embedded::identify(data_dir), Err(OpenError::InUse(_))) {
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
         }
     };
 

@@ -30,11 +30,9 @@ pub(crate) fn notify_ready() -> io::Result<()> {
 
 pub(crate) fn logs_to_journal() -> bool {
     static TO_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
-        let stream = settings::journal_stream();
-        stream.is_some_and(|stream| {
-            fstat(io::stderr())
-                .is_ok_and(|file| stream == *format!("{}:{}", file.st_dev, file.st_ino))
-        })
+        let Some(stream) = settings::journal_stream() else { return false };
+        let Ok(stderr) = fstat(io::stderr()) else { return false };
+        stream == *format!("{}:{}", stderr.st_dev, stderr.st_ino)
     });
     *TO_JOURNAL
 }

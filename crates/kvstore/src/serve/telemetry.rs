@@ -27,10 +27,9 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
     let aliases = cluster_aliases(level);
     // These dependencies log verbosely, including stored values and paths from the build machine.
     // The user's filter can still enable them.
-    let filter = EnvFilter::try_new(format!(
-        "refinery_core=warn,openraft=off,tokio_postgres=info,{aliases}{level}"
-    ))
-    .with_context(|| {
+    let directives =
+        format!("refinery_core=warn,openraft=off,tokio_postgres=info,{aliases}{level}");
+    let filter = EnvFilter::try_new(directives).with_context(|| {
         format!(
             "invalid log level {level:?}; use error, warn, info, debug or trace, or target=level \
              pairs"
@@ -76,6 +75,16 @@ pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
         .context("failed to install the metrics recorder")?;
 
     kvstore_storage::describe_metrics();
+    describe_process_metrics();
+
+    let start_time = SystemClock::default().wall().whole_seconds();
+    metrics::gauge!("process_start_time_seconds").set(start_time as f64);
+    metrics::counter!("kvstore_log_lines_lost_total").absolute(0);
+    metrics::gauge!("kvstore_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
+    Ok(handle)
+}
+
+fn describe_process_metrics() {
     metrics::describe_gauge!(
         "process_resident_memory_bytes",
         metrics::Unit::Bytes,
@@ -94,11 +103,6 @@ pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
         metrics::Unit::Seconds,
         "Unix time at which the process started."
     );
-    metrics::gauge!("process_start_time_seconds")
-        .set(SystemClock::default().wall().whole_seconds() as f64);
-    metrics::counter!("kvstore_log_lines_lost_total").absolute(0);
-    metrics::gauge!("kvstore_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
-    Ok(handle)
 }
 
 /// Runs the recorder's upkeep periodically to bound its memory use. Never returns.

@@ -70,7 +70,8 @@ impl ServerTls {
         .map_err(|error| anyhow!(error))?;
 
         if files.is_new {
-            tracing::info!(certificate = %files.certificate.display(), "generated a self-signed certificate");
+            let certificate = files.certificate.display();
+            tracing::info!(%certificate, "generated a self-signed certificate");
         }
         Self::start(&files.certificate, &files.key, None, true).map(Some)
     }
@@ -159,7 +160,7 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
 
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut warned: Option<Instant> = None;
+    let mut warned_at: Option<Instant> = None;
     let mut last_reload = Ok(());
 
     loop {
@@ -181,7 +182,7 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
         match &last_reload {
             Ok(()) if is_reload => {
                 tracing::info!("reloaded the TLS certificate, which new connections will use");
-                warned = None;
+                warned_at = None;
             }
             Err(reason) if is_requested => tracing::error!(
                 reason,
@@ -189,8 +190,12 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
             ),
             _ => {}
         }
-        if warned.is_none_or(|at| at.elapsed() >= DAY) && warn_about_expiry(&identity, renewal) {
-            warned = Some(Instant::now());
+
+        if warned_at.is_none_or(|at| at.elapsed() >= DAY) {
+            let has_warned = warn_about_expiry(&identity, renewal);
+            if has_warned {
+                warned_at = Some(Instant::now());
+            }
         }
     }
 }

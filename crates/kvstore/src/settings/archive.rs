@@ -8,6 +8,10 @@ use kvstore_types::limits::ARCHIVE_EVERY_SECONDS_DEFAULT;
 
 use super::{ServerSettings, StorageBackend, unexpanded::value_warning};
 
+const HOUR_SECONDS: u64 = 3_600;
+const DAY_SECONDS: u64 = 86_400;
+const CENTURY_SECONDS: u64 = 36_600 * DAY_SECONDS;
+
 impl ServerSettings {
     /// Returns the archive location, if one is configured.
     pub(crate) fn archive_location(&self) -> anyhow::Result<Option<ArchiveLocation>> {
@@ -52,17 +56,20 @@ impl ServerSettings {
 
         ensure!(self.archive_every != Some(0), "archive_every is 0; it must be at least 1 second");
         ensure!(
-            self.archive_every.is_none_or(|seconds| seconds <= 86_400),
+            self.archive_every.is_none_or(|seconds| seconds <= DAY_SECONDS),
             "archive_every is more than a day; for infrequent backups, use --backup-dir instead"
         );
-        if let Some(seconds) = self.archive_keep.filter(|seconds| *seconds < 3_600) {
+
+        if let Some(seconds) = self.archive_keep
+            && seconds < HOUR_SECONDS
+        {
             bail!(
                 "archive_keep is {seconds} seconds; it must be at least an hour, and can have a \
                  unit, such as 7d"
             );
         }
         ensure!(
-            self.archive_keep.is_none_or(|seconds| seconds <= 36_600 * 86_400),
+            self.archive_keep.is_none_or(|seconds| seconds <= CENTURY_SECONDS),
             "archive_keep is more than a hundred years"
         );
         Ok(())

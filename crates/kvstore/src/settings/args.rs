@@ -106,17 +106,17 @@ impl SettingsArgs {
         let command =
             with_lenient_path_expansion(ServerSettings::augment_args(Command::new("settings")))
                 .mut_args(without_ignored_variable);
-        let args =
-            Self::from_arg_matches(&command.try_get_matches_from(["settings"]).ok()?).ok()?;
+        let matches = command.try_get_matches_from(["settings"]).ok()?;
+        let args = Self::from_arg_matches(&matches).ok()?;
+
         let is_given = SERVER_VARIABLES.iter().any(|(_, name)| args.source(name).is_some());
-        let settings = args
-            .merged(with_lenient_path_expansion)
-            .ok()
-            .filter(|settings| is_given && settings.listen.port() != 0)?;
-        Some(LocalServer {
-            url: format!("{}://{}", settings.scheme(), local_client_address(settings.listen)),
-            settings,
-        })
+        let settings = args.merged(with_lenient_path_expansion).ok()?;
+        if !is_given || settings.listen.port() == 0 {
+            return None;
+        }
+
+        let url = format!("{}://{}", settings.scheme(), local_client_address(settings.listen));
+        Some(LocalServer { url, settings })
     }
 
     pub(super) fn file(&self) -> Option<&Path> {

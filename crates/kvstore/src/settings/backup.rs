@@ -8,6 +8,8 @@ use kvstore_types::limits::{BACKUP_EVERY_SECONDS_DEFAULT, BACKUPS_KEPT_DEFAULT};
 
 use super::{ServerSettings, StorageBackend};
 
+const YEAR_SECONDS: u64 = 366 * 86_400;
+
 impl ServerSettings {
     /// Returns the backup schedule, or `None` if scheduled backups are disabled.
     pub(crate) fn backup_schedule(&self) -> Option<BackupSchedule> {
@@ -55,7 +57,7 @@ impl ServerSettings {
              backups"
         );
         ensure!(
-            self.backup_every.is_none_or(|seconds| seconds <= 366 * 86_400),
+            self.backup_every.is_none_or(|seconds| seconds <= YEAR_SECONDS),
             "backup_every is more than a year"
         );
 

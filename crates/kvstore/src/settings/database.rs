@@ -27,7 +27,6 @@ impl ServerSettings {
     }
 
     pub(super) fn check_database(&self) -> anyhow::Result<()> {
-        let parts = self.postgres_settings_present();
         ensure!(
             self.database_connections >= 2,
             "database_connections is {}; it must be at least 2",
@@ -41,21 +40,31 @@ impl ServerSettings {
         );
 
         match self.storage {
-            StorageBackend::Postgres => {}
-            StorageBackend::Embedded => {
-                let given = self
-                    .database_url
-                    .as_ref()
-                    .map(|_| "KVSTORE_DATABASE_URL")
-                    .or(parts.first().copied());
-                let Some(name) = given else { return Ok(()) };
-                bail!(
-                    "{name} is set, but the storage is embedded; unset it, or use the database \
-                     with --storage postgres"
-                );
-            }
+            StorageBackend::Embedded => self.check_no_database_is_set(),
+            StorageBackend::Postgres => self.check_database_is_set_once(),
         }
-        if let (Some(_), Some(part)) = (&self.database_url, parts.first()) {
+    }
+
+    fn check_no_database_is_set(&self) -> anyhow::Result<()> {
+        let given = if self.database_url.is_some() {
+            Some("KVSTORE_DATABASE_URL")
+        } else {
+            self.postgres_settings_present().first().copied()
+        };
+
+        let Some(name) = given else { return Ok(()) };
+        bail!(
+            "{name} is set, but the storage is embedded; unset it, or use the database with \
+             --storage postgres"
+        );
+    }
+
+    /// Checks that either the URL or the `POSTGRES_*` settings name the database, but not both.
+    fn check_database_is_set_once(&self) -> anyhow::Result<()> {
+        let parts = self.postgres_settings_present();
+        if self.database_url.is_some()
+            && let Some(part) = parts.first()
+        {
             bail!(
                 "both KVSTORE_DATABASE_URL and {part} are set; configure the database with either \
                  the URL or the POSTGRES_* variables"

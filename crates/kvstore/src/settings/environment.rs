@@ -58,28 +58,27 @@ pub(crate) fn journal_stream() -> Option<OsString> {
 /// Returns the proxy for `https://` URLs and the hosts that bypass it. Reads the same variables as
 /// curl, in the same order.
 pub(crate) fn https_proxy() -> Option<(String, String)> {
-    let first_set = |names: [&str; 2]| {
-        names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
-    };
-    Some((
-        first_set(["https_proxy", "HTTPS_PROXY"])?,
-        first_set(["no_proxy", "NO_PROXY"]).unwrap_or_default(),
-    ))
+    let url = first_non_empty(["https_proxy", "HTTPS_PROXY"])?;
+    let bypassing_hosts = first_non_empty(["no_proxy", "NO_PROXY"]).unwrap_or_default();
+    Some((url, bypassing_hosts))
+}
+
+fn first_non_empty(names: [&str; 2]) -> Option<String> {
+    names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
 }
 
 /// Returns the names of the `KVSTORE_*` variables that are not recognized.
 pub(crate) fn find_unknown_variables() -> anyhow::Result<Vec<String>> {
     let settings = ServerSettings::augment_args(Command::new("settings"));
-    let is_known = |name: &str| {
-        CLIENT_VARIABLES.contains(&name)
-            || KUBERNETES_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-            || settings
-                .get_arguments()
-                .any(|argument| argument.get_env().is_some_and(|known| known == name))
-    };
     let unknown = std::env::vars_os()
         .filter_map(|(name, _)| name.into_string().ok())
-        .filter(|name| name.starts_with("KVSTORE_") && !is_known(name));
+        .filter(|name| name.starts_with("KVSTORE_") && !is_known_variable(name, &settings));
     // Unknown names only cause a warning, because orchestrators set some variables automatically.
     Ok(unknown.collect())
+}
+
+fn is_known_variable(name: &str, settings: &Command) -> bool {
+    CLIENT_VARIABLES.contains(&name)
+        || KUBERNETES_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || settings.get_arguments().filter_map(Arg::get_env).any(|known| known == name)
 }

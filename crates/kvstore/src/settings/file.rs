@@ -25,14 +25,9 @@ pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow:
     let file_name = path.display();
     let text = kvstore_text::read_text(path)
         .with_context(|| format!("cannot read the settings file {file_name}"))?;
-    let given: serde_json::Map<String, RawSetting> = Toml::from_str(&text)
-        .map_err(|error| {
-            error
-                .span()
-                .and_then(|span| stray_text_error(&text, span.start))
-                .unwrap_or_else(|| error.into())
-        })
-        .with_context(|| format!("cannot read the settings file {file_name}"))?;
+    let given =
+        parse_toml(&text).with_context(|| format!("cannot read the settings file {file_name}"))?;
+
     let command = expand_paths(ServerSettings::augment_args(Command::new("settings")))
         .mut_args(|argument| argument.env(None));
 
@@ -42,9 +37,18 @@ pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow:
             || format!("{file_name}, line {}: invalid setting {key}", line_of(&text, key));
         let name = key.replace('-', "_");
         let value = parse(&command, &name, value).with_context(location)?;
-        ensure!(settings.insert(name, value).is_none(), "{}: the setting occurs twice", location());
+
+        let previous = settings.insert(name, value);
+        ensure!(previous.is_none(), "{}: the setting occurs twice", location());
     }
     Ok(settings)
+}
+
+fn parse_toml(text: &str) -> anyhow::Result<serde_json::Map<String, RawSetting>> {
+    Toml::from_str(text).map_err(|error| {
+        let explained = error.span().and_then(|span| stray_text_error(text, span.start));
+        explained.unwrap_or_else(|| error.into())
+    })
 }
 
 /// Explains the syntax error at a byte offset, if its cause is well known.
@@ -52,7 +56,9 @@ fn stray_text_error(text: &str, offset: usize) -> Option<anyhow::Error> {
     let (before, rest) = text.split_at_checked(offset)?;
     let line = before.split('\n').count();
     let column = before.rsplit('\n').next()?.chars().count() + 1;
-    Some(anyhow!(StrayText::at(before, rest)?.message(&format!("line {line}, column {column}"))))
+
+    let stray = StrayText::at(before, rest)?;
+    Some(anyhow!(stray.message(&format!("line {line}, column {column}"))))
 }
 
 /// Parses a value with the parser of the corresponding flag.
@@ -77,9 +83,8 @@ fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Va
         .clone()
         .try_get_matches_from(["settings".to_owned(), format!("{flag}={text}")])
         .map_err(|error| to_single_line(&error))?;
-    let settings = Value::serialize(ServerSettings::from_arg_matches(&matches)?)?
-        .into_dict()
-        .unwrap_or_default();
+    let parsed = ServerSettings::from_arg_matches(&matches)?;
+    let settings = Value::serialize(parsed)?.into_dict().unwrap_or_default();
     settings.get(name).cloned().context("the setting has no value")
 }
 
@@ -126,12 +131,13 @@ fn to_single_line(error: &clap::Error) -> anyhow::Error {
 
 /// Returns the number of the line that defines a key.
 fn line_of(text: &str, key: &str) -> usize {
-    let padding = ['"', '\'', '[', ' ', '\t'];
-    let defines_key = |line: &str| {
-        let rest = line.trim_start_matches(padding).strip_prefix(key);
-        rest.is_some_and(|rest| rest.trim_start_matches(padding).starts_with(['=', ']', '.']))
-    };
-    text.lines().position(defines_key).map_or(1, |before| before + 1)
+    text.lines().position(|line| defines_key(line, key)).map_or(1, |before| before + 1)
+}
+
+fn defines_key(line: &str, key: &str) -> bool {
+    const PADDING: [char; 5] = ['"', '\'', '[', ' ', '\t'];
+    let rest = line.trim_start_matches(PADDING).strip_prefix(key);
+    rest.is_some_and(|rest| rest.trim_start_matches(PADDING).starts_with(['=', ']', '.']))
 }
 
 #[cfg(test)]

@@ -27,24 +27,17 @@ pub(super) fn parse(text: &str) -> anyhow::Result<String> {
     let mut directives = Vec::new();
     let mut has_default = false;
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let directive = match (level(part), part.rsplit_once('=')) {
-            (Some(level), _) => {
-                has_default = true;
-                Some(level)
-            }
-            // The `=` in `[span{field=value}]` does not introduce a level.
-            (None, Some((target, name))) if !name.ends_with(']') => {
-                level(name.trim()).map(|level| format!("{}={level}", target.trim()))
-            }
-            (None, _) => is_target(part).then(|| part.to_owned()),
-        };
-        let Some(directive) = directive else {
+        if let Some(level) = level(part) {
+            has_default = true;
+            directives.push(level);
+        } else if let Some(directive) = target_directive(part) {
+            directives.push(directive);
+        } else {
             bail!(
                 "{part:?} is not a valid log level; set --log (KVSTORE_LOG) to error, warn, info, \
                  debug, trace or off, or to target=level pairs"
             );
-        };
-        directives.push(directive);
+        }
     }
 
     if directives.is_empty() {
@@ -60,13 +53,26 @@ pub(super) fn parse(text: &str) -> anyhow::Result<String> {
     Ok(directives.join(","))
 }
 
+/// Parses a directive that applies to one target, with or without a level.
+fn target_directive(text: &str) -> Option<String> {
+    match text.rsplit_once('=') {
+        // The `=` in `[span{field=value}]` does not introduce a level.
+        Some((target, name)) if !name.ends_with(']') => {
+            level(name.trim()).map(|level| format!("{}={level}", target.trim()))
+        }
+        _ => is_target(text).then(|| text.to_owned()),
+    }
+}
+
 fn level(text: &str) -> Option<String> {
+    if text.is_empty() {
+        return None;
+    }
+
     let name = text.to_lowercase();
-    let name = SYNONYMS
-        .iter()
-        .find(|(synonym, _)| *synonym == name)
-        .map_or(name.as_str(), |(_, known)| *known);
-    Some(name.parse::<LevelFilter>().ok().filter(|_| !name.is_empty())?.to_string())
+    let synonym = SYNONYMS.iter().find(|(synonym, _)| *synonym == name);
+    let name = synonym.map_or(name.as_str(), |(_, known)| *known);
+    name.parse::<LevelFilter>().ok().map(|level| level.to_string())
 }
 
 /// Returns whether a directive without a level names a module or a span, which enables all levels

@@ -34,7 +34,8 @@ impl ServerSettings {
             StorageBackend::Embedded => return Ok(Vec::new()),
             StorageBackend::Postgres => {}
         }
-        let own = self.node_url.as_deref().and_then(|url| self.client(url).ok());
+
+        let own = self.own_client();
         let nodes = self.configured_nodes(own.as_ref())?;
         ensure!(
             nodes.len() <= OTHER_NODES_MAX,
@@ -60,11 +61,9 @@ impl ServerSettings {
         if nodes.is_empty() {
             return Ok(None);
         }
-        if let Some(own) = self
-            .node_url
-            .as_deref()
-            .and_then(|url| self.client(url).ok())
-            .filter(|own| !nodes.iter().any(|url| url == own.url()))
+
+        if let Some(own) = self.own_client()
+            && !nodes.iter().any(|url| url == own.url())
         {
             nodes.push(own.url().to_owned());
         }
@@ -76,9 +75,8 @@ impl ServerSettings {
              list all of them",
             if nodes.len() == 1 { "one node".to_owned() } else { format!("{} nodes", nodes.len()) }
         );
-        let is_non_loopback = !self.listen.ip().is_loopback();
         ensure!(
-            !is_non_loopback || self.cluster_secret.is_some(),
+            self.listen.ip().is_loopback() || self.cluster_secret.is_some(),
             "the listen address is reachable from other machines; set the same \
              KVSTORE_CLUSTER_SECRET on all cluster nodes"
         );
@@ -88,9 +86,11 @@ impl ServerSettings {
     /// Returns a message if the cluster secret is too short and this node listens on a non-loopback
     /// address.
     pub(crate) fn weak_secret_message(&self) -> Option<String> {
-        self.cluster_secret
-            .as_ref()
-            .filter(|secret| secret.len() < SECRET_BYTES_MIN && !self.listen.ip().is_loopback())?;
+        let secret = self.cluster_secret.as_ref()?;
+        if secret.len() >= SECRET_BYTES_MIN || self.listen.ip().is_loopback() {
+            return None;
+        }
+
         Some(format!(
             "KVSTORE_CLUSTER_SECRET has fewer than {SECRET_BYTES_MIN} bytes and could be guessed; \
              generate one with `openssl rand -hex 16`"
@@ -100,6 +100,11 @@ impl ServerSettings {
     /// Returns the client options for connecting to other nodes.
     pub(crate) fn client_options(&self) -> ClientOptions {
         ClientOptions { ca_file: self.ca_file.clone(), ..ClientOptions::default() }
+    }
+
+    /// Creates a client for this node, if `--node-url` is set and valid.
+    fn own_client(&self) -> Option<Client> {
+        self.client(self.node_url.as_deref()?).ok()
     }
 
     /// Creates a client for another node. A URL without a scheme uses this node's scheme.
@@ -112,11 +117,11 @@ impl ServerSettings {
     /// Returns a client for each configured node except `excluded`, in order and without
     /// duplicates.
     fn configured_nodes(&self, excluded: Option<&Client>) -> anyhow::Result<Vec<Client>> {
-        let Some(text) =
-            self.replica_nodes.as_deref().map(str::trim).filter(|text| !text.is_empty())
-        else {
+        let text = self.replica_nodes.as_deref().unwrap_or_default().trim();
+        if text.is_empty() {
             return Ok(Vec::new());
-        };
+        }
+
         let mut nodes: Vec<Client> = Vec::new();
         for url in urls(text)? {
             let node = self.client(&url).with_context(|| format!("{VARIABLE} is invalid"))?;

@@ -3,7 +3,8 @@
 
 use std::{fmt, path::PathBuf};
 
-use clap::{Args, Command, parser::ValueSource};
+use clap::{Arg, Args, Command, parser::ValueSource};
+use figment::value::Dict;
 use serde_json::Value;
 
 use super::{
@@ -60,46 +61,60 @@ pub(crate) fn explain(
     settings: &ServerSettings,
 ) -> anyhow::Result<Vec<EffectiveSetting>> {
     let values = serde_json::to_value(settings)?;
-    let file = args
-        .file()
-        .map(|path| Ok::<_, anyhow::Error>((path, file::read(path, with_path_expansion)?)))
-        .transpose()?;
+    let file_settings = match args.file() {
+        Some(path) => file::read(path, with_path_expansion)?,
+        None => Dict::new(),
+    };
+
     let flags = ServerSettings::augment_args(Command::new("settings"));
-    let explained =
-        flags.get_arguments().filter(|argument| !argument.is_hide_set()).map(|argument| {
-            let name = argument.get_id().as_str();
-            let variable = argument
-                .get_env()
-                .map(|name| name.to_string_lossy().into_owned())
-                .unwrap_or_default();
-            let origin = match args.source(name) {
-                Some(ValueSource::CommandLine) => {
-                    SettingOrigin::Flag(format!("--{}", argument.get_long().unwrap_or(name)))
-                }
-                Some(ValueSource::EnvVariable) => SettingOrigin::Environment(variable),
-                _ => match &file {
-                    Some((path, layer)) if layer.contains_key(name) => {
-                        SettingOrigin::File(path.to_path_buf())
-                    }
-                    _ => SettingOrigin::Default,
-                },
-            };
-            let value = match name {
-                "config" => args.file().map(|path| path.display().to_string()),
-                "redis_listen" => settings.redis_address().map(|address| address.to_string()),
-                name => values.get(name).and_then(display_value),
-            };
-            let value = match name {
-                "redis_url" => value.map(|url| without_password(&url)),
-                _ if argument.is_hide_env_values_set() => value.map(|_| HIDDEN.to_owned()),
-                _ => value,
-            };
-            let value = value.map(|text| {
-                first_setting(&text).map(|first| format!("{first} {HIDDEN}")).unwrap_or(text)
-            });
-            EffectiveSetting { name: name.to_owned(), value, origin }
+    let mut explained = Vec::new();
+    for argument in flags.get_arguments().filter(|argument| !argument.is_hide_set()) {
+        let name = argument.get_id().as_str();
+        let value = match name {
+            "config" => args.file().map(|path| path.display().to_string()),
+            "redis_listen" => settings.redis_address().map(|address| address.to_string()),
+            name => values.get(name).and_then(display_value),
+        };
+
+        explained.push(EffectiveSetting {
+            name: name.to_owned(),
+            value: value.map(|value| without_secrets(argument, value)),
+            origin: origin_of(argument, args, &file_settings),
         });
-    Ok(explained.collect())
+    }
+    Ok(explained)
+}
+
+fn origin_of(argument: &Arg, args: &SettingsArgs, file_settings: &Dict) -> SettingOrigin {
+    let name = argument.get_id().as_str();
+    match args.source(name) {
+        Some(ValueSource::CommandLine) => {
+            SettingOrigin::Flag(format!("--{}", argument.get_long().unwrap_or(name)))
+        }
+        Some(ValueSource::EnvVariable) => {
+            let variable = argument.get_env().unwrap_or_default();
+            SettingOrigin::Environment(variable.to_string_lossy().into_owned())
+        }
+        _ => match args.file() {
+            Some(path) if file_settings.contains_key(name) => SettingOrigin::File(path.to_owned()),
+            _ => SettingOrigin::Default,
+        },
+    }
+}
+
+/// Hides the parts of a setting's value that are or may be secret.
+fn without_secrets(argument: &Arg, value: String) -> String {
+    let text = match argument.get_id().as_str() {
+        "redis_url" => without_password(&value),
+        _ if argument.is_hide_env_values_set() => HIDDEN.to_owned(),
+        _ => value,
+    };
+
+    // A value that runs on into other settings may contain their secrets.
+    match first_setting(&text) {
+        Some(first) => format!("{first} {HIDDEN}"),
+        None => text,
+    }
 }
 
 /// Hides the password in a URL.

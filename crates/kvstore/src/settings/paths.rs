@@ -75,7 +75,11 @@ fn expand(literal: PathBuf) -> anyhow::Result<PathBuf> {
     }
 
     let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
-    let expanded = literal.strip_prefix("~").ok().zip(home).map(|(rest, home)| home.join(rest));
+    let expanded = match (home, literal.strip_prefix("~")) {
+        (Some(home), Ok(rest)) => Some(home.join(rest)),
+        _ => None,
+    };
+
     // Prefer the expanded path if it exists and the literal path is an empty directory. The user
     // has probably moved the data to the home directory and left the empty directory behind.
     let was_moved = is_empty_dir(&literal) && expanded.as_deref().is_some_and(may_exist);

@@ -35,12 +35,20 @@ impl SettingMistake {
 /// Returns the start of a value that runs on into other settings, as the first value in an env file
 /// with CR line endings does. The rest may contain secrets.
 pub(super) fn first_setting(text: &str) -> Option<&str> {
-    text.trim_end().match_indices(['\r', '\n', ' ', '\t']).find_map(|(at, separator)| {
+    for (at, separator) in text.trim_end().match_indices(['\r', '\n', ' ', '\t']) {
         let rest = text.get(at + 1..)?;
-        let is_assignment = rest.split_once('=').is_some_and(|(name, _)| {
-            name.contains('_') && name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'))
-        });
-        text.get(..at).filter(|_| is_assignment || (separator == "\r" && !rest.starts_with('\n')))
+        let is_lone_carriage_return = separator == "\r" && !rest.starts_with('\n');
+        if is_lone_carriage_return || starts_with_assignment(rest) {
+            return text.get(..at);
+        }
+    }
+    None
+}
+
+/// Returns whether the text starts like `KVSTORE_TOKEN=`.
+fn starts_with_assignment(text: &str) -> bool {
+    text.split_once('=').is_some_and(|(name, _)| {
+        name.contains('_') && name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'))
     })
 }
 

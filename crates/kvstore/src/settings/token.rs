@@ -7,31 +7,6 @@ use kvstore_text::{ShellSyntax, StrayText};
 
 use super::ServerSettings;
 
-/// Checks that a token is not empty and contains only visible ASCII characters.
-fn check(token: &str) -> anyhow::Result<()> {
-    let is_fenced = token.starts_with("```") && token.contains('\n');
-    let offset = if is_fenced {
-        Some(0)
-    } else {
-        token.find(|character: char| !character.is_ascii() && character != '\u{feff}')
-    };
-    if let Some(stray) = offset.and_then(|offset| StrayText::at("", token.get(offset..)?)) {
-        bail!("the token (KVSTORE_TOKEN) contains {stray}; remove it");
-    }
-    if let Some(character) = invisible_character(token) {
-        bail!("the token (KVSTORE_TOKEN) contains {character}; remove it");
-    }
-    if let Some(syntax) = ShellSyntax::find_in_secret(token).filter(|_| token.contains(' ')) {
-        bail!("the token (KVSTORE_TOKEN) {syntax}; {}", syntax.advice());
-    }
-    ensure!(
-        !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()),
-        "the token (KVSTORE_TOKEN) must consist of one or more visible ASCII characters, without \
-         spaces"
-    );
-    Ok(())
-}
-
 /// Returns the name of an invisible character in the token, if there is one. Such characters
 /// usually come from the file that the token was copied from.
 pub(crate) fn invisible_character(token: &str) -> Option<&'static str> {
@@ -68,4 +43,38 @@ impl ServerSettings {
     pub(super) fn check_token(&self) -> anyhow::Result<()> {
         self.token.as_deref().map_or(Ok(()), check)
     }
+}
+
+/// Checks that a token is not empty and contains only visible ASCII characters.
+fn check(token: &str) -> anyhow::Result<()> {
+    // Name the probable cause first, because the general rule below does not explain it.
+    if let Some(stray) = stray_text(token) {
+        bail!("the token (KVSTORE_TOKEN) contains {stray}; remove it");
+    }
+    if let Some(character) = invisible_character(token) {
+        bail!("the token (KVSTORE_TOKEN) contains {character}; remove it");
+    }
+    if token.contains(' ')
+        && let Some(syntax) = ShellSyntax::find_in_secret(token)
+    {
+        bail!("the token (KVSTORE_TOKEN) {syntax}; {}", syntax.advice());
+    }
+
+    ensure!(
+        !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()),
+        "the token (KVSTORE_TOKEN) must consist of one or more visible ASCII characters, without \
+         spaces"
+    );
+    Ok(())
+}
+
+/// Identifies a code fence around the token, or else its first character that is not ASCII.
+fn stray_text(token: &str) -> Option<StrayText> {
+    let is_fenced = token.starts_with("```") && token.contains('\n');
+    let offset = if is_fenced {
+        0
+    } else {
+        token.find(|character: char| !character.is_ascii() && character != '\u{feff}')?
+    };
+    StrayText::at("", token.get(offset..)?)
 }

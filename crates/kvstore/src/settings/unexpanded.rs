@@ -23,6 +23,35 @@ struct SettingText {
     is_secret: bool,
 }
 
+impl SettingText {
+    /// Returns a warning if the value is probably a mistake. `archive_dir` is the archive's
+    /// directory, if the archive is local.
+    fn warning(&self, archive_dir: Option<&Path>) -> Option<String> {
+        let Self { name, text, is_secret } = self;
+        let directory = match name.as_str() {
+            "data_dir" | "backup_dir" => Some(Path::new(text)),
+            "archive" => archive_dir,
+            _ => None,
+        };
+
+        match directory {
+            Some(path) if path.to_string_lossy().contains("://") => {
+                Some(warning(name, "is a directory name that looks like a URL", "use a local path"))
+            }
+            Some(path) => {
+                stray_text_warning(name, text).or_else(|| literal_path_warning(name, path))
+            }
+            None if *is_secret && text.contains('/') && Path::new(text).is_file() => {
+                Some(warning(name, "is the path of a file", "use the file's contents"))
+            }
+            None if *is_secret => secret_warning(name, text),
+            // The list of nodes may span several lines.
+            None if name == "replica_nodes" => value_warning(name, text.trim()),
+            None => value_warning(name, text),
+        }
+    }
+}
+
 /// Adds a tip to a usage error if shell syntax may have made the value invalid, as in `--port
 /// '$PORT'`.
 pub(crate) fn with_shell_syntax_tip(mut error: clap::Error) -> clap::Error {
@@ -31,7 +60,8 @@ pub(crate) fn with_shell_syntax_tip(mut error: clap::Error) -> clap::Error {
     }
 
     if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
-        && let Some((first, stray)) = first_setting(value).zip(SettingMistake::find(value))
+        && let Some(first) = first_setting(value)
+        && let Some(stray) = SettingMistake::find(value)
         && let Some(flag) = error.get(ContextKind::InvalidArg)
     {
         // Replace the error, because it would quote the other settings.
@@ -110,31 +140,7 @@ impl ServerSettings {
     pub(super) fn shell_syntax_warnings(&self) -> Vec<String> {
         let archive = self.archive_location().ok().flatten();
         let archive_dir = archive.as_ref().and_then(|location| location.directory());
-        let warnings =
-            self.texts().into_iter().filter_map(|SettingText { name, text, is_secret }| {
-                let directory = match &*name {
-                    "data_dir" | "backup_dir" => Some(Path::new(&text)),
-                    "archive" => archive_dir,
-                    _ => None,
-                };
-                match directory {
-                    Some(path) if path.to_string_lossy().contains("://") => Some(warning(
-                        &name,
-                        "is a directory name that looks like a URL",
-                        "use a local path",
-                    )),
-                    None if is_secret && text.contains('/') && Path::new(&text).is_file() => {
-                        Some(warning(&name, "is the path of a file", "use the file's contents"))
-                    }
-                    Some(path) => stray_text_warning(&name, &text)
-                        .or_else(|| literal_path_warning(&name, path)),
-                    None if is_secret => secret_warning(&name, &text),
-                    // The list of nodes may span several lines.
-                    None if name == "replica_nodes" => value_warning(&name, text.trim()),
-                    None => value_warning(&name, &text),
-                }
-            });
-        warnings.collect()
+        self.texts().iter().filter_map(|setting| setting.warning(archive_dir)).collect()
     }
 
     /// Derives the list from the flags, so that a new setting is checked too.

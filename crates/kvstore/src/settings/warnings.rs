@@ -15,7 +15,9 @@ impl ServerSettings {
     /// Returns one message for each doubtful setting. The messages contain no secrets.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.shell_syntax_warnings();
-        if self.archive_location().ok().flatten().is_some_and(|at| at.directory().is_none()) {
+        if let Ok(Some(archive)) = self.archive_location()
+            && archive.directory().is_none()
+        {
             warnings.extend(aws_variable_warnings());
         }
 
@@ -39,27 +41,31 @@ impl ServerSettings {
     /// Returns a warning if the memory budget does not fit in the machine or the cgroup.
     pub(crate) fn memory_warning(&self) -> Option<String> {
         let limit = MemoryLimit::of_this_process()?;
+        if self.memory_mb << 20 <= recommended_budget_max(limit.bytes) {
+            return None;
+        }
+
         let name = if limit.is_cgroup { "the cgroup limit" } else { "this machine's memory" };
-        (self.memory_mb << 20 > recommended_budget_max(limit.bytes)).then(|| {
-            format!(
-                "the memory budget of {} MiB is too large for {name} of {} MiB, so the kernel may \
-                 kill the server; lower --memory-mb, or provide twice as much memory as the budget",
-                self.memory_mb,
-                limit.bytes >> 20
-            )
-        })
+        Some(format!(
+            "the memory budget of {} MiB is too large for {name} of {} MiB, so the kernel may \
+             kill the server; lower --memory-mb, or provide twice as much memory as the budget",
+            self.memory_mb,
+            limit.bytes >> 20
+        ))
     }
 
     fn redis_listen_warning(&self) -> Option<String> {
         let RedisListen::ImplicitLoopback(port) = self.redis_listen? else { return None };
         let http = self.listen.ip();
-        (http != Ipv4Addr::LOCALHOST).then(|| {
-            format!(
-                "the Redis port listens only on 127.0.0.1 because redis_listen is :{port}, but \
-                 HTTP listens on {http}; use `--redis-listen {port}` to listen on {http} too, or \
-                 `--redis-listen 127.0.0.1:{port}` to keep the port local"
-            )
-        })
+        if http == Ipv4Addr::LOCALHOST {
+            return None;
+        }
+
+        Some(format!(
+            "the Redis port listens only on 127.0.0.1 because redis_listen is :{port}, but HTTP \
+             listens on {http}; use `--redis-listen {port}` to listen on {http} too, or \
+             `--redis-listen 127.0.0.1:{port}` to keep the port local"
+        ))
     }
 
     fn cache_warning(&self) -> Option<&'static str> {

@@ -13,23 +13,23 @@ use kvstore_types::escape::{has_escapes, to_bytes, to_text};
 pub(crate) fn escape_for_terminal(message: &str) -> String {
     let escaped =
         escape_except(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'));
-    let (mut text, mut rest) = (String::with_capacity(escaped.len()), escaped.as_str());
+
+    let mut text = String::with_capacity(escaped.len());
+    let mut rest = escaped.as_str();
     while let Some((before, after)) = rest.split_once('\\') {
         text.push_str(before);
-        rest = match (unicode_escape(after), after.strip_prefix('\\')) {
-            (Some((character, rest)), _) if binary_byte(character).is_some() => {
-                text.push(character);
-                rest
-            }
-            (_, Some(rest)) => {
-                text.push_str(r"\\");
-                rest
-            }
-            (_, None) => {
-                text.push('\\');
-                after
-            }
-        };
+        if let Some((character, after)) = unicode_escape(after)
+            && binary_byte(character).is_some()
+        {
+            text.push(character);
+            rest = after;
+        } else if let Some(after) = after.strip_prefix('\\') {
+            text.push_str(r"\\");
+            rest = after;
+        } else {
+            text.push('\\');
+            rest = after;
+        }
     }
 
     show_binary(text + rest)
@@ -58,22 +58,22 @@ pub(crate) fn show_binary(text: String) -> String {
 /// # Errors
 /// Returns a message if a backslash does not start a known escape sequence.
 pub(crate) fn unescape(shown: &str) -> Result<String, String> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(shown.len()), shown);
+    let mut bytes = Vec::with_capacity(shown.len());
+    let mut rest = shown;
     while let Some((before, after)) = rest.split_once('\\') {
         bytes.extend(to_bytes(before));
         if let Some((character, after)) = unicode_escape(after) {
             bytes.extend(to_bytes(character.encode_utf8(&mut [0; 4])));
             rest = after;
-        } else {
-            let (byte, after) = byte_escape(after).ok_or_else(|| {
-                let start: String = after.chars().take(3).collect();
-                format!(
-                    "the escape sequence at \\{start} is invalid; write a byte as \\x81, a \
-                     character as \\u{{1b}}, and a backslash as \\\\"
-                )
-            })?;
+        } else if let Some((byte, after)) = byte_escape(after) {
             bytes.push(byte);
             rest = after;
+        } else {
+            let start: String = after.chars().take(3).collect();
+            return Err(format!(
+                "the escape sequence at \\{start} is invalid; write a byte as \\x81, a character \
+                 as \\u{{1b}}, and a backslash as \\\\"
+            ));
         }
     }
 
@@ -85,25 +85,29 @@ pub(crate) fn unescape(shown: &str) -> Result<String, String> {
 fn binary_byte(character: char) -> Option<u8> {
     let mut buffer = [0; 4];
     let text = character.encode_utf8(&mut buffer);
-    let [byte] = <[u8; 1]>::try_from(has_escapes(text).then(|| to_bytes(text))?).ok()?;
+    if !has_escapes(text) {
+        return None;
+    }
+
+    let [byte] = <[u8; 1]>::try_from(to_bytes(text)).ok()?;
     Some(byte)
 }
 
 /// Parses an escape such as `u{1b}`, which follows a backslash, and returns the remaining text too.
 fn unicode_escape(text: &str) -> Option<(char, &str)> {
     let text = text.strip_prefix("u{")?;
-    let (digits, rest) = text.split_at(text.find(|digit: char| !digit.is_ascii_hexdigit())?);
-    Some((char::from_u32(u32::from_str_radix(digits, 16).ok()?)?, rest.strip_prefix('}')?))
+    let digits_end = text.find(|digit: char| !digit.is_ascii_hexdigit())?;
+    let (digits, rest) = text.split_at(digits_end);
+
+    let code_point = u32::from_str_radix(digits, 16).ok()?;
+    Some((char::from_u32(code_point)?, rest.strip_prefix('}')?))
 }
 
 /// Like [`unicode_escape`], for an escape that represents one byte, such as `x81` or `n`.
 fn byte_escape(text: &str) -> Option<(u8, &str)> {
     let (letter, rest) = text.split_at_checked(1)?;
     let byte = match letter {
-        "x" => {
-            let (digits, rest) = rest.split_at_checked(2).filter(|_| !rest.starts_with('+'))?;
-            return Some((u8::from_str_radix(digits, 16).ok()?, rest));
-        }
+        "x" => return hex_byte(rest),
         "a" => 0x07,
         "b" => 0x08,
         "n" => b'\n',
@@ -113,6 +117,17 @@ fn byte_escape(text: &str) -> Option<(u8, &str)> {
         _ => return None,
     };
     Some((byte, rest))
+}
+
+/// Parses two hexadecimal digits, and returns the remaining text too.
+fn hex_byte(text: &str) -> Option<(u8, &str)> {
+    // `from_str_radix` would accept a plus sign.
+    if text.starts_with('+') {
+        return None;
+    }
+
+    let (digits, rest) = text.split_at_checked(2)?;
+    Some((u8::from_str_radix(digits, 16).ok()?, rest))
 }
 
 #[cfg(test)]

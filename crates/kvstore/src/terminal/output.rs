@@ -86,16 +86,17 @@ pub(crate) fn table(header: &[&str]) -> Table {
 
 /// Waits until the reader closes stdout. For a pipe, this can be detected without writing to it.
 pub(crate) async fn closed() -> io::Error {
-    loop {
-        let stdout = io::stdout();
-        let mut poll_fds = [PollFd::new(&stdout, PollFlags::empty())];
-        let polled = poll(&mut poll_fds, Some(&Timespec::default()));
-        if polled.is_ok() && poll_fds.iter().any(|polled| polled.revents().contains(PollFlags::ERR))
-        {
-            return io::ErrorKind::BrokenPipe.into();
-        }
+    while !is_stdout_closed() {
         tokio::time::sleep(CLOSED_POLL_INTERVAL).await;
     }
+    io::ErrorKind::BrokenPipe.into()
+}
+
+fn is_stdout_closed() -> bool {
+    let stdout = io::stdout();
+    let mut poll_fds = [PollFd::new(&stdout, PollFlags::empty())];
+    let polled = poll(&mut poll_fds, Some(&Timespec::default()));
+    polled.is_ok() && poll_fds.iter().any(|polled| polled.revents().contains(PollFlags::ERR))
 }
 
 /// Writes all bytes to stdout and flushes it.

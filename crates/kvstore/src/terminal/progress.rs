@@ -42,8 +42,14 @@ pub(crate) struct TerminalProgress {
     last_frame: Option<Instant>,
 }
 
+/// The average rates since the start of the current phase.
+struct Rates {
+    items_per_second: u64,
+    bytes_per_second: u64,
+}
+
 /// A JSON progress line. Fields that do not apply are omitted.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct ProgressLine<'a> {
     event: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,8 +107,10 @@ impl TerminalProgress {
 
     /// Starts a new phase and resets the rate.
     pub(crate) fn begin_phase(&mut self, unit: ProgressUnit, total: ProgressTotal) {
-        (self.unit, self.total) = (unit, total);
-        (self.started, self.initial) = (Instant::now(), ProgressAmount::default());
+        self.unit = unit;
+        self.total = total;
+        self.started = Instant::now();
+        self.initial = ProgressAmount::default();
     }
 
     /// Records the current progress. Call this at least once a second. More frequent calls are
@@ -121,18 +129,39 @@ impl TerminalProgress {
         }
     }
 
-    /// Draws the bar. The most important information comes first, because a narrow terminal
-    /// truncates the message.
     fn draw(&self, amount: ProgressAmount) {
-        let (elapsed, done) = (self.started.elapsed(), self.total.completed_and_total(amount));
-        let mut parts = vec![match self.seconds_left(amount, elapsed) {
+        let message = self.bar_message(amount);
+        let completion = self.total.completed_and_total(amount);
+        let template = match completion {
+            Some(_) => "{bar:10} {percent:>3} %  {wide_msg} ",
+            None => "{wide_msg} ",
+        };
+        let (done, total_count) = completion.unwrap_or_default();
+
+        let bar = &self.printer.bar;
+        bar.set_style(bar::style(template));
+        bar.update(|state| {
+            state.set_len(total_count);
+            state.set_pos(done);
+        });
+        bar.set_message(message);
+    }
+
+    /// Returns the text next to the bar. The most important information comes first, because a
+    /// narrow terminal truncates the message.
+    fn bar_message(&self, amount: ProgressAmount) -> String {
+        let elapsed = self.started.elapsed();
+        let completion = self.total.completed_and_total(amount);
+        let rates = self.rates(amount, elapsed);
+
+        let time = match self.seconds_left(amount, elapsed) {
             Some(left) => format!("{:#} left", HumanDuration(Duration::from_secs(left))),
-            None if done.is_some() => "? left".to_owned(),
+            None if completion.is_some() => "? left".to_owned(),
             None => format!("{:#}", HumanDuration(elapsed)),
-        }];
-        let (bytes, (items_per_second, bytes_per_second)) =
-            (HumanBytes(amount.bytes), self.rates(amount, elapsed));
-        parts.push(match (&self.total, done) {
+        };
+
+        let bytes = HumanBytes(amount.bytes);
+        let volume = match (&self.total, completion) {
             (ProgressTotal::Bytes(total_count), _) => {
                 format!("{bytes}/{}", HumanBytes(*total_count))
             }
@@ -140,29 +169,24 @@ impl TerminalProgress {
                 format!("{}/{} keys", HumanCount(done), HumanCount(total_count))
             }
             _ => bytes.to_string(),
-        });
-        parts.extend(self.unit.name().map(|unit| {
-            format!("{} {unit}  {}/s", HumanCount(amount.entries), HumanCount(items_per_second))
-        }));
-        parts.push(format!("{}/s", HumanBytes(bytes_per_second)));
-        let bar = &self.printer.bar;
-        bar.set_style(bar::style(if done.is_some() {
-            "{bar:10} {percent:>3} %  {wide_msg} "
-        } else {
-            "{wide_msg} "
-        }));
-        let (done, total_count) = done.unwrap_or_default();
-        bar.update(|state| {
-            state.set_len(total_count);
-            state.set_pos(done);
-        });
-        bar.set_message(parts.join("  "));
+        };
+
+        let mut parts = vec![time, volume];
+        if let Some(unit) = self.unit.name() {
+            parts.push(format!("{} {unit}", HumanCount(amount.entries)));
+            parts.push(format!("{}/s", HumanCount(rates.items_per_second)));
+        }
+        parts.push(format!("{}/s", HumanBytes(rates.bytes_per_second)));
+        parts.join("  ")
     }
 
-    /// Returns the rates in items per second and bytes per second.
-    fn rates(&self, amount: ProgressAmount, elapsed: Duration) -> (u64, u64) {
-        let rate = |now: u64, initial| per_second(now.saturating_sub(initial), elapsed);
-        (rate(amount.entries, self.initial.entries), rate(amount.bytes, self.initial.bytes))
+    fn rates(&self, amount: ProgressAmount, elapsed: Duration) -> Rates {
+        let items = amount.entries.saturating_sub(self.initial.entries);
+        let bytes = amount.bytes.saturating_sub(self.initial.bytes);
+        Rates {
+            items_per_second: per_second(items, elapsed),
+            bytes_per_second: per_second(bytes, elapsed),
+        }
     }
 
     /// Ends the progress display, whether or not the work succeeded.
@@ -180,36 +204,40 @@ impl TerminalProgress {
         if self.printer.mode != ProgressMode::Json {
             return;
         }
-        let (elapsed, done) = (self.started.elapsed(), self.total.completed_and_total(amount));
-        let (items_per_second, bytes_per_second) = self.rates(amount, elapsed);
-        let (keys, keys_total) =
-            if let ProgressTotal::Keys { .. } = self.total { done.unzip() } else { (None, None) };
-        let counted = |unit: ProgressUnit, number: u64| (self.unit == unit).then_some(number);
-        self.printer.json(&ProgressLine {
+
+        let elapsed = self.started.elapsed();
+        let rates = self.rates(amount, elapsed);
+        let mut line = ProgressLine {
             event,
-            entries: counted(ProgressUnit::Entries, amount.entries),
-            records: counted(ProgressUnit::Records, amount.entries),
             bytes: amount.bytes,
-            bytes_total: if let ProgressTotal::Bytes(bytes) = self.total {
-                Some(bytes)
-            } else {
-                None
-            },
-            keys,
-            keys_total,
-            records_total: if let (ProgressUnit::Records, ProgressTotal::Items(_)) =
-                (self.unit, &self.total)
-            {
-                done.map(|(_, total_count)| total_count)
-            } else {
-                None
-            },
             seconds: (elapsed.as_secs_f64() * 1000.0).round() / 1000.0,
-            entries_per_second: counted(ProgressUnit::Entries, items_per_second),
-            records_per_second: counted(ProgressUnit::Records, items_per_second),
-            bytes_per_second,
+            bytes_per_second: rates.bytes_per_second,
             seconds_left: self.seconds_left(amount, elapsed),
-        });
+            ..ProgressLine::default()
+        };
+
+        if self.unit == ProgressUnit::Entries {
+            line.entries = Some(amount.entries);
+            line.entries_per_second = Some(rates.items_per_second);
+        } else if self.unit == ProgressUnit::Records {
+            line.records = Some(amount.entries);
+            line.records_per_second = Some(rates.items_per_second);
+        }
+
+        let (done, total_count) = self.total.completed_and_total(amount).unzip();
+        match self.total {
+            ProgressTotal::Bytes(bytes) => line.bytes_total = Some(bytes),
+            ProgressTotal::Keys { .. } => {
+                line.keys = done;
+                line.keys_total = total_count;
+            }
+            ProgressTotal::Items(_) if self.unit == ProgressUnit::Records => {
+                line.records_total = total_count;
+            }
+            ProgressTotal::Items(_) | ProgressTotal::Unknown => {}
+        }
+
+        self.printer.json(&line);
     }
 
     /// Estimates the remaining time from the average rate. Returns `None` if the total is unknown

@@ -58,6 +58,13 @@ pub(super) enum ChainFault {
     Other(String),
 }
 
+/// The first and the last second in which a certificate is valid, as Unix times.
+#[derive(Clone, Copy)]
+pub(super) struct ValidityPeriod {
+    pub(super) not_before: u64,
+    pub(super) not_after: u64,
+}
+
 /// The contents of a certificate file, and the CA certificates that were configured with it.
 pub(super) struct CertificateChain {
     leaf: ChainLink,
@@ -92,10 +99,9 @@ impl CertificateChain {
         }
 
         self.check_key_usage_of_issuers()?;
-        // rustls ignores the dates of a trusted certificate, but OpenSSL does not.
-        let current = |link: &ChainLink| link.is_valid_at(time).then(|| link.der.clone());
+
         let mut roots = SYSTEM_ROOTS.clone();
-        roots.add_parsable_certificates(self.authorities.iter().filter_map(current));
+        add_roots_valid_at(&mut roots, self.authorities.iter(), time);
         if self.verify_against(&roots, time).is_ok() {
             return Ok(ChainTrust::KnownCa);
         }
@@ -107,25 +113,30 @@ impl CertificateChain {
         if self.leaf.is_ca() {
             return Err(ChainFault::MarkedAsCa);
         }
-        let tops = self.others.iter().filter(|link| {
-            link.is_ca() && (link.is_self_signed() || !self.issuers().any(|ca| ca.issued(link)))
-        });
-        roots.add_parsable_certificates(tops.filter_map(current));
-        self.verify_against(&roots, time).map_or_else(classify, |()| Ok(ChainTrust::OwnFile))
+
+        let top_cas = self.others.iter().filter(|link| self.is_top_ca(link));
+        add_roots_valid_at(&mut roots, top_cas, time);
+        match self.verify_against(&roots, time) {
+            Ok(()) => Ok(ChainTrust::OwnFile),
+            Err(error) => classify(error),
+        }
     }
 
     /// Returns the validity period of the certificate whose expiry ends the chain's validity.
     /// Certificates that clients do not need have no effect.
-    pub(super) fn limiting_period(&self, now: u64) -> (u64, u64) {
+    pub(super) fn limiting_period(&self, now: u64) -> ValidityPeriod {
         let own = self.leaf.period();
         let verdict = self.verify(now);
-        let is_limiting = |end: u64| match verdict {
-            Ok(_) => end >= now && self.verify(end + 1).is_err(),
-            Err(ChainFault::IssuerExpired { not_after }) => end == not_after,
+
+        let issuer_periods = self.issuers().map(ChainLink::period);
+        let earlier = issuer_periods.filter(|period| period.not_after < own.not_after);
+        let limiting = earlier.filter(|period| match verdict {
+            Ok(_) => period.not_after >= now && self.verify(period.not_after + 1).is_err(),
+            Err(ChainFault::IssuerExpired { not_after }) => period.not_after == not_after,
             Err(_) => false,
-        };
-        let earlier = self.issuers().map(ChainLink::period).filter(|(_, end)| *end < own.1);
-        earlier.filter(|(_, end)| is_limiting(*end)).min_by_key(|(_, end)| *end).unwrap_or(own)
+        });
+
+        limiting.min_by_key(|period| period.not_after).unwrap_or(own)
     }
 
     /// Returns whether this chain stops short of a CA, judging by the chain that it replaces.
@@ -141,7 +152,8 @@ impl CertificateChain {
 
         let mut others = self.others.iter().chain(&previous.others);
         let expects_intermediate = others.any(|link| !link.is_self_signed());
-        (expects_intermediate && top.der == self.leaf.der)
+        let has_only_leaf = top.der == self.leaf.der;
+        (expects_intermediate && has_only_leaf)
             || previous.others.iter().any(|link| link.issued(top))
     }
 
@@ -163,12 +175,18 @@ impl CertificateChain {
     /// rustls ignores key usage, but OpenSSL does not.
     fn check_key_usage_of_issuers(&self) -> Result<(), ChainFault> {
         for link in self.path().filter(|link| !link.is_self_signed()) {
-            let issuers = self.issuers().filter(|ca| ca.issued(link));
-            if issuers.map(|ca| ca.allows(KeyUsage::key_cert_sign)).max() == Some(false) {
+            let mut issuers = self.issuers().filter(|ca| ca.issued(link)).peekable();
+            let has_issuer = issuers.peek().is_some();
+            if has_issuer && !issuers.any(|ca| ca.allows(KeyUsage::key_cert_sign)) {
                 return Err(ChainFault::IssuerCannotSign(link.fields.issuer.to_string()));
             }
         }
         Ok(())
+    }
+
+    /// Returns whether `link` is a CA certificate that is self-signed or has no known issuer.
+    fn is_top_ca(&self, link: &ChainLink) -> bool {
+        link.is_ca() && (link.is_self_signed() || !self.issuers().any(|ca| ca.issued(link)))
     }
 
     fn top(&self) -> &ChainLink {
@@ -207,7 +225,7 @@ impl ChainLink {
 
     /// Applies the checks that a client makes even if it trusts this very certificate.
     fn check_as_server_certificate(&self, time: u64) -> Result<(), ChainFault> {
-        let (not_before, not_after) = self.period();
+        let ValidityPeriod { not_before, not_after } = self.period();
         let usage = self.fields.get::<ExtendedKeyUsage>().ok().flatten();
 
         if time > not_after {
@@ -229,14 +247,16 @@ impl ChainLink {
         self.fields.get::<KeyUsage>().ok().flatten().is_none_or(|(_, usage)| purpose(&usage))
     }
 
-    fn period(&self) -> (u64, u64) {
+    fn period(&self) -> ValidityPeriod {
         let validity = self.fields.validity;
-        let times = [validity.not_before, validity.not_after];
-        times.map(|time| time.to_unix_duration().as_secs()).into()
+        ValidityPeriod {
+            not_before: validity.not_before.to_unix_duration().as_secs(),
+            not_after: validity.not_after.to_unix_duration().as_secs(),
+        }
     }
 
     fn is_valid_at(&self, time: u64) -> bool {
-        let (not_before, not_after) = self.period();
+        let ValidityPeriod { not_before, not_after } = self.period();
         (not_before..=not_after).contains(&time)
     }
 
@@ -258,15 +278,31 @@ impl ChainLink {
         let Ok(Some((_, SubjectAltName(names)))) = self.fields.get() else { return Vec::new() };
         let names = names.iter().filter_map(|name| match name {
             GeneralName::DnsName(name) => Some(name.to_string()),
-            GeneralName::IpAddress(octets) => <[u8; 4]>::try_from(octets.as_bytes())
-                .map(IpAddr::from)
-                .or_else(|_| <[u8; 16]>::try_from(octets.as_bytes()).map(IpAddr::from))
-                .ok()
-                .map(|address| address.to_string()),
+            GeneralName::IpAddress(octets) => {
+                ip_address(octets.as_bytes()).map(|address| address.to_string())
+            }
             _ => None,
         });
         names.collect()
     }
+}
+
+/// Trusts those of the certificates that are valid at `time`. rustls ignores the dates of a trusted
+/// certificate, but OpenSSL does not.
+fn add_roots_valid_at<'a>(
+    roots: &mut RootCertStore,
+    links: impl Iterator<Item = &'a ChainLink>,
+    time: u64,
+) {
+    let valid = links.filter(|link| link.is_valid_at(time));
+    roots.add_parsable_certificates(valid.map(|link| link.der.clone()));
+}
+
+fn ip_address(octets: &[u8]) -> Option<IpAddr> {
+    if let Ok(v4) = <[u8; 4]>::try_from(octets) {
+        return Some(IpAddr::from(v4));
+    }
+    <[u8; 16]>::try_from(octets).ok().map(IpAddr::from)
 }
 
 /// Separates faults of the chain from gaps in what this machine can verify.

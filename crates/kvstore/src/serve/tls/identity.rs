@@ -14,10 +14,10 @@ use rustls::{
         CertificateDer, PrivateKeyDer,
         pem::{Error as PemError, PemObject},
     },
-    sign::CertifiedKey,
+    sign::{CertifiedKey, SigningKey},
 };
 
-use super::chain::{CertificateChain, ChainFault, ChainTrust};
+use super::chain::{CertificateChain, ChainFault, ChainTrust, ValidityPeriod};
 use crate::limits::{CERTIFICATE_WARNING_DAYS, CERTIFICATE_WARNING_LIFE_DIVISOR};
 
 /// The ALPN protocols. A client that offers only other protocols is rejected.
@@ -52,8 +52,7 @@ struct LoadedCertificate {
     chain: CertificateChain,
     /// The result of the verification at load time.
     verdict: Result<ChainTrust, ChainFault>,
-    not_before: u64,
-    not_after: u64,
+    period: ValidityPeriod,
 }
 
 impl TlsIdentity {
@@ -96,7 +95,7 @@ impl TlsIdentity {
 
     /// Returns the chain's expiry time as a Unix timestamp.
     pub(crate) fn not_after(&self) -> u64 {
-        self.current.load().not_after
+        self.current.load().period.not_after
     }
 
     /// Returns the remaining validity, classified by whether the certificate needs to be replaced.
@@ -105,11 +104,13 @@ impl TlsIdentity {
         if let Err(fault) = current.verdict_now() {
             return CertificateValidity::Unusable { reason: fault.to_string() };
         }
-        let LoadedCertificate { not_before, not_after, .. } = **current;
-        let left = not_after.saturating_sub(seconds_now());
-        let warning_period = (not_after.saturating_sub(not_before)
-            / CERTIFICATE_WARNING_LIFE_DIVISOR)
+
+        let ValidityPeriod { not_before, not_after } = current.period;
+        let lifetime = not_after.saturating_sub(not_before);
+        let warning_period = (lifetime / CERTIFICATE_WARNING_LIFE_DIVISOR)
             .min(CERTIFICATE_WARNING_DAYS * DAY_SECONDS);
+
+        let left = not_after.saturating_sub(seconds_now());
         let days = left / DAY_SECONDS;
         if left < warning_period {
             CertificateValidity::ExpiringSoon { days }
@@ -150,61 +151,21 @@ impl LoadedCertificate {
         })?;
 
         let private_key = read_key(key)?;
-        let signer = kvstore_tls::provider()
-            .key_provider
-            .load_private_key(private_key.clone_key())
-            .map_err(|_| {
-                format!(
-                    "the key in {} is corrupt or has an unsupported type; use RSA with 2048 to \
-                     4096 bits, P-256, P-384 or Ed25519",
-                    key.display()
-                )
-            })?;
-        let matches_key = |other: &CertificateDer<'static>| {
-            CertifiedKey::new(vec![other.clone()], Arc::clone(&signer)).keys_match().is_ok()
-        };
-        if chain.iter().position(matches_key).is_some_and(|at| at > 0) {
-            return Err(format!(
-                "the certificates in {} are in the wrong order; put the server certificate first, \
-                 followed by the intermediate certificates",
-                certificate.display()
-            ));
-        }
-        let builder = ServerConfig::builder_with_provider(kvstore_tls::provider())
-            .with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| format!("cannot configure TLS: {error}"))?;
-        let mut config = builder
-            .with_no_client_auth()
-            .with_single_cert(chain, private_key)
-            .map_err(|error| match error {
-                rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => format!(
-                    "the key in {} does not match the certificate in {}; use a certificate and \
-                     key that were generated together",
-                    key.display(),
-                    certificate.display()
-                ),
-                error => format!(
-                    "cannot use the certificate in {} with the key in {}: {error}",
-                    certificate.display(),
-                    key.display()
-                ),
-            })?;
-        config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
-        // Use session tickets, so that resumption needs no memory on the server. The ticket keys
-        // are discarded when the certificate is reloaded.
-        config.ticketer =
-            Ticketer::new().map_err(|error| format!("cannot configure TLS: {error}"))?;
+        let signer = load_signer(&private_key, key)?;
+        check_chain_order(&chain, &signer, certificate)?;
+        let config = server_config(chain, private_key, certificate, key)?;
+
         let now = seconds_now();
         let verdict = parsed.verify(now);
-        let (not_before, not_after) = parsed.limiting_period(now);
-        Ok(Self { config: Arc::new(config), chain: parsed, verdict, not_before, not_after })
+        let period = parsed.limiting_period(now);
+        Ok(Self { config: Arc::new(config), chain: parsed, verdict, period })
     }
 
     /// Verifies the chain again if the passing of time may have changed the result.
     fn verdict_now(&self) -> Result<ChainTrust, ChainFault> {
         let now = seconds_now();
         match self.verdict {
-            Ok(trust) if now <= self.not_after => Ok(trust),
+            Ok(trust) if now <= self.period.not_after => Ok(trust),
             _ => self.chain.verify(now),
         }
     }
@@ -224,9 +185,10 @@ impl LoadedCertificate {
                 sign it with SHA-256 or SHA-384, or restart the server to use it anyway";
             return Some(reason.to_owned());
         }
+
+        let had_known_ca = previous_trust == ChainTrust::KnownCa;
         if trust != ChainTrust::KnownCa
-            && (previous_trust == ChainTrust::KnownCa
-                || self.chain.is_less_complete_than(&previous.chain))
+            && (had_known_ca || self.chain.is_less_complete_than(&previous.chain))
         {
             return Some(format!(
                 "has the unknown issuer {}; append the missing intermediate certificates, or if \
@@ -239,6 +201,77 @@ impl LoadedCertificate {
         Some(format!(
             "is no longer valid for {name}; add that name, or restart the server if no client uses it"
         ))
+    }
+}
+
+fn load_signer(
+    private_key: &PrivateKeyDer<'_>,
+    path: &Path,
+) -> Result<Arc<dyn SigningKey>, String> {
+    kvstore_tls::provider().key_provider.load_private_key(private_key.clone_key()).map_err(|_| {
+        format!(
+            "the key in {} is corrupt or has an unsupported type; use RSA with 2048 to 4096 bits, \
+             P-256, P-384 or Ed25519",
+            path.display()
+        )
+    })
+}
+
+/// Rejects a chain in which the certificate for the private key is not the first one.
+fn check_chain_order(
+    chain: &[CertificateDer<'static>],
+    signer: &Arc<dyn SigningKey>,
+    path: &Path,
+) -> Result<(), String> {
+    let server_position = chain.iter().position(|certificate| {
+        CertifiedKey::new(vec![certificate.clone()], Arc::clone(signer)).keys_match().is_ok()
+    });
+
+    if server_position.is_some_and(|position| position > 0) {
+        return Err(format!(
+            "the certificates in {} are in the wrong order; put the server certificate first, \
+             followed by the intermediate certificates",
+            path.display()
+        ));
+    }
+    Ok(())
+}
+
+/// Builds the TLS configuration. The paths are only used in error messages.
+fn server_config(
+    chain: Vec<CertificateDer<'static>>,
+    private_key: PrivateKeyDer<'static>,
+    certificate_path: &Path,
+    key_path: &Path,
+) -> Result<ServerConfig, String> {
+    let builder = ServerConfig::builder_with_provider(kvstore_tls::provider())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| format!("cannot configure TLS: {error}"))?;
+    let mut config = builder
+        .with_no_client_auth()
+        .with_single_cert(chain, private_key)
+        .map_err(|error| describe_key_pair_error(&error, certificate_path, key_path))?;
+
+    config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
+    // Use session tickets, so that resumption needs no memory on the server. The ticket keys are
+    // discarded when the certificate is reloaded.
+    config.ticketer = Ticketer::new().map_err(|error| format!("cannot configure TLS: {error}"))?;
+    Ok(config)
+}
+
+fn describe_key_pair_error(error: &rustls::Error, certificate: &Path, key: &Path) -> String {
+    match error {
+        rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => format!(
+            "the key in {} does not match the certificate in {}; use a certificate and key that \
+             were generated together",
+            key.display(),
+            certificate.display()
+        ),
+        error => format!(
+            "cannot use the certificate in {} with the key in {}: {error}",
+            certificate.display(),
+            key.display()
+        ),
     }
 }
 
@@ -264,10 +297,9 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let file_name = path.display();
     let pem = kvstore_tls::read_pem(path)
         .map_err(|error| format!("cannot read the key {file_name}: {error}"))?;
-    let is_encrypted = ["-----BEGIN ENCRYPTED PRIVATE KEY-----", "Proc-Type: 4,ENCRYPTED"]
-        .map(|marker| String::from_utf8_lossy(&pem).contains(marker));
+
     PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
-        _ if is_encrypted.contains(&true) => {
+        _ if is_encrypted(&pem) => {
             format!(
                 "the key in {file_name} is protected by a passphrase; remove the passphrase, for \
                  example with `openssl pkey -in {file_name} -out new.pem`"
@@ -279,6 +311,12 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
         ),
         error => format!("the key in {file_name} is invalid: {}", describe_pem_error(&error)),
     })
+}
+
+fn is_encrypted(pem: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(pem);
+    text.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----")
+        || text.contains("Proc-Type: 4,ENCRYPTED")
 }
 
 /// Describes a PEM error. The library's own messages print the offending line as a list of byte

@@ -50,22 +50,34 @@ impl SelfSigned {
         names: &[String],
         host: Option<String>,
     ) -> Result<Self, String> {
-        let (certificate, key) = (dir.join(CERTIFICATE), dir.join("key.pem"));
-        let is_new = !is_usable(&certificate, &key, names);
-        if is_new {
-            let write_error = |error: io::Error| {
-                format!("cannot write the self-signed certificate to {}: {error}", dir.display())
-            };
-            let (certificate_pem, key_pem) = generate(&[names, host.as_slice()].concat())
-                .map_err(|error| format!("cannot generate a self-signed certificate: {error}"))?;
-            DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(write_error)?;
-            // Write the key first, so that a certificate on disk always has a complete key.
-            write_private(&key, &key_pem)
-                .and_then(|()| write_private(&certificate, &certificate_pem))
-                .map_err(write_error)?;
+        let certificate = dir.join(CERTIFICATE);
+        let key = dir.join("key.pem");
+        if is_usable(&certificate, &key, names) {
+            return Ok(Self { certificate, key, is_new: false });
         }
-        Ok(Self { certificate, key, is_new })
+
+        let pem = generate(&[names, host.as_slice()].concat())
+            .map_err(|error| format!("cannot generate a self-signed certificate: {error}"))?;
+
+        let files = Self { certificate, key, is_new: true };
+        files.write(dir, &pem).map_err(|error| {
+            format!("cannot write the self-signed certificate to {}: {error}", dir.display())
+        })?;
+        Ok(files)
     }
+
+    fn write(&self, dir: &Path, pem: &GeneratedPem) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        // Write the key first, so that a certificate on disk always has a complete key.
+        write_private(&self.key, &pem.key)?;
+        write_private(&self.certificate, &pem.certificate)
+    }
+}
+
+/// The contents of the two files of a new certificate.
+struct GeneratedPem {
+    certificate: String,
+    key: String,
 }
 
 fn is_usable(certificate: &Path, key: &Path, names: &[String]) -> bool {
@@ -86,7 +98,7 @@ fn covers_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
     verify_server_name(&certificate, &name).is_ok()
 }
 
-fn generate(names: &[String]) -> Result<(String, String), rcgen::Error> {
+fn generate(names: &[String]) -> Result<GeneratedPem, rcgen::Error> {
     let key = KeyPair::generate()?;
 
     let mut parameters = CertificateParams::new(names)?;
@@ -100,7 +112,8 @@ fn generate(names: &[String]) -> Result<(String, String), rcgen::Error> {
     // Backdate the certificate by a day, because client clocks may be behind.
     parameters.not_before = (now - Duration::from_secs(86_400)).into();
     parameters.not_after = (now + VALIDITY).into();
-    Ok((parameters.self_signed(&key)?.pem(), key.serialize_pem()))
+
+    Ok(GeneratedPem { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
 /// Atomically replaces a file with one that only its owner can read.
