@@ -42,6 +42,7 @@ pub async fn run_in_background_thread<T: Send + 'static>(
         // The receiver is gone if the server has shut down.
         let _ = done.send(work());
     });
+
     thread.ok()?;
     result.await.ok()
 }

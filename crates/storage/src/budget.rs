@@ -122,6 +122,7 @@ impl Budget {
         if acquired.is_err() {
             return false;
         }
+
         let parent_acquired =
             parent.as_ref().is_none_or(|parent| parent.try_acquire(bytes, is_small));
         if !parent_acquired {
@@ -164,6 +165,7 @@ impl Reservation {
         if let Some(missing) = bytes.checked_sub(self.bytes) {
             return missing == 0 || self.grow(missing);
         }
+
         self.budget.release(self.bytes - bytes);
         self.bytes = bytes;
         true

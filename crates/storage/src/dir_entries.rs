@@ -11,6 +11,7 @@ pub fn describe_entries(dir: &Path, ignored: &[&str]) -> io::Result<Option<Strin
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         files => files?,
     };
+
     let mut names: Vec<_> = files.map(|file| Ok(file?.file_name())).collect::<io::Result<_>>()?;
     names.retain(|name| !ignored.iter().any(|ignored| name == ignored));
     Ok(quote_names(names))
@@ -21,6 +22,7 @@ pub(crate) fn quote_names(mut names: Vec<OsString>) -> Option<String> {
     let shown =
         names.iter().take(NAMES_SHOWN_MAX).map(|name| format!("{:?}", name.to_string_lossy()));
     let shown = shown.reduce(|all, next| format!("{all}, {next}"))?;
+
     Some(match names.len().saturating_sub(NAMES_SHOWN_MAX) {
         0 => shown,
         more => format!("{shown} and {more} more"),

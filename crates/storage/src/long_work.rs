@@ -37,6 +37,7 @@ thread_local! {
 pub async fn run<T>(is_long: impl Fn() -> bool, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     let mut waiting = None;
+
     poll_fn(|context| {
         if !is_long() || HAS_TURN.get() || !has_workers() {
             return work.as_mut().poll(context);
@@ -44,6 +45,7 @@ pub async fn run<T>(is_long: impl Fn() -> bool, work: impl Future<Output = T>) -
         let permit = waiting.get_or_insert_with(|| Box::pin(next_turn())).as_mut().poll(context);
         let Poll::Ready(permit) = permit else { return Poll::Pending };
         waiting = None;
+
         tokio::task::block_in_place(|| {
             let _step = LongStep::begin(Turn(Some(permit)));
             work.as_mut().poll(context)

@@ -126,6 +126,7 @@ pub fn describe_metrics() {
         "How far the store clock, which timestamps writes and expires entries, is ahead of the \
          system clock. The value is negative if the store clock is behind."
     );
+
     describe_counter!(
         "kvstore_entry_cache_hits_total",
         "Keys that were read without a lookup in the storage engine."
@@ -138,6 +139,7 @@ pub fn describe_metrics() {
         "kvstore_entry_cache_bytes",
         "Memory used by the entry cache, which keeps recently used entries."
     );
+
     describe_gauge!(
         "kvstore_idempotency_bytes",
         "Size of the records that the store keeps to recognize retried writes by their \
@@ -148,6 +150,7 @@ pub fn describe_metrics() {
         "Revision of the last applied write. On PostgreSQL, this is the last revision that any node has \
          allocated, even if its write was rejected."
     );
+
     describe_gauge!(
         "kvstore_disk_free_bytes",
         "Free space on the file system of the data directory."
@@ -161,6 +164,7 @@ pub fn describe_metrics() {
         "Free space below which new data is rejected. It is `--free-space-floor-mb`, or more if \
          compactions need more space."
     );
+
     describe_gauge!(
         "kvstore_changes_kept_seconds",
         "How far back in time the change feed is known to be complete. A client that has been \
@@ -193,6 +197,7 @@ pub fn describe_metrics() {
     );
     describe_gauge!("kvstore_engine_running_compactions", "Compactions in progress.");
     describe_gauge!("kvstore_engine_running_flushes", "Flushes in progress.");
+
     describe_counter!(
         "kvstore_engine_last_level_read_bytes_total",
         "Bytes read for any purpose from last-level SST files, which hold most of the data."
@@ -200,6 +205,7 @@ pub fn describe_metrics() {
     describe_counter!("kvstore_engine_compaction_read_bytes_total", "Bytes read by compactions.");
     describe_counter!("kvstore_engine_compaction_bytes_total", "Bytes written by compactions.");
     describe_counter!("kvstore_engine_flush_bytes_total", "Bytes written by flushes.");
+
     describe_counter!("kvstore_engine_wal_bytes_total", "Bytes written to the write-ahead log.");
     describe_counter!("kvstore_engine_wal_syncs_total", "Syncs of the write-ahead log.");
     describe_gauge!(
@@ -234,6 +240,7 @@ pub fn describe_metrics() {
          another node cannot reach Redis. 2 (on): the cache serves reads. In states 0 and 1, all \
          reads go to PostgreSQL."
     );
+
     describe_counter!("kvstore_cache_hits_total", "Reads served from the Redis cache.");
     describe_counter!("kvstore_cache_misses_total", "Reads that missed the Redis cache.");
     describe_counter!("kvstore_cache_bypassed_total", "Reads that bypassed the Redis cache.");
@@ -248,6 +255,7 @@ pub fn describe_metrics() {
         "kvstore_cache_errors_total",
         "Redis errors, including failed connections and unusable cached entries."
     );
+
     describe_gauge!(
         "kvstore_cache_epoch",
         "Generation number of the whole cache. It increases when caching is suspended and again \
@@ -258,6 +266,7 @@ pub fn describe_metrics() {
         "Times that this node suspended caching on all nodes, for example because it could not \
          invalidate a key in Redis before a write."
     );
+
     describe_counter!(
         "kvstore_cache_compared_total",
         "Cache hits that were verified against the database."

@@ -33,6 +33,7 @@ pub fn check(
         // The code that creates or opens the directory reports this error.
         return Ok(());
     }
+
     let denied = if is_denied(root, purpose) {
         Some(root.to_owned())
     } else {
@@ -82,6 +83,7 @@ pub fn permission_error(root: &Path, file: PathBuf) -> OpenError {
     let (owner, user) =
         (fs::metadata(&file).map_or(0, |metadata| metadata.uid()), geteuid().as_raw());
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+
     OpenError::NotPermitted {
         file,
         owner: display_name(&users, owner),
@@ -98,6 +100,7 @@ fn remedy(users: &str, root: &Path, owner: u32, user: u32) -> String {
     if owner == user {
         return format!("run chmod -R u+rwX '{dir}'");
     }
+
     // The `name:` syntax also sets the group to the user's login group, but does not work with a
     // numeric ID.
     let new_owner =

@@ -73,6 +73,7 @@ impl ResponseReservation {
         if self.value_bytes > 0 && value_bytes > self.values_max {
             return Err(ReserveError::ResponseTooLarge { limit: self.values_max });
         }
+
         let entry_bytes =
             self.entry_bytes + key.as_bytes().len() as u64 + value_len + ITEM_OVERHEAD_BYTES as u64;
         // A large value that is stored separately is in memory twice while it is copied out of the
@@ -134,6 +135,7 @@ impl ValueReservation {
         if value_len <= INLINE_VALUE_BYTES_MAX as u64 || key.is_of_access_document() {
             return Ok(Self(None));
         }
+
         // The value is in memory twice while it is copied out of the storage engine.
         budget
             .reserve((value_len * 2).min(reservation_max(budget)))
@@ -170,6 +172,7 @@ pub fn reserve_for_patch(
     if bytes == 0 {
         return Ok(value);
     }
+
     let reservation = budget.reserve(bytes).ok_or(EngineError::OutOfMemory)?;
     Ok(value.keeping(reservation))
 }

@@ -76,6 +76,7 @@ pub trait Store: Send + Sync + 'static {
             visit(None);
             return Ok(());
         };
+
         if keys.len() > 1
             && let Ok(entries) = self.read_many(&keys, consistency).await
         {

@@ -37,6 +37,7 @@ impl Checkpoint {
         create_private_dir(parent).map_err(|error| failed(&error))?;
         let name = getrandom::u64().map_err(|error| failed(&error))?;
         let dir = RemoveDirOnDrop(parent.join(format!("{name:016x}")));
+
         let position = write(&dir.0)?;
         let files = list_files(&dir.0).map_err(|error| failed(&error))?;
         Ok(Self { dir, identity, position, files })
@@ -82,6 +83,7 @@ fn list_files(dir: &Path) -> io::Result<Vec<BackupFile>> {
         })?;
         files.push(BackupFile { name, bytes: file.metadata()?.len() });
     }
+
     files.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(files)
 }

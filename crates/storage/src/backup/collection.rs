@@ -166,6 +166,7 @@ impl BackupCollection {
             }
             Err(error) => return Err(self.unusable(&error.to_string())),
         }
+
         match find_enclosing_dir(&self.dir.join(MANIFEST)) {
             None => Ok(()),
             Some(EnclosingDir::DataDir(enclosing_dir)) => Err(self.unusable(&format!(
@@ -260,6 +261,7 @@ impl NewBackup {
         let mut remaining = manifest.bytes();
         self.check_free_space(remaining, min_free_bytes)
             .map_err(|source| BackupError::Write { path: self.partial.clone(), source })?;
+
         write_entries(&self.partial, manifest, open, &mut |written| {
             remaining = remaining.saturating_sub(written);
             // Check again after each chunk, because other processes also write to the disk.

@@ -205,6 +205,7 @@ impl BackupDir {
             consume(bytes)?;
             progress(length as u64);
         }
+
         self.verify_checksum(&file.path(), hasher.finish())
     }
 
@@ -231,6 +232,7 @@ fn read_metadata_file(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
         }
         Err(error) => return Err(failed(error)),
     };
+
     let mut bytes = Vec::new();
     file.take(BACKUP_LIST_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > BACKUP_LIST_BYTES_MAX {
@@ -239,5 +241,6 @@ fn read_metadata_file(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
             path.display()
         )));
     }
+
     Ok(Some(bytes))
 }

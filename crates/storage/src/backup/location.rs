@@ -25,6 +25,7 @@ pub fn find_enclosing_dir(path: &Path) -> Option<EnclosingDir> {
         Ok(real) => real.parent()?.to_owned(),
         Err(_) => path.ancestors().skip(1).find_map(|ancestor| fs::canonicalize(ancestor).ok())?,
     };
+
     real_parent.ancestors().find_map(|ancestor| {
         if is_data_dir(ancestor) {
             Some(EnclosingDir::DataDir(ancestor.to_owned()))

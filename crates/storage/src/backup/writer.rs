@@ -44,6 +44,7 @@ pub(super) fn write_entries<R: Read>(
             .map_err(|source| BackupError::Read { path: file.name.clone().into(), source })?;
         checksums.add(file.path(), write_file(&path, contents, file.bytes, on_chunk)?);
     }
+
     let checksums = checksums.to_text();
     write_file(&dir.join(SUMS), checksums.as_bytes(), checksums.len() as u64, on_chunk).map(drop)
 }
@@ -91,6 +92,7 @@ fn copy(
         }
         on_chunk(length as u64)?;
     }
+
     to.sync_all()?;
     // Evict the file from the page cache, so that verification reads from the disk and the cache
     // keeps the data that requests need.
