@@ -21,6 +21,8 @@ const NICENESS: i32 = 10;
 /// The memory in MiB for a check that runs alongside a live store. It is used in addition to the
 /// server's memory budget.
 const CHECK_MEMORY_MB: u64 = 32;
+/// Work may run this far ahead of its rate limit without being delayed.
+const THROTTLE_SLACK: Duration = Duration::from_millis(10);
 
 /// A backend function that checks the database in a directory, using the given amount of memory in
 /// MiB.
@@ -87,11 +89,15 @@ impl IoThrottle {
         if self.is_cancelled() {
             return Err(io::Error::other("the server is shutting down"));
         }
-        let (now, next_allowed) = (Instant::now(), self.next_allowed);
+
+        let now = Instant::now();
+        let allowed_at = self.next_allowed;
+        let cost =
+            Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
         // Unused bandwidth does not accumulate, so a slow period is not followed by a burst.
-        self.next_allowed = next_allowed.max(now)
-            + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
-        Ok((next_allowed > now + Duration::from_millis(10)).then_some(next_allowed))
+        self.next_allowed = allowed_at.max(now) + cost;
+
+        Ok((allowed_at > now + THROTTLE_SLACK).then_some(allowed_at))
     }
 
     async fn sleep_until(&self, next_allowed: Instant) {

@@ -150,8 +150,8 @@ impl Reservation {
     /// available.
     #[must_use]
     pub fn grow(&mut self, bytes: u64) -> bool {
-        let acquired =
-            self.budget.try_acquire(bytes, self.bytes.saturating_add(bytes) <= SMALL_REQUEST_BYTES);
+        let is_small = self.bytes.saturating_add(bytes) <= SMALL_REQUEST_BYTES;
+        let acquired = self.budget.try_acquire(bytes, is_small);
         if acquired {
             self.bytes += bytes;
         }

@@ -36,7 +36,9 @@ impl BulkRank {
         let mut ranks = writes.filter_map(|(index, write)| Some((index, rank_of(write)?)));
         let Some((front, first)) = ranks.next() else { return };
         let Some((index, cheapest)) = ranks.min_by_key(|(_, rank)| rank.work) else { return };
-        if cheapest.work > first.work / 2 || first.passed_by + cheapest.work > first.work {
+
+        let is_much_cheaper = cheapest.work <= first.work / 2;
+        if !is_much_cheaper || first.passed_by + cheapest.work > first.work {
             return;
         }
 

@@ -90,12 +90,13 @@ impl ClusterStatus {
     /// voter set with the smallest margin. Returns `None` if they are not a majority of every set.
     fn majority_margin(&self, predicate: impl Fn(&MemberStatus) -> bool) -> Option<usize> {
         let margins = self.voter_sets.iter().map(|voters| {
-            self.nodes
-                .iter()
-                .filter(|node| voters.contains(&node.id) && predicate(node))
-                .count()
-                .checked_sub(voters.len() / 2 + 1)
+            let majority = voters.len() / 2 + 1;
+            let matching =
+                self.nodes.iter().filter(|node| voters.contains(&node.id) && predicate(node));
+            matching.count().checked_sub(majority)
         });
+
+        // `None` is the smallest margin, so one set without a majority decides the result.
         margins.min().flatten()
     }
 }

@@ -11,8 +11,21 @@ use crate::{
     metrics,
 };
 
-/// The number of consecutive failures of each job, and its last error.
-type JobFailures = BTreeMap<&'static str, (u64, String)>;
+#[derive(Default)]
+struct FailureStreak {
+    /// The number of consecutive failures.
+    count: u64,
+    last_error: String,
+}
+
+impl FailureStreak {
+    const fn is_reported(&self) -> bool {
+        self.count >= JOB_FAILURES_REPORTED_MIN
+    }
+}
+
+/// The jobs whose last round failed.
+type JobFailures = BTreeMap<&'static str, FailureStreak>;
 
 static FAILURES: Mutex<JobFailures> = Mutex::new(BTreeMap::new());
 
@@ -45,23 +58,36 @@ pub fn problem() -> Option<String> {
 
 fn update<T>(job: &'static str, result: &Result<T, impl Display>, count_min: u64) {
     let mut jobs = FAILURES.lock();
-    if let Err(error) = result {
-        let (count, last) = jobs.entry(job).or_default();
-        *count = count_min.max(*count + 1);
-        *last = error.to_string();
-        if *count % JOB_FAILURES_PER_WARNING == JOB_FAILURES_REPORTED_MIN {
-            tracing::warn!(job, %error, "a background job keeps failing");
-        } else {
-            tracing::debug!(job, %error, "a background job failed");
-        }
-    } else if jobs.remove(job).is_some_and(|(count, _)| count >= JOB_FAILURES_REPORTED_MIN) {
+    match result {
+        Ok(_) => end_streak(&mut jobs, job),
+        Err(error) => extend_streak(&mut jobs, job, error, count_min),
+    }
+
+    let failing_jobs = failing(&jobs).count() as u32;
+    metrics::publish(vec![("failing_jobs", f64::from(failing_jobs))]);
+}
+
+fn extend_streak(jobs: &mut JobFailures, job: &'static str, error: &impl Display, count_min: u64) {
+    let streak = jobs.entry(job).or_default();
+    streak.count = count_min.max(streak.count + 1);
+    streak.last_error = error.to_string();
+
+    if streak.count % JOB_FAILURES_PER_WARNING == JOB_FAILURES_REPORTED_MIN {
+        tracing::warn!(job, %error, "a background job keeps failing");
+    } else {
+        tracing::debug!(job, %error, "a background job failed");
+    }
+}
+
+fn end_streak(jobs: &mut JobFailures, job: &'static str) {
+    let streak = jobs.remove(job);
+    if streak.is_some_and(|streak| streak.is_reported()) {
         tracing::info!(job, "a background job works again");
     }
-    metrics::publish(vec![("failing_jobs", f64::from(failing(&jobs).count() as u32))]);
 }
 
 fn failing(jobs: &JobFailures) -> impl Iterator<Item = String> {
     jobs.iter()
-        .filter(|(_, (count, _))| *count >= JOB_FAILURES_REPORTED_MIN)
-        .map(|(job, (_, error))| format!("the node cannot {job}: {error}"))
+        .filter(|(_, streak)| streak.is_reported())
+        .map(|(job, streak)| format!("the node cannot {job}: {}", streak.last_error))
 }

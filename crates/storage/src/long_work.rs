@@ -42,8 +42,9 @@ pub async fn run<T>(is_long: impl Fn() -> bool, work: impl Future<Output = T>) -
         if !is_long() || HAS_TURN.get() || !has_workers() {
             return work.as_mut().poll(context);
         }
-        let permit = waiting.get_or_insert_with(|| Box::pin(next_turn())).as_mut().poll(context);
-        let Poll::Ready(permit) = permit else { return Poll::Pending };
+
+        let turn = waiting.get_or_insert_with(|| Box::pin(next_turn()));
+        let Poll::Ready(permit) = turn.as_mut().poll(context) else { return Poll::Pending };
         waiting = None;
 
         tokio::task::block_in_place(|| {

@@ -87,8 +87,9 @@ pub fn publish(stats: Vec<(&'static str, f64)>) {
         let full_name = format!("kvstore_{name}");
         if name.ends_with("_total") {
             let value = value as u64;
-            let before =
-                last_counts.insert(name, value).filter(|before| *before <= value).unwrap_or(0);
+            let previous = last_counts.insert(name, value);
+            // A count that has decreased was restarted from 0.
+            let before = previous.filter(|previous| *previous <= value).unwrap_or(0);
             counter!(full_name).increment(value - before);
         } else {
             gauge!(full_name).set(value);
@@ -98,6 +99,16 @@ pub fn publish(stats: Vec<(&'static str, f64)>) {
 
 /// Registers the descriptions of the storage metrics with the recorder.
 pub fn describe_metrics() {
+    describe_committer_metrics();
+    describe_background_metrics();
+    describe_store_metrics();
+    describe_engine_size_metrics();
+    describe_engine_activity_metrics();
+    describe_engine_stall_metrics();
+    describe_redis_cache_metrics();
+}
+
+fn describe_committer_metrics() {
     describe_gauge!("kvstore_committer_queue_batches", "Write batches waiting to be committed.");
     describe_histogram!("kvstore_committer_group_batches", "Write batches per commit group.");
     describe_counter!(
@@ -110,6 +121,9 @@ pub fn describe_metrics() {
         "Write batches processed. A write batch is a set of changes that is applied atomically, \
          such as one PUT or one batch request."
     );
+}
+
+fn describe_background_metrics() {
     describe_counter!("kvstore_reclaimed_entries_total", "Expired entries removed from storage.");
     describe_gauge!(
         "kvstore_failing_jobs",
@@ -121,6 +135,9 @@ pub fn describe_metrics() {
         "On PostgreSQL, how long the oldest expired row has been waiting for cleanup. If this \
          value keeps growing, `expire` events are late and the table grows."
     );
+}
+
+fn describe_store_metrics() {
     describe_gauge!(
         "kvstore_clock_ahead_seconds",
         "How far the store clock, which timestamps writes and expires entries, is ahead of the \
@@ -171,6 +188,9 @@ pub fn describe_metrics() {
          disconnected for less than this time can resume without missing changes. Older changes \
          may also still be available."
     );
+}
+
+fn describe_engine_size_metrics() {
     describe_gauge!(
         "kvstore_engine_key_filter_bytes",
         "Size of the filter that recognizes new keys, or 0 until many lookups have missed."
@@ -191,6 +211,9 @@ pub fn describe_metrics() {
         "Size of the part of the block cache that cannot be evicted. It includes the top-level \
          index and filter of each open SST file, so it grows with the data."
     );
+}
+
+fn describe_engine_activity_metrics() {
     describe_gauge!(
         "kvstore_engine_pending_compaction_bytes",
         "Estimated bytes that compaction still has to rewrite."
@@ -212,6 +235,9 @@ pub fn describe_metrics() {
         "kvstore_engine_wal_size_bytes",
         "Size of the write-ahead log, including the part retained for the change feed."
     );
+}
+
+fn describe_engine_stall_metrics() {
     describe_counter!(
         "kvstore_engine_throttled_writes_total",
         "Bulk writes that were delayed because compaction or another background job was behind."
@@ -233,6 +259,9 @@ pub fn describe_metrics() {
         "1 while RocksDB has stopped accepting writes."
     );
     describe_gauge!("kvstore_engine_background_errors", "Errors during flushes and compactions.");
+}
+
+fn describe_redis_cache_metrics() {
     describe_gauge!(
         "kvstore_cache_state",
         "State of the Redis cache. 0 (off): this node cannot use Redis. 1 (`closed` in the health \

@@ -46,8 +46,12 @@ fn find_denied(path: &Path, purpose: AccessPurpose) -> Option<PathBuf> {
     if is_denied(path, purpose) {
         return Some(path.to_owned());
     }
+    if !path.is_dir() {
+        return None;
+    }
+
     // Other listing errors are reported by the code that needs the directory.
-    let files = path.is_dir().then(|| fs::read_dir(path).ok())??;
+    let files = fs::read_dir(path).ok()?;
     files.flatten().find_map(|file| find_denied(&file.path(), purpose))
 }
 
@@ -80,8 +84,8 @@ fn chown_recursively(dir: &Path, owner: &fs::Metadata) -> io::Result<()> {
 
 /// Builds the error for a file or directory that this process is not permitted to access.
 pub fn permission_error(root: &Path, file: PathBuf) -> OpenError {
-    let (owner, user) =
-        (fs::metadata(&file).map_or(0, |metadata| metadata.uid()), geteuid().as_raw());
+    let owner = fs::metadata(&file).map_or(0, |metadata| metadata.uid());
+    let user = geteuid().as_raw();
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
 
     OpenError::NotPermitted {

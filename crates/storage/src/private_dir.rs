@@ -24,7 +24,9 @@ pub fn remove_world_access(dir: &Path) {
     if mode & OTHERS == 0 {
         return;
     }
-    let (path, was) = (dir.display(), format!("{mode:04o}"));
+
+    let path = dir.display();
+    let was = format!("{mode:04o}");
     match fs::set_permissions(dir, Permissions::from_mode(mode & !OTHERS)) {
         Ok(()) => {
             tracing::warn!(%path, was, "the data directory was accessible to all users of this \

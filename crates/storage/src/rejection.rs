@@ -21,6 +21,13 @@ pub enum RejectionClass {
     OutcomeUnknown,
 }
 
+/// The properties of a reason, as listed in the table below.
+struct ReasonRow {
+    code: &'static str,
+    class: RejectionClass,
+    message: &'static str,
+}
+
 macro_rules! reasons {
     ($($(#[doc = $doc:literal])+ $name:ident $word:literal $class:ident $text:literal)*) => {
         /// The reason why a request was rejected.
@@ -39,8 +46,12 @@ macro_rules! reasons {
                 match self { $(Self::$name => concat!($($doc, "\n"),+),)* }
             }
 
-            const fn row(self) -> (&'static str, RejectionClass, &'static str) {
-                match self { $(Self::$name => ($word, RejectionClass::$class, $text),)* }
+            const fn row(self) -> ReasonRow {
+                match self {
+                    $(Self::$name => {
+                        ReasonRow { code: $word, class: RejectionClass::$class, message: $text }
+                    })*
+                }
             }
         }
     };
@@ -216,7 +227,7 @@ impl RejectionReason {
     /// Returns the reason code used in responses, metrics, logs and messages between nodes.
     #[must_use]
     pub const fn code(self) -> &'static str {
-        self.row().0
+        self.row().code
     }
 }
 
@@ -237,7 +248,7 @@ pub struct Rejection {
 
 impl From<RejectionReason> for Rejection {
     fn from(reason: RejectionReason) -> Self {
-        Self { reason, class: reason.row().1, cause: None, node: None, is_partial: false }
+        Self { reason, class: reason.row().class, cause: None, node: None, is_partial: false }
     }
 }
 
@@ -245,16 +256,15 @@ impl Rejection {
     /// Returns whether it is safe to retry the request on this node and the retry may succeed.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        !matches!(
-            (self.class, self.reason),
-            (RejectionClass::NoSpace | RejectionClass::OutcomeUnknown, _)
-                | (
-                    _,
-                    RejectionReason::DataDamaged
-                        | RejectionReason::NodeRemoved
-                        | RejectionReason::NodeDiverged
-                )
-        )
+        let class_allows_retry =
+            !matches!(self.class, RejectionClass::NoSpace | RejectionClass::OutcomeUnknown);
+        let needs_operator = matches!(
+            self.reason,
+            RejectionReason::DataDamaged
+                | RejectionReason::NodeRemoved
+                | RejectionReason::NodeDiverged
+        );
+        class_allows_retry && !needs_operator
     }
 
     /// Returns the message for the client, which explains what happened and what to do.
@@ -280,8 +290,13 @@ impl Rejection {
 
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.reason.row().2)?;
-        self.node.iter().try_for_each(|node| write!(f, " (at {node})"))?;
-        self.cause.iter().try_for_each(|cause| write!(f, ": {cause}"))
+        f.write_str(self.reason.row().message)?;
+        if let Some(node) = &self.node {
+            write!(f, " (at {node})")?;
+        }
+        if let Some(cause) = &self.cause {
+            write!(f, ": {cause}")?;
+        }
+        Ok(())
     }
 }

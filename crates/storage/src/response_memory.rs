@@ -80,12 +80,16 @@ impl ResponseReservation {
         // storage engine.
         let copied = if value_len > INLINE_VALUE_BYTES_MAX as u64 { value_len } else { 0 };
         let needed = (entry_bytes + copied).min(self.reservation_max);
-        if needed > self.reservation.bytes()
-            && !self.reservation.resize(needed.next_multiple_of(STEP_BYTES))
-        {
-            return Err(ReserveError::OutOfMemory);
+
+        if needed > self.reservation.bytes() {
+            let has_grown = self.reservation.resize(needed.next_multiple_of(STEP_BYTES));
+            if !has_grown {
+                return Err(ReserveError::OutOfMemory);
+            }
         }
-        (self.value_bytes, self.entry_bytes) = (value_bytes, entry_bytes);
+
+        self.value_bytes = value_bytes;
+        self.entry_bytes = entry_bytes;
         Ok(())
     }
 
@@ -137,10 +141,9 @@ impl ValueReservation {
         }
 
         // The value is in memory twice while it is copied out of the storage engine.
-        budget
-            .reserve((value_len * 2).min(reservation_max(budget)))
-            .map(|reservation| Self(Some(reservation)))
-            .ok_or(EngineError::OutOfMemory)
+        let needed = (value_len * 2).min(reservation_max(budget));
+        let reservation = budget.reserve(needed).ok_or(EngineError::OutOfMemory)?;
+        Ok(Self(Some(reservation)))
     }
 
     /// Attaches the reservation to `value`, so that it is released once the value has been sent.
@@ -155,8 +158,8 @@ impl ValueReservation {
 /// the size of a value in advance.
 pub fn reserve_for_entry(budget: &Budget, mut entry: Entry) -> Result<Entry, EngineError> {
     if let Some(value) = entry.value.take() {
-        entry.value =
-            Some(ValueReservation::reserve(budget, &entry.key, value.len() as u64)?.attach(value));
+        let reservation = ValueReservation::reserve(budget, &entry.key, value.len() as u64)?;
+        entry.value = Some(reservation.attach(value));
     }
     Ok(entry)
 }

@@ -81,8 +81,12 @@ pub trait Store: Send + Sync + 'static {
             && let Ok(entries) = self.read_many(&keys, consistency).await
         {
             let ReservedRead { value: entries, reservation: _reservation } = entries;
-            let _ =
-                entries.into_iter().all(|entry| visit(entry.and_then(Entry::into_value).as_ref()));
+            for entry in entries {
+                let wants_more = visit(entry.and_then(Entry::into_value).as_ref());
+                if !wants_more {
+                    break;
+                }
+            }
         } else {
             let entry = self.read(first, Projection::Full, consistency).await?;
             visit(entry.and_then(Entry::into_value).as_ref());
@@ -263,7 +267,8 @@ pub const PART_PREFIX: &str = "\u{10ffff}\u{10ffff}kv-part:";
 /// collection. The service's `part_keys.rs` defines these names.
 #[must_use]
 pub fn owner_record_of(part: &str) -> Option<String> {
-    let tree = part.strip_prefix(PART_PREFIX)?.strip_prefix('t')?.split_once('.')?.0;
+    let tree_and_rest = part.strip_prefix(PART_PREFIX)?.strip_prefix('t')?;
+    let (tree, _) = tree_and_rest.split_once('.')?;
     Some(format!("{PART_PREFIX}o{tree}"))
 }
 

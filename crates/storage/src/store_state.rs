@@ -23,9 +23,15 @@ pub enum StoreState {
 }
 
 impl StoreState {
-    #[rustfmt::skip]
     const ALL: [Self; 8] = [
-        Self::Ready, Self::DiskFull, Self::Stalled, Self::Corrupt, Self::ReadOnly, Self::Unreachable, Self::Stopping, Self::Failed,
+        Self::Ready,
+        Self::DiskFull,
+        Self::Stalled,
+        Self::Corrupt,
+        Self::ReadOnly,
+        Self::Unreachable,
+        Self::Stopping,
+        Self::Failed,
     ];
 
     /// Returns whether the store serves reads in this state. Writes are accepted or rejected

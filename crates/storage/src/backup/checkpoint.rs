@@ -33,13 +33,12 @@ impl Checkpoint {
         identity: String,
         write: impl FnOnce(&Path) -> Result<Position, StoreError>,
     ) -> Result<Self, StoreError> {
-        let failed = |error: &dyn std::fmt::Display| StoreError::Checkpoint(error.to_string());
-        create_private_dir(parent).map_err(|error| failed(&error))?;
-        let name = getrandom::u64().map_err(|error| failed(&error))?;
+        create_private_dir(parent).map_err(checkpoint_error)?;
+        let name = getrandom::u64().map_err(checkpoint_error)?;
         let dir = RemoveDirOnDrop(parent.join(format!("{name:016x}")));
 
         let position = write(&dir.0)?;
-        let files = list_files(&dir.0).map_err(|error| failed(&error))?;
+        let files = list_files(&dir.0).map_err(checkpoint_error)?;
         Ok(Self { dir, identity, position, files })
     }
 
@@ -72,6 +71,10 @@ impl Checkpoint {
     pub fn open(&self, file: &BackupFile) -> io::Result<impl io::Read + use<>> {
         File::open(self.dir.0.join(&file.name))
     }
+}
+
+fn checkpoint_error(error: impl std::fmt::Display) -> StoreError {
+    StoreError::Checkpoint(error.to_string())
 }
 
 fn list_files(dir: &Path) -> io::Result<Vec<BackupFile>> {

@@ -31,7 +31,10 @@ use super::{
 };
 use crate::dir_entries::quote_names;
 
+/// The extension of a backup that is being written or removed.
 const PARTIAL: &str = "partial";
+/// A backup that has been published under its final name has no extension.
+const PUBLISHED: &str = "";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// The number of digits of the store's identity in a backup name.
 const STORE_DIGITS: usize = 8;
@@ -52,6 +55,12 @@ pub struct DatedBackup {
     pub revision: Revision,
 }
 
+/// A directory whose name is that of one of this store's backups. Its contents are unchecked.
+struct ListedDir {
+    path: PathBuf,
+    started_at: Timestamp,
+}
+
 impl BackupCollection {
     #[must_use]
     pub fn new(dir: &Path, identity: &str) -> Self {
@@ -61,13 +70,20 @@ impl BackupCollection {
     /// Returns the complete backups, newest first. They are ordered by revision instead of by time,
     /// because the clock can be set back.
     pub fn complete_backups(&self) -> Result<Vec<DatedBackup>, BackupError> {
-        let found = self.list("")?.into_iter().filter_map(|(path, started_at)| {
-            let backup = BackupDir::open(&path)
-                .ok()
-                .filter(|backup| backup.manifest().identity == self.identity)?;
-            Some(DatedBackup { path, started_at, revision: backup.manifest().revision() })
-        });
-        let mut complete_backups: Vec<_> = found.collect();
+        let mut complete_backups = Vec::new();
+        for ListedDir { path, started_at } in self.list(PUBLISHED)? {
+            // A backup that cannot be opened is not complete. `remove_old` prunes it by its age.
+            let Ok(backup) = BackupDir::open(&path) else { continue };
+            let manifest = backup.manifest();
+            if manifest.identity == self.identity {
+                complete_backups.push(DatedBackup {
+                    path,
+                    started_at,
+                    revision: manifest.revision(),
+                });
+            }
+        }
+
         complete_backups.sort_by_key(|backup| Reverse((backup.revision, backup.started_at)));
         Ok(complete_backups)
     }
@@ -76,14 +92,12 @@ impl BackupCollection {
     /// because another server may share the directory.
     #[must_use]
     pub fn describe_other_stores(&self) -> Option<String> {
-        let is_other = |name: &str| {
-            let store = name.rsplit('-').next().unwrap_or_default();
-            !store.starts_with(self.identity_prefix())
-                && Self::new(&self.dir, store).parse(name.trim_end_matches(".partial")).is_some()
-        };
+        // If the directory is unreadable, the next backup reports the error.
         let names = fs::read_dir(&self.dir).ok()?.flatten().map(|file| file.file_name());
-        let names =
-            quote_names(names.filter(|name| name.to_str().is_some_and(is_other)).collect())?;
+        let others =
+            names.filter(|name| name.to_str().is_some_and(|name| self.is_of_other_store(name)));
+        let names = quote_names(others.collect())?;
+
         Some(format!(
             "{} contains backups of another store, or from before a restore: {names}. \
              --backup-keep does not apply to them, so delete them when you no longer need them",
@@ -94,9 +108,9 @@ impl BackupCollection {
     /// Removes the leftovers of backups that were interrupted, for example by a crash.
     pub fn remove_leftovers(&self) {
         // If the directory is unreadable, the next backup reports the error.
-        for (leftover, _) in self.list(PARTIAL).unwrap_or_default() {
+        for leftover in self.list(PARTIAL).unwrap_or_default() {
             // `remove_old` reports a leftover that stays.
-            let _ = remove(&leftover);
+            let _ = remove(&leftover.path);
         }
     }
 
@@ -104,16 +118,13 @@ impl BackupCollection {
     ///
     /// # Errors
     /// Fails if the backup directory is missing, is not writable, or is inside a data directory or
-    /// another backup.
+    /// another backup. Also fails if `now` is outside the range of calendar dates.
     pub fn begin(&self, now: Timestamp) -> Result<NewBackup, BackupError> {
         self.check_location()?;
         self.remove_leftovers();
-        let mut started_at = now;
-        let mut target = self.dir.join(self.name(started_at));
-        while target.exists() {
-            started_at = started_at.plus_seconds(1);
-            target = self.dir.join(self.name(started_at));
-        }
+
+        let target = self.unused_path(now)?;
+
         let partial = target.with_extension(PARTIAL);
         // The backup contains all of the store's data, so only the owner may read it.
         DirBuilder::new()
@@ -133,24 +144,33 @@ impl BackupCollection {
         let others =
             complete_backups.iter().map(|backup| &*backup.path).filter(|path| *path != newest);
         let kept: Vec<_> = others.take(keep.saturating_sub(1)).chain([newest]).collect();
-        let cutoff = complete_backups
-            .iter()
-            .filter(|backup| !kept.contains(&&*backup.path))
-            .map(|backup| backup.started_at)
-            .max();
+        let surplus =
+            complete_backups.iter().filter(|backup| !kept.contains(&backup.path.as_path()));
+        let cutoff = surplus.map(|backup| backup.started_at).max();
+
         // List the directory again to include incomplete backups. They do not count toward `keep`,
         // but are removed if they started at or before the cutoff.
-        let old = self
-            .list("")?
-            .into_iter()
-            .filter(|(path, started_at)| Some(*started_at) <= cutoff && !kept.contains(&&**path));
-        let results: Vec<_> =
-            old.chain(self.list(PARTIAL)?).map(|(path, _)| remove(&path)).collect();
-        results.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))
+        let mut obsolete = self.list(PUBLISHED)?;
+        obsolete.retain(|dir| {
+            let is_old = cutoff.is_some_and(|cutoff| dir.started_at <= cutoff);
+            is_old && !kept.contains(&dir.path.as_path())
+        });
+        obsolete.extend(self.list(PARTIAL)?);
+
+        // Attempt every removal before reporting the first failure.
+        let results: Vec<_> = obsolete.iter().map(|dir| remove(&dir.path)).collect();
+        for result in results {
+            result?;
+        }
+        Ok(obsolete.len())
     }
 
     fn unusable(&self, reason: &str) -> BackupError {
         BackupError::UnusableDirectory { path: self.dir.clone(), reason: reason.to_owned() }
+    }
+
+    fn unreadable(&self, error: &io::Error) -> BackupError {
+        self.unusable(&format!("it can't be read: {error}"))
     }
 
     fn check_location(&self) -> Result<(), BackupError> {
@@ -183,27 +203,54 @@ impl BackupCollection {
 
     /// Lists this store's backup directories that have the given extension, each with the time from
     /// its name.
-    fn list(&self, extension: &str) -> Result<Vec<(PathBuf, Timestamp)>, BackupError> {
-        let failed = |error: io::Error| self.unusable(&format!("it can't be read: {error}"));
+    fn list(&self, extension: &str) -> Result<Vec<ListedDir>, BackupError> {
         let mut found = Vec::new();
-        for file in fs::read_dir(&self.dir).map_err(failed)? {
-            let file = file.map_err(failed)?;
+        for file in fs::read_dir(&self.dir).map_err(|error| self.unreadable(&error))? {
+            let file = file.map_err(|error| self.unreadable(&error))?;
             let path = file.path();
-            let started_at = path.file_stem().and_then(|name| self.parse(name.to_str()?));
-            let is_ours = path.extension().unwrap_or_default() == extension
-                && file.file_type().is_ok_and(|kind| kind.is_dir());
-            found.extend(started_at.filter(|_| is_ours).map(|started_at| (path, started_at)));
+
+            // The directory may also contain other files, and the backups of other stores.
+            let stem = path.file_stem().and_then(|stem| stem.to_str());
+            let Some(started_at) = stem.and_then(|stem| self.parse(stem)) else { continue };
+
+            let has_extension = path.extension().unwrap_or_default() == extension;
+            if has_extension && file.file_type().is_ok_and(|kind| kind.is_dir()) {
+                found.push(ListedDir { path, started_at });
+            }
         }
         Ok(found)
     }
 
-    fn name(&self, started_at: Timestamp) -> String {
-        let time = jiff::Timestamp::from_second(started_at.whole_seconds()).unwrap_or_default();
-        format!(
-            "kvstore-{}-{}",
-            Offset::UTC.to_datetime(time).strftime(TIME_FORMAT),
-            self.identity_prefix()
-        )
+    /// Returns whether `name` is the name of a backup, but not of one of this store.
+    fn is_of_other_store(&self, name: &str) -> bool {
+        let Some((_, store)) = name.rsplit_once('-') else { return false };
+        if store.starts_with(self.identity_prefix()) {
+            return false;
+        }
+
+        Self::new(&self.dir, store).parse(name.trim_end_matches(".partial")).is_some()
+    }
+
+    /// Returns the final path for a backup that starts `now`. If that path exists, the time in its
+    /// name is advanced to the next free second.
+    fn unused_path(&self, now: Timestamp) -> Result<PathBuf, BackupError> {
+        let mut started_at = now;
+        loop {
+            let path = self.dir.join(self.name(started_at)?);
+            if !path.exists() {
+                return Ok(path);
+            }
+            started_at = started_at.plus_seconds(1);
+        }
+    }
+
+    fn name(&self, started_at: Timestamp) -> Result<String, BackupError> {
+        let time = jiff::Timestamp::from_second(started_at.whole_seconds()).map_err(|_| {
+            self.unusable("the current time is not a valid date for a backup name; check the clock")
+        })?;
+
+        let time = Offset::UTC.to_datetime(time).strftime(TIME_FORMAT);
+        Ok(format!("kvstore-{time}-{}", self.identity_prefix()))
     }
 
     fn parse(&self, name: &str) -> Option<Timestamp> {
@@ -215,22 +262,30 @@ impl BackupCollection {
         Some(Timestamp::from_micros(time.as_microsecond()))
     }
 
+    /// Returns the digits that identify the store in a name. A shorter identity is used whole.
     fn identity_prefix(&self) -> &str {
         self.identity.get(..STORE_DIGITS).unwrap_or(&self.identity)
     }
 }
 
-/// Removes a backup. It is renamed first, so that a partially removed backup cannot be mistaken for
-/// a complete one.
+/// Removes a backup, and logs a failure.
 fn remove(path: &Path) -> Result<(), BackupError> {
-    let partial = path.with_extension(PARTIAL);
-    let removed = if partial == path { Ok(()) } else { fs::rename(path, &partial) }
-        .and_then(|()| fs::remove_dir_all(&partial));
-    if let Err(error) = &removed {
+    if let Err(error) = rename_and_remove(path) {
         tracing::warn!(path = %path.display(), %error, "failed to remove an old or incomplete \
             backup; delete it manually");
+        return Err(BackupError::Remove { path: path.to_owned(), source: error });
     }
-    removed.map_err(|source| BackupError::Remove { path: path.to_owned(), source })
+    Ok(())
+}
+
+/// The backup is renamed first, so that a partially removed backup cannot be mistaken for a
+/// complete one.
+fn rename_and_remove(path: &Path) -> io::Result<()> {
+    let partial = path.with_extension(PARTIAL);
+    if partial != path {
+        fs::rename(path, &partial)?;
+    }
+    fs::remove_dir_all(&partial)
 }
 
 /// A backup that is being written. It is deleted on drop unless it has been finished.
@@ -276,8 +331,10 @@ impl NewBackup {
         if free >= remaining.saturating_add(min_free_bytes) {
             return Ok(());
         }
-        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
-        let (free, remaining, min_free) = (mib(free), mib(remaining), mib(min_free_bytes));
+
+        let free = mib_rounded_up(free);
+        let remaining = mib_rounded_up(remaining);
+        let min_free = mib_rounded_up(min_free_bytes);
         let reason = format!(
             "its disk has {free} MiB free, but the backup needs another {remaining} MiB and \
              {min_free} MiB must stay free"
@@ -299,6 +356,10 @@ impl Drop for NewBackup {
             let _ = remove(&self.partial);
         }
     }
+}
+
+const fn mib_rounded_up(bytes: u64) -> u64 {
+    bytes.div_ceil(1 << 20)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use kvstore_types::{
     limits::{BACKUP_LIST_BYTES_MAX, BACKUP_PIECE_BYTES},
 };
 
+use super::chunk::read_chunk;
 use crate::{
     error::OpenError,
     permissions::{self, AccessPurpose},
@@ -79,55 +80,25 @@ impl BackupDir {
     /// read.
     pub fn open_metadata(root: &Path) -> Result<Self, BackupError> {
         permissions::check(root, [MANIFEST, SUMS, FOLDER], AccessPurpose::Read)?;
-        let format = |reason| match reason {
-            BackupFormatError::Damaged(reason) => BackupError::Corrupt(reason),
-            reason => BackupError::Format { path: root.to_owned(), reason },
-        };
-        let text = read_metadata_file(&root.join(MANIFEST))?.ok_or_else(|| {
-            format(BackupFormatError::NotABackup(format!("it does not contain {MANIFEST}")))
-        })?;
-        let manifest = Manifest::parse(&text).map_err(format)?;
-        let checksums = read_metadata_file(&root.join(SUMS))?.ok_or_else(|| {
-            BackupError::Corrupt(format!(
-                "{SUMS} is missing, so the backup was interrupted or files were removed from it"
-            ))
-        })?;
-        let checksums = ChecksumList::parse(&checksums).map_err(format)?;
-        let backup = Self { root: root.to_owned(), manifest, checksums };
-        let mut hasher = ChecksumHasher::default();
-        hasher.update(&text);
-        backup.verify_checksum(MANIFEST, hasher.finish()).map_err(|error| match error {
-            BackupError::Corrupt(reason) => BackupError::Corrupt(format!(
-                "{reason}, so it was modified or belongs to a different backup"
-            )),
-            error => error,
-        })?;
-        Ok(backup)
-    }
 
-    /// Checks the size of every file and the checksums of the small ones. If several files do not
-    /// match, they may belong to a different backup instead of being corrupt.
-    fn check_files(&self) -> Result<(), BackupError> {
-        let check = |file: &BackupFile| match self.check_length(file) {
-            Ok(()) if file.bytes <= SMALL_FILE_BYTES => {
-                self.read(file, &mut |_| {}, &mut |_| Ok(()))
-            }
-            result => result,
+        let Some(manifest_text) = read_metadata_file(&root.join(MANIFEST))? else {
+            let reason = BackupFormatError::NotABackup(format!("it does not contain {MANIFEST}"));
+            return Err(format_error(root, reason));
         };
-        let errors: Vec<_> =
-            self.manifest.files.iter().filter_map(|file| check(file).err()).collect();
-        let count = errors.len();
-        let Some(first) = errors.into_iter().next() else { return Ok(()) };
-        match first {
-            BackupError::Corrupt(reason) if count > 1 => Err(BackupError::Corrupt(format!(
-                "{reason}. {count} of its {} files do not match {MANIFEST}, so {FOLDER}/ may \
-                 belong to a different backup or a different store; the manifest belongs to store \
-                 {}",
-                self.manifest.files.len(),
-                self.manifest.identity
-            ))),
-            first => Err(first),
-        }
+        let manifest =
+            Manifest::parse(&manifest_text).map_err(|reason| format_error(root, reason))?;
+
+        let Some(checksums_text) = read_metadata_file(&root.join(SUMS))? else {
+            return Err(BackupError::Corrupt(format!(
+                "{SUMS} is missing, so the backup was interrupted or files were removed from it"
+            )));
+        };
+        let checksums =
+            ChecksumList::parse(&checksums_text).map_err(|reason| format_error(root, reason))?;
+
+        let backup = Self { root: root.to_owned(), manifest, checksums };
+        backup.verify_manifest(&manifest_text)?;
+        Ok(backup)
     }
 
     #[must_use]
@@ -157,10 +128,50 @@ impl BackupDir {
     pub fn copy_to(&self, target: &Path, progress: &mut dyn FnMut(u64)) -> Result<(), BackupError> {
         for file in &self.manifest.files {
             let path = target.join(&file.name);
-            let failed = |source| BackupError::Write { path: path.clone(), source };
-            let mut to = File::create(&path).map_err(failed)?;
-            self.read(file, progress, &mut |chunk| to.write_all(chunk).map_err(failed))?;
-            to.sync_all().map_err(failed)?;
+            let mut to = File::create(&path).map_err(|source| write_error(&path, source))?;
+            self.read(file, progress, &mut |chunk| {
+                to.write_all(chunk).map_err(|source| write_error(&path, source))
+            })?;
+            to.sync_all().map_err(|source| write_error(&path, source))?;
+        }
+        Ok(())
+    }
+
+    fn verify_manifest(&self, text: &[u8]) -> Result<(), BackupError> {
+        let mut hasher = ChecksumHasher::default();
+        hasher.update(text);
+
+        self.verify_checksum(MANIFEST, hasher.finish()).map_err(|error| match error {
+            BackupError::Corrupt(reason) => BackupError::Corrupt(format!(
+                "{reason}, so it was modified or belongs to a different backup"
+            )),
+            error => error,
+        })
+    }
+
+    /// Checks the size of every file and the checksums of the small ones. If several files do not
+    /// match, they may belong to a different backup instead of being corrupt.
+    fn check_files(&self) -> Result<(), BackupError> {
+        let mut errors = self.manifest.files.iter().filter_map(|file| self.check_file(file).err());
+        let Some(first) = errors.next() else { return Ok(()) };
+        let count = 1 + errors.count();
+
+        match first {
+            BackupError::Corrupt(reason) if count > 1 => Err(BackupError::Corrupt(format!(
+                "{reason}. {count} of its {} files do not match {MANIFEST}, so {FOLDER}/ may \
+                 belong to a different backup or a different store; the manifest belongs to store \
+                 {}",
+                self.manifest.files.len(),
+                self.manifest.identity
+            ))),
+            first => Err(first),
+        }
+    }
+
+    fn check_file(&self, file: &BackupFile) -> Result<(), BackupError> {
+        self.check_length(file)?;
+        if file.bytes <= SMALL_FILE_BYTES {
+            self.read(file, &mut |_| {}, &mut |_| Ok(()))?;
         }
         Ok(())
     }
@@ -182,6 +193,7 @@ impl BackupDir {
         }
     }
 
+    /// Passes a data file to `consume` in chunks, and then verifies its checksum.
     fn read(
         &self,
         file: &BackupFile,
@@ -189,21 +201,21 @@ impl BackupDir {
         consume: &mut dyn FnMut(&[u8]) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
         let path = self.root.join(file.path());
-        let failed = |source| BackupError::Read { path: path.clone(), source };
-        let mut from = File::open(&path).map_err(failed)?;
-        let mut chunk = vec![0; BACKUP_PIECE_BYTES];
+        let mut from = File::open(&path).map_err(|source| read_error(&path, source))?;
+
+        let mut buffer = vec![0; BACKUP_PIECE_BYTES];
         let mut hasher = ChecksumHasher::default();
         loop {
-            let length = match from.read(&mut chunk) {
-                Ok(0) => break,
-                Ok(length) => length,
+            let chunk = match read_chunk(&mut from, &mut buffer) {
+                Ok([]) => break,
+                Ok(chunk) => chunk,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(failed(error)),
+                Err(source) => return Err(read_error(&path, source)),
             };
-            let bytes = chunk.get(..length).unwrap_or_default();
-            hasher.update(bytes);
-            consume(bytes)?;
-            progress(length as u64);
+
+            hasher.update(chunk);
+            consume(chunk)?;
+            progress(chunk.len() as u64);
         }
 
         self.verify_checksum(&file.path(), hasher.finish())
@@ -221,8 +233,8 @@ impl BackupDir {
     }
 }
 
+/// Reads the manifest or the checksum file. Returns `None` if the file does not exist.
 fn read_metadata_file(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
-    let failed = |source| BackupError::Read { path: path.to_owned(), source };
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error)
@@ -230,11 +242,13 @@ fn read_metadata_file(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
         {
             return Ok(None);
         }
-        Err(error) => return Err(failed(error)),
+        Err(source) => return Err(read_error(path, source)),
     };
 
     let mut bytes = Vec::new();
-    file.take(BACKUP_LIST_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
+    file.take(BACKUP_LIST_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|source| read_error(path, source))?;
     if bytes.len() as u64 > BACKUP_LIST_BYTES_MAX {
         return Err(BackupError::Corrupt(format!(
             "{} is longer than {BACKUP_LIST_BYTES_MAX} bytes",
@@ -243,4 +257,19 @@ fn read_metadata_file(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
     }
 
     Ok(Some(bytes))
+}
+
+fn format_error(root: &Path, reason: BackupFormatError) -> BackupError {
+    match reason {
+        BackupFormatError::Damaged(reason) => BackupError::Corrupt(reason),
+        reason => BackupError::Format { path: root.to_owned(), reason },
+    }
+}
+
+fn read_error(path: &Path, source: io::Error) -> BackupError {
+    BackupError::Read { path: path.to_owned(), source }
+}
+
+fn write_error(path: &Path, source: io::Error) -> BackupError {
+    BackupError::Write { path: path.to_owned(), source }
 }

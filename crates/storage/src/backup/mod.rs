@@ -3,6 +3,7 @@
 
 pub(crate) mod check_report;
 pub(crate) mod checkpoint;
+mod chunk;
 pub(crate) mod collection;
 pub(crate) mod directory;
 pub(crate) mod location;

@@ -15,7 +15,7 @@ use kvstore_types::{
 };
 use rustix::fs::{Advice, fadvise};
 
-use super::directory::BackupError;
+use super::{chunk::read_chunk, directory::BackupError};
 
 /// A file is synced each time this many bytes have been written. If the backup shares a disk with
 /// the store, a sync of the store's log may have to wait for all unsynced backup data.
@@ -32,23 +32,36 @@ pub(super) fn write_entries<R: Read>(
 ) -> Result<(), BackupError> {
     let mut checksums = ChecksumList::default();
     let manifest_json = manifest.to_json();
-    checksums.add(
-        MANIFEST,
-        write_file(&dir.join(MANIFEST), &*manifest_json, manifest_json.len() as u64, on_chunk)?,
-    );
+    let manifest_bytes = manifest_json.len() as u64;
+    let checksum = write_file(&dir.join(MANIFEST), &*manifest_json, manifest_bytes, on_chunk)?;
+    checksums.add(MANIFEST, checksum);
+
     let data_dir = dir.join(FOLDER);
     fs::create_dir(&data_dir).map_err(|source| BackupError::Write { path: data_dir, source })?;
     for file in &manifest.files {
         let path = dir.join(file.path());
         let contents = open(file)
             .map_err(|source| BackupError::Read { path: file.name.clone().into(), source })?;
-        checksums.add(file.path(), write_file(&path, contents, file.bytes, on_chunk)?);
+        let checksum = write_file(&path, contents, file.bytes, on_chunk)?;
+        checksums.add(file.path(), checksum);
     }
 
     let checksums = checksums.to_text();
-    write_file(&dir.join(SUMS), checksums.as_bytes(), checksums.len() as u64, on_chunk).map(drop)
+    write_file(&dir.join(SUMS), checksums.as_bytes(), checksums.len() as u64, on_chunk)?;
+    Ok(())
 }
 
+/// Syncs the directories of a finished backup and then renames it to its final name.
+pub fn publish_backup(partial: &Path, dir: &Path) -> io::Result<()> {
+    sync_dir(&partial.join(FOLDER))?;
+    sync_dir(partial)?;
+
+    fs::rename(partial, dir)?;
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    sync_dir(parent.unwrap_or(Path::new(".")))
+}
+
+/// Writes the first `bytes` bytes of `contents` to a new file and returns their checksum.
 fn write_file(
     path: &Path,
     contents: impl Read,
@@ -74,23 +87,27 @@ fn copy(
     on_chunk: &mut dyn FnMut(u64) -> io::Result<()>,
 ) -> io::Result<u64> {
     let mut to = File::create_new(path)?;
-    let mut chunk = vec![0; BACKUP_PIECE_BYTES];
-    let (mut written, mut unsynced) = (0, 0);
+    let mut buffer = vec![0; BACKUP_PIECE_BYTES];
+    let mut written = 0;
+    let mut unsynced = 0;
+
     loop {
-        let length = from.read(&mut chunk)?;
-        if length == 0 {
+        let chunk = read_chunk(&mut from, &mut buffer)?;
+        if chunk.is_empty() {
             break;
         }
-        let bytes = chunk.get(..length).unwrap_or_default();
-        hasher.update(bytes);
-        to.write_all(bytes)?;
-        written += length as u64;
-        unsynced += length;
+
+        hasher.update(chunk);
+        to.write_all(chunk)?;
+        written += chunk.len() as u64;
+
+        unsynced += chunk.len();
         if unsynced >= SYNC_BYTES {
             to.sync_data()?;
             unsynced = 0;
         }
-        on_chunk(length as u64)?;
+
+        on_chunk(chunk.len() as u64)?;
     }
 
     to.sync_all()?;
@@ -100,13 +117,6 @@ fn copy(
     Ok(written)
 }
 
-/// Syncs the directories of a finished backup and then renames it to its final name.
-pub fn publish_backup(partial: &Path, dir: &Path) -> io::Result<()> {
-    let parent =
-        dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let sync = |dir: &Path| File::open(dir)?.sync_all();
-    sync(&partial.join(FOLDER))?;
-    sync(partial)?;
-    fs::rename(partial, dir)?;
-    sync(parent)
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }

@@ -143,3 +143,11 @@ fn only_scheduled_backups_of_other_stores_are_named() {
         assert_eq!(warning.map(|text| text.contains(name)), is_named.then_some(true), "{name}");
     }
 }
+
+#[test]
+fn time_outside_the_calendar_does_not_start_a_backup() {
+    let dir = TempDir::new().expect("a directory");
+    let begun = collection(&dir).begin(Timestamp::from_micros(i64::MAX));
+    assert!(matches!(begun, Err(BackupError::UnusableDirectory { .. })), "{begun:?}");
+    assert_eq!(fs::read_dir(dir.path()).expect("read").count(), 0);
+}
