@@ -132,6 +132,7 @@ impl BulkPermit {
             sleep(POLL_INTERVAL).await;
             current = pressure(self.cost);
         }
+
         if let WritePressure::Limited(rate) = current {
             let start = self.reserve(Duration::from_micros(self.bytes * 1_000_000 / rate.max(1)));
             if start > Instant::now() {
@@ -139,6 +140,7 @@ impl BulkPermit {
                 sleep_until(start).await;
             }
         }
+
         self.lane.throttled.increment(is_throttled.into());
     }
 

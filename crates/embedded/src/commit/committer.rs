@@ -91,6 +91,7 @@ impl Committer {
         let (failure_sender, failure) = watch::channel(None);
         let metrics = CommitterMetrics::default();
         let queue_wait = engine.time_limits().queue_wait;
+
         let worker = CommitWorker {
             engine,
             time,
@@ -102,6 +103,7 @@ impl Committer {
         };
         let thread =
             std::thread::Builder::new().name("committer".into()).spawn(move || worker.run())?;
+
         Ok(Self {
             queue,
             queue_wait,
@@ -125,6 +127,7 @@ impl Committer {
         let weight = proposal.weight();
         let queue_wait = permit.as_ref().map_or(self.queue_wait, |permit| permit.queue_wait);
         let hold = proposal.batch.take_hold();
+
         let job = CommitterJob::Write(PendingWrite { proposal, weight, permit, reply });
         self.enqueue_and_wait(job, hold, response, queue_wait).await?.outcome
     }
@@ -147,6 +150,7 @@ impl Committer {
         queue_wait: Duration,
     ) -> Result<A, StoreError> {
         self.check_open()?;
+
         let mut slot = self.queue.push(job).map_err(|error| match error {
             EnqueueError::Full => StoreError::from(RejectionReason::WriteQueueFull),
             EnqueueError::Closed => self.rejection(),
@@ -253,6 +257,7 @@ impl Committer {
     /// Fails if a job does not finish in time. The thread is then detached.
     pub(crate) async fn stop(&self) -> Result<(), StoreError> {
         self.close();
+
         let timeout_ms = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
         let mut failure = self.failure.clone();
         // The thread holds the sender until it exits.
@@ -296,6 +301,7 @@ impl<E: Engine> CommitWorker<E> {
         let Err(reason) = result.unwrap_or_else(|_| Err("the committer panicked".into())) else {
             return;
         };
+
         self.failure_sender.send_replace(Some(reason.clone()));
         self.queue.close();
         while let Some(job) = self.queue.next() {
@@ -322,6 +328,7 @@ impl<E: Engine> CommitWorker<E> {
         let admits_large = first.is_large();
         let mut group = Vec::with_capacity(64);
         group.push(first);
+
         while group.len() < GROUP_BATCHES_MAX {
             let fits = |next: &PendingWrite| {
                 bytes + next.weight <= GROUP_BYTES_MAX && (admits_large || !next.is_large())
@@ -329,6 +336,7 @@ impl<E: Engine> CommitWorker<E> {
             let next =
                 self.queue.next_if(|job| matches!(job, CommitterJob::Write(next) if fits(next)));
             let Some(CommitterJob::Write(next)) = next else { break };
+
             bytes += next.weight;
             group.push(next);
         }

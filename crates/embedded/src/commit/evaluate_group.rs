@@ -38,6 +38,7 @@ pub(crate) fn evaluate_group<S: AppliedState>(
     let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
     group.change_indexes.reserve(items);
     group.record.keys.reserve(items);
+
     let outcomes: GroupOutcomes = proposals
         .iter()
         .map(|proposal| admit(proposal).and_then(|()| group.add(proposal, proposed_stamp)))
@@ -59,6 +60,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     fn new(state: &'a S) -> Self {
         let (position, idempotency_bytes) = (state.position(), state.idempotency_bytes());
         let record = CommitRecord { position, idempotency_bytes, ..CommitRecord::default() };
+
         Self {
             state,
             decided_at: position.stamp,
@@ -98,6 +100,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
             position.revision,
             position.stamp,
         )?;
+
         if matches!(outcome, Outcome::Unchanged | Outcome::Applied(_)) {
             self.reclaim_deleted(proposal, &current_headers, position.stamp);
         }

@@ -51,6 +51,7 @@ impl StallDetector {
         self.unchanged_checks =
             if steps == self.last_steps { self.unchanged_checks + 1 } else { 0 };
         self.last_steps = steps;
+
         if self.unchanged_checks >= WRITE_STALL_SECONDS {
             progress.stalled_at.store(steps, Ordering::Relaxed);
         }

@@ -56,9 +56,11 @@ impl<J> JobQueue<J> {
         if state.jobs.len() >= QUEUE_BATCHES_MAX {
             return Err(EnqueueError::Full);
         }
+
         let number = state.jobs.push(job);
         let is_held = state.held_until.is_some();
         drop(state);
+
         if !is_held {
             self.not_empty.notify_one();
         }
@@ -73,6 +75,7 @@ impl<J> JobQueue<J> {
                 state.held_until = None;
             }
         }
+
         loop {
             let job = state.jobs.pop_if(|_| true);
             if job.is_some() || state.is_closed {

@@ -20,9 +20,11 @@ pub(crate) fn create(engine: &impl Engine) -> Result<Checkpoint, StoreError> {
         }
         WriteAvailability::Corrupt => return Err(RejectionReason::DataDamaged.into()),
     }
+
     let (Some(parent_dir), Some(identity)) = (engine.checkpoint_dir(), engine.identity()) else {
         return Err(StoreError::NotSupported("this store has no files to copy"));
     };
+
     Checkpoint::create(&parent_dir, identity, |dir| {
         // Read the position first. The checkpoint then contains everything up to this position, and
         // possibly some later writes.

@@ -36,11 +36,13 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let threshold_bytes = threshold_bytes(floor_bytes, self.storage.working_bytes());
         let replica_free_bytes = self.log.replica_free_bytes();
         let estimate = self.space.free_bytes().min(replica_free_bytes);
+
         let is_unguarded =
             floor_bytes == 0 && group.iter().all(|proposal| proposal.class == SpaceClass::Ordinary);
         if is_unguarded || estimate.saturating_sub(threshold_bytes) > EXACT_SPACE_CHECK_BYTES {
             return None;
         }
+
         let bytes: u64 = group.iter().map(|proposal| proposal.weight() as u64).sum();
         let level =
             group.iter().map(|proposal| proposal.class.min_free_bytes(threshold_bytes)).max();
@@ -81,6 +83,7 @@ impl SpaceBudget {
                 .and(self.check(self.replica_free_bytes, replica_level, bytes))
                 .map_err(EngineError::LowSpace)?;
         }
+
         self.free_bytes = self.free_bytes.saturating_sub(bytes);
         self.replica_free_bytes = self.replica_free_bytes.saturating_sub(bytes);
         self.unflushed_bytes += bytes;

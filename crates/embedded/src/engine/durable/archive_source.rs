@@ -194,10 +194,12 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
             if !records.is_empty() && id.incarnation != last.incarnation {
                 break;
             }
+
             bytes += RECORD_OVERHEAD_BYTES + record.entry_headers.len() as u64 + record.values_len;
             records.push(to_log_record(id, record)?);
             (last, offset) = (id, next);
         }
+
         *self.offsets.lock() = vec![(after, start_offset), (last, offset)];
         Ok(records)
     }

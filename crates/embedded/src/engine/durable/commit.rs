@@ -51,6 +51,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         if logs_rejections {
             record.position.stamp = record.position.stamp.max(decided_at);
         }
+
         if logs_rejections || !record.is_empty() {
             self.commit(record)?;
         }
@@ -122,8 +123,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             record: id,
             idempotency_bytes: record.idempotency_bytes,
         };
+
         let write = self.cache.begin_write(id.number, record.keys.len());
         let mut dirty = self.dirty.lock();
+
         dirty.next.add_record(record, tip);
         for change in &record.keys {
             let entry = if let NewState::Put(header, value) = &change.after {
@@ -134,7 +137,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             dirty.next.add_key(change, write.put(&change.key, entry));
         }
         self.dirty_bytes.store(dirty.bytes() as u64, Ordering::Relaxed);
+
         self.record_recent_changes(record);
+
         // Publish the new applied position before the keys become visible, which happens when `dirty`
         // and `write` are dropped. A read that finds one of the keys therefore has their position.
         self.publish(tip, record);
@@ -143,12 +148,14 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     fn record_recent_changes(&self, record: &CommitRecord) {
         let before = self.position().revision;
         let mut recent = self.recent.lock();
+
         for KeyChange { key, after, .. } in &record.keys {
             let revision = match after {
                 NewState::Put(header, _) => header.revision,
                 NewState::Deleted(revision) => *revision,
                 NewState::Expired => before,
             };
+
             // If the change did not advance the revision, record it under the next revision, so
             // that a header prefetched before the change is read again.
             recent.record(
@@ -198,6 +205,7 @@ impl<T: StorageEngine> AppliedState for DatabaseGeneration<T> {
     fn apply(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
         self.full_disk.record_success();
         self.apply_logged(id, record);
+
         // Data that cannot be written back yet is served from memory, up to the limit for dirty
         // data.
         self.write_back_later().map_err(|error| {

@@ -223,6 +223,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     pub(crate) fn purge_log(&self, shortfall_bytes: u64) -> bool {
         let flushed = self.last_flushed_record().map(|record| record.number);
         kvstore_storage::job_health::record("delete old log files", &flushed);
+
         let Ok(flushed) = flushed else { return false };
         self.log.purge(flushed, &self.change_retention, shortfall_bytes)
     }
@@ -254,6 +255,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             EngineError::Write(_) => return Err(error.clone()),
             _ => return Ok(()),
         };
+
         self.full_disk.record_failure(reason);
         if self.is_stuck() {
             return Err(EngineError::Write(format!(

@@ -37,6 +37,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             // because `reclaim` deletes nothing until write-back succeeds.
             tracing::debug!(%error, "the latest writes are not in the expiry index yet");
         }
+
         let lower = after.map(|after| key_after(&expiry_index_key(after))).unwrap_or_default();
         let span = ScanRange { lower, upper: Some(first_expiry_key_after(now)), reverse: false };
         let (mut expired_entries, mut bytes) = (Vec::new(), 0);
@@ -44,11 +45,13 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             if expired_entries.len() == limit || bytes >= GROUP_BYTES_MAX {
                 return Ok(ControlFlow::Break(()));
             }
+
             let (expires_at, revision, key) = parse_expiry_key(index_key)?;
             bytes += index_key.len();
             expired_entries.push(ExpiredEntry { expires_at, revision, key });
             Ok(ControlFlow::Continue(()))
         })?;
+
         Ok(expired_entries)
     }
 
@@ -70,11 +73,13 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         if self.storage.corruption().is_some() {
             return Ok(ReclaimCounts::default());
         }
+
         if !expired_entries.is_empty() || self.idempotency_bytes() > 0 {
             // The indexes must be up to date. Write-back blocks other writes, so it runs only if
             // there may be something to delete.
             self.write_back(WhenFull::Fail)?;
         }
+
         let before = self.position();
         // Reclaiming is invisible to clients, because it uses no revision and changes the timestamp
         // only if time has advanced.
@@ -92,6 +97,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             idempotency_changes: evictions,
             meta: Vec::new(),
         };
+
         if !record.is_empty() {
             self.commit(record)?;
         }

@@ -14,6 +14,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         if self.storage.corruption().is_some() {
             return Ok(());
         }
+
         match self.write_back(WhenFull::Fail).and_then(|()| self.storage.flush(true)) {
             Err(EngineError::NoSpace(_)) => Ok(()),
             flushed => flushed,
@@ -25,6 +26,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     pub(crate) fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
         let applied = self.tip().record;
         self.write_back(WhenFull::Wait)?;
+
         let mut flushes = 0;
         while self.last_flushed_record()?.number < applied.number {
             if flushes == FLUSHES_MAX {
@@ -35,6 +37,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             self.storage.flush(true)?;
             flushes += 1;
         }
+
         self.storage.checkpoint(dir)
     }
 }

@@ -31,6 +31,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             Some(IdempotencyChange::Evicted { .. }) => return Ok(None),
             None => {}
         }
+
         let stored = self.storage.get(
             Table::Idempotency,
             &idempotency_record_key(key.as_str()),

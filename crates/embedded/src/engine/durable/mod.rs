@@ -254,6 +254,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     ) -> Result<RestoreOutcome, EngineError> {
         let _writer = self.lock_writer();
         let database = self.database.load();
+
         let (outcome, record) = restore(&**database, batch, proposed_stamp)?;
         if database.log.logs_rejections() || !record.is_empty() {
             database.commit(record)?;
@@ -398,6 +399,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         if storage.corruption().is_some() {
             return WriteAvailability::Corrupt;
         }
+
         match self.context.full_disk.blocking_reason() {
             Some(reason) => WriteAvailability::Full(DiskShortage::WriteDenied(reason)),
             None => self.context.space.write_availability(storage.working_bytes()),
@@ -414,20 +416,24 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
     fn maintain_disk(&self) -> Result<(), EngineError> {
         self.used_bytes.store(used_bytes_at(self.context.directory.root()), Ordering::Relaxed);
+
         // A write that is in progress detects disk problems on its own.
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();
+
         // The measured free space does not reflect quotas, so after a failed write, try to free a
         // fixed amount.
         let is_rejecting = self.context.full_disk.rejection_reason().is_some();
         let shortfall_bytes =
             if is_rejecting { reserve::RUNNING_BYTES } else { database.shortfall_bytes() };
         let needs_flush = database.purge_log(shortfall_bytes);
+
         if let Err(error) = database.check_health() {
             return database.record_write_error(&error);
         }
         database.resume_if_space_available();
         drop(writer);
+
         database.replenish_reserve();
         if needs_flush {
             database.start_flush();
@@ -470,6 +476,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         let (mut stats, log) = (database.storage.stats(), database.log.stats());
         let threshold =
             threshold_bytes(self.context.space.floor_bytes(), database.storage.working_bytes());
+
         stats.extend([
             ("engine_wal_size_bytes", log.bytes() as f64),
             ("engine_wal_bytes_total", log.written_bytes() as f64),

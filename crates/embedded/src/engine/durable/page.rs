@@ -78,6 +78,7 @@ impl<'a> PageBuilder<'a> {
         let mut dirty = dirty.peekable();
         let mut span = remaining_span(scan, scan.after.as_ref().map(Key::as_bytes));
         let mut mode = view.mode;
+
         loop {
             let snapshot = Some(&view.snapshot);
             let stop = view.storage.scan(Table::Entries, span, snapshot, mode, |key, stored| {
@@ -137,12 +138,14 @@ impl<'a> PageBuilder<'a> {
         if self.is_full() {
             return Ok(ControlFlow::Break(ScanStop::PageFull));
         }
+
         if let Some(entry) = state.clone().into_live_entry(key, self.scan.projection, self.now) {
             if !self.reserve(key, entry.header.value_len)? {
                 return Ok(ControlFlow::Break(ScanStop::PageFull));
             }
             self.page.entries.push(entry);
         }
+
         Ok(self.advance_to(key.as_bytes()))
     }
 
@@ -155,6 +158,7 @@ impl<'a> PageBuilder<'a> {
         if self.is_full() {
             return Ok(ControlFlow::Break(ScanStop::PageFull));
         }
+
         // Records of keys that the filter excludes are not decoded.
         if self.scan.filter.is_none()
             || std::str::from_utf8(stored_key).is_ok_and(|key| self.scan.selects(key))
@@ -195,6 +199,7 @@ impl<'a> PageBuilder<'a> {
         self.examined += 1;
         self.last.clear();
         self.last.extend_from_slice(key);
+
         if self.examined == SCAN_CACHED_RECORDS_MAX {
             ControlFlow::Break(ScanStop::CacheLimit)
         } else {

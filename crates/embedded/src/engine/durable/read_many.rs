@@ -46,6 +46,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let now = now.max(self.position().stamp);
         let mut reservation = ResponseReservation::new(budget);
         let mut entries = Vec::with_capacity(keys.len());
+
         for key in keys {
             let (entry, last_change) = match self.cache.find(key, Projection::Full, tier)? {
                 EntryCacheLookup::Hit(state) => {
@@ -62,9 +63,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                     (self.get_inline(key, now, &ticket)?, self.cache.last_change(key))
                 }
             };
+
             if last_change > as_of {
                 return Err(EngineError::WouldBlock);
             }
+
             if let Some(entry) = &entry {
                 reservation.reserve(key, entry.header.value_len)?;
             }
@@ -84,6 +87,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             self.storage.get(Table::Entries, key.as_bytes(), None, ReadMode::MemoryOnly)?;
         let record = decode_record(key, stored.as_deref())?;
         let value = self.fill_cache(ticket, key, record.as_ref());
+
         let Some(record) = record.filter(|record| record.header.is_live(now)) else {
             return Ok(None);
         };

@@ -46,6 +46,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         if let Some(value) = inline {
             return Ok(Bytes::copy_from_slice(value));
         }
+
         let mode = if self.mode == ReadMode::Cached && header.value_len > CACHED_VALUE_BYTES_MAX {
             ReadMode::Uncached
         } else {
@@ -67,6 +68,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
                 header.value_len
             )));
         }
+
         Ok(mapped::copy(&stored))
     }
 

@@ -36,6 +36,7 @@ impl<T: StorageEngine> DurableEngine<T> {
         let database = self.database.load();
         database.write_back(WhenFull::Fail)?;
         database.storage.flush(true)?;
+
         self.context
             .directory
             .bootstrap_cluster(id, origin, database.tip().record)
@@ -55,10 +56,12 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
         let database = self.database.load();
         database.storage.wait_for_capacity();
+
         // The leader judges this node by its free space, which unflushed data would overstate.
         if database.space.free_bytes() < EXACT_SPACE_CHECK_BYTES {
             database.flush_unless_free(RESERVE_FREE_BYTES_MIN);
         }
+
         database.apply(id, record)
     }
 
@@ -128,6 +131,7 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
             .and_then(|storage| Ok((stored_tip(&storage)?, storage)))
             .inspect_err(|_| directory.discard(&next))?;
         directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
+
         let mut new = DatabaseGeneration::new(storage, next, tip, Arc::clone(&old.log), context);
         new.inherited_revision = new.inherited_revision.max(old.position().revision);
         self.database.store(Arc::new(new));

@@ -31,6 +31,7 @@ impl SharedReservations {
         if value.len() < SHARED_BYTES_MIN || budget.limit() == u64::MAX {
             return reserve(budget, key, value);
         }
+
         let shared = self.share(budget, key, &value)?;
         Ok(ValueReservation::reserve(budget, key, READER_BYTES)?.attach(keep_alive(value, shared)))
     }
@@ -42,6 +43,7 @@ impl SharedReservations {
         if let Some(shared) = all.iter().filter_map(Weak::upgrade).find(is_same) {
             return Ok(shared);
         }
+
         let shared = Arc::new(reserve(budget, key, value.clone())?);
         all.push(Arc::downgrade(&shared));
         Ok(shared)

@@ -67,6 +67,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         if has_many && tier != ReadTier::Disk {
             return Err(EngineError::WouldBlock);
         }
+
         // A view for any read can live for seconds, so it should not keep dirty values in memory.
         if scan.is_none()
             || has_many && queue.changes().filter(is_needed).nth(SCAN_DIRTY_CHANGES_MAX).is_some()
@@ -74,14 +75,17 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             // If the storage engine rejects writes, the overlay has to hold all of these keys.
             MutexGuard::unlocked(&mut queue, || self.try_write_back());
         }
+
         // While the lock is held, no record is applied and none leaves the queue.
         let (snapshot, position) = (self.storage.snapshot(), self.position());
         let needed = queue.changes().filter(is_needed);
         let changes = Vec::from_iter(needed.map(|it| (it.key.clone(), Arc::clone(&it.state))));
         drop(queue);
+
         if count >= SCAN_WRITE_BACK_CHANGES_MIN {
             self.signal.notify(true);
         }
+
         let mut dirty = DirtyKeyOverlay::new();
         dirty.extend(changes);
         let view = ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) };

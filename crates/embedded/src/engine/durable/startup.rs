@@ -49,6 +49,7 @@ pub(super) fn start_standalone<T: StorageEngine>(
     directory.mark_opened().map_err(unusable)?;
     allow_collections(root, directory.owner())
         .map_err(|error| file_error(root.join("IDENTITY").display(), &error))?;
+
     let applied = database.applied_position();
     let lost = high_water_mark.and_then(|high_water_mark| high_water_mark.lost_until(applied));
     if let Some(lost) = lost {
@@ -81,11 +82,13 @@ pub(super) fn start_standalone<T: StorageEngine>(
     if is_newly_restored && directory.lineage().tokens == TokenPolicy::Drop {
         database.delete_access_document().map_err(startup_error)?;
     }
+
     if accepts_loss {
         // The operator's acceptance of data loss is valid for one startup only, so delete the
         // `ACCEPT_LOSS` file before serving requests.
         mark::clear_accepted_loss(root).map_err(unusable)?;
     }
+
     // A failure to write the high-water mark does not prevent serving the data.
     match HighWaterMark::create(root, directory.identity(), &path, database.applied_position()) {
         Ok(mark) => log.set_high_water_mark(mark),

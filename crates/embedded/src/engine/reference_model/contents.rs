@@ -31,6 +31,7 @@ impl MemoryContents {
     pub(super) fn apply(&mut self, batch: &WriteBatch, proposed_stamp: Timestamp) -> Outcome {
         let revision = self.position.revision.next();
         let stamp = next_stamp(self.position.stamp, proposed_stamp);
+
         let current = self.headers(batch);
         let record = batch.idempotency().and_then(|(key, _)| self.records.get(key));
         let value = |key: &Key| {
@@ -43,6 +44,7 @@ impl MemoryContents {
         if changes.is_empty() && record.is_none() {
             return outcome;
         }
+
         self.position = Position { revision, stamp };
         for change in changes {
             match change.after {
@@ -82,6 +84,7 @@ impl MemoryContents {
         };
         let span =
             self.entries.range::<Key, _>((low, high)).filter(|(key, _)| scan.range.contains(key));
+
         if scan.reverse {
             self.page(span.rev(), scan, now, reservation)
         } else {

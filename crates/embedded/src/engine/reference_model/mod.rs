@@ -61,6 +61,7 @@ impl Engine for MemoryEngine {
     ) -> Result<ReclaimCounts, EngineError> {
         let mut contents = self.contents.write();
         let stamp = next_stamp(contents.position.stamp, proposed_stamp);
+
         let mut entries = 0;
         for ExpiredEntry { key, revision, .. } in expired_entries {
             let is_expired = |(header, _): &(Header, Value)| {
@@ -71,6 +72,7 @@ impl Engine for MemoryEngine {
                 entries += 1;
             }
         }
+
         let idempotency_records = contents.records.remove_expired(confirmed);
         if entries + idempotency_records > 0 {
             contents.position.stamp = stamp;
@@ -91,6 +93,7 @@ impl Engine for MemoryEngine {
             .collect();
         let Position { revision, stamp } = contents.position;
         let evaluation = evaluate_restore(batch, &current, revision, stamp, proposed_stamp);
+
         for item in evaluation.entries {
             contents.entries.insert(item.key.clone(), (item.header, item.value.clone()));
         }
@@ -109,6 +112,7 @@ impl Engine for MemoryEngine {
             let expires_at = header.expires_at.filter(|at| *at <= now)?;
             Some(ExpiredEntry { expires_at, revision: header.revision, key: key.clone() })
         });
+
         let mut due: Vec<_> = expired.filter(|due| after.is_none_or(|after| due > after)).collect();
         due.sort();
         due.truncate(limit);
@@ -134,6 +138,7 @@ impl Engine for MemoryEngine {
         let Some(mut entry) = self.contents.read().get(key, projection, now) else {
             return Ok(None);
         };
+
         let reservation = ValueReservation::reserve(&self.budget, key, value_len(&entry))?;
         entry.value = entry.value.map(|value| reservation.attach(value));
         Ok(Some(entry))
@@ -171,6 +176,7 @@ impl Engine for MemoryEngine {
         let (contents, mut reservation) =
             (self.contents.read(), ResponseReservation::new(&self.budget));
         let now = now.max(contents.position.stamp);
+
         let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
             let entry = contents.get(key, Projection::Full, now);

@@ -39,10 +39,12 @@ impl IdempotencyRecords {
     /// the total size exceeds the limit.
     pub(super) fn insert(&mut self, key: IdempotencyKey, record: IdempotencyRecord) {
         self.remove(&key);
+
         let bytes = (key.as_str().len() + record.encode().len()) as u64;
         self.by_age.insert(record.stamp, (key.clone(), bytes));
         self.by_key.insert(key, record);
         self.bytes += bytes;
+
         while self.bytes > self.bytes_max
             && let Some((_, (oldest, bytes))) = self.by_age.pop_first()
         {
