@@ -41,6 +41,17 @@ struct BulkLane {
     throttled: metrics::Counter,
 }
 
+impl BulkLane {
+    fn new() -> Self {
+        Self {
+            permits: BulkSemaphore::default(),
+            last_progress: Mutex::new(Instant::now()),
+            next_start: Mutex::new(Instant::now()),
+            throttled: metrics::counter!("kvstore_engine_throttled_writes_total"),
+        }
+    }
+}
+
 /// The right of one bulk write to proceed.
 pub(crate) struct BulkPermit {
     lane: Arc<BulkLane>,
@@ -56,15 +67,9 @@ pub(crate) struct BulkPermit {
 
 impl BulkGate {
     pub(crate) fn new(queue_wait: Duration) -> Self {
-        let lane = || BulkLane {
-            permits: BulkSemaphore::default(),
-            last_progress: Mutex::new(Instant::now()),
-            next_start: Mutex::new(Instant::now()),
-            throttled: metrics::counter!("kvstore_engine_throttled_writes_total"),
-        };
         Self {
-            medium: Arc::new(lane()),
-            large: Arc::new(lane()),
+            medium: Arc::new(BulkLane::new()),
+            large: Arc::new(BulkLane::new()),
             queue_wait,
             metrics: CommitterMetrics::default(),
         }
@@ -97,7 +102,8 @@ impl BulkGate {
         bytes: usize,
     ) -> Result<Box<BulkPermit>, StoreError> {
         let lane = if size == WriteSize::Large { &self.large } else { &self.medium };
-        let (arrival, _waiting) = (Instant::now(), self.metrics.track_queued());
+        let arrival = Instant::now();
+        let _waiting = self.metrics.track_queued();
         let deadline = || self.deadline(arrival, *lane.last_progress.lock());
 
         let cost = WriteSize::cost(batch, bytes);
@@ -134,7 +140,7 @@ impl BulkPermit {
         }
 
         if let WritePressure::Limited(rate) = current {
-            let start = self.reserve(Duration::from_micros(self.bytes * 1_000_000 / rate.max(1)));
+            let start = self.reserve(self.time_at_rate(rate));
             if start > Instant::now() {
                 is_throttled = true;
                 sleep_until(start).await;
@@ -158,6 +164,11 @@ impl BulkPermit {
     /// Releases the permit after its write has been committed.
     pub(super) fn finish(self) {
         *self.lane.last_progress.lock() = Instant::now();
+    }
+
+    /// Returns the time that this write takes at a limited write rate.
+    fn time_at_rate(&self, bytes_per_second: u64) -> Duration {
+        Duration::from_micros(self.bytes * 1_000_000 / bytes_per_second.max(1))
     }
 
     /// Returns when this write may start, and makes the next one wait for `time` after that.

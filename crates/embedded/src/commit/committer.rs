@@ -43,6 +43,9 @@ use crate::{
     limits::CLOSE_MS_MAX,
 };
 
+/// The number of writes for which a group has room before it must grow.
+const GROUP_INITIAL_CAPACITY: usize = 64;
+
 /// The handle used to submit batches to the committer thread.
 pub struct Committer {
     queue: Arc<JobQueue<CommitterJob>>,
@@ -87,7 +90,9 @@ impl Committer {
         engine: Arc<E>,
         time: Arc<StoreClock>,
     ) -> Result<Self, std::io::Error> {
-        let (queue, progress, written) = <(Arc<_>, Arc<_>, Arc<_>)>::default();
+        let queue = Arc::new(JobQueue::default());
+        let progress = Arc::new(CommitterProgress::default());
+        let written = Arc::new(AtomicUsize::new(0));
         let (failure_sender, failure) = watch::channel(None);
         let metrics = CommitterMetrics::default();
         let queue_wait = engine.time_limits().queue_wait;
@@ -157,20 +162,20 @@ impl Committer {
         })?;
         drop(hold);
         let _waiting = self.metrics.track_queued();
-        // A job that is rejected while queued receives an explicit error. If the channel closes
-        // without a reply, the committer had already started the job.
-        let committer_stopped =
-            |_| RejectionReason::StoreFailed.outcome_unknown("the committer stopped");
-        match timeout(queue_wait, &mut response).await {
-            Ok(received) => {
-                slot.detach();
-                return received.map_err(committer_stopped);
-            }
-            Err(_) if slot.withdraw() => return Err(RejectionReason::WriteQueueTimeout.into()),
-            Err(_) => {}
+
+        if let Ok(received) = timeout(queue_wait, &mut response).await {
+            slot.detach();
+            return received.map_err(|_| committer_stopped());
         }
+
+        let was_still_queued = slot.withdraw();
+        if was_still_queued {
+            return Err(RejectionReason::WriteQueueTimeout.into());
+        }
+
+        // The committer has started the job, so it can no longer be withdrawn.
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), response).await {
-            Ok(received) => received.map_err(committer_stopped),
+            Ok(received) => received.map_err(|_| committer_stopped()),
             Err(_) => {
                 Err(RejectionReason::WriteStalled
                     .outcome_unknown("the disk did not respond in time"))
@@ -261,12 +266,14 @@ impl Committer {
         let timeout_ms = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
         let mut failure = self.failure.clone();
         // The thread holds the sender until it exits.
-        let result = timeout(Duration::from_millis(timeout_ms), failure.wait_for(|_| false)).await;
-        result.map(drop).map_err(|_| {
-            drop(self.thread.lock().take());
-            RejectionReason::WriteStalled
-                .outcome_unknown("a write that is in progress did not finish")
-        })
+        let exited = timeout(Duration::from_millis(timeout_ms), failure.wait_for(|_| false)).await;
+        if exited.is_ok() {
+            return Ok(());
+        }
+
+        drop(self.thread.lock().take());
+        Err(RejectionReason::WriteStalled
+            .outcome_unknown("a write that is in progress did not finish"))
     }
 
     /// Blocking version of [`Self::stop`] without a timeout. Returns `false` if the thread was
@@ -279,6 +286,12 @@ impl Committer {
         }
         true
     }
+}
+
+/// Returns the error for a reply channel that has closed without a reply. A job that is rejected
+/// while queued receives an explicit error, so the committer had already started this job.
+fn committer_stopped() -> StoreError {
+    RejectionReason::StoreFailed.outcome_unknown("the committer stopped")
 }
 
 /// The state owned by the committer thread.
@@ -326,15 +339,14 @@ impl<E: Engine> CommitWorker<E> {
     fn gather(&self, first: PendingWrite) -> Vec<PendingWrite> {
         let mut bytes = first.weight;
         let admits_large = first.is_large();
-        let mut group = Vec::with_capacity(64);
+        let mut group = Vec::with_capacity(GROUP_INITIAL_CAPACITY);
         group.push(first);
 
         while group.len() < GROUP_BATCHES_MAX {
-            let fits = |next: &PendingWrite| {
+            let next = self.queue.next_if(|job| {
+                let CommitterJob::Write(next) = job else { return false };
                 bytes + next.weight <= GROUP_BYTES_MAX && (admits_large || !next.is_large())
-            };
-            let next =
-                self.queue.next_if(|job| matches!(job, CommitterJob::Write(next) if fits(next)));
+            });
             let Some(CommitterJob::Write(next)) = next else { break };
 
             bytes += next.weight;
@@ -343,47 +355,72 @@ impl<E: Engine> CommitWorker<E> {
         group
     }
 
+    /// Has the engine write a group, and replies to its waiters.
     fn commit(&self, mut group: Vec<PendingWrite>) -> Result<(), String> {
         let permits = Vec::from_iter(group.iter_mut().filter_map(|pending| pending.permit.take()));
-        self.metrics.record_group(group.len());
-        self.written.fetch_add(
-            group.iter().map(|pending| pending.proposal.batch.items().len()).sum(),
-            Ordering::Relaxed,
-        );
+        self.record_group_size(&group);
         let (proposals, replies) =
             group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
         let waiters = GroupWaiters { proposals, replies };
-        let batches = || waiters.proposals.iter().map(|proposal| &proposal.batch);
-        let started = batches().any(|batch| batch.has_successor()).then(Instant::now);
-        let applied = self.engine.apply(&waiters.proposals, self.time.begin_group());
-        permits.into_iter().for_each(|permit| permit.finish());
+
+        // Only a hold needs the duration of the commit, so other groups do not read the clock.
+        let needs_hold = waiters.proposals.iter().any(|proposal| proposal.batch.has_successor());
+        let started = needs_hold.then(Instant::now);
+
+        let proposed_stamp = self.time.begin_group();
+        let applied = self.engine.apply(&waiters.proposals, proposed_stamp);
+        for permit in permits {
+            permit.finish();
+        }
+
         // `begin_group` froze the store clock. After a failed write it stays frozen, because the
         // next startup may find that the group was applied after all.
         if !matches!(applied, Err(EngineError::Write(_))) {
             self.time.end_group(self.engine.position().stamp);
         }
-        match applied {
-            Ok(outcomes) => {
-                if let Some(started) = started {
-                    let hold = self.queue.hold(Instant::now() + hold_time(started.elapsed()));
-                    batches().for_each(|batch| batch.set_hold(&hold));
-                }
-                waiters.send_outcomes(
-                    outcomes.into_iter().map(|outcome| outcome.map_err(StoreError::from)),
-                );
-                Ok(())
-            }
+
+        let outcomes = match applied {
+            Ok(outcomes) => outcomes,
             Err(error) => {
                 waiters.reject(&error.clone().into());
-                stop_if_fatal(&error)
+                return stop_if_fatal(&error);
             }
+        };
+
+        if let Some(started) = started {
+            self.hold_for_successors(&waiters.proposals, started);
+        }
+        waiters
+            .send_outcomes(outcomes.into_iter().map(|outcome| outcome.map_err(StoreError::from)));
+        Ok(())
+    }
+
+    fn record_group_size(&self, group: &[PendingWrite]) {
+        self.metrics.record_group(group.len());
+
+        let items = group.iter().map(|pending| pending.proposal.batch.items().len()).sum();
+        self.written.fetch_add(items, Ordering::Relaxed);
+    }
+
+    /// Delays the next group until the successors of these batches are queued. The time limit
+    /// depends on the duration of the commit that began at `started`.
+    fn hold_for_successors(&self, proposals: &[WriteProposal], started: Instant) {
+        let until = Instant::now() + hold_time(started.elapsed());
+        let hold = self.queue.hold(until);
+        for proposal in proposals {
+            proposal.batch.set_hold(&hold);
         }
     }
 
     fn restore(&self, PendingRestore { batch, reply }: PendingRestore) -> Result<(), String> {
         let outcome = self.engine.restore(&batch, self.time.underlying_time());
         self.time.advance_to(self.engine.position().stamp);
-        let stop_result = outcome.as_ref().err().map_or(Ok(()), stop_if_fatal);
+
+        let stop_result = match &outcome {
+            Ok(_) => Ok(()),
+            Err(error) => stop_if_fatal(error),
+        };
+
         // Sending fails only if the caller is no longer waiting.
         let _ = reply.send(outcome.map_err(StoreError::from));
         stop_result

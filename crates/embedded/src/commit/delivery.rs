@@ -32,11 +32,17 @@ impl OutcomeDelivery {
 
 /// Outcomes that have not been delivered yet. Dropping this value delivers them.
 #[derive(Default)]
-struct PendingDeliveries(Vec<(oneshot::Sender<OutcomeDelivery>, WriteResult, WriteProposal)>);
+struct PendingDeliveries(Vec<PendingDelivery>);
+
+struct PendingDelivery {
+    waiter: oneshot::Sender<OutcomeDelivery>,
+    outcome: WriteResult,
+    proposal: WriteProposal,
+}
 
 impl Drop for PendingDeliveries {
     fn drop(&mut self) {
-        for (waiter, outcome, proposal) in self.0.drain(..) {
+        for PendingDelivery { waiter, outcome, proposal } in self.0.drain(..) {
             // Sending fails only if the caller is no longer waiting.
             let _ = waiter.send(OutcomeDelivery::new(proposal, outcome));
         }
@@ -44,9 +50,10 @@ impl Drop for PendingDeliveries {
 }
 
 impl PendingDeliveries {
+    /// Wakes one waiter, and leaves the other deliveries to it.
     fn deliver(mut self) {
-        if let Some((first, outcome, proposal)) = self.0.pop() {
-            let _ = first.send(OutcomeDelivery { outcome, _proposal: proposal, _others: self });
+        if let Some(PendingDelivery { waiter, outcome, proposal }) = self.0.pop() {
+            let _ = waiter.send(OutcomeDelivery { outcome, _proposal: proposal, _others: self });
         }
     }
 }
@@ -61,10 +68,9 @@ impl GroupWaiters {
     /// Sends each waiter its outcome.
     pub(super) fn send_outcomes(self, outcomes: impl Iterator<Item = WriteResult>) {
         let all = self.replies.into_iter().zip(outcomes).zip(self.proposals);
-        PendingDeliveries(
-            all.map(|((waiter, outcome), proposal)| (waiter, outcome, proposal)).collect(),
-        )
-        .deliver();
+        let pending =
+            all.map(|((waiter, outcome), proposal)| PendingDelivery { waiter, outcome, proposal });
+        PendingDeliveries(pending.collect()).deliver();
     }
 
     pub(super) fn reject(self, error: &StoreError) {

@@ -5,7 +5,7 @@ use foldhash::HashMap;
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{
     Change, Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Mutation, Outcome,
-    Timestamp, Value, evaluate, next_stamp,
+    Revision, Timestamp, Value, evaluate, next_stamp,
 };
 
 use super::recent_changes::RecentChanges;
@@ -58,7 +58,8 @@ struct GroupBuilder<'a, S> {
 
 impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     fn new(state: &'a S) -> Self {
-        let (position, idempotency_bytes) = (state.position(), state.idempotency_bytes());
+        let position = state.position();
+        let idempotency_bytes = state.idempotency_bytes();
         let record = CommitRecord { position, idempotency_bytes, ..CommitRecord::default() };
 
         Self {
@@ -78,25 +79,19 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         proposed_stamp: Timestamp,
     ) -> Result<Outcome, EngineError> {
         let current_headers = self.current_headers(proposal)?;
-        let key = proposal.batch.idempotency().map(|(key, _)| key);
-        let before = match key {
-            Some(key) => match self.idempotency_records.get(key) {
-                Some(record) => Some(record.clone()),
-                None => self.state.idempotency_record(key)?,
-            },
+        let idempotency_key = proposal.batch.idempotency().map(|(key, _)| key);
+        let current_record = match idempotency_key {
+            Some(key) => self.idempotency_record(key)?,
             None => None,
         };
-        let last = self.record.position;
-        let position = Position {
-            revision: last.revision.next(),
-            stamp: next_stamp(last.stamp, proposed_stamp),
-        };
+
+        let position = self.next_position(proposed_stamp);
         self.decided_at = position.stamp;
-        let Evaluation { outcome, changes, record } = evaluate(
+        let Evaluation { outcome, changes, record: new_record } = evaluate(
             &proposal.batch,
             &current_headers,
             |key| self.value(proposal, key),
-            before.as_ref(),
+            current_record.as_ref(),
             position.revision,
             position.stamp,
         )?;
@@ -104,33 +99,60 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         if matches!(outcome, Outcome::Unchanged | Outcome::Applied(_)) {
             self.reclaim_deleted(proposal, &current_headers, position.stamp);
         }
-        if changes.is_empty() && record.is_none() {
+        if changes.is_empty() && new_record.is_none() {
             return Ok(outcome);
         }
-        for Change { item, before, after } in changes {
-            let before = before.map(previous_entry);
-            self.change_indexes.insert(&item.key, self.record.keys.len());
-            let after = after.map_or(NewState::Deleted(position.revision), |(header, value)| {
-                NewState::Put(header, value)
-            });
-            self.record.keys.push(KeyChange { key: item.key.clone(), before, after });
-        }
-        if let (Some(key), Some(record)) = (key, record) {
-            let bytes = |record: &IdempotencyRecord| {
-                u64::from(idempotency_bytes(key.as_str(), record.encode().len()))
-            };
-            self.record.idempotency_bytes = (self.record.idempotency_bytes + bytes(&record))
-                .saturating_sub(before.as_ref().map_or(0, bytes));
-            let replaced_stamp = before.map(|before| before.stamp);
-            self.record.idempotency_changes.push(IdempotencyChange::Inserted {
-                key: key.clone(),
-                record: record.clone(),
-                replaced: replaced_stamp,
-            });
-            self.idempotency_records.insert(key, record);
+
+        self.add_changes(changes, position.revision);
+        if let Some(key) = idempotency_key
+            && let Some(new_record) = new_record
+        {
+            self.add_idempotency_record(key, new_record, current_record.as_ref());
         }
         self.record.position = position;
         Ok(outcome)
+    }
+
+    /// Returns the position that the next batch gets if it changes anything.
+    fn next_position(&self, proposed_stamp: Timestamp) -> Position {
+        let last = self.record.position;
+        Position { revision: last.revision.next(), stamp: next_stamp(last.stamp, proposed_stamp) }
+    }
+
+    /// Adds the changes of the batch with this revision.
+    fn add_changes(&mut self, changes: Vec<Change<'a>>, revision: Revision) {
+        for Change { item, before, after } in changes {
+            let after = match after {
+                Some((header, value)) => NewState::Put(header, value),
+                None => NewState::Deleted(revision),
+            };
+            self.add_key_change(&item.key, before, after);
+        }
+    }
+
+    #[inline]
+    fn add_key_change(&mut self, key: &'a Key, before: Option<Header>, after: NewState) {
+        let before = before.map(previous_entry);
+        self.change_indexes.insert(key, self.record.keys.len());
+        self.record.keys.push(KeyChange { key: key.clone(), before, after });
+    }
+
+    fn add_idempotency_record(
+        &mut self,
+        key: &'a IdempotencyKey,
+        record: IdempotencyRecord,
+        replaced: Option<&IdempotencyRecord>,
+    ) {
+        let total_bytes = self.record.idempotency_bytes + stored_bytes(key, &record);
+        let freed_bytes = replaced.map_or(0, |replaced| stored_bytes(key, replaced));
+        self.record.idempotency_bytes = total_bytes.saturating_sub(freed_bytes);
+
+        self.record.idempotency_changes.push(IdempotencyChange::Inserted {
+            key: key.clone(),
+            record: record.clone(),
+            replaced: replaced.map(|replaced| replaced.stamp),
+        });
+        self.idempotency_records.insert(key, record);
     }
 
     /// Reclaims the expired entries that a batch deletes. They could otherwise return if the clock
@@ -148,13 +170,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
             {
                 // A restore to a time before the expiry must not include this record.
                 self.record.position.stamp = self.record.position.stamp.max(expires_at);
-                self.change_indexes.insert(&item.key, self.record.keys.len());
-                let before = header.map(previous_entry);
-                self.record.keys.push(KeyChange {
-                    key: item.key.clone(),
-                    before,
-                    after: NewState::Expired,
-                });
+                self.add_key_change(&item.key, *header, NewState::Expired);
             }
         }
     }
@@ -167,21 +183,33 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         let recent = self.state.recent_changes();
         let items = proposal.batch.items().iter().enumerate();
         items
-            .map(|(index, item)| {
-                if let Some(after) = self.changed(&item.key) {
-                    return Ok(if let NewState::Put(header, _) = after {
-                        Some(*header)
-                    } else {
-                        None
-                    });
-                }
-                let prefetched = self
-                    .prefetched(proposal, &item.key, &recent)
-                    .and_then(|prefetched| prefetched.headers.get(index));
-                // A key that changed after the prefetch is usually still in memory.
-                prefetched.map_or_else(|| self.state.header(&item.key), |header| Ok(*header))
-            })
+            .map(|(index, item)| self.current_header(proposal, index, &item.key, &recent))
             .collect()
+    }
+
+    /// Returns the current header of `key`, which belongs to the batch's item at `index`.
+    #[inline]
+    fn current_header(
+        &self,
+        proposal: &WriteProposal,
+        index: usize,
+        key: &Key,
+        recent: &RecentChanges,
+    ) -> Result<Option<Header>, EngineError> {
+        match self.changed(key) {
+            Some(NewState::Put(header, _)) => return Ok(Some(*header)),
+            Some(NewState::Deleted(_) | NewState::Expired) => return Ok(None),
+            None => {}
+        }
+
+        if let Some(prefetched) = self.prefetched(proposal, key, recent)
+            && let Some(header) = prefetched.headers.get(index)
+        {
+            return Ok(*header);
+        }
+
+        // A key that changed after the prefetch is usually still in memory.
+        self.state.header(key)
     }
 
     /// Returns the current value of a key, including the group's changes so far.
@@ -189,10 +217,23 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         if let Some(NewState::Put(_, value)) = self.changed(key) {
             return Ok(value.clone());
         }
-        let prefetched = self
-            .prefetched(proposal, key, &self.state.recent_changes())
-            .and_then(|prefetched| prefetched.values.get(key));
-        prefetched.map_or_else(|| self.state.value(key), |value| Ok(value.clone()))
+
+        let prefetched = self.prefetched(proposal, key, &self.state.recent_changes());
+        match prefetched.and_then(|prefetched| prefetched.values.get(key)) {
+            Some(value) => Ok(value.clone()),
+            None => self.state.value(key),
+        }
+    }
+
+    /// Returns the current record of an idempotency key, including the group's changes so far.
+    fn idempotency_record(
+        &self,
+        key: &IdempotencyKey,
+    ) -> Result<Option<IdempotencyRecord>, EngineError> {
+        match self.idempotency_records.get(key) {
+            Some(record) => Ok(Some(record.clone())),
+            None => self.state.idempotency_record(key),
+        }
     }
 
     /// Returns the new state of a key if the group has changed it.
@@ -211,19 +252,24 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         key: &Key,
         recent: &RecentChanges,
     ) -> Option<&'b PrefetchedHeaders> {
+        let prefetched = proposal.headers.as_ref()?;
+
         // Prefetched data is invalid if the store's contents have since been replaced.
-        let is_valid = |prefetched: &&PrefetchedHeaders| {
-            prefetched.generation == self.state.generation()
-                && recent.unchanged_since(key, prefetched.as_of)
-        };
-        proposal.headers.as_ref().filter(is_valid)
+        let is_valid = prefetched.generation == self.state.generation()
+            && recent.unchanged_since(key, prefetched.as_of);
+        is_valid.then_some(prefetched)
     }
 }
 
-fn previous_entry(header: Header) -> PreviousEntry {
+pub(crate) fn previous_entry(header: Header) -> PreviousEntry {
     PreviousEntry {
         revision: header.revision,
         expires_at: header.expires_at,
         is_out_of_line: is_out_of_line(header.value_len),
     }
+}
+
+/// Returns the size with which an idempotency record counts toward the total.
+fn stored_bytes(key: &IdempotencyKey, record: &IdempotencyRecord) -> u64 {
+    u64::from(idempotency_bytes(key.as_str(), record.encode().len()))
 }

@@ -24,7 +24,8 @@ impl CommitterProgress {
     #[inline]
     pub(crate) fn is_stalled(&self) -> bool {
         let steps = self.steps.load(Ordering::Relaxed);
-        steps % 2 == 1 && self.stalled_at.load(Ordering::Relaxed) == steps
+        let is_running = steps % 2 == 1;
+        is_running && self.stalled_at.load(Ordering::Relaxed) == steps
     }
 }
 

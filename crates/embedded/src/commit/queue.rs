@@ -105,7 +105,8 @@ impl<J> JobQueue<J> {
     }
 
     fn release_if(&self, matches: impl FnOnce(&mut Instant) -> bool) {
-        if self.state.lock().held_until.take_if(matches).is_some() {
+        let released = self.state.lock().held_until.take_if(matches);
+        if released.is_some() {
             self.not_empty.notify_one();
         }
     }
@@ -142,8 +143,10 @@ pub(crate) struct QueuedJobHandle<'q, J> {
 impl<J> QueuedJobHandle<'_, J> {
     /// Removes the job from the queue. Returns `false` if it has already been dequeued.
     pub(crate) fn withdraw(&mut self) -> bool {
+        let Some(number) = self.number.take() else { return false };
+
         // The job is dropped after the lock is released, because its body may be large.
-        let job = self.number.take().and_then(|number| self.queue.state.lock().jobs.remove(number));
+        let job = self.queue.state.lock().jobs.remove(number);
         job.is_some()
     }
 

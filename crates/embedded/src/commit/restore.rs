@@ -2,7 +2,7 @@
 //! must not have received any other writes.
 
 use kvstore_storage::{EngineError, Position};
-use kvstore_types::{RestoreBatch, RestoreItem, RestoreOutcome, Timestamp, evaluate_restore};
+use kvstore_types::{RestoreBatch, RestoreOutcome, Timestamp, evaluate_restore};
 
 use crate::{
     engine::applied_state::AppliedState,
@@ -19,15 +19,16 @@ pub(crate) fn restore<S: AppliedState>(
     let before = state.position();
     let evaluation =
         evaluate_restore(batch, &current, before.revision, before.stamp, proposed_stamp);
-    let put = |item: &&RestoreItem| KeyChange {
+
+    let puts = evaluation.entries.iter().map(|item| KeyChange {
         key: item.key.clone(),
         before: None,
         after: NewState::Put(item.header, item.value.clone()),
-    };
+    });
     let record = CommitRecord {
         position: Position { revision: evaluation.revision, stamp: evaluation.stamp },
         idempotency_bytes: state.idempotency_bytes(),
-        keys: evaluation.entries.iter().map(put).collect(),
+        keys: puts.collect(),
         ..CommitRecord::default()
     };
     Ok((evaluation.outcome, record))

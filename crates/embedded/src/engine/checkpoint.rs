@@ -29,12 +29,13 @@ pub(crate) fn create(engine: &impl Engine) -> Result<Checkpoint, StoreError> {
         // Read the position first. The checkpoint then contains everything up to this position, and
         // possibly some later writes.
         let position = engine.position();
-        engine.checkpoint(dir).map(|()| position).map_err(|error| match error {
-            EngineError::Corrupt(detail) => StoreError::Corrupt(detail),
-            _ if !supports_hard_links(&parent_dir) => {
-                StoreError::NotSupported(NO_HARD_LINKS_MESSAGE)
+        match engine.checkpoint(dir) {
+            Ok(()) => Ok(position),
+            Err(EngineError::Corrupt(detail)) => Err(StoreError::Corrupt(detail)),
+            Err(_) if !supports_hard_links(&parent_dir) => {
+                Err(StoreError::NotSupported(NO_HARD_LINKS_MESSAGE))
             }
-            error => StoreError::Checkpoint(error.to_string()),
-        })
+            Err(error) => Err(StoreError::Checkpoint(error.to_string())),
+        }
     })
 }

@@ -46,7 +46,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let bytes: u64 = group.iter().map(|proposal| proposal.weight() as u64).sum();
         let level =
             group.iter().map(|proposal| proposal.class.min_free_bytes(threshold_bytes)).max();
-        self.flush_unless_free(needed_bytes(level.unwrap_or(0), bytes).max(RESERVE_FREE_BYTES_MIN));
+        let needed_bytes = needed_bytes(level.unwrap_or(0), bytes);
+        self.flush_unless_free(needed_bytes.max(RESERVE_FREE_BYTES_MIN));
+
         // A concurrent flush must count twice rather than not at all, so this is read first.
         let unflushed_bytes = self.unflushed_bytes();
         let free_bytes = self.space.measure();
@@ -57,9 +59,12 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// is only an upper bound, so it is no reason to reject a write.
     pub(super) fn flush_unless_free(&self, bytes: u64) {
         let unflushed = self.unflushed_bytes();
-        if unflushed > EARLY_FLUSH_BYTES_MIN
-            && self.space.measure().checked_sub(unflushed).is_some_and(|left| left < bytes)
-        {
+        if unflushed <= EARLY_FLUSH_BYTES_MIN {
+            return;
+        }
+
+        let left_after_flush = self.space.measure().checked_sub(unflushed);
+        if left_after_flush.is_some_and(|left| left < bytes) {
             // If this fails, the next write reports the error.
             let _ = self.flush();
         }
@@ -76,11 +81,12 @@ impl SpaceBudget {
         let bytes = proposal.weight() as u64;
         if !proposal.batch.only_deletes() {
             let level = proposal.class.min_free_bytes(self.threshold_bytes);
+            self.check(self.free_bytes, level, bytes).map_err(EngineError::LowSpace)?;
+
             // Each replica has its own threshold, which the cluster checks before this point. That
             // check lags, so a burst of new data must still stop well above the level for workers.
             let replica_level = level.min(2 * RESERVE_FREE_BYTES_MIN);
-            self.check(self.free_bytes, level, bytes)
-                .and(self.check(self.replica_free_bytes, replica_level, bytes))
+            self.check(self.replica_free_bytes, replica_level, bytes)
                 .map_err(EngineError::LowSpace)?;
         }
 

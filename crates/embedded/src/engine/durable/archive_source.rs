@@ -24,7 +24,7 @@ use crate::{
     engine::{ArchiveRoleFn, Engine, WriteAvailability, checkpoint},
     log::{
         archive_retention::{ArchiveProgress, ArchiveRetention},
-        change_feed::ChangeFeed,
+        change_feed::{ChangeFeed, history::HistoryReader},
         commit_record::CommitRecord,
         wal::{LogOffset, RawWalRecord, RecordId},
     },
@@ -76,7 +76,9 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
 
     /// Returns a function that maps local record IDs to the IDs used in the archive.
     fn id_mapper(&self) -> impl Fn(RecordId) -> RecordId + use<E, T> {
-        let (cluster, continued) = (self.cluster_number(), self.lineage.continued);
+        let cluster = self.cluster_number();
+        let continued = self.lineage.continued;
+
         move |id| match (cluster, continued) {
             (Some(cluster), _) => {
                 RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id }
@@ -87,6 +89,12 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
             (None, Some(continued)) if continued.number == id.number => continued,
             (None, _) => id,
         }
+    }
+
+    /// Returns the offset of the record after `record`, if the last read started or ended there.
+    fn cached_offset_after(&self, record: RecordId) -> Option<LogOffset> {
+        let offsets = self.offsets.lock();
+        offsets.iter().find(|(before, _)| *before == record).map(|(_, offset)| *offset)
     }
 }
 
@@ -103,18 +111,21 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     }
 
     fn inherited_until(&self, origin: &str) -> Option<u64> {
-        let is_origin = |name: Option<&String>| name.is_some_and(|name| name == origin);
-        let restored = self
-            .lineage
-            .continued
-            .filter(|_| is_origin(self.lineage.origins.first()))
-            .map(|record| record.number);
+        let origins = &self.lineage.origins;
+        if origins.first().is_some_and(|first| first == origin)
+            && let Some(last_restored) = self.lineage.continued
+        {
+            return Some(last_restored.number);
+        }
+
         // `cluster init` and `cluster recover` each append one record before they bootstrap the
         // cluster. That record was not inherited from the earlier store, so subtract it.
-        restored.or(self
-            .bootstrap_record
-            .filter(|_| is_origin(self.lineage.origins.last()))
-            .map(|record| record.number.saturating_sub(1)))
+        if origins.last().is_some_and(|last| last == origin)
+            && let Some(bootstrap) = self.bootstrap_record
+        {
+            return Some(bootstrap.number.saturating_sub(1));
+        }
+        None
     }
 
     fn abandoned(&self) -> Option<RecordId> {
@@ -127,10 +138,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
 
     fn last_applied(&self) -> (RecordId, Position) {
         let end = self.feed.end();
-        (
-            self.id_mapper()(RecordId { number: end.record, incarnation: end.run }),
-            self.engine.position(),
-        )
+        let local_id = RecordId { number: end.record, incarnation: end.run };
+        (self.id_mapper()(local_id), self.engine.position())
     }
 
     fn written_bytes(&self) -> u64 {
@@ -145,7 +154,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     }
 
     fn read_after(&self, after: RecordId, bytes_max: u64) -> Result<Vec<LogRecord>, EngineError> {
-        let (to_archive_id, (history, readable)) = (self.id_mapper(), self.feed.history());
+        let to_archive_id = self.id_mapper();
+        let (history, readable) = self.feed.history();
         let end =
             to_archive_id(RecordId { number: readable.end.record, incarnation: readable.end.run });
         if after == end {
@@ -154,42 +164,26 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
         if after.number >= end.number || after.number < readable.after {
             return Err(EngineError::Purged);
         }
-        let cached_offset = self
-            .offsets
-            .lock()
-            .iter()
-            .find(|(before, _)| *before == after)
-            .map(|(_, offset)| *offset);
-        let start_offset = cached_offset
-            .map_or_else(
-                || history.offset_after(after.number),
-                |cached_offset| Ok(Some(cached_offset)),
-            )?
-            .ok_or(EngineError::Purged)?;
-        let (mut reader, mut records, mut bytes) = (history.records(), Vec::new(), 0);
-        let (mut last, mut offset) = (after, start_offset);
+
+        let start_offset = match self.cached_offset_after(after) {
+            Some(offset) => offset,
+            None => history.offset_after(after.number)?.ok_or(EngineError::Purged)?,
+        };
+
+        let mut reader = history.records();
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut last = after;
+        let mut offset = start_offset;
         while last.number < end.number && (records.is_empty() || bytes < bytes_max) {
-            let cursor = FeedCursor {
-                record: last.number,
-                place: (offset.segment, offset.offset),
-                ..FeedCursor::default()
-            };
-            let follows = |record: &RawWalRecord| {
-                record.id.number == last.number + 1
-                    && to_archive_id(RecordId {
-                        incarnation: record.predecessor_incarnation,
-                        ..last
-                    }) == last
-            };
-            let read = reader.record_after(&cursor, &mut |_| true).map_err(EngineError::from);
-            let (record, next) = match read.and_then(|read| {
-                read.filter(|(record, _)| follows(record)).ok_or(EngineError::Purged)
-            }) {
-                Ok(read) => read,
-                Err(error) if records.is_empty() => return Err(error),
-                // Return the records read so far. The next call will report the error.
-                Err(_) => break,
-            };
+            let (record, next_offset) =
+                match read_successor(&mut *reader, last, offset, &to_archive_id) {
+                    Ok(read) => read,
+                    Err(error) if records.is_empty() => return Err(error),
+                    // Return the records read so far. The next call will report the error.
+                    Err(_) => break,
+                };
+
             let id = to_archive_id(record.id);
             if !records.is_empty() && id.incarnation != last.incarnation {
                 break;
@@ -197,7 +191,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
 
             bytes += RECORD_OVERHEAD_BYTES + record.entry_headers.len() as u64 + record.values_len;
             records.push(to_log_record(id, record)?);
-            (last, offset) = (id, next);
+            last = id;
+            offset = next_offset;
         }
 
         *self.offsets.lock() = vec![(after, start_offset), (last, offset)];
@@ -230,6 +225,29 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     fn retain_after(&self, record: u64) {
         self.retention.retain_after(record);
     }
+}
+
+/// Reads the record at `offset`, and returns it with the offset that follows it. Fails with
+/// `Purged` unless that record directly follows the record whose ID in the archive is `last`.
+fn read_successor(
+    reader: &mut dyn HistoryReader,
+    last: RecordId,
+    offset: LogOffset,
+    to_archive_id: impl Fn(RecordId) -> RecordId,
+) -> Result<(RawWalRecord, LogOffset), EngineError> {
+    let cursor = FeedCursor {
+        record: last.number,
+        place: (offset.segment, offset.offset),
+        ..FeedCursor::default()
+    };
+    let (record, next_offset) =
+        reader.record_after(&cursor, &mut |_| true)?.ok_or(EngineError::Purged)?;
+
+    let predecessor = RecordId { incarnation: record.predecessor_incarnation, ..last };
+    if record.id.number != last.number + 1 || to_archive_id(predecessor) != last {
+        return Err(EngineError::Purged);
+    }
+    Ok((record, next_offset))
 }
 
 fn to_log_record(

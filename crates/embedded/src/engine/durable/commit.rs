@@ -12,12 +12,12 @@ use parking_lot::MutexGuard;
 use super::database::DatabaseGeneration;
 use crate::{
     commit::{
-        evaluate_group::{GroupEvaluation, evaluate_group},
+        evaluate_group::{GroupEvaluation, evaluate_group, previous_entry},
         recent_changes::RecentChanges,
     },
     engine::{ReadTier, WriteProposal, applied_state::AppliedState},
     log::{
-        commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry, is_out_of_line},
+        commit_record::{CommitRecord, KeyChange, NewState},
         wal::RecordId,
     },
     tables::{StorageEngine, layout::AppliedLogTip},
@@ -31,22 +31,16 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let mut space = self.space_budget(group);
-        let admit = |proposal: &WriteProposal| {
-            self.log.check_receipts(&proposal.batch)?;
-            space.as_mut().map_or(Ok(()), |space| space.admit(proposal))
-        };
         let GroupEvaluation { outcomes, mut record, decided_at } =
-            evaluate_group(self, group, proposed_stamp, admit);
-        for (WriteProposal { batch, .. }, outcome) in group.iter().zip(&outcomes) {
-            // A batch without a net effect still has results, as when a pop cancels out a push.
-            if let Ok(outcome @ (Outcome::Applied(_) | Outcome::Unchanged)) = outcome
-                && !batch.receipts().is_empty()
-                && !(mutant::is_enabled("omits-unchanged-receipts")
-                    && *outcome == Outcome::Unchanged)
-            {
-                self.log.add_receipts(&mut record, batch, outcome);
-            }
-        }
+            evaluate_group(self, group, proposed_stamp, |proposal| {
+                self.log.check_receipts(&proposal.batch)?;
+                match &mut space {
+                    Some(space) => space.admit(proposal),
+                    None => Ok(()),
+                }
+            });
+
+        self.add_receipts(&mut record, group, &outcomes);
         let logs_rejections = self.log.logs_rejections();
         if logs_rejections {
             record.position.stamp = record.position.stamp.max(decided_at);
@@ -56,6 +50,29 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             self.commit(record)?;
         }
         Ok(outcomes)
+    }
+
+    /// Adds the receipts of the batches that succeeded to the record of their group.
+    fn add_receipts(
+        &self,
+        record: &mut CommitRecord,
+        group: &[WriteProposal],
+        outcomes: &[Result<Outcome, EngineError>],
+    ) {
+        for (WriteProposal { batch, .. }, outcome) in group.iter().zip(outcomes) {
+            // A batch without a net effect still has results, as when a pop cancels out a push.
+            let Ok(outcome @ (Outcome::Applied(_) | Outcome::Unchanged)) = outcome else {
+                continue;
+            };
+            if batch.receipts().is_empty() {
+                continue;
+            }
+            if mutant::is_enabled("omits-unchanged-receipts") && *outcome == Outcome::Unchanged {
+                continue;
+            }
+
+            self.log.add_receipts(record, batch, outcome);
+        }
     }
 
     /// Advances the revision counter so that the revisions of lost writes are not reused. `lost` is
@@ -84,16 +101,12 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     pub(crate) fn delete_access_document(&self) -> Result<(), EngineError> {
         let key = Key::of_access_document();
         let Some(header) = self.stored_header(&key, ReadTier::Disk)? else { return Ok(()) };
-        let before = PreviousEntry {
-            revision: header.revision,
-            expires_at: header.expires_at,
-            is_out_of_line: is_out_of_line(header.value_len),
-        };
+
         let mut record = self.empty_record();
         record.position.revision = record.position.revision.next();
         record.keys.push(KeyChange {
             key,
-            before: Some(before),
+            before: Some(previous_entry(header)),
             after: NewState::Deleted(record.position.revision),
         });
         self.commit(record)
@@ -105,14 +118,22 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         // So if the storage engine may be unable to accept the write, check that before logging.
         let needs_health_check =
             self.storage.corruption().is_some() || self.full_disk.rejection_reason().is_some();
-        let healthy = if needs_health_check { self.check_health() } else { Ok(()) };
-        let committed = healthy.and_then(|()| self.log.commit(record, self));
-        if let Err(EngineError::NoSpace(reason)) = &committed {
-            self.full_disk.record_failure(reason);
+        if needs_health_check {
+            self.check_health().map_err(|error| self.record_if_disk_full(error))?;
         }
-        committed?;
+
+        self.log.commit(record, self).map_err(|error| self.record_if_disk_full(error))?;
+
         self.maybe_purge_log();
         Ok(())
+    }
+
+    /// Enters the disk-full state if `error` reports a lack of space, and returns `error`.
+    fn record_if_disk_full(&self, error: EngineError) -> EngineError {
+        if let EngineError::NoSpace(reason) = &error {
+            self.full_disk.record_failure(reason);
+        }
+        error
     }
 
     /// Applies a logged record in memory, which makes it visible to readers and queues it for
@@ -129,12 +150,12 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         dirty.next.add_record(record, tip);
         for change in &record.keys {
-            let entry = if let NewState::Put(header, value) = &change.after {
-                Some((*header, value))
-            } else {
-                None
+            let entry = match &change.after {
+                NewState::Put(header, value) => Some((*header, value)),
+                NewState::Deleted(_) | NewState::Expired => None,
             };
-            dirty.next.add_key(change, write.put(&change.key, entry));
+            let state = write.put(&change.key, entry);
+            dirty.next.add_key(change, state);
         }
         self.dirty_bytes.store(dirty.bytes() as u64, Ordering::Relaxed);
 
@@ -158,14 +179,12 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
             // If the change did not advance the revision, record it under the next revision, so
             // that a header prefetched before the change is read again.
-            recent.record(
-                key,
-                if revision > before {
-                    revision
-                } else {
-                    Revision(record.position.revision.0.saturating_add(1))
-                },
-            );
+            let changed_at = if revision > before {
+                revision
+            } else {
+                Revision(record.position.revision.0.saturating_add(1))
+            };
+            recent.record(key, changed_at);
         }
     }
 }

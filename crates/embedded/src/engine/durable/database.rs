@@ -193,15 +193,16 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let logged_bytes = self.log.stats().written_bytes();
         let unchecked =
             logged_bytes.saturating_sub(self.last_purge_check_bytes.load(Ordering::Relaxed));
-        if unchecked < SHORT_SEGMENT_BYTES
-            || unchecked < PURGE_CHECK_INTERVAL_BYTES
-                && self.space.free_bytes() >= SHORT_SEGMENT_FREE_BYTES
-        {
+        let is_check_due = unchecked >= SHORT_SEGMENT_BYTES
+            && (unchecked >= PURGE_CHECK_INTERVAL_BYTES
+                || self.space.free_bytes() < SHORT_SEGMENT_FREE_BYTES);
+        if !is_check_due {
             return;
         }
         self.last_purge_check_bytes.store(logged_bytes, Ordering::Relaxed);
 
-        if self.purge_log(self.shortfall_bytes()) {
+        let needs_flush = self.purge_log(self.shortfall_bytes());
+        if needs_flush {
             self.start_flush();
         }
         reserve::ensure(&self.root, reserve::RUNNING_BYTES);
@@ -237,12 +238,13 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Returns whether all database files can be opened. If one cannot, reopening would fail, and
     /// the store would stop serving reads too.
     fn can_be_opened(&self) -> bool {
-        let can_open = |file: std::fs::DirEntry| match std::fs::File::open(file.path()) {
+        let Ok(files) = std::fs::read_dir(&self.dir.path) else { return false };
+
+        files.flatten().all(|file| match std::fs::File::open(file.path()) {
             // The file was deleted concurrently.
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
             Ok(_) => true,
-        };
-        std::fs::read_dir(&self.dir.path).is_ok_and(|files| files.flatten().all(can_open))
+        })
     }
 
     /// Records why the storage engine rejects writes.
@@ -278,10 +280,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     pub(crate) fn replenish_reserve(&self) {
         if self.space.free_bytes() > RESERVE_GROWTH_FREE_BYTES_MIN + reserve::STARTUP_BYTES {
             let is_small = self.log.stats().written_bytes() < PURGE_CHECK_INTERVAL_BYTES;
-            reserve::ensure(
-                &self.root,
-                if is_small { reserve::STARTUP_BYTES } else { reserve::RUNNING_BYTES },
-            );
+            let bytes = if is_small { reserve::STARTUP_BYTES } else { reserve::RUNNING_BYTES };
+            reserve::ensure(&self.root, bytes);
         }
     }
 
@@ -304,7 +304,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
     /// Returns the last record that the storage engine has flushed.
     pub(crate) fn last_flushed_record(&self) -> Result<RecordId, EngineError> {
-        Ok(decode_tip(self.storage.get_flushed(Table::Meta, POSITION_KEY)?.as_deref())?.record)
+        let stored = self.storage.get_flushed(Table::Meta, POSITION_KEY)?;
+        Ok(decode_tip(stored.as_deref())?.record)
     }
 
     /// Schedules the database files for deletion when the last reader releases this generation.
@@ -327,17 +328,16 @@ impl Drop for DatabaseDir {
 /// Returns the ID of the last log record that was written to the storage engine, and the store's
 /// counters after that record.
 pub(crate) fn stored_tip(storage: &impl StorageEngine) -> Result<AppliedLogTip, EngineError> {
-    decode_tip(storage.get(Table::Meta, POSITION_KEY, None, ReadMode::Cached)?.as_deref())
+    let stored = storage.get(Table::Meta, POSITION_KEY, None, ReadMode::Cached)?;
+    decode_tip(stored.as_deref())
 }
 
 pub(crate) fn stored_meta(
     storage: &impl StorageEngine,
     name: &str,
 ) -> Result<Option<Bytes>, EngineError> {
-    Ok(storage
-        .get(Table::Meta, &meta_key(name), None, ReadMode::Cached)?
-        .as_deref()
-        .map(Bytes::copy_from_slice))
+    let stored = storage.get(Table::Meta, &meta_key(name), None, ReadMode::Cached)?;
+    Ok(stored.as_deref().map(Bytes::copy_from_slice))
 }
 
 /// Decodes a stored [`AppliedLogTip`]. A storage engine that was never written to has none, which

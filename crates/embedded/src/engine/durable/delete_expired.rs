@@ -40,7 +40,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         let lower = after.map(|after| key_after(&expiry_index_key(after))).unwrap_or_default();
         let span = ScanRange { lower, upper: Some(first_expiry_key_after(now)), reverse: false };
-        let (mut expired_entries, mut bytes) = (Vec::new(), 0);
+
+        let mut expired_entries = Vec::new();
+        let mut bytes = 0;
         self.storage.scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
             if expired_entries.len() == limit || bytes >= GROUP_BYTES_MAX {
                 return Ok(ControlFlow::Break(()));
@@ -60,7 +62,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         self.write_back(WhenFull::Wait)?;
         let span = ScanRange { lower: first_expiry_key_after(after), ..ScanRange::default() };
         self.storage.scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
-            Ok(ControlFlow::Break(parse_expiry_key(index_key)?.0))
+            let (expires_at, _, _) = parse_expiry_key(index_key)?;
+            Ok(ControlFlow::Break(expires_at))
         })
     }
 
@@ -84,12 +87,13 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         // Reclaiming is invisible to clients, because it uses no revision and changes the timestamp
         // only if time has advanced.
         let position = Position { stamp: before.stamp.max(proposed_stamp), ..before };
-        let keys = self.deletions_for_indexed(
-            expired_entries.iter().filter(|expired| expired.expires_at <= position.stamp),
-        )?;
-        let (evictions, bytes) = self.expired_idempotency_records(confirmed)?;
+
+        let due = expired_entries.iter().filter(|expired| expired.expires_at <= position.stamp);
+        let keys = self.deletions_for_indexed(due)?;
+        let (evictions, freed_bytes) = self.expired_idempotency_records(confirmed)?;
         let counts = ReclaimCounts { entries: keys.len(), idempotency_records: evictions.len() };
-        let idempotency_bytes = self.idempotency_bytes().saturating_sub(bytes);
+
+        let idempotency_bytes = self.idempotency_bytes().saturating_sub(freed_bytes);
         let record = CommitRecord {
             position,
             idempotency_bytes,
@@ -110,37 +114,37 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         &self,
         expired_entries: impl Iterator<Item = &'a ExpiredEntry>,
     ) -> Result<Vec<KeyChange>, EngineError> {
-        let expired_entries: BTreeMap<_, _> =
+        let by_index_key: BTreeMap<_, _> =
             expired_entries.map(|expired| (expiry_index_key(expired), expired)).collect();
-        let mut keys = Vec::with_capacity(expired_entries.len());
-        let Some((first, last)) =
-            expired_entries.keys().next().zip(expired_entries.keys().next_back())
-        else {
-            return Ok(keys);
-        };
-        let span = ScanRange { lower: first.clone(), upper: Some(key_after(last)), reverse: false };
+        let Some(first) = by_index_key.keys().next() else { return Ok(Vec::new()) };
+        let upper = by_index_key.keys().next_back().map(|last| key_after(last));
+        let span = ScanRange { lower: first.clone(), upper, reverse: false };
+
+        let mut deletions = Vec::with_capacity(by_index_key.len());
         self.storage.scan(
             Table::Expiry,
             span,
             None,
             ReadMode::Cached,
             |index_key, placement| {
-                if let Some(ExpiredEntry { key, revision, expires_at }) =
-                    expired_entries.get(index_key)
-                {
-                    let is_out_of_line = decode_expiry(placement)? == ValuePlacement::OutOfLine;
-                    let before = Some(PreviousEntry {
-                        revision: *revision,
-                        expires_at: Some(*expires_at),
-                        is_out_of_line,
-                    });
-                    keys.push(KeyChange { key: key.clone(), before, after: NewState::Expired });
+                // The range may also contain entries that the caller did not ask for.
+                if let Some(expired) = by_index_key.get(index_key) {
+                    deletions.push(deletion(expired, decode_expiry(placement)?));
                 }
                 Ok(ControlFlow::<()>::Continue(()))
             },
         )?;
-        Ok(keys)
+        Ok(deletions)
     }
+}
+
+fn deletion(expired: &ExpiredEntry, placement: ValuePlacement) -> KeyChange {
+    let before = PreviousEntry {
+        revision: expired.revision,
+        expires_at: Some(expired.expires_at),
+        is_out_of_line: placement == ValuePlacement::OutOfLine,
+    };
+    KeyChange { key: expired.key.clone(), before: Some(before), after: NewState::Expired }
 }
 
 fn expiry_index_key(ExpiredEntry { key, revision, expires_at }: &ExpiredEntry) -> Vec<u8> {

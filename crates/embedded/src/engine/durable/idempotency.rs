@@ -48,33 +48,35 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         &self,
         now: Timestamp,
     ) -> Result<(Vec<IdempotencyChange>, u64), EngineError> {
-        let (total_bytes, mut expired, mut bytes) = (self.idempotency_bytes(), Vec::new(), 0);
+        let total_bytes = self.idempotency_bytes();
+
         // Skip the tombstones of records that were already deleted.
-        let lower = queue_key(
-            Timestamp::from_micros(self.idempotency_deleted_until.load(Ordering::Relaxed)),
-            "",
-        );
-        self.storage.scan(
-            Table::Idempotency,
-            ScanRange { lower, ..ScanRange::default() },
-            None,
-            ReadMode::Cached,
-            |queued, size| {
-                let corrupt = || EngineError::Corrupt("the queue of idempotency records".into());
-                let (stamp, key) = queued.get(1..).and_then(parse_queue_key).ok_or_else(corrupt)?;
-                let should_keep = now < stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS)
-                    && total_bytes.saturating_sub(bytes) <= IDEMPOTENCY_BYTES_MAX;
-                if should_keep || expired.len() == RECLAIM_ITEMS_MAX {
-                    return Ok(ControlFlow::Break(()));
-                }
-                bytes += u64::from(u32::from_le_bytes(size.try_into().map_err(|_| corrupt())?));
-                expired.push(IdempotencyChange::Evicted {
-                    key: IdempotencyKey::new(key).map_err(|_| corrupt())?,
-                    stamp,
-                });
-                Ok(ControlFlow::Continue(()))
-            },
-        )?;
-        Ok((expired, bytes))
+        let deleted_until = self.idempotency_deleted_until.load(Ordering::Relaxed);
+        let lower = queue_key(Timestamp::from_micros(deleted_until), "");
+        let span = ScanRange { lower, ..ScanRange::default() };
+
+        let mut evictions = Vec::new();
+        let mut freed_bytes = 0;
+        self.storage.scan(Table::Idempotency, span, None, ReadMode::Cached, |queued, size| {
+            let (stamp, key) =
+                queued.get(1..).and_then(parse_queue_key).ok_or_else(corrupt_queue)?;
+            let should_keep = now < stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS)
+                && total_bytes.saturating_sub(freed_bytes) <= IDEMPOTENCY_BYTES_MAX;
+            if should_keep || evictions.len() == RECLAIM_ITEMS_MAX {
+                return Ok(ControlFlow::Break(()));
+            }
+
+            let size = u32::from_le_bytes(size.try_into().map_err(|_| corrupt_queue())?);
+            let key = IdempotencyKey::new(key).map_err(|_| corrupt_queue())?;
+            freed_bytes += u64::from(size);
+            evictions.push(IdempotencyChange::Evicted { key, stamp });
+            Ok(ControlFlow::Continue(()))
+        })?;
+
+        Ok((evictions, freed_bytes))
     }
+}
+
+fn corrupt_queue() -> EngineError {
+    EngineError::Corrupt("the queue of idempotency records".into())
 }

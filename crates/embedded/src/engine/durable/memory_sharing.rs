@@ -39,17 +39,26 @@ impl MemorySharing {
         let signal = Arc::<StopSignal>::default();
         let stop = Arc::clone(&signal);
 
-        let work = move || {
-            let mut interval = Duration::ZERO;
-            while stop.wait(interval) {
-                let entry_bytes = database.load().share_memory(&plan, &budget);
-                let may_have_to_shrink =
-                    entry_bytes > plan.entry_cache || budget.total_used() > plan.in_flight / 8;
-                interval = if may_have_to_shrink { SHORT_INTERVAL } else { INTERVAL };
-            }
-        };
-        let thread = std::thread::Builder::new().name("memory-sharing".into()).spawn(work)?;
+        let thread = std::thread::Builder::new()
+            .name("memory-sharing".into())
+            .spawn(move || share_until_stopped(&database, &plan, &budget, &stop))?;
         Ok(Self(StoppableThread { signal, thread: Mutex::new(Some(thread)) }))
+    }
+}
+
+fn share_until_stopped<T: StorageEngine>(
+    database: &ArcSwap<DatabaseGeneration<T>>,
+    plan: &MemoryPlan,
+    budget: &Budget,
+    stop: &StopSignal,
+) {
+    let mut interval = Duration::ZERO;
+    while stop.wait(interval) {
+        let entry_bytes = database.load().share_memory(plan, budget);
+
+        let may_have_to_shrink =
+            entry_bytes > plan.entry_cache || budget.total_used() > plan.in_flight / 8;
+        interval = if may_have_to_shrink { SHORT_INTERVAL } else { INTERVAL };
     }
 }
 

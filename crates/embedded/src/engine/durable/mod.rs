@@ -12,6 +12,7 @@ mod delete_expired;
 mod flush;
 mod idempotency;
 mod memory_sharing;
+mod open;
 mod page;
 mod prefetch;
 mod read;
@@ -38,8 +39,8 @@ use std::{
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{
-    ArchiveSource, CompactionReporter, DiskShortage, EngineError, OpenError, Position,
-    ReservedRead, SpaceClass, TimeLimits,
+    ArchiveSource, CompactionReporter, DiskShortage, EngineError, Position, ReservedRead,
+    SpaceClass, TimeLimits,
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -47,54 +48,25 @@ use kvstore_types::{
 };
 use parking_lot::{Mutex, MutexGuard};
 
+pub use self::open::OpenLogParams;
 use self::{
     archive_source::EngineArchiveSource,
-    database::{DatabaseGeneration, EngineContext, stored_tip},
+    database::{DatabaseGeneration, EngineContext},
     memory_sharing::MemorySharing,
+    snapshot::SnapshotSource,
 };
 use crate::{
     commit::restore::restore,
-    config::EmbeddedConfig,
-    data_dir::{
-        data_directory::DataDirectory, identity::DirectoryOwner, open_errors::startup_error,
-    },
-    disk::{
-        free_space::{FreeSpaceMonitor, threshold_bytes},
-        reserve,
-        usage::used_bytes_at,
-    },
+    disk::{free_space::threshold_bytes, reserve, usage::used_bytes_at},
     engine::{
         ArchiveRoleFn, DiskUsage, Engine, EngineSnapshot, EngineStats, ExpiredEntry,
         PartialPrefetch, ReadTier, ReclaimCounts, WriteAvailability, WriteProposal,
         write_pressure::WritePressure,
     },
-    log::{
-        CommitLog,
-        archive_retention::{self, ArchiveRetention},
-        change_feed::ChangeFeed,
-        wal::RecordId,
-    },
+    log::change_feed::ChangeFeed,
     tables::StorageEngine,
     write_back::writer::WriteBack,
 };
-
-/// The information needed to open the Raft log in a cluster node's data directory.
-pub struct OpenLogParams<'a> {
-    pub root: &'a Path,
-    pub identity: &'a str,
-    /// The last record that has been applied to the state.
-    pub applied: RecordId,
-    /// Whether the cluster is being bootstrapped from the existing state, so that no log exists
-    /// yet.
-    pub is_bootstrap: bool,
-}
-
-pub(crate) type OpenLogFn<'a> =
-    dyn FnMut(OpenLogParams<'_>) -> Result<Arc<dyn CommitLog>, OpenError> + 'a;
-
-/// Builds a `DatabaseGeneration` from a newly opened storage engine.
-type BuildDatabase<'a, T> =
-    dyn FnMut(T, &EngineContext) -> Result<DatabaseGeneration<T>, OpenError> + 'a;
 
 pub struct DurableEngine<T: StorageEngine> {
     // These must be dropped first, so that their threads exit before the directory is unlocked.
@@ -109,97 +81,6 @@ pub struct DurableEngine<T: StorageEngine> {
 }
 
 impl<T: StorageEngine> DurableEngine<T> {
-    /// Opens or creates the data directory. A corrupt log tail is truncated and reported in the
-    /// server log. Any other corruption is an error.
-    pub fn open(config: &EmbeddedConfig) -> Result<Self, OpenError> {
-        Self::open_as(config, DirectoryOwner::Standalone, &mut startup::start_standalone)
-    }
-
-    /// Opens or creates the data directory of a cluster node. The `log` callback opens the Raft
-    /// log.
-    pub fn open_cluster_node(
-        config: &EmbeddedConfig,
-        log: &mut OpenLogFn<'_>,
-    ) -> Result<Self, OpenError> {
-        Self::open_as(config, DirectoryOwner::Cluster, &mut |storage, context| {
-            let (directory, tip) =
-                (&context.directory, stored_tip(&storage).map_err(startup_error)?);
-            let (is_bootstrap, applied) =
-                (directory.is_bootstrap_record(tip.record), directory.to_raft_id(tip.record));
-            let log = log(OpenLogParams {
-                root: directory.root(),
-                identity: directory.identity(),
-                applied,
-                is_bootstrap,
-            })?;
-            directory.mark_opened().map_err(|error| OpenError::Unusable {
-                path: config.data_dir.clone(),
-                reason: error.to_string(),
-            })?;
-            Ok(DatabaseGeneration::new(storage, directory.current(), tip, log, context))
-        })
-    }
-
-    fn open_as(
-        config: &EmbeddedConfig,
-        owner: DirectoryOwner,
-        start: &mut BuildDatabase<'_, T>,
-    ) -> Result<Self, OpenError> {
-        let directory = DataDirectory::open(&config.data_dir, owner)?;
-        let archive = ArchiveRetention::open(config).map(Arc::new);
-        let context = EngineContext {
-            directory,
-            config: config.clone(),
-            full_disk: Arc::default(),
-            space: Arc::new(FreeSpaceMonitor::new(
-                config.data_dir.clone(),
-                config.min_free_space_bytes,
-            )),
-            signal: Arc::default(),
-            archive,
-        };
-        let unusable = |error: std::io::Error| OpenError::Unusable {
-            path: config.data_dir.clone(),
-            reason: error.to_string(),
-        };
-        reserve::release_if_full(&config.data_dir).map_err(unusable)?;
-        let mut open = || {
-            start(
-                T::open(&context.directory.current(), &context.directory, config, None)?,
-                &context,
-            )
-        };
-        let database = match open() {
-            Err(OpenError::DiskFull(reason))
-                if reserve::release(&config.data_dir).map_err(unusable)? =>
-            {
-                tracing::warn!(
-                    reason,
-                    "the disk is full, so startup is using the reserved space. Free some disk \
-                     space"
-                );
-                open()?
-            }
-            opened => opened?,
-        };
-        if context.archive.is_none() {
-            archive_retention::remove_progress_file(&config.data_dir);
-        }
-        reserve::ensure(&config.data_dir, reserve::STARTUP_BYTES);
-        let used_bytes = used_bytes_at(&config.data_dir).into();
-        let database = Arc::new(ArcSwap::from_pointee(database));
-        let write_back = WriteBack::start(&database, &context.signal).map_err(unusable)?;
-        let memory_sharing = MemorySharing::start(&database, config).map_err(unusable)?;
-        Ok(Self {
-            _write_back: write_back,
-            _memory_sharing: memory_sharing,
-            database,
-            write_lock: Mutex::new(()),
-            context,
-            used_bytes,
-        })
-    }
-
     /// Acquires the write lock, and then waits while the storage engine applies backpressure.
     fn lock_writer(&self) -> MutexGuard<'_, ()> {
         let writer = self.write_lock.lock();
@@ -227,9 +108,9 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let _writer = self.lock_writer();
         let database = self.database.load();
-        let has_removal = || group.iter().any(|proposal| proposal.class == SpaceClass::Removal);
+
         match database.commit_group(group, proposed_stamp) {
-            Err(EngineError::NoSpace(_)) if has_removal() => {
+            Err(EngineError::NoSpace(_)) if has_removal(group) => {
                 database.free_disk_space();
                 database.commit_group(group, proposed_stamp)
             }
@@ -328,8 +209,12 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn snapshot(&self, now: Timestamp) -> Result<Option<Arc<dyn EngineSnapshot>>, EngineError> {
-        let budget = self.context.config.budget.clone();
-        snapshot::owned((self.database.load_full(), budget, self.time_limits().scan), now).map(Some)
+        let source = SnapshotSource {
+            database: self.database.load_full(),
+            budget: self.context.config.budget.clone(),
+            scan_time: self.time_limits().scan,
+        };
+        snapshot::owned(source, now).map(Some)
     }
 
     fn time_limits(&self) -> &'static TimeLimits {
@@ -351,8 +236,9 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         now: Timestamp,
         tier: ReadTier,
     ) -> Result<ReservedRead<Page>, EngineError> {
-        let (budget, time_max) = (&self.context.config.budget, self.time_limits().scan);
-        self.database.load().view(Some(scan), now, tier, budget, time_max)?.read_range(scan)
+        let budget = &self.context.config.budget;
+        let scan_time = self.time_limits().scan;
+        self.database.load().view(Some(scan), now, tier, budget, scan_time)?.read_range(scan)
     }
 
     fn change_feed(&self) -> Option<Arc<ChangeFeed>> {
@@ -473,7 +359,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     )]
     fn stats(&self) -> EngineStats {
         let database = self.database.load();
-        let (mut stats, log) = (database.storage.stats(), database.log.stats());
+        let mut stats = database.storage.stats();
+        let log = database.log.stats();
         let threshold =
             threshold_bytes(self.context.space.floor_bytes(), database.storage.working_bytes());
 
@@ -491,4 +378,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         ]);
         stats
     }
+}
+
+fn has_removal(group: &[WriteProposal]) -> bool {
+    group.iter().any(|proposal| proposal.class == SpaceClass::Removal)
 }

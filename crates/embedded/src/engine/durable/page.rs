@@ -29,6 +29,13 @@ type DirtyKeys<'a> = Peekable<Box<dyn Iterator<Item = (&'a Key, &'a Arc<CachedKe
 
 type ScanStep = Result<ControlFlow<ScanStop>, EngineError>;
 
+/// What the dirty keys mean for the stored record that the scan has reached.
+enum StoredRecord {
+    Current,
+    /// A dirty key has replaced or deleted the record.
+    Superseded,
+}
+
 /// Why a scan stopped before the end of its range.
 enum ScanStop {
     PageFull,
@@ -72,66 +79,88 @@ impl<'a> PageBuilder<'a> {
         overlay: &'a DirtyKeyOverlay,
     ) -> Result<ReservedRead<Page>, EngineError> {
         let scan = self.scan;
-        let covered = overlay.iter().filter(|(key, _)| covers(scan, key));
-        let dirty: Box<dyn Iterator<Item = _>> =
-            if scan.reverse { Box::new(covered.rev()) } else { Box::new(covered) };
-        let mut dirty = dirty.peekable();
+        let mut dirty = dirty_keys(scan, overlay);
         let mut span = remaining_span(scan, scan.after.as_ref().map(Key::as_bytes));
         let mut mode = view.mode;
 
         loop {
-            let snapshot = Some(&view.snapshot);
-            let stop = view.storage.scan(Table::Entries, span, snapshot, mode, |key, stored| {
-                match self.add_dirty_keys(&mut dirty, Some(key))? {
-                    ControlFlow::Continue(false) => self.add_stored(view, key, stored),
-                    step => Ok(step.map_continue(drop)),
-                }
-            });
-            let stop = match stop {
-                Ok(None) => self.add_dirty_keys(&mut dirty, None)?.break_value(),
-                // The scan looks at one more record than it returns. If that record is corrupt, only
-                // the next page fails, so that every intact record can be listed.
-                Err(EngineError::Corrupt(_)) if self.has_all_entries() => Some(ScanStop::PageFull),
-                stop => stop?,
-            };
+            let stop = self.scan_span(view, &mut dirty, span, mode)?;
             match stop {
                 Some(ScanStop::CacheLimit) if mode == ReadMode::MemoryOnly => {
                     return Err(EngineError::WouldBlock);
                 }
                 Some(ScanStop::CacheLimit) => {
-                    (span, mode) = (remaining_span(scan, Some(&self.last)), ReadMode::Uncached);
+                    span = remaining_span(scan, Some(&self.last));
+                    mode = ReadMode::Uncached;
                 }
                 Some(ScanStop::PageFull) if !self.last.is_empty() => {
                     self.page.next = Some(decode_stored_key(&self.last)?);
-                    return Ok(self.reservation.attach(self.page));
+                    break;
                 }
-                _ => return Ok(self.reservation.attach(self.page)),
+                Some(ScanStop::PageFull) | None => break,
             }
+        }
+
+        Ok(self.reservation.attach(self.page))
+    }
+
+    /// Merges the stored records in `span` with the dirty keys. Returns `None` if it has examined
+    /// all of them.
+    fn scan_span<T: StorageEngine>(
+        &mut self,
+        view: &ReadView<'_, T>,
+        dirty: &mut DirtyKeys<'_>,
+        span: ScanRange,
+        mode: ReadMode,
+    ) -> Result<Option<ScanStop>, EngineError> {
+        let snapshot = Some(&view.snapshot);
+        let stop =
+            view.storage.scan(Table::Entries, span, snapshot, mode, |key, stored| {
+                match self.add_dirty_keys(dirty, Some(key))? {
+                    ControlFlow::Continue(StoredRecord::Current) => {
+                        self.add_stored(view, key, stored)
+                    }
+                    ControlFlow::Continue(StoredRecord::Superseded) => {
+                        Ok(ControlFlow::Continue(()))
+                    }
+                    ControlFlow::Break(stop) => Ok(ControlFlow::Break(stop)),
+                }
+            });
+
+        match stop {
+            Ok(None) => Ok(self.add_dirty_keys(dirty, None)?.break_value()),
+            // The scan looks at one more record than it returns. If that record is corrupt, only
+            // the next page fails, so that every intact record can be listed.
+            Err(EngineError::Corrupt(_)) if self.has_all_entries() => Ok(Some(ScanStop::PageFull)),
+            stop => stop,
         }
     }
 
     /// Examines the dirty keys up to and including `stored_key`, or all of them if it is `None`.
-    /// Continues with `true` if one of them replaces the stored record.
     #[inline]
     fn add_dirty_keys(
         &mut self,
         dirty: &mut DirtyKeys<'_>,
         stored_key: Option<&[u8]>,
-    ) -> Result<ControlFlow<ScanStop, bool>, EngineError> {
+    ) -> Result<ControlFlow<ScanStop, StoredRecord>, EngineError> {
         let reverse = self.scan.reverse;
-        let is_due = |(key, _): &(&Key, _)| {
-            stored_key.is_none_or(|stored_key| !is_before(stored_key, key.as_bytes(), reverse))
-        };
-        let mut is_replaced = false;
-        while let Some((key, state)) = dirty.next_if(is_due) {
-            is_replaced = stored_key == Some(key.as_bytes());
-            if state.entry.is_some()
-                && let ControlFlow::Break(stop) = self.add_dirty(key, state)?
-            {
+        let mut stored_record = StoredRecord::Current;
+
+        while let Some((key, state)) =
+            dirty.next_if(|(key, _)| is_reached(key, stored_key, reverse))
+        {
+            if stored_key == Some(key.as_bytes()) {
+                stored_record = StoredRecord::Superseded;
+            }
+            if state.entry.is_none() {
+                continue;
+            }
+
+            if let ControlFlow::Break(stop) = self.add_dirty(key, state)? {
                 return Ok(ControlFlow::Break(stop));
             }
         }
-        Ok(ControlFlow::Continue(is_replaced))
+        Ok(ControlFlow::Continue(stored_record))
     }
 
     fn add_dirty(&mut self, key: &Key, state: &CachedKeyState) -> ScanStep {
@@ -140,7 +169,8 @@ impl<'a> PageBuilder<'a> {
         }
 
         if let Some(entry) = state.clone().into_live_entry(key, self.scan.projection, self.now) {
-            if !self.reserve(key, entry.header.value_len)? {
+            let fits = self.reserve(key, entry.header.value_len)?;
+            if !fits {
                 return Ok(ControlFlow::Break(ScanStop::PageFull));
             }
             self.page.entries.push(entry);
@@ -160,19 +190,24 @@ impl<'a> PageBuilder<'a> {
         }
 
         // Records of keys that the filter excludes are not decoded.
-        if self.scan.filter.is_none()
-            || std::str::from_utf8(stored_key).is_ok_and(|key| self.scan.selects(key))
-        {
-            let key = decode_stored_key(stored_key)?;
-            if let Some(record) = decode_live_record(&key, Some(stored), self.now)? {
-                if !self.reserve(&key, record.header.value_len)? {
-                    return Ok(ControlFlow::Break(ScanStop::PageFull));
-                }
-                let includes_value = self.scan.projection == Projection::Full;
-                let value = includes_value.then(|| view.value(&key, &record)).transpose()?;
-                self.page.entries.push(entry(&key, &record, value));
-            }
+        let is_selected = self.scan.filter.is_none()
+            || std::str::from_utf8(stored_key).is_ok_and(|key| self.scan.selects(key));
+        if !is_selected {
+            return Ok(self.advance_to(stored_key));
         }
+
+        let key = decode_stored_key(stored_key)?;
+        if let Some(record) = decode_live_record(&key, Some(stored), self.now)? {
+            let fits = self.reserve(&key, record.header.value_len)?;
+            if !fits {
+                return Ok(ControlFlow::Break(ScanStop::PageFull));
+            }
+
+            let includes_value = self.scan.projection == Projection::Full;
+            let value = if includes_value { Some(view.value(&key, &record)?) } else { None };
+            self.page.entries.push(entry(&key, &record, value));
+        }
+
         Ok(self.advance_to(stored_key))
     }
 
@@ -182,10 +217,14 @@ impl<'a> PageBuilder<'a> {
 
     #[inline]
     fn is_full(&self) -> bool {
-        self.has_all_entries()
-            || self.examined >= self.scan.records_max()
-            || (self.examined % RECORDS_PER_DEADLINE_CHECK == RECORDS_PER_DEADLINE_CHECK - 1
-                && Instant::now() >= self.deadline)
+        self.has_all_entries() || self.examined >= self.scan.records_max() || self.is_out_of_time()
+    }
+
+    #[inline]
+    fn is_out_of_time(&self) -> bool {
+        let is_check_due =
+            self.examined % RECORDS_PER_DEADLINE_CHECK == RECORDS_PER_DEADLINE_CHECK - 1;
+        is_check_due && Instant::now() >= self.deadline
     }
 
     /// Returns `false` if the entry does not fit into the page.
@@ -210,10 +249,23 @@ impl<'a> PageBuilder<'a> {
 
 /// Returns whether a key could be on the page that `scan` asks for.
 pub(super) fn covers(scan: &RangeQuery, key: &Key) -> bool {
-    let follows = |after: &Key| is_before(after.as_bytes(), key.as_bytes(), scan.reverse);
+    let after = scan.after.as_ref();
     scan.range.contains(key)
-        && scan.after.as_ref().is_none_or(follows)
+        && after.is_none_or(|after| is_before(after.as_bytes(), key.as_bytes(), scan.reverse))
         && scan.selects(key.as_str())
+}
+
+fn dirty_keys<'a>(scan: &'a RangeQuery, overlay: &'a DirtyKeyOverlay) -> DirtyKeys<'a> {
+    let covered = overlay.iter().filter(|(key, _)| covers(scan, key));
+    let in_scan_order: Box<dyn Iterator<Item = _>> =
+        if scan.reverse { Box::new(covered.rev()) } else { Box::new(covered) };
+    in_scan_order.peekable()
+}
+
+/// Returns whether a scan that is at `stored_key` has reached `key`. `None` is the end of the scan.
+#[inline]
+fn is_reached(key: &Key, stored_key: Option<&[u8]>, reverse: bool) -> bool {
+    stored_key.is_none_or(|stored_key| !is_before(stored_key, key.as_bytes(), reverse))
 }
 
 fn is_before(one: &[u8], other: &[u8], reverse: bool) -> bool {
@@ -222,7 +274,9 @@ fn is_before(one: &[u8], other: &[u8], reverse: bool) -> bool {
 
 /// Returns the part of a query's range that remains after the key `after`.
 fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> ScanRange {
-    let (mut lower, mut upper) = (scan.range.lower().to_vec(), scan.range.upper());
+    let mut lower = scan.range.lower().to_vec();
+    let mut upper = scan.range.upper();
+
     match (after, scan.reverse) {
         (Some(after), false) => lower = lower.max(key_after(after)),
         (Some(after), true) => {

@@ -91,6 +91,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let Some(record) = record.filter(|record| record.header.is_live(now)) else {
             return Ok(None);
         };
-        Ok(Some(Entry::new(key.clone(), record.header, value.ok_or(EngineError::WouldBlock)?)))
+        let value = value.ok_or(EngineError::WouldBlock)?;
+        Ok(Some(Entry::new(key.clone(), record.header, value)))
     }
 }

@@ -71,15 +71,17 @@ pub(crate) fn access_document<T: StorageEngine>(path: &Path) -> Result<Option<By
 /// Returns the time of the last write to a data directory that is not in use, or `None` if it
 /// cannot be read.
 pub(crate) fn last_write<T: StorageEngine>(root: &Path) -> Option<Timestamp> {
-    Some(open_current::<T>(root)?.applied_position().ok()?.position.stamp)
-        .filter(|stamp| *stamp != Timestamp::ZERO)
+    let stamp = open_current::<T>(root)?.applied_position().ok()?.position.stamp;
+    (stamp != Timestamp::ZERO).then_some(stamp)
 }
 
 /// Returns the last log record of a standalone node that is not running, and the store's revision
 /// once that record is applied.
 pub(crate) fn last_record<T: StorageEngine>(root: &Path) -> Option<(RecordId, Revision)> {
     let database = open_current::<T>(root)?;
-    Some((database.log.last().0, database.applied_position().ok()?.position.revision))
+    let (last, _) = database.log.last();
+    let applied = database.applied_position().ok()?;
+    Some((last, applied.position.revision))
 }
 
 fn open_current<T: StorageEngine>(root: &Path) -> Option<ReadOnlyDatabase<T>> {

@@ -52,15 +52,16 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         } else {
             self.mode
         };
-        let stored = self
-            .storage
-            .get(Table::Values, &value_key(key, header.revision), Some(&self.snapshot), mode)?
-            .ok_or_else(|| {
-                EngineError::Corrupt(format!(
-                    "the value of key {key} at revision {} is missing",
-                    header.revision
-                ))
-            })?;
+        let stored_key = value_key(key, header.revision);
+        let Some(stored) =
+            self.storage.get(Table::Values, &stored_key, Some(&self.snapshot), mode)?
+        else {
+            return Err(EngineError::Corrupt(format!(
+                "the value of key {key} at revision {} is missing",
+                header.revision
+            )));
+        };
+
         if stored.len() as u64 != header.value_len {
             return Err(EngineError::Corrupt(format!(
                 "the value of key {key} has {} bytes instead of {}",
@@ -83,12 +84,17 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
 
         let mut indexes = indexes.into_iter();
         for_each_record(self.storage, &keys, Some(&self.snapshot), self.mode, |key, record| {
-            if let Some(gap) = indexes.next().and_then(|index| entries.get_mut(index))
-                && let Some(record) = record.filter(|record| record.header.is_live(now))
-            {
-                reservation.reserve(key, record.header.value_len)?;
-                on_read(gap.insert(entry(key, &record, Some(self.value(key, &record)?))));
-            }
+            let Some(gap) = indexes.next().and_then(|index| entries.get_mut(index)) else {
+                return Err(EngineError::Read(format!("the response has no place for key {key}")));
+            };
+            let Some(record) = record.filter(|record| record.header.is_live(now)) else {
+                return Ok(());
+            };
+
+            reservation.reserve(key, record.header.value_len)?;
+            let value = self.value(key, &record)?;
+            let found = gap.insert(entry(key, &record, Some(value)));
+            on_read(found);
             Ok(())
         })?;
         Ok(reservation.attach(entries))
@@ -159,7 +165,9 @@ pub(super) fn for_each_record<T: StorageEngine>(
     for keys in keys.chunks(LOOKUP_KEYS_MAX) {
         let keys = keys.iter().map(Borrow::borrow);
         let bytes: Vec<&[u8]> = keys.clone().map(Key::as_bytes).collect();
-        for (key, stored) in keys.zip(storage.get_many(Table::Entries, &bytes, snapshot, mode)?) {
+
+        let records = storage.get_many(Table::Entries, &bytes, snapshot, mode)?;
+        for (key, stored) in keys.zip(records) {
             visit(key, decode_record(key, stored.as_deref())?)?;
         }
     }

@@ -42,35 +42,48 @@ pub(super) fn recover<T: StorageEngine>(
     let EngineContext { directory, config, .. } = context;
     let path = &directory.current();
     let tip = stored_tip(&storage).map_err(startup_error)?;
-    let unreadable = |error: std::io::Error| {
-        file_error(format_args!("the log in {}", path.join(WAL_DIR).display()), &error)
-    };
+
     let log = WalRecovery::read(&path.join(WAL_DIR), directory.identity(), tip.record)
-        .map_err(unreadable)?;
+        .map_err(|error| log_error(path, &error))?;
     let position = position_after_replay(tip, &log).map_err(startup_error)?;
     if !mark::accepts_loss(directory.root()) {
         check_no_loss(directory.root(), path, high_water_mark, position, &log)
             .map_err(|error| add_archive_hint(directory.root(), error))?;
     }
-    if let Some(quarantined) = log.truncate(&directory.quarantine_dir()).map_err(unreadable)? {
+
+    let quarantined =
+        log.truncate(&directory.quarantine_dir()).map_err(|error| log_error(path, &error))?;
+    if let Some(quarantined) = quarantined {
         log_truncation(&log, &quarantined, position.position);
     }
-    let wal =
-        WriteAheadLog::open(&path.join(WAL_DIR), directory.identity(), &log).map_err(unreadable)?;
-    let feed = ChangeFeed::from_wal(
-        directory.identity(),
-        path,
-        &wal,
-        config.budget.sub_budget(config.budget.limit() / 2),
-    );
-    let local = Arc::new(LocalLog::new(wal, feed, context.archive.clone()));
+
+    let local = open_for_appending(&log, path, context)?;
     let database =
         DatabaseGeneration::new(storage, path.clone(), tip, Arc::clone(&local) as _, context);
-    log.replay(|record| replay(&database, record))
-        .and_then(|()| database.write_back(WhenFull::Fail))
-        .map_err(startup_error)?;
+    log.replay(|record| replay(&database, record)).map_err(startup_error)?;
+    database.write_back(WhenFull::Fail).map_err(startup_error)?;
+
     local.purge(tip.record.number, &config.change_retention, 0);
     Ok(RecoveredDatabase { database, log: local, was_truncated: log.corruption().is_some() })
+}
+
+/// Opens the recovered log of the database at `path`, together with its change feed.
+fn open_for_appending(
+    log: &WalRecovery,
+    path: &Path,
+    context: &EngineContext,
+) -> Result<Arc<LocalLog>, OpenError> {
+    let identity = context.directory.identity();
+    let wal = WriteAheadLog::open(&path.join(WAL_DIR), identity, log)
+        .map_err(|error| log_error(path, &error))?;
+
+    let budget = &context.config.budget;
+    let feed = ChangeFeed::from_wal(identity, path, &wal, budget.sub_budget(budget.limit() / 2));
+    Ok(Arc::new(LocalLog::new(wal, feed, context.archive.clone())))
+}
+
+fn log_error(database: &Path, error: &std::io::Error) -> OpenError {
+    file_error(format_args!("the log in {}", database.join(WAL_DIR).display()), error)
 }
 
 fn check_no_loss(
@@ -80,17 +93,15 @@ fn check_no_loss(
     position: AppliedPosition,
     log: &WalRecovery,
 ) -> Result<(), OpenError> {
-    let corruption =
-        log.corruption().map(|corruption| (corruption.has_later_records, corruption.to_string()));
     if let Some(high_water_mark) = high_water_mark {
-        high_water_mark.check_no_loss(
-            database,
-            position,
-            corruption.as_ref().map(|(_, text)| text.as_str()),
-        )?;
+        let description = log.corruption().map(ToString::to_string);
+        high_water_mark.check_no_loss(database, position, description.as_deref())?;
     }
-    match corruption {
-        Some((true, corruption)) => Err(missing_writes_error(root, database, &corruption)),
+
+    match log.corruption() {
+        Some(corruption) if corruption.has_later_records => {
+            Err(missing_writes_error(root, database, &corruption.to_string()))
+        }
         _ => Ok(()),
     }
 }
@@ -113,7 +124,9 @@ fn replay<T: StorageEngine>(
     record: RawWalRecord,
 ) -> Result<(), EngineError> {
     database.apply_logged(record.id, &CommitRecord::decode(&record.entry_headers, record.values)?);
-    if database.dirty.lock().fill_level(database.dirty_bytes_max) != FillLevel::BelowLimit {
+
+    let fill_level = database.dirty.lock().fill_level(database.dirty_bytes_max);
+    if fill_level != FillLevel::BelowLimit {
         database.storage.wait_for_capacity();
         database.write_back(WhenFull::Fail)?;
     }
@@ -126,14 +139,18 @@ pub(crate) fn position_after_replay(
     log: &WalRecovery,
 ) -> Result<AppliedPosition, EngineError> {
     let (last, headers) = log.last();
-    let position =
-        headers.map_or(Ok(tip.position), |headers| CommitRecord::position_from_headers(headers))?;
+    let position = match headers {
+        Some(headers) => CommitRecord::position_from_headers(headers)?,
+        None => tip.position,
+    };
     Ok(AppliedPosition { record: last.number, position })
 }
 
 fn log_truncation(log: &WalRecovery, quarantined: &Path, last: Position) {
     let Some(corruption) = log.corruption() else { return };
-    let (quarantined, last_revision) = (quarantined.display(), last.revision.0);
+    let quarantined = quarantined.display();
+    let last_revision = last.revision.0;
+
     if corruption.has_later_records {
         tracing::error!(%corruption, %quarantined, last_revision, "truncated the log at the \
             corrupt record because data loss was accepted; the rest of the log has been \

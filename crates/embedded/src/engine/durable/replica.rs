@@ -21,7 +21,7 @@ use crate::{
     },
     limits::{CHECK_MEMORY_MB, EXACT_SPACE_CHECK_BYTES},
     log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
-    tables::StorageEngine,
+    tables::{StorageEngine, layout::AppliedLogTip},
     write_back::writer::WhenFull,
 };
 
@@ -41,6 +41,14 @@ impl<T: StorageEngine> DurableEngine<T> {
             .directory
             .bootstrap_cluster(id, origin, database.tip().record)
             .map_err(|error| EngineError::Write(error.to_string()))
+    }
+
+    /// Opens an adopted snapshot as the successor of the storage engine `old`.
+    fn open_snapshot(&self, path: &Path, old: &T) -> Result<(AppliedLogTip, T), EngineError> {
+        let storage = T::open(path, &self.context.directory, &self.context.config, Some(old))
+            .map_err(|error| EngineError::Corrupt(error.to_string()))?;
+        let tip = stored_tip(&storage)?;
+        Ok((tip, storage))
     }
 }
 
@@ -120,16 +128,20 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
     }
 
     fn install(&self, snapshot: &Path) -> Result<(), EngineError> {
-        let (context, old) = (&self.context, self.database.load_full());
+        let context = &self.context;
         let directory = &context.directory;
+        let old = self.database.load_full();
+
         let next = directory
             .adopt_snapshot(snapshot)
             .map_err(|error| EngineError::Write(error.to_string()))?;
-        let opened = T::open(&next, directory, &context.config, Some(&old.storage))
-            .map_err(|error| EngineError::Corrupt(error.to_string()));
-        let (tip, storage) = opened
-            .and_then(|storage| Ok((stored_tip(&storage)?, storage)))
-            .inspect_err(|_| directory.discard(&next))?;
+        let (tip, storage) = match self.open_snapshot(&next, &old.storage) {
+            Ok(opened) => opened,
+            Err(error) => {
+                directory.discard(&next);
+                return Err(error);
+            }
+        };
         directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
 
         let mut new = DatabaseGeneration::new(storage, next, tip, Arc::clone(&old.log), context);

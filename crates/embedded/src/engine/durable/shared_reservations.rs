@@ -33,14 +33,16 @@ impl SharedReservations {
         }
 
         let shared = self.share(budget, key, &value)?;
-        Ok(ValueReservation::reserve(budget, key, READER_BYTES)?.attach(keep_alive(value, shared)))
+        let reservation = ValueReservation::reserve(budget, key, READER_BYTES)?;
+        Ok(reservation.attach(keep_alive(value, shared)))
     }
 
     fn share(&self, budget: &Budget, key: &Key, value: &Bytes) -> Result<Arc<Bytes>, EngineError> {
         let mut all = self.0.lock();
         all.retain(|shared| shared.strong_count() > 0);
-        let is_same = |shared: &Arc<Bytes>| shared.as_ptr_range() == value.as_ptr_range();
-        if let Some(shared) = all.iter().filter_map(Weak::upgrade).find(is_same) {
+
+        let mut alive = all.iter().filter_map(Weak::upgrade);
+        if let Some(shared) = alive.find(|shared| shared.as_ptr_range() == value.as_ptr_range()) {
             return Ok(shared);
         }
 

@@ -18,7 +18,7 @@ use crate::{
     engine::{EngineSnapshot, ReadTier},
     limits::{SCAN_DIRTY_CHANGES_MAX, SCAN_WRITE_BACK_CHANGES_MIN},
     tables::StorageEngine,
-    write_back::write_set::DirtyKey,
+    write_back::write_set::{DirtyKey, DirtyQueue},
 };
 
 /// An async worker waits this long for the dirty data, which is enough for a small commit.
@@ -36,8 +36,14 @@ pub(super) struct AppliedView<'a, T: StorageEngine> {
     scan_time: Duration,
 }
 
-/// A database, the budget for its responses, and the time limit for a page.
-type SnapshotSource<T> = (Arc<DatabaseGeneration<T>>, Budget, Duration);
+/// The data that a snapshot borrows from.
+pub(super) struct SnapshotSource<T> {
+    pub(super) database: Arc<DatabaseGeneration<T>>,
+    /// The budget for the snapshot's responses.
+    pub(super) budget: Budget,
+    /// The time limit for a page.
+    pub(super) scan_time: Duration,
+}
 
 /// Takes a snapshot that keeps its database open.
 pub(super) fn owned<T: StorageEngine>(
@@ -57,7 +63,6 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         budget: &'a Budget,
         scan_time: Duration,
     ) -> Result<AppliedView<'a, T>, EngineError> {
-        let is_needed = |change: &&DirtyKey| scan.is_none_or(|scan| covers(scan, &change.key));
         let mut queue = match tier {
             ReadTier::Disk => self.dirty.lock(),
             _ => self.dirty.try_lock_for(LOCK_TIMEOUT).ok_or(EngineError::WouldBlock)?,
@@ -69,17 +74,20 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         }
 
         // A view for any read can live for seconds, so it should not keep dirty values in memory.
-        if scan.is_none()
-            || has_many && queue.changes().filter(is_needed).nth(SCAN_DIRTY_CHANGES_MAX).is_some()
-        {
+        let needs_many = has_many
+            && scan.is_some()
+            && needed_changes(&queue, scan).nth(SCAN_DIRTY_CHANGES_MAX).is_some();
+        if scan.is_none() || needs_many {
             // If the storage engine rejects writes, the overlay has to hold all of these keys.
             MutexGuard::unlocked(&mut queue, || self.try_write_back());
         }
 
         // While the lock is held, no record is applied and none leaves the queue.
-        let (snapshot, position) = (self.storage.snapshot(), self.position());
-        let needed = queue.changes().filter(is_needed);
-        let changes = Vec::from_iter(needed.map(|it| (it.key.clone(), Arc::clone(&it.state))));
+        let snapshot = self.storage.snapshot();
+        let position = self.position();
+        let changes: Vec<_> = needed_changes(&queue, scan)
+            .map(|change| (change.key.clone(), Arc::clone(&change.state)))
+            .collect();
         drop(queue);
 
         if count >= SCAN_WRITE_BACK_CHANGES_MIN {
@@ -88,16 +96,31 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         let mut dirty = DirtyKeyOverlay::new();
         dirty.extend(changes);
-        let view = ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) };
-        let (now, applied) = (now.max(position.stamp), position.revision);
-        Ok(AppliedView { view, dirty, now, applied, budget, scan_time })
+        Ok(AppliedView {
+            view: ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) },
+            dirty,
+            now: now.max(position.stamp),
+            applied: position.revision,
+            budget,
+            scan_time,
+        })
     }
+}
+
+/// Returns the changes that could affect the page of `scan`, or all changes if there is no scan.
+fn needed_changes<'a>(
+    queue: &'a DirtyQueue,
+    scan: Option<&'a RangeQuery>,
+) -> impl Iterator<Item = &'a DirtyKey> {
+    queue.changes().filter(move |change| scan.is_none_or(|scan| covers(scan, &change.key)))
 }
 
 impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
     fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let find_dirty = |key: &Key| self.dirty.get(key).map(Arc::as_ref).cloned();
-        self.view.get_many(PartialRead::new(keys, self.now, self.budget, find_dirty)?, |_| ())
+        let read = PartialRead::new(keys, self.now, self.budget, |key| {
+            self.dirty.get(key).map(Arc::as_ref).cloned()
+        })?;
+        self.view.get_many(read, |_| ())
     }
 
     fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
@@ -117,7 +140,8 @@ trait SnapshotOwner: Send + Sync {
 
 impl<T: StorageEngine> SnapshotOwner for SnapshotSource<T> {
     fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError> {
-        Ok(Box::new(self.0.view(None, now, ReadTier::Disk, &self.1, self.2)?))
+        let view = self.database.view(None, now, ReadTier::Disk, &self.budget, self.scan_time)?;
+        Ok(Box::new(view))
     }
 }
 

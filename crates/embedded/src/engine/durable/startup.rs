@@ -1,20 +1,25 @@
 //! Startup of a standalone node. Recovers the current database, fails if acknowledged writes are
 //! missing, and starts maintaining the high-water mark.
 
-use kvstore_storage::{OpenError, Position};
+use std::path::Path;
+
+use kvstore_storage::{EngineError, OpenError, Position};
 
 use super::{
     database::{DatabaseGeneration, EngineContext},
+    open::unusable,
     recover::{RecoveredDatabase, recover},
 };
 use crate::{
     data_dir::{
-        TokenPolicy, format_1_mark,
+        TokenPolicy,
+        data_directory::DataDirectory,
+        format_1_mark,
         identity::allow_collections,
         open_errors::{file_error, startup_error},
     },
     limits::{RESTORED_REVISIONS_SKIPPED, TRUNCATED_REVISIONS_SKIPPED},
-    log::wal::mark::{self, HighWaterMark, StoredHighWaterMark},
+    log::wal::mark::{self, AppliedPosition, HighWaterMark, StoredHighWaterMark},
     tables::StorageEngine,
 };
 
@@ -23,70 +28,39 @@ pub(super) fn start_standalone<T: StorageEngine>(
     context: &EngineContext,
 ) -> Result<DatabaseGeneration<T>, OpenError> {
     let directory = &context.directory;
-    let (root, path) = (directory.root(), directory.current());
-    let high_water_mark = StoredHighWaterMark::read(root, directory.identity(), &path);
-    if let Err(reason) = &high_water_mark
-        && !directory.is_new()
-        && format_1_mark::acknowledged_sequence(&path, directory.identity()).is_none()
-    {
-        tracing::warn!(
-            reason,
-            "there is no valid high-water mark, so startup cannot check whether acknowledged \
-             writes are missing"
-        );
-    }
-    let (high_water_mark, accepts_loss) = (high_water_mark.ok(), mark::accepts_loss(root));
+    let root = directory.root();
+    let path = directory.current();
+    let high_water_mark = read_high_water_mark(directory, &path);
+    let accepts_loss = mark::accepts_loss(root);
+
     let RecoveredDatabase { database, log, was_truncated } =
         recover(storage, context, high_water_mark.as_ref())?;
     if database.storage.corruption().is_some() {
         return Ok(database);
     }
-    let unusable = |error: std::io::Error| OpenError::Unusable {
-        path: root.to_owned(),
-        reason: error.to_string(),
-    };
+
     // Delete leftovers from crashes only after the data is known to be intact.
-    directory.mark_opened().map_err(unusable)?;
+    directory.mark_opened().map_err(|error| unusable(root, &error))?;
     allow_collections(root, directory.owner())
         .map_err(|error| file_error(root.join("IDENTITY").display(), &error))?;
 
     let applied = database.applied_position();
-    let lost = high_water_mark.and_then(|high_water_mark| high_water_mark.lost_until(applied));
-    if let Some(lost) = lost {
-        tracing::error!(
-            last_acknowledged = lost.revision.0,
-            last_revision = applied.position.revision.0,
-            "acknowledged writes are missing; starting without them because data loss was \
-             accepted"
-        );
-    }
-    let floor = directory.lineage().revision_floor;
-    let is_newly_restored = directory
-        .restored_at()
-        .is_some_and(|at| (at.0 > 0 || floor.is_some()) && at == applied.position.revision);
-    let skipped = match lost {
-        Some(lost) => Some((lost, RESTORED_REVISIONS_SKIPPED)),
-        // After a restore or an accepted data loss, later writes may have been lost even if the
-        // data reaches the high-water mark. Skip the revisions that they may have used.
-        None if accepts_loss || is_newly_restored => Some((
-            Position { revision: floor.unwrap_or_default(), ..Position::default() },
-            RESTORED_REVISIONS_SKIPPED,
-        )),
-        // What looks like a torn write may be an acknowledged write that was corrupted later, so
-        // skip the revisions that it may have used.
-        None => was_truncated.then_some((Position::default(), TRUNCATED_REVISIONS_SKIPPED)),
+    let losses = PossibleLosses {
+        lost_until: high_water_mark.and_then(|mark| report_lost_writes(&mark, applied)),
+        accepts_loss,
+        is_newly_restored: is_newly_restored(directory, applied),
+        was_truncated,
     };
-    if let Some((lost, revisions)) = skipped {
-        database.skip_revisions(lost, revisions).map_err(startup_error)?;
-    }
-    if is_newly_restored && directory.lineage().tokens == TokenPolicy::Drop {
+    skip_lost_revisions(&database, directory, &losses).map_err(startup_error)?;
+
+    if losses.is_newly_restored && directory.lineage().tokens == TokenPolicy::Drop {
         database.delete_access_document().map_err(startup_error)?;
     }
 
     if accepts_loss {
         // The operator's acceptance of data loss is valid for one startup only, so delete the
         // `ACCEPT_LOSS` file before serving requests.
-        mark::clear_accepted_loss(root).map_err(unusable)?;
+        mark::clear_accepted_loss(root).map_err(|error| unusable(root, &error))?;
     }
 
     // A failure to write the high-water mark does not prevent serving the data.
@@ -95,4 +69,76 @@ pub(super) fn start_standalone<T: StorageEngine>(
         Err(error) => mark::log_write_failure(&error),
     }
     Ok(database)
+}
+
+/// The signs that the store has used revisions that the recovered data does not contain.
+struct PossibleLosses {
+    /// The last acknowledged write, if it is missing.
+    lost_until: Option<Position>,
+    accepts_loss: bool,
+    is_newly_restored: bool,
+    was_truncated: bool,
+}
+
+/// Reads the high-water mark of the database at `path`, and warns if it should have one but does
+/// not.
+fn read_high_water_mark(directory: &DataDirectory, path: &Path) -> Option<StoredHighWaterMark> {
+    let high_water_mark = StoredHighWaterMark::read(directory.root(), directory.identity(), path);
+
+    if let Err(reason) = &high_water_mark
+        && !directory.is_new()
+        && format_1_mark::acknowledged_sequence(path, directory.identity()).is_none()
+    {
+        tracing::warn!(
+            reason,
+            "there is no valid high-water mark, so startup cannot check whether acknowledged \
+             writes are missing"
+        );
+    }
+    high_water_mark.ok()
+}
+
+/// Logs an error if acknowledged writes are missing, and returns the position of the last one.
+fn report_lost_writes(
+    high_water_mark: &StoredHighWaterMark,
+    applied: AppliedPosition,
+) -> Option<Position> {
+    let lost = high_water_mark.lost_until(applied)?;
+
+    tracing::error!(
+        last_acknowledged = lost.revision.0,
+        last_revision = applied.position.revision.0,
+        "acknowledged writes are missing; starting without them because data loss was accepted"
+    );
+    Some(lost)
+}
+
+/// Returns whether the data was restored and its revision has not advanced since.
+fn is_newly_restored(directory: &DataDirectory, applied: AppliedPosition) -> bool {
+    let has_floor = directory.lineage().revision_floor.is_some();
+    directory
+        .restored_at()
+        .is_some_and(|at| (at.0 > 0 || has_floor) && at == applied.position.revision)
+}
+
+fn skip_lost_revisions<T: StorageEngine>(
+    database: &DatabaseGeneration<T>,
+    directory: &DataDirectory,
+    losses: &PossibleLosses,
+) -> Result<(), EngineError> {
+    if let Some(lost) = losses.lost_until {
+        database.skip_revisions(lost, RESTORED_REVISIONS_SKIPPED)
+    } else if losses.accepts_loss || losses.is_newly_restored {
+        // After a restore or an accepted data loss, later writes may have been lost even if the
+        // data reaches the high-water mark. Skip the revisions that they may have used.
+        let revision = directory.lineage().revision_floor.unwrap_or_default();
+        let floor = Position { revision, ..Position::default() };
+        database.skip_revisions(floor, RESTORED_REVISIONS_SKIPPED)
+    } else if losses.was_truncated {
+        // What looks like a torn write may be an acknowledged write that was corrupted later, so
+        // skip the revisions that it may have used.
+        database.skip_revisions(Position::default(), TRUNCATED_REVISIONS_SKIPPED)
+    } else {
+        Ok(())
+    }
 }

@@ -13,7 +13,9 @@ use std::{
 };
 
 use super::*;
-use crate::{engine::replica::Replica as _, rocksdb::RocksEngine};
+use crate::{
+    config::EmbeddedConfig, engine::replica::Replica as _, log::wal::RecordId, rocksdb::RocksEngine,
+};
 
 /// Health checks run on an async worker, so waiting for a log sync would block all other requests
 /// on that worker.

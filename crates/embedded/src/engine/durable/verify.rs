@@ -24,16 +24,14 @@ pub(super) fn verify<T: StorageEngine>(
         OpenError::Corrupt(detail) => EngineError::Corrupt(detail),
         error => EngineError::Read(error.to_string()),
     })?;
-    let visit = |_: &[u8], _: &[u8]| {
-        if cancel.is_cancelled() {
-            Err(EngineError::Read("the check was canceled".into()))
-        } else {
+
+    for table in [Table::Entries, Table::Values, Table::Expiry, Table::Idempotency, Table::Meta] {
+        storage.scan(table, ScanRange::default(), None, ReadMode::Uncached, |_, _| {
+            if cancel.is_cancelled() {
+                return Err(EngineError::Read("the check was canceled".into()));
+            }
             Ok(ControlFlow::<()>::Continue(()))
-        }
-    };
-    [Table::Entries, Table::Values, Table::Expiry, Table::Idempotency, Table::Meta]
-        .into_iter()
-        .try_for_each(|table| {
-            storage.scan(table, ScanRange::default(), None, ReadMode::Uncached, visit).map(drop)
-        })
+        })?;
+    }
+    Ok(())
 }

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, convert::Infallible, ops::Bound};
 use bytes::Bytes;
 use kvstore_storage::{EngineError, Position, ResponseReservation};
 use kvstore_types::{
-    Entry, Evaluation, Header, Key, Outcome, Page, Projection, RangeQuery, Timestamp, Value,
-    WriteBatch, evaluate, next_stamp,
+    Change, Entry, Evaluation, Header, Key, Outcome, Page, Projection, RangeQuery, Timestamp,
+    Value, WriteBatch, evaluate, next_stamp,
 };
 
 use super::records::IdempotencyRecords;
@@ -34,36 +34,43 @@ impl MemoryContents {
 
         let current = self.headers(batch);
         let record = batch.idempotency().and_then(|(key, _)| self.records.get(key));
-        let value = |key: &Key| {
-            Ok::<_, Infallible>(
-                self.entries.get(key).map(|(_, value)| value.clone()).unwrap_or_default(),
-            )
-        };
-        let Ok(Evaluation { outcome, changes, record }) =
-            evaluate(batch, &current, value, record, revision, stamp);
+        let Ok(Evaluation { outcome, changes, record }) = evaluate(
+            batch,
+            &current,
+            |key| Ok::<_, Infallible>(self.value(key)),
+            record,
+            revision,
+            stamp,
+        );
         if changes.is_empty() && record.is_none() {
             return outcome;
         }
 
         self.position = Position { revision, stamp };
         for change in changes {
-            match change.after {
-                // Copy the value, because the request's buffer holds a reservation in the memory
-                // budget.
-                Some((header, value)) => {
-                    let value = Value::from_stored(
-                        Bytes::copy_from_slice(&value.bytes),
-                        value.media_type.clone(),
-                    );
-                    self.entries.insert(change.item.key.clone(), (header, value))
-                }
-                None => self.entries.remove(&change.item.key),
-            };
+            self.apply_change(change);
         }
         if let (Some((key, _)), Some(record)) = (batch.idempotency(), record) {
             self.records.insert(key.clone(), record);
         }
         outcome
+    }
+
+    /// Returns the value of a key, which is empty if the key is missing.
+    fn value(&self, key: &Key) -> Value {
+        self.entries.get(key).map(|(_, value)| value.clone()).unwrap_or_default()
+    }
+
+    fn apply_change(&mut self, Change { item, after, .. }: Change<'_>) {
+        let Some((header, value)) = after else {
+            self.entries.remove(&item.key);
+            return;
+        };
+
+        // Copy the value, because the request's buffer holds a reservation in the memory budget.
+        let bytes = Bytes::copy_from_slice(&value.bytes);
+        let value = Value::from_stored(bytes, value.media_type.clone());
+        self.entries.insert(item.key.clone(), (header, value));
     }
 
     pub(super) fn get(&self, key: &Key, projection: Projection, now: Timestamp) -> Option<Entry> {
@@ -102,21 +109,24 @@ impl MemoryContents {
         reservation: &mut ResponseReservation,
     ) -> Result<Page, EngineError> {
         let mut page = Page { applied: self.position.revision, ..Page::default() };
-        let (mut examined, mut last) = (0, None);
-        for (key, (header, value)) in span {
-            let is_visible = header.is_live(now) && scan.selects(key.as_str());
-            let entry = is_visible.then(|| to_entry(key, header, value, scan.projection));
-            let is_full = page.entries.len() >= scan.limit || examined >= scan.records_max();
-            if is_full
-                || !entry
-                    .as_ref()
-                    .map_or(Ok(true), |entry| reservation.reserve_for_page(key, value_len(entry)))?
-            {
+        let mut last = None;
+
+        for (examined, (key, (header, value))) in span.enumerate() {
+            if page.entries.len() >= scan.limit || examined >= scan.records_max() {
                 page.next = last;
                 break;
             }
-            examined += 1;
-            page.entries.extend(entry);
+
+            if header.is_live(now) && scan.selects(key.as_str()) {
+                let entry = to_entry(key, header, value, scan.projection);
+                let fits = reservation.reserve_for_page(key, value_len(&entry))?;
+                if !fits {
+                    page.next = last;
+                    break;
+                }
+                page.entries.push(entry);
+            }
+
             last = Some(key.clone());
         }
         Ok(page)
@@ -124,9 +134,12 @@ impl MemoryContents {
 }
 
 fn to_entry(key: &Key, header: &Header, value: &Value, projection: Projection) -> Entry {
-    let (bytes, media_type) = (&value.bytes, &value.media_type);
-    let value = (projection == Projection::Full).then(|| bytes.clone());
-    Entry { key: key.clone(), header: *header, media_type: media_type.clone(), value }
+    Entry {
+        key: key.clone(),
+        header: *header,
+        media_type: value.media_type.clone(),
+        value: (projection == Projection::Full).then(|| value.bytes.clone()),
+    }
 }
 
 pub(super) fn value_len(entry: &Entry) -> u64 {

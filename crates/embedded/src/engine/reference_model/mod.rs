@@ -13,7 +13,7 @@ use kvstore_storage::{
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
-    Timestamp, Value, WriteBatch, evaluate_restore, next_stamp,
+    Timestamp, WriteBatch, evaluate_restore, next_stamp,
 };
 use parking_lot::RwLock;
 
@@ -64,10 +64,10 @@ impl Engine for MemoryEngine {
 
         let mut entries = 0;
         for ExpiredEntry { key, revision, .. } in expired_entries {
-            let is_expired = |(header, _): &(Header, Value)| {
-                header.revision == *revision && !header.is_live(stamp)
-            };
-            if contents.entries.get(key).is_some_and(is_expired) {
+            let is_expired = contents
+                .header(key)
+                .is_some_and(|header| header.revision == *revision && !header.is_live(stamp));
+            if is_expired {
                 contents.entries.remove(key);
                 entries += 1;
             }
@@ -86,11 +86,7 @@ impl Engine for MemoryEngine {
         proposed_stamp: Timestamp,
     ) -> Result<RestoreOutcome, EngineError> {
         let mut contents = self.contents.write();
-        let current: Vec<_> = batch
-            .items()
-            .iter()
-            .map(|item| contents.entries.get(&item.key).map(|(header, _)| *header))
-            .collect();
+        let current: Vec<_> = batch.items().iter().map(|item| contents.header(&item.key)).collect();
         let Position { revision, stamp } = contents.position;
         let evaluation = evaluate_restore(batch, &current, revision, stamp, proposed_stamp);
 
@@ -173,14 +169,16 @@ impl Engine for MemoryEngine {
         keys: &[Key],
         now: Timestamp,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let (contents, mut reservation) =
-            (self.contents.read(), ResponseReservation::new(&self.budget));
+        let contents = self.contents.read();
+        let mut reservation = ResponseReservation::new(&self.budget);
         let now = now.max(contents.position.stamp);
 
         let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
             let entry = contents.get(key, Projection::Full, now);
-            entry.as_ref().map_or(Ok(()), |entry| reservation.reserve(key, value_len(entry)))?;
+            if let Some(entry) = &entry {
+                reservation.reserve(key, value_len(entry))?;
+            }
             entries.push(entry);
         }
         Ok(reservation.attach(entries))
@@ -192,8 +190,9 @@ impl Engine for MemoryEngine {
         now: Timestamp,
         _tier: ReadTier,
     ) -> Result<ReservedRead<Page>, EngineError> {
-        let (contents, mut reservation) =
-            (self.contents.read(), ResponseReservation::new(&self.budget));
+        let contents = self.contents.read();
+        let mut reservation = ResponseReservation::new(&self.budget);
+
         let page = contents.read_range(scan, now.max(contents.position.stamp), &mut reservation)?;
         Ok(reservation.attach(page))
     }

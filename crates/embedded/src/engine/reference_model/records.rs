@@ -61,7 +61,10 @@ impl IdempotencyRecords {
             .filter(|(_, record)| !record.is_live(now))
             .map(|(key, _)| key.clone())
             .collect();
-        expired.iter().for_each(|key| self.remove(key));
+
+        for key in &expired {
+            self.remove(key);
+        }
         expired.len()
     }
 
