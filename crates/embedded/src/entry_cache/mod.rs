@@ -79,6 +79,7 @@ impl EntryCache {
             if tier != ReadTier::Disk {
                 return Err(EngineError::WouldBlock);
             }
+
             // Wait for the write to finish, because its other keys may still be missing.
             drop(self.write_lock.read());
         }
@@ -109,6 +110,7 @@ impl EntryCache {
         if self.hot.peek_small_header(key).is_some() || self.hot.has_large(key) {
             return None;
         }
+
         match self.dirty.find(key, |_| ()) {
             EntryCacheLookup::Hit(_) => None,
             EntryCacheLookup::Miss(ticket) => Some(ticket),

@@ -61,6 +61,7 @@ impl ClockRecord {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (confirmed, latest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
         let latest = latest.try_into().map_err(|_| DecodeError::OutOfRange)?;
+
         let confirmed = Timestamp::from_micros(i64::from_le_bytes(*confirmed));
         Ok(Self {
             confirmed: (confirmed != Timestamp::ZERO).then_some(confirmed),
@@ -135,6 +136,7 @@ impl ClockDiscipline {
             && micros_between(system_time, last.stamp) > JUMP_THRESHOLD_MICROS;
         let time = system_time.max(if was_wrong { confirmed } else { last.stamp });
         clock.correct(micros_between(clock.now(), time));
+
         let unverified_micros = micros_between(confirmed, time);
         let is_on_probation =
             last.stamp != Timestamp::ZERO && unverified_micros > JUMP_THRESHOLD_MICROS;
@@ -188,10 +190,12 @@ impl ClockDiscipline {
         let system_time = self.clock.wall();
         let ahead = micros_between(system_time, now);
         metrics::gauge!("kvstore_clock_ahead_seconds").set(ahead as f64 / MICROS_PER_SECOND as f64);
+
         if let Some(probation) = &mut self.probation {
             probation.confirmed = add_micros(probation.confirmed, elapsed);
             probation.remaining_micros -= elapsed;
         }
+
         self.track_jump(ahead, now);
         let is_steady =
             self.jump.is_some_and(|jump| micros_between(jump.since, now) >= STEADY_MICROS);

@@ -69,6 +69,7 @@ impl StoreClock {
                 result => result?,
             }
         }
+
         let may_rewind = discipline.is_on_probation().into();
         Ok((Self { may_rewind, ..Self::new(clock, stamp) }, discipline))
     }
@@ -111,6 +112,7 @@ impl StoreClock {
             ClockStep::Trust => now,
             ClockStep::Rewind(to) => to,
         };
+
         // Correct the underlying clock first. Otherwise, a reader could see the rewound state, read
         // the uncorrected clock, and move the time forward again.
         if let ClockStep::Follow(to) | ClockStep::Rewind(to) = step {
@@ -118,6 +120,7 @@ impl StoreClock {
         }
         self.state.store(packed(time), Ordering::Release);
         self.may_rewind.store(next.is_on_probation(), Ordering::Release);
+
         step.log(now);
         Ok(next)
     }
@@ -129,6 +132,7 @@ impl StoreClock {
         if engine.expired_entries(None, now, 1)?.is_empty() {
             return Ok(());
         }
+
         // The next startup resumes one microsecond after the saved timestamp.
         let stamp = Timestamp::from_micros(now.as_micros() - 1);
         engine.set_stamp(stamp.max(engine.position().stamp), &[])
@@ -141,6 +145,7 @@ impl StoreClock {
             if state & FROZEN != 0 {
                 return unpacked(state);
             }
+
             // Read the clock on each attempt, because it may have been moved back.
             let now = packed(self.clock.now());
             if state >= now {
@@ -198,6 +203,7 @@ fn save_step(
                 || discipline.protects_doubtful_writes() && is_written_after(engine, entry, to)
         })?;
     }
+
     let last = engine.position();
     let next = discipline.after(step, last);
     let stamp = match step {
@@ -231,6 +237,7 @@ fn delete_expired(
         if last.is_none() {
             return Ok(());
         }
+
         expired.retain(&is_selected);
         engine.reclaim(&expired, Timestamp::ZERO, now)?;
     }

@@ -105,12 +105,14 @@ impl<E: Engine> SweeperThread<E> {
                 drop(engine);
                 self.adjust_clock()?;
             }
+
             let started = Instant::now();
             let progress = self.reclaim()?;
             kvstore_storage::job_health::record("reclaim expired entries", &progress);
             if !matches!(progress, Ok(SweepProgress::More)) {
                 return Some(());
             }
+
             if !self.signal.wait(started.elapsed()) {
                 return None;
             }
@@ -161,6 +163,7 @@ impl<E: Engine> SweeperThread<E> {
     fn adjust_clock(&mut self) -> Option<()> {
         let Some(discipline) = &mut self.discipline else { return Some(()) };
         let Some(step) = discipline.check() else { return Some(()) };
+
         let discipline = discipline.clone();
         let engine = self.engine.upgrade()?;
         let committer = self.committer.upgrade()?;
@@ -172,6 +175,7 @@ impl<E: Engine> SweeperThread<E> {
             // The next check repeats the step, and health reports why the store cannot write.
             Err(error) => tracing::debug!(%error, "could not persist the clock state"),
         }
+
         self.last = None;
         Some(())
     }
@@ -200,6 +204,7 @@ impl<E: Engine> SweeperThread<E> {
             }
         }
         drop(reply);
+
         loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(result) => return Some(result),

@@ -42,6 +42,7 @@ impl MemoryHitRate {
         if !self.should_try_memory() {
             return Err(EngineError::WouldBlock);
         }
+
         let result = read();
         self.record(!matches!(result, Err(EngineError::WouldBlock)));
         result

@@ -47,6 +47,7 @@ impl<E: Engine> EmbeddedStore<E> {
         let engine = Arc::new(engine);
         let (time, discipline) =
             StoreClock::start(&*engine, clock).map_err(std::io::Error::other)?;
+
         let writer = EngineWriter::start(&engine, time, Some(discipline), reclaim_interval)?;
         Ok(Arc::new(Self { reads: EngineReader::start(Arc::clone(&engine))?, engine, writer }))
     }
@@ -193,6 +194,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         if let Some(changes) = self.engine.change_feed() {
             changes.close();
         }
+
         let engine = Arc::clone(&self.engine);
         let time = Arc::clone(&self.writer.time);
         let has_failed = self.writer.committer.failure().is_some();
@@ -202,6 +204,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
             }
             engine.flush()
         });
+
         match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
             Ok(Ok(flushed)) => {
                 flushed.map_err(|error| RejectionReason::StoreFailed.caused_by(error))

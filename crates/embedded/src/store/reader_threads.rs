@@ -96,6 +96,7 @@ impl ReaderThreads {
         if received.is_ok() {
             slot.number = None;
         }
+
         match received {
             Ok(Ok(outcome)) => outcome.map_err(StoreError::from),
             Ok(Err(_)) => Err(StoreError::Read("the read was interrupted".into())),
@@ -149,6 +150,7 @@ impl Drop for ReaderThreads {
         state.stopped = true;
         // No caller is waiting for these reads anymore.
         state.jobs = Fifo::default();
+
         for thread in state.asleep.drain(..) {
             thread.notify_one();
         }
@@ -181,6 +183,7 @@ impl ReaderThreadQueue {
         if self.waking {
             return None;
         }
+
         let sleeper = self.asleep.pop();
         self.waking = sleeper.is_some();
         sleeper
@@ -193,9 +196,11 @@ impl PoolState {
         if state.jobs.len() >= READ_QUEUE_MAX {
             return Err(RejectionReason::ReadQueueFull.into());
         }
+
         let ticket = state.jobs.push(job);
         let sleeper = state.wake();
         drop(state);
+
         if let Some(sleeper) = sleeper {
             sleeper.notify_one();
         }
@@ -213,6 +218,7 @@ impl PoolState {
     fn run_worker(self: &Arc<Self>, name: String) {
         let wake = Arc::new(Condvar::new());
         let mut state = self.state.lock();
+
         while !state.stopped {
             if let Some(job) = state.next() {
                 let sleeper = if state.jobs.is_empty() { None } else { state.wake() };

@@ -68,6 +68,7 @@ impl<E: Engine> EngineReader<E> {
         let pages = ReaderThreads::start("pager", SCAN_THREADS)?;
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
         let tokens = ReaderThreads::start("tokens", 1)?;
+
         Ok(Self {
             engine,
             reads,
@@ -114,6 +115,7 @@ impl<E: Engine> EngineReader<E> {
                 self.read_key_from_disk(key, projection, now).await
             }));
         }
+
         self.counters.record(1, misses);
         Either::Left(ready(from_memory.map_err(StoreError::from)))
     }
@@ -142,6 +144,7 @@ impl<E: Engine> EngineReader<E> {
         } else {
             Err(EngineError::WouldBlock)
         };
+
         match from_memory {
             Err(EngineError::WouldBlock) => {
                 let is_short = scan.limit <= SCAN_CACHED_RECORDS_MAX && scan.filter.is_none();
@@ -190,6 +193,7 @@ impl<E: Engine> EngineReader<E> {
             end: changes.end().record,
             until: Instant::now() + Duration::from_millis(CHANGES_SEARCH_MS_MAX),
         };
+
         let mut matches = MatchingRecords::default();
         loop {
             let mut page = match changes.read(&query, &matches, ReadTier::Memory) {
@@ -206,6 +210,7 @@ impl<E: Engine> EngineReader<E> {
             if !page.value.events.is_empty() || search.is_over(&page.value.next, deadline.into()) {
                 return Ok(page);
             }
+
             query.after = page.value.next;
             let Some(mut waiting) = changes.register_watcher(&query) else { continue };
             match waiting.wait_until(deadline).await {

@@ -33,6 +33,7 @@ struct WriteStateLogger {
 impl WriteStateLogger {
     fn check(&mut self, WriteState { state, problem }: WriteState) {
         self.healthy_checks = if state == StoreState::Ready { self.healthy_checks + 1 } else { 0 };
+
         match problem {
             Some(problem) if state != self.logged => {
                 tracing::error!(state = state.as_str(), problem, "the store is rejecting writes");
@@ -79,6 +80,7 @@ fn check<E: Engine>(
     let (Some(engine), Some(committer)) = (engine.upgrade(), committer.upgrade()) else {
         return false;
     };
+
     detector.check(committer.progress());
     logger.check(write_state(&*engine, &committer));
     true

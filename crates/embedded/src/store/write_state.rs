@@ -23,6 +23,7 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
     if committer.is_stopping() {
         return WriteState { state: StoreState::Stopping, problem: None };
     }
+
     if committer.progress().is_stalled() {
         let problem = format!(
             "a write has been in progress for more than {WRITE_STALL_SECONDS} seconds; check the \
@@ -30,6 +31,7 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
         );
         return rejecting(StoreState::Stalled, problem);
     }
+
     match engine.write_availability() {
         WriteAvailability::Available => match engine.last_write_shortage() {
             None => WriteState { state: StoreState::Ready, problem: None },

@@ -42,6 +42,7 @@ impl<E: Engine> EngineWriter<E> {
             sweeper::start(engine, &committer, &time, discipline, reclaim_interval)?;
         let watchdog = watchdog::start(engine, &committer)?;
         let bulk_gate = BulkGate::new(engine.time_limits().queue_wait);
+
         Ok(Self {
             engine: Arc::clone(engine),
             committer,
@@ -107,6 +108,7 @@ impl<E: Engine> EngineWriter<E> {
         if self.committer.progress().is_stalled() {
             return Err(RejectionReason::WriteStalled.into());
         }
+
         match self.engine.write_availability() {
             WriteAvailability::Available => Ok(()),
             WriteAvailability::Low(_) if class != SpaceClass::Ordinary => Ok(()),

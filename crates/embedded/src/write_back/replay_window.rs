@@ -35,6 +35,7 @@ impl ReplayWindow {
         while let Some((_, bytes)) = self.marks.pop_front_if(|(record, _)| *record <= flushed) {
             self.start_bytes = bytes;
         }
+
         let needs_flush = logged_bytes >= self.start_bytes + bytes_max;
         if needs_flush {
             self.start_bytes = logged_bytes;

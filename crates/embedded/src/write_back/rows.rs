@@ -67,6 +67,7 @@ impl WriteSet {
                 }
             }
         }
+
         for (name, value) in &self.meta {
             row(Table::Meta, &meta_key(name), Some(value));
         }

@@ -29,6 +29,7 @@ impl WriteBackSignal {
         state.is_due = true;
         state.is_urgent |= is_urgent;
         drop(state);
+
         if should_wake {
             self.changed.notify_one();
         }

@@ -49,15 +49,18 @@ impl WriteSet {
     /// Adds everything in a record except its key changes.
     pub(crate) fn add_record(&mut self, record: &CommitRecord, tip: AppliedLogTip) {
         self.keys.reserve(record.keys.len());
+
         for change in &record.idempotency_changes {
             let (IdempotencyChange::Inserted { key, .. } | IdempotencyChange::Evicted { key, .. }) =
                 change;
             if let IdempotencyChange::Inserted { record, .. } = change {
                 self.bytes += size_of_val(record.items.as_slice()) + record.memo.len();
             }
+
             self.latest_idempotency_changes.insert(key.clone(), self.idempotency_changes.len());
             self.idempotency_changes.push(change.clone());
         }
+
         self.meta.extend(record.meta.iter().filter(|(name, _)| name != RECEIPTS_META_KEY).cloned());
         self.bytes += CHANGE_OVERHEAD_BYTES * (1 + record.idempotency_changes.len());
         self.tip = Some(tip);
@@ -82,6 +85,7 @@ impl WriteSet {
             .iter()
             .map(|change| (sort_prefix(change.key.as_bytes(), common), change))
             .collect();
+
         changes.sort_by(|(one_number, one), (other_number, other)| {
             one_number.cmp(other_number).then_with(|| one.key.cmp(&other.key))
         });

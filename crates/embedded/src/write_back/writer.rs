@@ -92,6 +92,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         };
         let Some(dirty) = choose(&mut self.dirty.lock()) else { return Ok(()) };
         let Some(AppliedLogTip { record, .. }) = dirty.tip else { return Ok(()) };
+
         let logged_bytes = self.log.stats().written_bytes();
         self.put_dirty(&dirty, when_full)?;
         self.written_back.store(record.number, Ordering::Release);
@@ -124,6 +125,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                     return applied;
                 }
             };
+
             if !is_waiting {
                 is_waiting = true;
                 self.free_disk_space();

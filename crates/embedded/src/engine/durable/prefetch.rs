@@ -49,6 +49,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             }
             headers.push(cached.flatten());
         }
+
         Ok(PartialPrefetch::new(PrefetchedHeaders { generation, as_of, headers, values }, missing))
     }
 

@@ -45,6 +45,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             let Some(state) = self.cache.find_hot(key, INLINE_VALUE_BYTES_MAX) else {
                 return Some(visited);
             };
+
             let live = state.entry.as_ref().filter(|cached| cached.header.is_live(now));
             if !visit(live.map(|cached| &*cached.value)) {
                 return None;
@@ -68,6 +69,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                 let Some(mut entry) = known.into_live_entry(key, projection, now) else {
                     return Ok(None);
                 };
+
                 if let Some(value) = entry.value.take() {
                     entry.value = Some(self.reservations.attach(budget, key, value)?);
                 }
@@ -82,9 +84,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             }
             EntryCacheLookup::Miss(ticket) => ticket,
         };
+
         let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
         let record = decode_record(key, stored.as_deref())?;
         let inline = self.fill_cache(&ticket, key, record.as_ref());
+
         let Some(record) = record.filter(|record| record.header.is_live(now)) else {
             return Ok(None);
         };
@@ -113,6 +117,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             self.cache.fill(ticket, key, None);
             return None;
         };
+
         let value = Value::from_stored(Bytes::copy_from_slice(record.inline?), record.media_type());
         self.cache.fill(ticket, key, Some((record.header, value.clone())));
         Some(value)
@@ -166,10 +171,12 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             snapshot: self.storage.snapshot(),
             mode: read_mode(tier),
         };
+
         let stored = view.stored(key)?;
         let Some(record) = decode_live_record(key, stored.as_deref(), now)? else {
             return Ok(None);
         };
+
         let reservation = ValueReservation::reserve(budget, key, record.header.value_len)?;
         let found = entry(key, &record, Some(view.value(key, &record)?));
         self.fill_cache_if_out_of_line(&found, tier);
@@ -199,12 +206,14 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         if let Some(header) = self.cache.peek_header(key) {
             return Ok(header);
         }
+
         if self.storage.lacks_entry(key.as_bytes()) {
             return Ok(None);
         }
         if tier == ReadTier::Cache {
             return Err(EngineError::WouldBlock);
         }
+
         let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
         Ok(decode_record(key, stored.as_deref())?.map(|record| record.header))
     }
