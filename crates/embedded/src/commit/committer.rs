@@ -173,7 +173,7 @@ impl Committer {
             return Err(RejectionReason::WriteQueueTimeout.into());
         }
 
-        // The committer has started the job, so it can no longer be withdrawn.
+        // The job has already left the queue, so it may still be applied.
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), response).await {
             Ok(received) => received.map_err(|_| committer_stopped()),
             Err(_) => {

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
-use kvstore_types::{Header, Key, Projection};
+use kvstore_types::{Key, Projection};
 use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
 
 use super::{
-    key_state::CachedKeyState,
+    key_state::{CachedHeader, CachedKeyState},
     packed_state::PackedState,
     segment_cache::{CacheAdmission, SegmentCache},
 };
@@ -57,8 +57,8 @@ impl HotEntries {
     /// Returns a key's state. With [`Projection::Header`], its value may be empty.
     #[inline]
     pub(super) fn get(&self, key: &Key, projection: Projection) -> Option<CachedKeyState> {
-        let unpack = |packed: &[u8]| PackedState::parse(packed)?.unpack(projection);
-        let small = self.small.get(key.as_bytes(), unpack);
+        let small =
+            self.small.get(key.as_bytes(), |packed| PackedState::parse(packed)?.unpack(projection));
         small.or_else(|| self.large.get(key).map(Arc::unwrap_or_clone))
     }
 
@@ -74,10 +74,12 @@ impl HotEntries {
         })
     }
 
-    /// Returns the header of a small entry, or `Some(None)` if the key is known to be missing. This
-    /// does not count as a use.
-    pub(super) fn peek_small_header(&self, key: &Key) -> Option<Option<Header>> {
-        self.small.peek(key.as_bytes(), |packed| Some(PackedState::parse(packed)?.header()))
+    /// Returns what the small entries know about a key's header. This does not count as a use.
+    pub(super) fn peek_small_header(&self, key: &Key) -> CachedHeader {
+        let cached = self.small.peek(key.as_bytes(), |packed| {
+            Some(CachedHeader::known(PackedState::parse(packed)?.header()))
+        });
+        cached.unwrap_or(CachedHeader::Unknown)
     }
 
     pub(super) fn has_large(&self, key: &Key) -> bool {
@@ -88,7 +90,11 @@ impl HotEntries {
     pub(super) fn offer(&self, key: &Key, state: &CachedKeyState) {
         if state.value_len() <= SMALL_VALUE_BYTES_MAX {
             self.put_small(key, state, CacheAdmission::FirstUse);
-        } else if self.candidates.remove(key).is_some() {
+            return;
+        }
+
+        let was_offered_before = self.candidates.remove(key).is_some();
+        if was_offered_before {
             self.large.insert(key.clone(), Arc::new(state.clone()));
         } else {
             self.candidates.insert(key.clone(), ());
@@ -99,10 +105,12 @@ impl HotEntries {
     /// `admission` decides whether a small entry is added.
     pub(super) fn update(&self, key: &Key, state: &Arc<CachedKeyState>, admission: CacheAdmission) {
         let is_large = state.value_len() > SMALL_VALUE_BYTES_MAX;
-        match self.has_large(key) {
-            true if is_large => self.large.insert(key.clone(), Arc::clone(state)),
-            true => drop(self.large.remove(key)),
-            false => {}
+        if self.has_large(key) {
+            if is_large {
+                self.large.insert(key.clone(), Arc::clone(state));
+            } else {
+                self.large.remove(key);
+            }
         }
 
         if is_large || state.entry.is_none() {

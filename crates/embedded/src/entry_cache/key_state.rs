@@ -17,6 +17,30 @@ pub(crate) struct CachedKeyState {
     pub(crate) entry: Option<CachedEntry>,
 }
 
+/// What the cache knows about the header of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CachedHeader {
+    /// The key has an entry, which may have expired.
+    Present(Header),
+    /// The key is known not to exist.
+    Absent,
+    /// The caller must look up the key in the storage engine.
+    Unknown,
+}
+
+impl CachedHeader {
+    /// Converts the header of a cached state, which is `None` if the key does not exist.
+    #[inline]
+    pub(super) fn known(header: Option<Header>) -> Self {
+        header.map_or(Self::Absent, Self::Present)
+    }
+
+    #[inline]
+    pub(super) const fn is_known(self) -> bool {
+        !matches!(self, Self::Unknown)
+    }
+}
+
 impl CachedKeyState {
     pub(crate) fn new(record: u64, entry: Option<(Header, Value)>) -> Self {
         Self { record, entry: entry.map(|(header, value)| CachedEntry { header, value }) }
@@ -43,7 +67,7 @@ impl CachedKeyState {
         projection: Projection,
         now: Timestamp,
     ) -> Option<Entry> {
-        let CachedEntry { header, value } = self.entry.filter(|it| it.header.is_live(now))?;
+        let CachedEntry { header, value } = self.entry.filter(|entry| entry.header.is_live(now))?;
         let ValueParts { bytes, media_type } = value.into_parts();
         let value = (projection == Projection::Full).then_some(bytes);
         Some(Entry { key: key.clone(), header, media_type, value })

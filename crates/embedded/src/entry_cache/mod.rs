@@ -30,7 +30,7 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use self::{
     dirty_index::{DirtyIndex, EntryCacheLookup, FillTicket},
     hot_entries::HotEntries,
-    key_state::CachedKeyState,
+    key_state::{CachedHeader, CachedKeyState},
     segment_cache::CacheAdmission,
 };
 use crate::{engine::ReadTier, limits::BULK_RECORD_KEYS_MIN, util::mapped};
@@ -100,14 +100,21 @@ impl EntryCache {
 
     /// Returns a key's header without counting as an access. The header may belong to a write that
     /// is still in progress.
-    pub(crate) fn peek_header(&self, key: &Key) -> Option<Option<Header>> {
-        let dirty_header = || Some(self.dirty.find(key, |_| ()).hit()?.header());
-        self.hot.peek_small_header(key).or_else(dirty_header)
+    pub(crate) fn peek_header(&self, key: &Key) -> CachedHeader {
+        let hot = self.hot.peek_small_header(key);
+        if hot.is_known() {
+            return hot;
+        }
+
+        match self.dirty.find(key, |_| ()) {
+            EntryCacheLookup::Hit(state) => CachedHeader::known(state.header()),
+            EntryCacheLookup::Miss(_) => CachedHeader::Unknown,
+        }
     }
 
     /// Returns a ticket for filling the cache if the key is not cached.
     pub(crate) fn ticket_if_missing(&self, key: &Key) -> Option<FillTicket> {
-        if self.hot.peek_small_header(key).is_some() || self.hot.has_large(key) {
+        if self.hot.peek_small_header(key).is_known() || self.hot.has_large(key) {
             return None;
         }
 

@@ -19,6 +19,9 @@ const JSON: u8 = 2;
 const COLLECTION: u8 = 3;
 const OTHER_MEDIA_TYPE: u8 = 4;
 
+/// The space that is allocated at first for the bytes before the value.
+const PREFIX_CAPACITY: usize = 64;
+
 /// A state whose value is still in the cache's memory.
 pub(super) struct PackedState<'a> {
     record: u64,
@@ -35,7 +38,7 @@ struct PackedEntry<'a> {
 impl<'a> PackedState<'a> {
     /// Returns the bytes that come before the value.
     pub(super) fn prefix(state: &CachedKeyState) -> Vec<u8> {
-        let mut prefix = Vec::with_capacity(64);
+        let mut prefix = Vec::with_capacity(PREFIX_CAPACITY);
         prefix.put_varint(state.record);
         let Some(CachedEntry { header, value }) = &state.entry else {
             prefix.push(MISSING);
@@ -85,12 +88,11 @@ impl<'a> PackedState<'a> {
     pub(super) fn unpack(&self, projection: Projection) -> Option<CachedKeyState> {
         let Some(entry) = &self.entry else { return Some(CachedKeyState::new(self.record, None)) };
 
-        let text = || std::str::from_utf8(entry.media_type).ok();
         let media_type = match entry.tag {
             UNTYPED => None,
             JSON => Some(MediaType::json()),
-            COLLECTION => Some(CollectionKind::from_name(text()?)?.media_type()),
-            _ => Some(MediaType::new(text()?).ok()?),
+            COLLECTION => Some(CollectionKind::from_name(entry.type_name()?)?.media_type()),
+            _ => Some(MediaType::new(entry.type_name()?).ok()?),
         };
         let bytes = match projection {
             Projection::Full => Bytes::copy_from_slice(entry.value),
@@ -99,6 +101,13 @@ impl<'a> PackedState<'a> {
 
         let value = Value::from_stored(bytes, media_type);
         Some(CachedKeyState::new(self.record, Some((entry.header, value))))
+    }
+}
+
+impl PackedEntry<'_> {
+    /// Returns the name of the media type or of the collection's kind, depending on the tag.
+    fn type_name(&self) -> Option<&str> {
+        std::str::from_utf8(self.media_type).ok()
     }
 }
 

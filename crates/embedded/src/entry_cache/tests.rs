@@ -76,12 +76,13 @@ impl CachedMap {
             };
         let latest = self.latest.get(key).cloned().unwrap_or_default();
         assert!(found == latest.entry, "{key} is stale");
-        assert!(self.cache.peek_header(key).is_none_or(|header| header == latest.header()));
+        let cached = self.cache.peek_header(key);
+        assert!(!cached.is_known() || cached == CachedHeader::known(latest.header()));
         is_hit
     }
 
     fn uncached_count(&self, keys: &[Key]) -> usize {
-        keys.iter().filter(|key| self.cache.peek_header(key).is_none()).count()
+        keys.iter().filter(|key| !self.cache.peek_header(key).is_known()).count()
     }
 
     fn fill_with_other_keys(&self) {

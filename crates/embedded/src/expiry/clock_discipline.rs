@@ -52,8 +52,8 @@ impl ClockRecord {
     pub(crate) fn encode(self) -> [u8; 16] {
         let mut out = [0; 16];
         let (confirmed, latest) = out.split_at_mut(8);
-        confirmed
-            .copy_from_slice(&self.confirmed.unwrap_or(Timestamp::ZERO).as_micros().to_le_bytes());
+        let confirmed_time = self.confirmed.unwrap_or(Timestamp::ZERO);
+        confirmed.copy_from_slice(&confirmed_time.as_micros().to_le_bytes());
         latest.copy_from_slice(&self.latest.as_micros().to_le_bytes());
         out
     }
@@ -131,7 +131,8 @@ impl ClockDiscipline {
         last: Position,
         record: ClockRecord,
     ) -> (Self, Timestamp) {
-        let (system_time, confirmed) = (clock.wall(), record.confirmed.unwrap_or(last.stamp));
+        let system_time = clock.wall();
+        let confirmed = record.confirmed.unwrap_or(last.stamp);
         let was_wrong = record.confirmed.is_some()
             && micros_between(system_time, last.stamp) > JUMP_THRESHOLD_MICROS;
         let time = system_time.max(if was_wrong { confirmed } else { last.stamp });
@@ -146,22 +147,17 @@ impl ClockDiscipline {
             revision_before: last.revision,
             is_continued: record.confirmed.is_some(),
         });
-        let latest = if was_wrong { record.latest.max(last.stamp) } else { record.latest };
+
+        let behind_micros = micros_between(system_time, time);
         if was_wrong {
             log_rewind(micros_between(time, last.stamp));
-        } else if micros_between(system_time, time) > JUMP_THRESHOLD_MICROS {
-            tracing::warn!(
-                seconds = micros_between(system_time, time) / MICROS_PER_SECOND,
-                "the system clock is behind the last write, so the store clock resumes from that \
-                 write and runs at half speed until the two agree. Check the system clock"
-            );
+        } else if behind_micros > JUMP_THRESHOLD_MICROS {
+            log_clock_behind(behind_micros);
         } else if is_on_probation {
-            tracing::info!(
-                seconds = unverified_micros / MICROS_PER_SECOND,
-                "according to the system clock, a long time has passed since the last write. \
-                 Entries that expired since then are hidden and will be deleted in an hour"
-            );
+            log_long_downtime(unverified_micros);
         }
+
+        let latest = if was_wrong { record.latest.max(last.stamp) } else { record.latest };
         (Self { last_checked: clock.now(), clock, probation, latest, jump: None }, time)
     }
 
@@ -197,22 +193,38 @@ impl ClockDiscipline {
         }
 
         self.track_jump(ahead, now);
+        let step = self.due_step(now, system_time);
+
+        self.correct_drift(ahead, elapsed);
+        self.last_checked = self.clock.now();
+        step
+    }
+
+    /// Returns the step to take when the store clock shows `now`, if any.
+    fn due_step(&self, now: Timestamp, system_time: Timestamp) -> Option<ClockStep> {
+        let ahead = micros_between(system_time, now);
         let is_steady =
             self.jump.is_some_and(|jump| micros_between(jump.since, now) >= STEADY_MICROS);
-        let step = match self.probation {
+
+        match self.probation {
             Some(probation) if ahead > JUMP_THRESHOLD_MICROS => {
                 Some(ClockStep::Rewind(system_time.max(probation.confirmed)))
             }
             Some(probation) if probation.remaining_micros <= 0 => Some(ClockStep::Trust),
-            _ => (ahead < 0 && is_steady).then_some(ClockStep::Follow(system_time)),
-        };
-        if ahead > 0 {
-            self.clock.correct(-ahead.min(elapsed / 2).min(MICROS_PER_SECOND / 2));
-        } else if self.jump.is_none() {
-            self.clock.correct(-ahead);
+            _ if ahead < 0 && is_steady => Some(ClockStep::Follow(system_time)),
+            _ => None,
         }
-        self.last_checked = self.clock.now();
-        step
+    }
+
+    /// Slows down a store clock that is ahead. A clock that is behind catches up at once, unless
+    /// the difference is a jump.
+    fn correct_drift(&self, ahead_micros: i64, elapsed_micros: i64) {
+        if ahead_micros > 0 {
+            let slowdown = ahead_micros.min(elapsed_micros / 2).min(MICROS_PER_SECOND / 2);
+            self.clock.correct(-slowdown);
+        } else if self.jump.is_none() {
+            self.clock.correct(-ahead_micros);
+        }
     }
 
     fn track_jump(&mut self, ahead_micros: i64, now: Timestamp) {
@@ -224,9 +236,10 @@ impl ClockDiscipline {
                  {CLOCK_STEADY_SECONDS} seconds. Check the system clock"
             );
         }
-        let same =
+
+        let steady =
             self.jump.filter(|jump| jump.ahead_micros.abs_diff(ahead_micros) <= DRIFT_MICROS_MAX);
-        self.jump = is_jump.then(|| same.unwrap_or(ClockJump { ahead_micros, since: now }));
+        self.jump = is_jump.then(|| steady.unwrap_or(ClockJump { ahead_micros, since: now }));
     }
 
     /// Returns the state after `step`. `last` is the position of the last write.
@@ -283,6 +296,22 @@ impl ClockStep {
             Self::Rewind(to) => log_rewind(micros_between(to, from)),
         }
     }
+}
+
+fn log_clock_behind(micros: i64) {
+    tracing::warn!(
+        seconds = micros / MICROS_PER_SECOND,
+        "the system clock is behind the last write, so the store clock resumes from that write and \
+         runs at half speed until the two agree. Check the system clock"
+    );
+}
+
+fn log_long_downtime(micros: i64) {
+    tracing::info!(
+        seconds = micros / MICROS_PER_SECOND,
+        "according to the system clock, a long time has passed since the last write. Entries that \
+         expired since then are hidden and will be deleted in an hour"
+    );
 }
 
 fn log_rewind(micros: i64) {

@@ -47,21 +47,16 @@ impl StoreClock {
         clock: Arc<dyn Clock>,
     ) -> Result<(Self, ClockDiscipline), EngineError> {
         let last = engine.position();
-        let saved = engine
-            .meta(CLOCK_METADATA_KEY)?
-            .map(|bytes| ClockRecord::decode(&bytes))
-            .transpose()?
-            .unwrap_or_default();
+        let saved = match engine.meta(CLOCK_METADATA_KEY)? {
+            Some(bytes) => ClockRecord::decode(&bytes)?,
+            None => ClockRecord::default(),
+        };
         let (discipline, initial_time) = ClockDiscipline::start(Arc::clone(&clock), last, saved);
         let stamp = last.stamp.min(initial_time);
-        if discipline.record() != saved && engine.write_availability() != WriteAvailability::Corrupt
-        {
-            let deleted = if stamp < last.stamp {
-                delete_expired(engine, last.stamp, |entry| is_written_after(engine, entry, stamp))
-            } else {
-                Ok(())
-            };
-            match deleted.and_then(|()| save(engine, stamp, &discipline)) {
+
+        let has_changed = discipline.record() != saved;
+        if has_changed && engine.write_availability() != WriteAvailability::Corrupt {
+            match save_at_startup(engine, &discipline, last.stamp, stamp) {
                 // This is not fatal, because the next startup computes the state again.
                 Err(EngineError::NoSpace(reason)) => {
                     tracing::warn!(reason, "could not persist the clock state")
@@ -87,8 +82,13 @@ impl StoreClock {
 
     /// Returns the current time unless the clock could move back from it.
     pub(crate) fn settled_time(&self) -> Option<Timestamp> {
+        if self.may_rewind() {
+            return None;
+        }
+        let now = self.now();
+
         // A probation can end or begin while the clock is being read.
-        (!self.may_rewind()).then(|| self.now()).filter(|_| !self.may_rewind())
+        if self.may_rewind() { None } else { Some(now) }
     }
 
     /// Returns how far the store clock is ahead of the system clock.
@@ -105,7 +105,14 @@ impl StoreClock {
         step: ClockStep,
     ) -> Result<ClockDiscipline, EngineError> {
         let now = self.begin_group();
-        let next = save_step(engine, discipline, step, now).inspect_err(|_| self.end_group(now))?;
+        let next = match save_step(engine, discipline, step, now) {
+            Ok(next) => next,
+            Err(error) => {
+                self.end_group(now);
+                return Err(error);
+            }
+        };
+
         self.may_rewind.fetch_or(next.is_on_probation(), Ordering::AcqRel);
         let time = match step {
             ClockStep::Follow(to) => to.max(now),
@@ -151,11 +158,10 @@ impl StoreClock {
             if state >= now {
                 return unpacked(state);
             }
-            if self
-                .state
-                .compare_exchange_weak(state, now, Ordering::AcqRel, Ordering::Relaxed)
-                .is_ok()
-            {
+
+            let advanced =
+                self.state.compare_exchange_weak(state, now, Ordering::AcqRel, Ordering::Relaxed);
+            if advanced.is_ok() {
                 return unpacked(now);
             }
         }
@@ -191,6 +197,20 @@ impl StoreClock {
     }
 }
 
+/// Saves the clock state with `stamp` as the time of the last write. If `stamp` is earlier than
+/// `last_stamp`, the clock moves back.
+fn save_at_startup(
+    engine: &impl Engine,
+    discipline: &ClockDiscipline,
+    last_stamp: Timestamp,
+    stamp: Timestamp,
+) -> Result<(), EngineError> {
+    if stamp < last_stamp {
+        delete_expired(engine, last_stamp, |entry| is_written_after(engine, entry, stamp))?;
+    }
+    save(engine, stamp, discipline)
+}
+
 fn save_step(
     engine: &impl Engine,
     discipline: &ClockDiscipline,
@@ -200,7 +220,7 @@ fn save_step(
     if let ClockStep::Rewind(to) = step {
         delete_expired(engine, now, |entry| {
             discipline.may_remove(entry)
-                || discipline.protects_doubtful_writes() && is_written_after(engine, entry, to)
+                || (discipline.protects_doubtful_writes() && is_written_after(engine, entry, to))
         })?;
     }
 
@@ -212,7 +232,8 @@ fn save_step(
         ClockStep::Trust => last.stamp,
         ClockStep::Rewind(to) => to.min(last.stamp),
     };
-    save(engine, stamp, &next).map(|()| next)
+    save(engine, stamp, &next)?;
+    Ok(next)
 }
 
 fn save(

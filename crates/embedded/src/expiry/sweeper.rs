@@ -10,7 +10,7 @@
 use std::{
     sync::{
         Arc, Weak,
-        mpsc::{RecvTimeoutError, sync_channel},
+        mpsc::{RecvTimeoutError, SyncSender, sync_channel},
     },
     time::{Duration, Instant},
 };
@@ -19,7 +19,10 @@ use kvstore_storage::{EngineError, limits::RECLAIM_ITEMS_MAX, metrics};
 use parking_lot::Mutex;
 
 use crate::{
-    commit::{committer::Committer, queue::EnqueueError},
+    commit::{
+        committer::{Committer, CommitterTask},
+        queue::EnqueueError,
+    },
     engine::{Engine, ExpiredEntry, ReclaimCounts},
     expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock},
     limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_PASS_ITEMS_MIN},
@@ -41,16 +44,15 @@ pub(crate) fn start<E: Engine>(
     interval: Option<Duration>,
 ) -> std::io::Result<StoppableThread> {
     let signal = Arc::new(StopSignal::default());
-    let mut thread = None;
-    if let Some(interval) = interval {
-        let mut sweeper =
-            SweeperThread::new(engine, committer, time, discipline, Arc::clone(&signal));
-        let run = move || {
-            while sweeper.signal.wait(interval) && sweeper.run_maintenance(interval).is_some() {}
-        };
-        thread = Some(std::thread::Builder::new().name("expiry-sweeper".into()).spawn(run)?);
-    }
-    Ok(StoppableThread { signal, thread: Mutex::new(thread) })
+    let Some(interval) = interval else {
+        return Ok(StoppableThread { signal, thread: Mutex::new(None) });
+    };
+
+    let sweeper = SweeperThread::new(engine, committer, time, discipline, Arc::clone(&signal));
+    let thread = std::thread::Builder::new()
+        .name("expiry-sweeper".into())
+        .spawn(move || sweeper.run(interval))?;
+    Ok(StoppableThread { signal, thread: Mutex::new(Some(thread)) })
 }
 
 /// The state owned by the sweeper thread.
@@ -73,16 +75,20 @@ impl<E: Engine> SweeperThread<E> {
         discipline: Option<ClockDiscipline>,
         signal: Arc<StopSignal>,
     ) -> Self {
-        let (engine, committer, time) =
-            (Arc::downgrade(engine), Arc::downgrade(committer), Arc::clone(time));
         Self {
-            engine,
-            committer,
-            time,
+            engine: Arc::downgrade(engine),
+            committer: Arc::downgrade(committer),
+            time: Arc::clone(time),
             signal,
             discipline,
             last: None,
             restarted_at: Instant::now(),
+        }
+    }
+
+    fn run(mut self, interval: Duration) {
+        while self.signal.wait(interval) {
+            let Some(()) = self.run_maintenance(interval) else { return };
         }
     }
 
@@ -93,16 +99,7 @@ impl<E: Engine> SweeperThread<E> {
         loop {
             if published.is_none_or(|at| at.elapsed() >= interval) {
                 published = Some(Instant::now());
-                let engine = self.engine.upgrade()?;
-                if let Err(error) = engine.maintain_disk() {
-                    // Submit a task that only returns the error, which makes the committer stop the
-                    // store. If the queue is full, the next check tries again.
-                    if self.committer.upgrade()?.submit_task(Box::new(|| Err(error))).is_ok() {
-                        return None;
-                    }
-                }
-                metrics::publish(engine.stats());
-                drop(engine);
+                self.maintain_engine()?;
                 self.adjust_clock()?;
             }
 
@@ -119,12 +116,31 @@ impl<E: Engine> SweeperThread<E> {
         }
     }
 
-    /// Runs one pass that deletes a bounded number of expired entries.
-    fn reclaim(&mut self) -> Option<Result<SweepProgress, EngineError>> {
-        let (engine, committer) = (self.engine.upgrade()?, self.committer.upgrade()?);
-        if self.restarted_at.elapsed() >= RESTART_INTERVAL {
-            (self.last, self.restarted_at) = (None, Instant::now());
+    /// Maintains the disk and publishes the engine's gauges. Returns `None` if the store has been
+    /// dropped or must stop.
+    fn maintain_engine(&self) -> Option<()> {
+        let engine = self.engine.upgrade()?;
+
+        if let Err(error) = engine.maintain_disk() {
+            // Submit a task that only returns the error, which makes the committer stop the store.
+            // If the queue is full, the next check tries again.
+            let submitted = self.committer.upgrade()?.submit_task(Box::new(|| Err(error)));
+            if submitted.is_ok() {
+                return None;
+            }
         }
+
+        metrics::publish(engine.stats());
+        Some(())
+    }
+
+    /// Runs one pass that deletes a bounded number of expired entries. Returns `None` if the store
+    /// has been dropped or is shutting down.
+    fn reclaim(&mut self) -> Option<Result<SweepProgress, EngineError>> {
+        let engine = self.engine.upgrade()?;
+        let committer = self.committer.upgrade()?;
+        self.restart_search_if_due();
+
         let now = self.time.now();
         let limit =
             (committer.take_written() * RECLAIM_ITEMS_PER_WRITTEN).max(RECLAIM_PASS_ITEMS_MIN);
@@ -136,27 +152,34 @@ impl<E: Engine> SweeperThread<E> {
         if let Some(last) = expired.last() {
             self.last = Some(last.clone());
         }
-        expired.retain(|expired| {
-            self.discipline.as_ref().is_none_or(|discipline| discipline.may_remove(expired))
-        });
-        let confirmed =
-            self.discipline.as_ref().map_or(now, |discipline| discipline.confirmed(now));
+
+        let mut confirmed = now;
+        if let Some(discipline) = &self.discipline {
+            expired.retain(|entry| discipline.may_remove(entry));
+            confirmed = discipline.confirmed(now);
+        }
+
         let time = Arc::clone(&self.time);
         let reclaimed = self.run_on_committer(&committer, move || {
             let reclaimed = engine.reclaim(&expired, confirmed, now)?;
             time.advance_to(engine.position().stamp);
             Ok(reclaimed)
         })?;
-        Some(reclaimed.map(
-            |ReclaimCounts { entries, idempotency_records: idempotency_record_count }| {
-                metrics::record_reclaimed(entries);
-                if is_end && idempotency_record_count < RECLAIM_ITEMS_MAX {
-                    SweepProgress::Finished
-                } else {
-                    SweepProgress::More
-                }
-            },
-        ))
+        let ReclaimCounts { entries, idempotency_records } = match reclaimed {
+            Ok(counts) => counts,
+            Err(error) => return Some(Err(error)),
+        };
+
+        metrics::record_reclaimed(entries);
+        let is_finished = is_end && idempotency_records < RECLAIM_ITEMS_MAX;
+        Some(Ok(if is_finished { SweepProgress::Finished } else { SweepProgress::More }))
+    }
+
+    fn restart_search_if_due(&mut self) {
+        if self.restarted_at.elapsed() >= RESTART_INTERVAL {
+            self.last = None;
+            self.restarted_at = Instant::now();
+        }
     }
 
     /// Corrects the store clock and persists the clock state for the next startup.
@@ -168,9 +191,9 @@ impl<E: Engine> SweeperThread<E> {
         let engine = self.engine.upgrade()?;
         let committer = self.committer.upgrade()?;
         let time = Arc::clone(&self.time);
-        match self
-            .run_on_committer(&committer, move || time.take_step(&*engine, &discipline, step))?
-        {
+        let taken =
+            self.run_on_committer(&committer, move || time.take_step(&*engine, &discipline, step))?;
+        match taken {
             Ok(next) => self.discipline = Some(next),
             // The next check repeats the step, and health reports why the store cannot write.
             Err(error) => tracing::debug!(%error, "could not persist the clock state"),
@@ -187,17 +210,12 @@ impl<E: Engine> SweeperThread<E> {
         committer: &Committer,
         action: impl Fn() -> Result<T, EngineError> + Send + Sync + 'static,
     ) -> Option<Result<T, EngineError>> {
-        let (action, (reply, receiver)) = (Arc::new(action), sync_channel(1));
+        let action = Arc::new(action);
+        let (reply, receiver) = sync_channel(1);
+
         loop {
-            let (action, reply) = (Arc::clone(&action), reply.clone());
-            let task = move || {
-                let result = action();
-                let failure = result.as_ref().err().cloned();
-                // Sending fails only if the sweeper is no longer waiting.
-                let _ = reply.send(result);
-                failure.map_or(Ok(()), Err)
-            };
-            match committer.submit_task(Box::new(task)) {
+            let task = replying_task(Arc::clone(&action), reply.clone());
+            match committer.submit_task(task) {
                 Ok(()) => break,
                 Err(EnqueueError::Full) if self.signal.wait(POLL_INTERVAL) => {}
                 Err(_) => return None,
@@ -213,6 +231,22 @@ impl<E: Engine> SweeperThread<E> {
             }
         }
     }
+}
+
+/// Returns a task that sends the result of `action` to `reply`. The committer also gets any error,
+/// so that it can stop after a fatal one.
+fn replying_task<T: Send + 'static>(
+    action: Arc<impl Fn() -> Result<T, EngineError> + Send + Sync + 'static>,
+    reply: SyncSender<Result<T, EngineError>>,
+) -> CommitterTask {
+    Box::new(move || {
+        let result = action();
+        let failure = result.as_ref().err().cloned();
+
+        // Sending fails only if the sweeper is no longer waiting.
+        let _ = reply.send(result);
+        failure.map_or(Ok(()), Err)
+    })
 }
 
 enum SweepProgress {

@@ -50,8 +50,12 @@ impl MemoryHitRate {
 
     #[inline]
     fn should_try_memory(&self) -> bool {
-        self.rate.load(Ordering::Relaxed) >= MIN_HIT_RATE
-            || self.skipped.fetch_add(1, Ordering::Relaxed) % SAMPLE_INTERVAL == SAMPLE_INTERVAL - 1
+        if self.rate.load(Ordering::Relaxed) >= MIN_HIT_RATE {
+            return true;
+        }
+
+        let skipped = self.skipped.fetch_add(1, Ordering::Relaxed);
+        skipped % SAMPLE_INTERVAL == SAMPLE_INTERVAL - 1
     }
 
     #[inline]

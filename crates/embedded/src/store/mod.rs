@@ -49,7 +49,8 @@ impl<E: Engine> EmbeddedStore<E> {
             StoreClock::start(&*engine, clock).map_err(std::io::Error::other)?;
 
         let writer = EngineWriter::start(&engine, time, Some(discipline), reclaim_interval)?;
-        Ok(Arc::new(Self { reads: EngineReader::start(Arc::clone(&engine))?, engine, writer }))
+        let reads = EngineReader::start(Arc::clone(&engine))?;
+        Ok(Arc::new(Self { engine, reads, writer }))
     }
 }
 
@@ -163,6 +164,11 @@ impl<E: Engine> Store for EmbeddedStore<E> {
     fn status(&self) -> StoreStatus {
         let WriteState { state, problem } = write_state(&*self.engine, &self.writer.committer);
         let disk = self.engine.disk_usage();
+        let mut damage = self.engine.damage();
+        if state == StoreState::Corrupt {
+            damage = None;
+        }
+
         StoreStatus {
             backend: self.engine.name(),
             state,
@@ -171,7 +177,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_used_bytes: disk.map(|disk| disk.used_bytes),
             clock_ahead_micros: self.writer.time.ahead_micros(),
-            damage: self.engine.damage().filter(|_| state != StoreState::Corrupt),
+            damage,
             cache: None,
             cluster: None,
         }

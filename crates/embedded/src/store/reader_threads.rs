@@ -80,18 +80,9 @@ impl ReaderThreads {
         read: impl FnOnce() -> Result<T, EngineError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let (reply, result) = oneshot::channel();
-        let job = move || {
-            if reply.is_closed() {
-                return 0;
-            }
-            let outcome = read();
-            let bytes = outcome.as_ref().map_or(0, size);
-            // Sending fails only if the caller is no longer waiting.
-            let _ = reply.send(outcome);
-            bytes
-        };
-        let mut slot =
-            QueuedReadHandle { shared: &self.0, number: Some(self.0.enqueue(Box::new(job))?) };
+        let number = self.0.enqueue(read_job(read, size, reply))?;
+        let mut slot = QueuedReadHandle { shared: &self.0, number: Some(number) };
+
         let received = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
         if received.is_ok() {
             slot.number = None;
@@ -120,14 +111,39 @@ impl ReaderThreads {
         let parts = (0..threads).map(|part| {
             let range = count * part / threads..count * (part + 1) / threads;
             let shared = Arc::clone(&shared);
-            let job = move || {
-                let (keys, look_up) = &*shared;
-                look_up(keys.get(range).unwrap_or_default())
-            };
-            self.run(|_| 0, job)
+            self.run(
+                |_| 0,
+                move || {
+                    let (keys, look_up) = &*shared;
+                    let part = keys.get(range).ok_or_else(|| {
+                        EngineError::Read("a part of a lookup is out of range".into())
+                    })?;
+                    look_up(part)
+                },
+            )
         });
         try_join_all(parts).await
     }
+}
+
+/// Returns a job that runs `read` and sends its result, unless the caller has already left.
+fn read_job<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, EngineError> + Send + 'static,
+    size: fn(&T) -> u64,
+    reply: oneshot::Sender<Result<T, EngineError>>,
+) -> ReadJob {
+    Box::new(move || {
+        if reply.is_closed() {
+            return 0;
+        }
+
+        let outcome = read();
+        let bytes = outcome.as_ref().map_or(0, size);
+
+        // Sending fails only if the caller is no longer waiting.
+        let _ = reply.send(outcome);
+        bytes
+    })
 }
 
 /// A handle to a queued read. Dropping it removes the read from the queue.
@@ -139,8 +155,10 @@ struct QueuedReadHandle<'a> {
 
 impl Drop for QueuedReadHandle<'_> {
     fn drop(&mut self) {
+        let Some(number) = self.number else { return };
+
         // The read is dropped after the lock is released.
-        let _read = self.number.and_then(|number| self.shared.state.lock().abandon(number));
+        let _read = self.shared.state.lock().abandon(number);
     }
 }
 
@@ -220,24 +238,29 @@ impl PoolState {
         let mut state = self.state.lock();
 
         while !state.stopped {
-            if let Some(job) = state.next() {
-                let sleeper = if state.jobs.is_empty() { None } else { state.wake() };
-                drop(state);
-                if let Some(sleeper) = sleeper {
-                    sleeper.notify_one();
-                }
-                // A panic fails only this read, and the thread keeps running.
-                let bytes =
-                    std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
-                if bytes > LARGE_READ_BYTES && self.start_thread(name.clone()).is_ok() {
-                    return;
-                }
-                state = self.state.lock();
-            } else {
+            let Some(job) = state.next() else {
                 state.asleep.push(Arc::clone(&wake));
                 wake.wait(&mut state);
                 state.waking = false;
+                continue;
+            };
+
+            let sleeper = if state.jobs.is_empty() { None } else { state.wake() };
+            drop(state);
+            if let Some(sleeper) = sleeper {
+                sleeper.notify_one();
             }
+
+            // A panic fails only this read, and the thread keeps running.
+            let bytes = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
+            if bytes > LARGE_READ_BYTES {
+                let replacement = self.start_thread(name.clone());
+                if replacement.is_ok() {
+                    return;
+                }
+            }
+
+            state = self.state.lock();
         }
     }
 }

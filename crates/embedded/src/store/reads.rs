@@ -37,6 +37,10 @@ use crate::{
     },
 };
 
+/// While a large value is read, it exists three times: as a disk block, decompressed, and as a
+/// copy.
+const COPIES_PER_VALUE_READ: u64 = 3;
+
 pub struct EngineReader<E: Engine> {
     engine: Arc<E>,
     /// Single-key reads and scans use separate pools, because each scan holds more memory.
@@ -60,10 +64,8 @@ pub struct EngineReader<E: Engine> {
 
 impl<E: Engine> EngineReader<E> {
     pub fn start(engine: Arc<E>) -> std::io::Result<Self> {
-        let (reads, scans) = (
-            ReaderThreads::start("reader", READ_THREADS)?,
-            Arc::new(ReaderThreads::start("scanner", SCAN_THREADS)?),
-        );
+        let reads = ReaderThreads::start("reader", READ_THREADS)?;
+        let scans = Arc::new(ReaderThreads::start("scanner", SCAN_THREADS)?);
         let prefetches = ReaderThreads::start("prefetcher", READ_THREADS)?;
         let pages = ReaderThreads::start("pager", SCAN_THREADS)?;
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
@@ -198,8 +200,9 @@ impl<E: Engine> EngineReader<E> {
         loop {
             let mut page = match changes.read(&query, &matches, ReadTier::Memory) {
                 Err(EngineError::WouldBlock) => {
-                    let (changes, query, matches) =
-                        (Arc::clone(&changes), query.clone(), matches.clone());
+                    let changes = Arc::clone(&changes);
+                    let query = query.clone();
+                    let matches = matches.clone();
                     self.read_from_disk(&self.changes, reserved_bytes, move |_| {
                         changes.read(&query, &matches, ReadTier::Disk)
                     })
@@ -252,12 +255,14 @@ impl StoreSnapshot for SnapshotReader {
         &self,
         keys: &[Key],
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        let (snapshot, keys) = (Arc::clone(&self.snapshot), keys.to_vec());
+        let snapshot = Arc::clone(&self.snapshot);
+        let keys = keys.to_vec();
         self.threads.run(reserved_bytes, move || snapshot.get_many(&keys)).await
     }
 
     async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {
-        let (snapshot, scan) = (Arc::clone(&self.snapshot), scan.clone());
+        let snapshot = Arc::clone(&self.snapshot);
+        let scan = scan.clone();
         self.threads.run(reserved_bytes, move || snapshot.read_range(&scan)).await
     }
 }
@@ -275,14 +280,16 @@ impl SearchLimits {
     /// scan gets that page at `self.until`. A watcher that has caught up waits for new changes
     /// until its own `deadline`.
     fn is_over(&self, next: &FeedCursor, deadline: Instant) -> bool {
-        Instant::now() >= if next.record < self.end { self.until } else { deadline }
+        let has_caught_up = next.record >= self.end;
+        let ends_at = if has_caught_up { deadline } else { self.until };
+        Instant::now() >= ends_at
     }
 }
 
-/// Estimates the memory used to read an entry. A large value exists three times: as a disk block,
-/// decompressed, and as a copy.
+/// Estimates the memory used to read an entry.
 fn value_bytes(entry: &Option<Entry>) -> u64 {
-    entry.as_ref().and_then(|entry| entry.value.as_ref()).map_or(0, |value| value.len() as u64 * 3)
+    let value = entry.as_ref().and_then(|entry| entry.value.as_ref());
+    value.map_or(0, |value| value.len() as u64 * COPIES_PER_VALUE_READ)
 }
 
 fn reserved_bytes<T>(read: &ReservedRead<T>) -> u64 {

@@ -54,20 +54,28 @@ pub(crate) fn start<E: Engine>(
     engine: &Arc<E>,
     committer: &Arc<Committer>,
 ) -> std::io::Result<StoppableThread> {
-    let (engine, committer) = (Arc::downgrade(engine), Arc::downgrade(committer));
+    let engine = Arc::downgrade(engine);
+    let committer = Arc::downgrade(committer);
     let signal = Arc::<StopSignal>::default();
     let stop_signal = Arc::clone(&signal);
-    let watch = move || {
-        let (mut detector, mut logger) = (
-            StallDetector::default(),
-            WriteStateLogger { logged: StoreState::Ready, healthy_checks: 0 },
-        );
-        while check(&engine, &committer, &mut detector, &mut logger)
-            && stop_signal.wait(CHECK_INTERVAL)
-        {}
-    };
-    let thread = std::thread::Builder::new().name("watchdog".into()).spawn(watch)?;
+
+    let thread = std::thread::Builder::new()
+        .name("watchdog".into())
+        .spawn(move || watch(&engine, &committer, &stop_signal))?;
     Ok(StoppableThread { signal, thread: Mutex::new(Some(thread)) })
+}
+
+/// Runs checks until the store is dropped or the thread is told to stop.
+fn watch<E: Engine>(engine: &Weak<E>, committer: &Weak<Committer>, stop_signal: &StopSignal) {
+    let mut detector = StallDetector::default();
+    let mut logger = WriteStateLogger { logged: StoreState::Ready, healthy_checks: 0 };
+
+    loop {
+        let is_open = check(engine, committer, &mut detector, &mut logger);
+        if !is_open || !stop_signal.wait(CHECK_INTERVAL) {
+            return;
+        }
+    }
 }
 
 /// Runs one check. Returns `false` if the store has been dropped.

@@ -14,9 +14,14 @@ pub(crate) struct WriteState {
     pub(crate) problem: Option<String>,
 }
 
+impl WriteState {
+    const fn rejecting(state: StoreState, problem: String) -> Self {
+        Self { state, problem: Some(problem) }
+    }
+}
+
 /// Returns the current write state. Never waits for a write.
 pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> WriteState {
-    let rejecting = |state, problem| WriteState { state, problem: Some(problem) };
     if committer.failure().is_some() {
         return WriteState { state: StoreState::Failed, problem: None };
     }
@@ -29,18 +34,18 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
             "a write has been in progress for more than {WRITE_STALL_SECONDS} seconds; check the \
              disk, and in a cluster also the other nodes"
         );
-        return rejecting(StoreState::Stalled, problem);
+        return WriteState::rejecting(StoreState::Stalled, problem);
     }
 
     match engine.write_availability() {
         WriteAvailability::Available => match engine.last_write_shortage() {
             None => WriteState { state: StoreState::Ready, problem: None },
-            Some(shortage) => rejecting(StoreState::DiskFull, shortage.to_string()),
+            Some(shortage) => WriteState::rejecting(StoreState::DiskFull, shortage.to_string()),
         },
         WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
-            rejecting(StoreState::DiskFull, shortage.to_string())
+            WriteState::rejecting(StoreState::DiskFull, shortage.to_string())
         }
-        WriteAvailability::Corrupt => rejecting(
+        WriteAvailability::Corrupt => WriteState::rejecting(
             StoreState::Corrupt,
             format!(
                 "{} is corrupt or unreadable, so the store is read-only. Intact data can still be \

@@ -13,8 +13,14 @@ const STEP_BYTES: u64 = 1 << 20;
 pub(crate) struct ReplayWindow {
     /// The total of logged bytes up to which the records are flushed or being flushed.
     start_bytes: u64,
-    /// Later records, each with the total of logged bytes at its end.
-    marks: VecDeque<(u64, u64)>,
+    /// Later records, oldest first.
+    marks: VecDeque<LogMark>,
+}
+
+struct LogMark {
+    record: u64,
+    /// The total of logged bytes at the end of the record.
+    logged_bytes: u64,
 }
 
 impl ReplayWindow {
@@ -27,13 +33,14 @@ impl ReplayWindow {
         bytes_max: u64,
         last_flushed_record: impl FnOnce() -> u64,
     ) -> bool {
-        if self.marks.back().is_some_and(|(_, bytes)| logged_bytes < bytes + STEP_BYTES) {
+        if self.marks.back().is_some_and(|last| logged_bytes < last.logged_bytes + STEP_BYTES) {
             return false;
         }
-        self.marks.push_back((record, logged_bytes));
+        self.marks.push_back(LogMark { record, logged_bytes });
+
         let flushed = last_flushed_record();
-        while let Some((_, bytes)) = self.marks.pop_front_if(|(record, _)| *record <= flushed) {
-            self.start_bytes = bytes;
+        while let Some(mark) = self.marks.pop_front_if(|mark| mark.record <= flushed) {
+            self.start_bytes = mark.logged_bytes;
         }
 
         let needs_flush = logged_bytes >= self.start_bytes + bytes_max;

@@ -1,6 +1,8 @@
 //! Converts a write set into the rows that bring the storage engine to the state after the set's
 //! last record. This involves no reads or conditions.
 
+use kvstore_types::{Key, Revision, Timestamp};
+
 use super::write_set::WriteSet;
 use crate::{
     entry_cache::key_state::CachedEntry,
@@ -15,57 +17,11 @@ impl WriteSet {
     /// Calls `row` with each table, key and value to write. A value of `None` is a delete. If a key
     /// appears twice, the later row wins.
     pub fn for_each_row(&self, mut row: impl FnMut(Table, &[u8], Option<&[u8]>)) {
-        let mut encoded = Vec::new();
-        let mut expiries = Vec::new();
-        // Write in key order, so that the engine can start each search at the previous key.
-        for (first, last) in self.by_key() {
-            let key = &last.key;
-            if let Some(PreviousEntry { revision, expires_at, is_out_of_line }) = first.before {
-                if is_out_of_line {
-                    row(Table::Values, &value_key(key, revision), None);
-                }
-                if let Some(at) = expires_at {
-                    expiries.push((at, revision, key, None));
-                }
-            }
-            let Some(CachedEntry { header, value }) = &last.state.entry else {
-                row(Table::Entries, key.as_bytes(), None);
-                continue;
-            };
-            EntryRecord::encode(header, value, &mut encoded);
-            row(Table::Entries, key.as_bytes(), Some(&encoded));
-            let placement = ValuePlacement::of(header.value_len);
-            if placement == ValuePlacement::OutOfLine {
-                row(Table::Values, &value_key(key, header.revision), Some(&value.bytes));
-            }
-            if let Some(at) = header.expires_at {
-                expiries.push((at, header.revision, key, Some(encode_expiry(placement))));
-            }
-        }
-        // The expiry index has a different order. The sort is stable, so its keys stay sorted.
-        expiries.sort_by_key(|(at, revision, ..)| (*at, *revision));
-        for (at, revision, key, value) in &expiries {
-            row(Table::Expiry, &expiry_key(key, *revision, *at), value.as_ref().map(AsRef::as_ref));
-        }
+        let expiries = self.entry_rows(&mut row);
+        expiry_rows(expiries, &mut row);
+
         for change in &self.idempotency_changes {
-            match change {
-                IdempotencyChange::Inserted { key, record, replaced } => {
-                    let (key, bytes) = (key.as_str(), record.encode());
-                    if let Some(replaced) = replaced {
-                        row(Table::Idempotency, &queue_key(*replaced, key), None);
-                    }
-                    row(
-                        Table::Idempotency,
-                        &queue_key(record.stamp, key),
-                        Some(&idempotency_bytes(key, bytes.len()).to_le_bytes()),
-                    );
-                    row(Table::Idempotency, &idempotency_record_key(key), Some(&bytes));
-                }
-                IdempotencyChange::Evicted { key, stamp } => {
-                    row(Table::Idempotency, &queue_key(*stamp, key.as_str()), None);
-                    row(Table::Idempotency, &idempotency_record_key(key.as_str()), None);
-                }
-            }
+            idempotency_rows(change, &mut row);
         }
 
         for (name, value) in &self.meta {
@@ -73,6 +29,90 @@ impl WriteSet {
         }
         if let Some(tip) = &self.tip {
             row(Table::Meta, POSITION_KEY, Some(&tip.encode()));
+        }
+    }
+
+    /// Emits the rows of the entries and of their out-of-line values. Returns the changes that the
+    /// expiry index needs, in key order.
+    fn entry_rows(
+        &self,
+        row: &mut impl FnMut(Table, &[u8], Option<&[u8]>),
+    ) -> Vec<ExpiryChange<'_>> {
+        let mut encoded = Vec::new();
+        let mut expiries = Vec::new();
+
+        // Write in key order, so that the engine can start each search at the previous key.
+        for (first, last) in self.by_key() {
+            let key = &last.key;
+            if let Some(PreviousEntry { revision, expires_at, is_out_of_line }) = first.before {
+                if is_out_of_line {
+                    row(Table::Values, &value_key(key, revision), None);
+                }
+                if let Some(expires_at) = expires_at {
+                    expiries.push(ExpiryChange { expires_at, revision, key, value: None });
+                }
+            }
+
+            let Some(CachedEntry { header, value }) = &last.state.entry else {
+                row(Table::Entries, key.as_bytes(), None);
+                continue;
+            };
+            EntryRecord::encode(header, value, &mut encoded);
+            row(Table::Entries, key.as_bytes(), Some(&encoded));
+
+            let revision = header.revision;
+            let placement = ValuePlacement::of(header.value_len);
+            if placement == ValuePlacement::OutOfLine {
+                row(Table::Values, &value_key(key, revision), Some(&value.bytes));
+            }
+            if let Some(expires_at) = header.expires_at {
+                let value = Some(encode_expiry(placement));
+                expiries.push(ExpiryChange { expires_at, revision, key, value });
+            }
+        }
+        expiries
+    }
+}
+
+/// A change to one row of the expiry index.
+struct ExpiryChange<'a> {
+    expires_at: Timestamp,
+    revision: Revision,
+    key: &'a Key,
+    /// The encoded placement of the entry's value, or `None` to delete the row.
+    value: Option<[u8; 1]>,
+}
+
+fn expiry_rows(
+    mut changes: Vec<ExpiryChange<'_>>,
+    row: &mut impl FnMut(Table, &[u8], Option<&[u8]>),
+) {
+    // The expiry index has a different order. The sort is stable, so its keys stay sorted.
+    changes.sort_by_key(|change| (change.expires_at, change.revision));
+
+    for ExpiryChange { expires_at, revision, key, value } in &changes {
+        let index_key = expiry_key(key, *revision, *expires_at);
+        row(Table::Expiry, &index_key, value.as_ref().map(AsRef::as_ref));
+    }
+}
+
+/// Emits the rows of an idempotency record and of its place in the eviction queue.
+fn idempotency_rows(change: &IdempotencyChange, row: &mut impl FnMut(Table, &[u8], Option<&[u8]>)) {
+    match change {
+        IdempotencyChange::Inserted { key, record, replaced } => {
+            let key = key.as_str();
+            let encoded = record.encode();
+            let size = idempotency_bytes(key, encoded.len()).to_le_bytes();
+
+            if let Some(replaced) = replaced {
+                row(Table::Idempotency, &queue_key(*replaced, key), None);
+            }
+            row(Table::Idempotency, &queue_key(record.stamp, key), Some(&size));
+            row(Table::Idempotency, &idempotency_record_key(key), Some(&encoded));
+        }
+        IdempotencyChange::Evicted { key, stamp } => {
+            row(Table::Idempotency, &queue_key(*stamp, key.as_str()), None);
+            row(Table::Idempotency, &idempotency_record_key(key.as_str()), None);
         }
     }
 }

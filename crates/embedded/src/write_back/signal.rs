@@ -14,6 +14,15 @@ pub(crate) struct WriteBackSignal {
     changed: Condvar,
 }
 
+/// When write-back should start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// After a delay, in which more records can join the write.
+    Batched,
+    /// Without waiting for more records.
+    Immediate,
+}
+
 #[derive(Default)]
 struct SignalState {
     is_due: bool,
@@ -22,8 +31,10 @@ struct SignalState {
 }
 
 impl WriteBackSignal {
-    /// Reports dirty data. If `is_urgent` is set, write-back starts without waiting for more.
-    pub(crate) fn notify(&self, is_urgent: bool) {
+    /// Reports dirty data.
+    pub(crate) fn notify(&self, urgency: Urgency) {
+        let is_urgent = urgency == Urgency::Immediate;
+
         let mut state = self.state.lock();
         let should_wake = !state.is_due || (is_urgent && !state.is_urgent);
         state.is_due = true;
@@ -50,7 +61,9 @@ impl WriteBackSignal {
             |state| !state.is_urgent && !state.is_stopping,
             BATCH_DELAY,
         );
-        (state.is_due, state.is_urgent) = (false, false);
+
+        state.is_due = false;
+        state.is_urgent = false;
         !state.is_stopping
     }
 }

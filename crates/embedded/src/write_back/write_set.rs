@@ -16,6 +16,8 @@ use crate::{
 
 /// The approximate memory overhead of a change, excluding its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 200;
+/// The committer waits for write-back when the dirty data reaches this multiple of its limit.
+const HARD_LIMIT_FACTOR: usize = 3;
 
 /// The changes of a sequence of log records.
 #[derive(Default)]
@@ -89,12 +91,11 @@ impl WriteSet {
         changes.sort_by(|(one_number, one), (other_number, other)| {
             one_number.cmp(other_number).then_with(|| one.key.cmp(&other.key))
         });
-        let same = |(one_number, one): &(u64, &DirtyKey),
-                    (other_number, other): &(u64, &DirtyKey)| {
-            one_number == other_number && one.key == other.key
-        };
+
         changes
-            .chunk_by(same)
+            .chunk_by(|(one_number, one), (other_number, other)| {
+                one_number == other_number && one.key == other.key
+            })
             .filter_map(|key_changes| Some((key_changes.first()?.1, key_changes.last()?.1)))
             .collect()
     }
@@ -106,9 +107,10 @@ impl WriteSet {
 
     /// Returns the key of each change that deletes or overwrites an out-of-line value.
     pub(crate) fn replaced_large_values(&self) -> impl Iterator<Item = &Key> {
-        let was_large =
-            |change: &&DirtyKey| change.before.is_some_and(|entry| entry.is_out_of_line);
-        self.keys.iter().filter(was_large).map(|change| &change.key)
+        self.keys
+            .iter()
+            .filter(|change| change.before.is_some_and(|entry| entry.is_out_of_line))
+            .map(|change| &change.key)
     }
 
     fn common_prefix_len(&self) -> usize {
@@ -140,10 +142,12 @@ pub(crate) struct DirtyQueue {
 
 impl DirtyQueue {
     pub(crate) fn fill_level(&self, bytes_max: usize) -> FillLevel {
-        match &self.in_flight {
-            _ if self.next.bytes < bytes_max => FillLevel::BelowLimit,
-            Some(_) if self.bytes() >= 3 * bytes_max => FillLevel::Behind,
-            _ => FillLevel::Full,
+        if self.next.bytes < bytes_max {
+            FillLevel::BelowLimit
+        } else if self.in_flight.is_some() && self.bytes() >= HARD_LIMIT_FACTOR * bytes_max {
+            FillLevel::Behind
+        } else {
+            FillLevel::Full
         }
     }
 
@@ -202,7 +206,9 @@ impl DirtyQueue {
 /// the end of the key count as zeros.
 fn sort_prefix(key: &[u8], offset: usize) -> u64 {
     let mut bytes = [0; 8];
-    bytes.iter_mut().zip(key.iter().skip(offset)).for_each(|(to, from)| *to = *from);
+    for (to, from) in bytes.iter_mut().zip(key.iter().skip(offset)) {
+        *to = *from;
+    }
     u64::from_be_bytes(bytes)
 }
 

@@ -11,13 +11,15 @@ use std::{
 
 use arc_swap::ArcSwap;
 use kvstore_storage::EngineError;
+use parking_lot::MutexGuard;
 
 use crate::{
     engine::{durable::database::DatabaseGeneration, write_pressure::WritePressure},
     limits::UNFLUSHED_LOG_BYTES_MAX,
     tables::{StorageEngine, layout::AppliedLogTip},
     write_back::{
-        signal::WriteBackSignal,
+        replay_window::ReplayWindow,
+        signal::{Urgency, WriteBackSignal},
         write_set::{DirtyQueue, FillLevel, WriteSet},
     },
 };
@@ -61,54 +63,77 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         if fill == FillLevel::Behind {
             self.write_next(WhenFull::Wait, DirtyQueue::in_flight)?;
         }
-        self.signal.notify(fill != FillLevel::BelowLimit);
+
+        let urgency = match fill {
+            FillLevel::BelowLimit => Urgency::Batched,
+            FillLevel::Full | FillLevel::Behind => Urgency::Immediate,
+        };
+        self.signal.notify(urgency);
         Ok(())
     }
 
     /// Returns whether there is room for a bulk write of `bytes`. It must leave a sixth of the hard
     /// limit to small writes, unless there is too little dirty data to start a write-back.
     pub(crate) fn write_pressure(&self, bytes: u64) -> WritePressure {
-        let (dirty, limit) =
-            (self.dirty_bytes.load(Ordering::Relaxed), self.dirty_bytes_max as u64);
+        let dirty = self.dirty_bytes.load(Ordering::Relaxed);
+        let limit = self.dirty_bytes_max as u64;
         if dirty >= limit && dirty + bytes > limit * 5 / 2 {
             return WritePressure::Full;
         }
         self.storage.write_pressure(dirty + bytes)
     }
 
+    /// Writes the set that `choose` selects, if there is one.
     fn write_next(
         &self,
         when_full: WhenFull,
         choose: fn(&mut DirtyQueue) -> Option<Arc<WriteSet>>,
     ) -> Result<(), EngineError> {
-        let guard = match when_full {
-            WhenFull::Wait => Some(self.write_back_lock.lock()),
-            WhenFull::Fail => self.write_back_lock.try_lock_for(LOCK_TIMEOUT),
-        };
-        let Some(mut replay) = guard else {
-            return Err(EngineError::NoSpace(
-                "earlier writes are still waiting to be applied".into(),
-            ));
-        };
+        let mut replay = self.lock_write_back(when_full)?;
         let Some(dirty) = choose(&mut self.dirty.lock()) else { return Ok(()) };
+        // A set without a tip is empty.
         let Some(AppliedLogTip { record, .. }) = dirty.tip else { return Ok(()) };
 
         let logged_bytes = self.log.stats().written_bytes();
         self.put_dirty(&dirty, when_full)?;
-        self.written_back.store(record.number, Ordering::Release);
-        let mut queue = self.dirty.lock();
-        queue.mark_written();
-        self.dirty_bytes.store(queue.bytes() as u64, Ordering::Relaxed);
-        drop(queue);
-        for change in dirty.changes() {
-            self.cache.mark_written(&change.key, &change.state);
-        }
-        let flushed = || self.last_flushed_record().map_or(0, |record| record.number);
-        if replay.extend(record.number, logged_bytes, UNFLUSHED_LOG_BYTES_MAX, flushed) {
+        self.mark_written(&dirty, record.number);
+
+        let needs_flush =
+            replay.extend(record.number, logged_bytes, UNFLUSHED_LOG_BYTES_MAX, || {
+                // If the flushed position is unreadable, assume that nothing has been flushed.
+                self.last_flushed_record().map_or(0, |record| record.number)
+            });
+        if needs_flush {
             drop(replay);
             self.start_flush();
         }
         Ok(())
+    }
+
+    fn lock_write_back(
+        &self,
+        when_full: WhenFull,
+    ) -> Result<MutexGuard<'_, ReplayWindow>, EngineError> {
+        match when_full {
+            WhenFull::Wait => Ok(self.write_back_lock.lock()),
+            WhenFull::Fail => self.write_back_lock.try_lock_for(LOCK_TIMEOUT).ok_or_else(|| {
+                EngineError::NoSpace("earlier writes are still waiting to be applied".into())
+            }),
+        }
+    }
+
+    /// Removes a set that has been written from the queue and from the dirty index.
+    fn mark_written(&self, written: &WriteSet, last_record: u64) {
+        self.written_back.store(last_record, Ordering::Release);
+
+        let mut queue = self.dirty.lock();
+        queue.mark_written();
+        self.dirty_bytes.store(queue.bytes() as u64, Ordering::Relaxed);
+        drop(queue);
+
+        for change in written.changes() {
+            self.cache.mark_written(&change.key, &change.state);
+        }
     }
 
     /// Writes a set of dirty data. The storage engine can reject data that is already logged,
@@ -135,7 +160,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                      has been applied"
                 );
             }
-            if !self.full_disk.wait(&reason) || self.is_stuck() {
+
+            let may_retry = self.full_disk.wait(&reason);
+            if !may_retry || self.is_stuck() {
                 return Err(EngineError::NoSpace(format!(
                     "{reason}; the write will be applied at the next startup"
                 )));
@@ -154,17 +181,12 @@ impl WriteBack {
         database: &Arc<ArcSwap<DatabaseGeneration<T>>>,
         signal: &Arc<WriteBackSignal>,
     ) -> std::io::Result<Self> {
-        let (database, thread_signal) = (Arc::clone(database), Arc::clone(signal));
-        let work = move || {
-            while thread_signal.wait() {
-                let written = database.load_full().write_back(WhenFull::Wait);
-                kvstore_storage::job_health::record(
-                    "move logged writes to the storage engine",
-                    &written,
-                );
-            }
-        };
-        let thread = std::thread::Builder::new().name("write-back".into()).spawn(work)?;
+        let database = Arc::clone(database);
+        let thread_signal = Arc::clone(signal);
+
+        let thread = std::thread::Builder::new()
+            .name("write-back".into())
+            .spawn(move || write_back_until_stopped(&database, &thread_signal))?;
         Ok(Self { signal: Arc::clone(signal), thread: Some(thread) })
     }
 }
@@ -172,8 +194,20 @@ impl WriteBack {
 impl Drop for WriteBack {
     fn drop(&mut self) {
         self.signal.stop();
-        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+
+        let Some(thread) = self.thread.take() else { return };
+        if thread.join().is_err() {
             tracing::error!("the write-back thread panicked");
         }
+    }
+}
+
+fn write_back_until_stopped<T: StorageEngine>(
+    database: &ArcSwap<DatabaseGeneration<T>>,
+    signal: &WriteBackSignal,
+) {
+    while signal.wait() {
+        let written = database.load_full().write_back(WhenFull::Wait);
+        kvstore_storage::job_health::record("move logged writes to the storage engine", &written);
     }
 }

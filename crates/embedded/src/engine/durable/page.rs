@@ -114,18 +114,9 @@ impl<'a> PageBuilder<'a> {
         mode: ReadMode,
     ) -> Result<Option<ScanStop>, EngineError> {
         let snapshot = Some(&view.snapshot);
-        let stop =
-            view.storage.scan(Table::Entries, span, snapshot, mode, |key, stored| {
-                match self.add_dirty_keys(dirty, Some(key))? {
-                    ControlFlow::Continue(StoredRecord::Current) => {
-                        self.add_stored(view, key, stored)
-                    }
-                    ControlFlow::Continue(StoredRecord::Superseded) => {
-                        Ok(ControlFlow::Continue(()))
-                    }
-                    ControlFlow::Break(stop) => Ok(ControlFlow::Break(stop)),
-                }
-            });
+        let stop = view.storage.scan(Table::Entries, span, snapshot, mode, |key, stored| {
+            self.merge_record(view, dirty, key, stored)
+        });
 
         match stop {
             Ok(None) => Ok(self.add_dirty_keys(dirty, None)?.break_value()),
@@ -133,6 +124,22 @@ impl<'a> PageBuilder<'a> {
             // the next page fails, so that every intact record can be listed.
             Err(EngineError::Corrupt(_)) if self.has_all_entries() => Ok(Some(ScanStop::PageFull)),
             stop => stop,
+        }
+    }
+
+    /// Examines the dirty keys up to a stored record, and then the record if it is still current.
+    #[inline]
+    fn merge_record<T: StorageEngine>(
+        &mut self,
+        view: &ReadView<'_, T>,
+        dirty: &mut DirtyKeys<'_>,
+        key: &[u8],
+        stored: &[u8],
+    ) -> ScanStep {
+        match self.add_dirty_keys(dirty, Some(key))? {
+            ControlFlow::Continue(StoredRecord::Current) => self.add_stored(view, key, stored),
+            ControlFlow::Continue(StoredRecord::Superseded) => Ok(ControlFlow::Continue(())),
+            ControlFlow::Break(stop) => Ok(ControlFlow::Break(stop)),
         }
     }
 

@@ -7,6 +7,7 @@ use kvstore_types::{Header, Item, Key, WriteBatch};
 use super::{database::DatabaseGeneration, read::read_mode, read_view::for_each_record};
 use crate::{
     engine::{PartialPrefetch, PrefetchedHeaders, ReadTier},
+    entry_cache::key_state::CachedHeader,
     tables::StorageEngine,
 };
 
@@ -43,11 +44,17 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let mut headers = Vec::with_capacity(batch.items().len());
         let mut missing = Vec::new();
         for Item { key, .. } in batch.items() {
-            let cached = self.cache.peek_header(key);
-            if cached.is_none() && !self.storage.lacks_entry(key.as_bytes()) {
-                missing.push((key, headers.len()));
-            }
-            headers.push(cached.flatten());
+            let header = match self.cache.peek_header(key) {
+                CachedHeader::Present(header) => Some(header),
+                CachedHeader::Absent => None,
+                CachedHeader::Unknown => {
+                    if !self.storage.lacks_entry(key.as_bytes()) {
+                        missing.push((key, headers.len()));
+                    }
+                    None
+                }
+            };
+            headers.push(header);
         }
 
         Ok(PartialPrefetch::new(PrefetchedHeaders { generation, as_of, headers, values }, missing))

@@ -12,7 +12,10 @@ use super::{
 };
 use crate::{
     engine::ReadTier,
-    entry_cache::dirty_index::{EntryCacheLookup, FillTicket},
+    entry_cache::{
+        dirty_index::{EntryCacheLookup, FillTicket},
+        key_state::CachedHeader,
+    },
     limits::SMALL_VALUE_BYTES_MAX,
     log::commit_record::is_out_of_line,
     tables::{ReadMode, StorageEngine, Table, layout::EntryRecord},
@@ -141,7 +144,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let mut tickets = tickets.iter();
         let mut out_of_line = Vec::new();
         for_each_record(&self.storage, &keys, None, ReadMode::Cached, |key, record| {
-            tickets.next().and_then(|ticket| self.fill_cache(ticket, key, record.as_ref()));
+            // The keys are visited in order, and each has a ticket.
+            if let Some(ticket) = tickets.next() {
+                self.fill_cache(ticket, key, record.as_ref());
+            }
 
             let value_len = record.map_or(0, |record| record.header.value_len);
             if is_out_of_line(value_len) && value_len <= SMALL_VALUE_BYTES_MAX as u64 {
@@ -178,9 +184,12 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         };
 
         let reservation = ValueReservation::reserve(budget, key, record.header.value_len)?;
-        let found = entry(key, &record, Some(view.value(key, &record)?));
+        let value = view.value(key, &record)?;
+        let mut found = entry(key, &record, Some(value));
         self.fill_cache_if_out_of_line(&found, tier);
-        Ok(Some(Entry { value: found.value.map(|value| reservation.attach(value)), ..found }))
+
+        found.value = found.value.map(|value| reservation.attach(value));
+        Ok(Some(found))
     }
 
     /// Offers an entry to the cache if it is still current. A ticket from before the read would
@@ -189,7 +198,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let Entry { key, header, .. } = entry;
         if is_out_of_line(header.value_len)
             && let Some(ticket) = self.cache.ticket_if_missing(key)
-            && self.stored_header(key, tier).is_ok_and(|now| now == Some(*header))
+            && self.stored_header(key, tier).is_ok_and(|current| current == Some(*header))
             && let Some(value) = &entry.value
         {
             let value = Value::from_stored(value.clone(), entry.media_type.clone());
@@ -203,8 +212,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         key: &Key,
         tier: ReadTier,
     ) -> Result<Option<Header>, EngineError> {
-        if let Some(header) = self.cache.peek_header(key) {
-            return Ok(header);
+        match self.cache.peek_header(key) {
+            CachedHeader::Present(header) => return Ok(Some(header)),
+            CachedHeader::Absent => return Ok(None),
+            CachedHeader::Unknown => {}
         }
 
         if self.storage.lacks_entry(key.as_bytes()) {

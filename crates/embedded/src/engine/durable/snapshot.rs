@@ -18,7 +18,10 @@ use crate::{
     engine::{EngineSnapshot, ReadTier},
     limits::{SCAN_DIRTY_CHANGES_MAX, SCAN_WRITE_BACK_CHANGES_MIN},
     tables::StorageEngine,
-    write_back::write_set::{DirtyKey, DirtyQueue},
+    write_back::{
+        signal::Urgency,
+        write_set::{DirtyKey, DirtyQueue},
+    },
 };
 
 /// An async worker waits this long for the dirty data, which is enough for a small commit.
@@ -91,7 +94,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         drop(queue);
 
         if count >= SCAN_WRITE_BACK_CHANGES_MIN {
-            self.signal.notify(true);
+            self.signal.notify(Urgency::Immediate);
         }
 
         let mut dirty = DirtyKeyOverlay::new();

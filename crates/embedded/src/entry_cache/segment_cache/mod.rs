@@ -87,7 +87,8 @@ impl SegmentCache {
         let capacity = self.shard_capacity.load(Ordering::Relaxed);
 
         let mut shard = self.shard(hash).write();
-        if shard.replace(hash, record, capacity) {
+        let was_cached = shard.replace(hash, record, capacity);
+        if was_cached {
             return;
         }
 

@@ -59,7 +59,8 @@ impl Shard {
         if self.index.len() == self.index.capacity() {
             self.rebuild_index();
         }
-        if !self.make_room(record, capacity) {
+        let has_room = self.make_room(record, capacity);
+        if !has_room {
             return;
         }
 
@@ -74,7 +75,8 @@ impl Shard {
         let Some((slot, _)) = self.find(hash, record.key) else { return false };
         let chances = slot.record_use();
 
-        if self.ring.overwrite(slot.address, record).is_none() {
+        let is_overwritten = self.ring.overwrite(slot.address, record).is_some();
+        if !is_overwritten {
             self.remove(hash, record.key);
             self.insert(hash, record, chances, capacity);
         }
@@ -99,7 +101,9 @@ impl Shard {
     /// copy each of them several times before it evicted the first one.
     pub(super) fn age_until_half_is_unused(&mut self) {
         while self.index.iter().filter(|slot| slot.is_unused()).count() < self.index.len() / 2 {
-            self.index.iter_mut().for_each(IndexSlot::age);
+            for slot in &mut self.index {
+                slot.age();
+            }
         }
     }
 

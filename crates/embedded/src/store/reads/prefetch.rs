@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use kvstore_storage::{EngineError, StoreError, WriteSize};
-use kvstore_types::{Key, WriteBatch};
+use kvstore_types::WriteBatch;
 
-use super::EngineReader;
+use super::{COPIES_PER_VALUE_READ, EngineReader};
 use crate::{
     engine::{Engine, PartialPrefetch, PrefetchedHeaders, ReadTier},
     limits::{INLINE_LOOKUP_KEYS_MAX, INLINE_READ_ENTRIES_MAX},
@@ -22,10 +22,9 @@ impl<E: Engine> EngineReader<E> {
             return Box::pin(self.prefetch_on_several_threads(batch)).await;
         }
 
-        let prefetch = |tier| self.engine.prefetch(batch, tier);
-        let from_memory = match prefetch(ReadTier::Cache) {
+        let from_memory = match self.engine.prefetch(batch, ReadTier::Cache) {
             Err(EngineError::WouldBlock) => {
-                self.prefetch_hits.attempt(|| prefetch(ReadTier::Memory))
+                self.prefetch_hits.attempt(|| self.engine.prefetch(batch, ReadTier::Memory))
             }
             cached => cached,
         };
@@ -35,8 +34,10 @@ impl<E: Engine> EngineReader<E> {
 
         let pool = self.pool_for(batch);
         let batch = Arc::clone(batch);
-        let prefetch = move |engine: &E| engine.prefetch(&batch, ReadTier::Disk);
-        self.read_from_disk(pool, prefetched_bytes, prefetch).await
+        self.read_from_disk(pool, prefetched_bytes, move |engine| {
+            engine.prefetch(&batch, ReadTier::Disk)
+        })
+        .await
     }
 
     async fn prefetch_on_several_threads(
@@ -50,8 +51,9 @@ impl<E: Engine> EngineReader<E> {
         }
 
         let engine = Arc::clone(&self.engine);
-        let look_up = move |keys: &[Key]| engine.stored_headers(keys, ReadTier::Disk);
-        let parts = self.pool_for(batch).run_divided(keys, look_up).await?;
+        let pool = self.pool_for(batch);
+        let parts =
+            pool.run_divided(keys, move |keys| engine.stored_headers(keys, ReadTier::Disk)).await?;
         Ok(partial.complete(parts.into_iter().flatten()))
     }
 
@@ -65,8 +67,12 @@ impl<E: Engine> EngineReader<E> {
 
         let pool = self.pool_for(batch);
         let batch = Arc::clone(batch);
-        let start = move |engine: &E| engine.start_prefetch(&batch, ReadTier::Disk);
-        self.read_from_disk(pool, |partial| prefetched_bytes(&partial.known), start).await
+        self.read_from_disk(
+            pool,
+            |partial: &PartialPrefetch| prefetched_bytes(&partial.known),
+            move |engine| engine.start_prefetch(&batch, ReadTier::Disk),
+        )
+        .await
     }
 
     fn pool_for(&self, batch: &WriteBatch) -> &ReaderThreads {
@@ -77,8 +83,7 @@ impl<E: Engine> EngineReader<E> {
     }
 }
 
-/// Estimates the memory used to read the values for patches. Each exists three times: as a disk
-/// block, decompressed, and as a copy.
+/// Estimates the memory used to read the values for patches.
 fn prefetched_bytes(read: &PrefetchedHeaders) -> u64 {
-    read.values.values().map(|value| value.len() as u64 * 3).sum()
+    read.values.values().map(|value| value.len() as u64 * COPIES_PER_VALUE_READ).sum()
 }

@@ -21,14 +21,7 @@ impl<E: Engine> EngineReader<E> {
         keys: &[Key],
         now: Timestamp,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        let read_inline = |tier| {
-            if keys.len() > INLINE_READ_ENTRIES_MAX {
-                return Err(EngineError::WouldBlock);
-            }
-            self.engine.get_many_from_memory(keys, now, tier)
-        };
-
-        let mut result = read_inline(ReadTier::Cache);
+        let mut result = self.read_many_inline(keys, now, ReadTier::Cache);
         let uncached = match result {
             Err(EngineError::WouldBlock) => self.engine.uncached_keys(keys),
             _ => Vec::new(),
@@ -36,11 +29,11 @@ impl<E: Engine> EngineReader<E> {
         self.counters.record(keys.len(), uncached.len());
 
         if !uncached.is_empty() && keys.len() <= INLINE_READ_ENTRIES_MAX {
-            result = self.many_hits.attempt(|| read_inline(ReadTier::Memory));
+            result = self.many_hits.attempt(|| self.read_many_inline(keys, now, ReadTier::Memory));
         }
         if !uncached.is_empty() && matches!(result, Err(EngineError::WouldBlock)) {
             self.warm_cache(&self.scans, uncached).await?;
-            result = read_inline(ReadTier::Cache);
+            result = self.read_many_inline(keys, now, ReadTier::Cache);
         }
         if !matches!(result, Err(EngineError::WouldBlock)) {
             return result.map_err(StoreError::from);
@@ -50,6 +43,19 @@ impl<E: Engine> EngineReader<E> {
         let keys = keys.to_vec();
         self.read_from_disk(&self.scans, reserved_bytes, move |engine| engine.get_many(&keys, now))
             .await
+    }
+
+    /// Reads keys on the async worker. Returns `WouldBlock` if there are too many for that.
+    fn read_many_inline(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        if keys.len() > INLINE_READ_ENTRIES_MAX {
+            return Err(EngineError::WouldBlock);
+        }
+        self.engine.get_many_from_memory(keys, now, tier)
     }
 
     /// Passes each key's value to the visitor. `now` is called again after each wait, because an
@@ -98,7 +104,9 @@ impl<E: Engine> EngineReader<E> {
 
             let entry = match result {
                 Err(EngineError::WouldBlock) if !is_covered && !rest.is_empty() => {
-                    *misses += self.read_ahead(unvisited).await?.saturating_sub(1);
+                    // The first of these keys has already been counted as a miss.
+                    let loaded = self.read_ahead(unvisited).await?;
+                    *misses += loaded.saturating_sub(1);
                     uncovered_count = unvisited.len().saturating_sub(READ_AHEAD_KEYS_MAX);
                     keys = unvisited;
                     continue;
@@ -109,7 +117,8 @@ impl<E: Engine> EngineReader<E> {
                 from_memory => from_memory?,
             };
 
-            if !visit(entry.and_then(Entry::into_value).as_ref()) || rest.is_empty() {
+            let wants_more = visit(entry.and_then(Entry::into_value).as_ref());
+            if !wants_more || rest.is_empty() {
                 break;
             }
             keys = rest;
@@ -135,12 +144,13 @@ impl<E: Engine> EngineReader<E> {
         keys.sort_unstable();
 
         let engine = Arc::clone(&self.engine);
-        let warm = move |keys: &[Key]| {
+        pool.run_divided(keys, move |keys| {
             // Ignore an error here, because it could belong to any of the keys. It is reported when
             // the affected key is read.
             let _ = engine.warm_cache(keys);
             Ok(())
-        };
-        pool.run_divided(keys, warm).await.map(drop)
+        })
+        .await?;
+        Ok(())
     }
 }
