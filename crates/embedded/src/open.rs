@@ -122,6 +122,7 @@ pub fn restore_embedded(
             "it ends at revision {found}, but its manifest specifies revision {expected}"
         )));
     }
+
     backup.copy_to(&target.database(), progress)?;
     let access_document = read_only::access_document::<RocksStorage>(&target.database())?;
     let identity = target

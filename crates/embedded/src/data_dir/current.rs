@@ -75,6 +75,7 @@ pub(crate) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
     if text.is_none() && databases.iter().all(|name| name == FIRST_DATABASE) {
         return Ok(None);
     }
+
     let state = match text.as_deref().map(str::trim) {
         None => "is missing",
         Some("") => "is empty",
@@ -97,6 +98,7 @@ fn invalid_file_message(path: &Path, state: &str, databases: &[String]) -> Strin
             several.join(", ")
         ),
     };
+
     format!(
         "{path} {state}, so kvstore cannot determine which database to serve. Nothing was \
          changed. {advice}"

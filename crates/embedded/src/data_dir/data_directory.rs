@@ -87,6 +87,7 @@ impl DataDirectory {
             let (text, _) = new_identity(owner).map_err(unusable)?;
             write_atomically(&identity, &text).map_err(unusable)?;
         }
+
         // A restore that was interrupted after writing its last file leaves this marker behind.
         // Remove it, or a later restore would assume that it may overwrite the directory.
         remove_if_exists(&root.join(RESTORING)).map_err(unusable)?;
@@ -103,6 +104,7 @@ impl DataDirectory {
                  starting empty. If it held data, stop the server and restore a backup"
             );
         }
+
         remove_world_access(root);
         Ok(Self {
             root: root.to_owned(),
@@ -237,6 +239,7 @@ impl DataDirectory {
         // after a crash.
         current.write(&self.root)?;
         drop(current);
+
         fs::rename(snapshot, &next)?;
         File::open(&self.root)?.sync_all()?;
         Ok(next)
@@ -250,10 +253,12 @@ impl DataDirectory {
             .file_name()
             .and_then(|name| name.to_str())
             .ok_or(io::ErrorKind::InvalidInput)?;
+
         let mut current = self.current.lock();
         let mut removable = current.removable.clone();
         removable.push(current.database.clone());
         removable.retain(|other| other != name && self.root.join(other).exists());
+
         let next = CurrentFile { database: name.to_owned(), removable };
         next.write(&self.root)?;
         *current = next;
@@ -273,6 +278,7 @@ impl DataDirectory {
         if self.checkpoints().exists() {
             self.discard(&self.checkpoints());
         }
+
         let current = self.current.lock();
         for name in current::databases(&self.root)? {
             let path = self.root.join(&name);
@@ -307,6 +313,7 @@ fn reject_foreign_directory(root: &Path) -> Result<(), OpenError> {
             "a restore into this directory did not finish; run the restore again".to_owned(),
         ));
     }
+
     match foreign_files(root) {
         Ok(None) => Ok(()),
         Ok(Some(_)) => Err(missing_identity_error(root)),
@@ -340,6 +347,7 @@ pub(crate) fn inspect(root: &Path) -> Result<DirectoryView, OpenError> {
         }
         Err(error) => return Err(unusable(error)),
     };
+
     let lock = check_unlocked(root)?;
     let identity = check_identity(root, &identity, None)?;
     let database = current::read(root)?.map(|current| root.join(current.database));

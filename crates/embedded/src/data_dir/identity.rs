@@ -178,10 +178,12 @@ pub(crate) fn allow_collections(root: &Path, owner: DirectoryOwner) -> io::Resul
         DirectoryOwner::Standalone => (DATA_FORMAT_WITHOUT_COLLECTIONS, DATA_FORMAT),
         DirectoryOwner::Cluster => (CLUSTER_FORMAT_WITHOUT_COLLECTIONS, CLUSTER_FORMAT),
     };
+
     let path = root.join("IDENTITY");
     let Some(offset) = fs::read_to_string(&path)?.find(&format!("{FORMAT_LABEL}{old}")) else {
         return Ok(());
     };
+
     // Overwriting a single digit is atomic. Unlike a new file, it also needs no free disk space.
     let file = File::options().write(true).open(&path)?;
     file.write_all_at(new.to_string().as_bytes(), (offset + FORMAT_LABEL.len()) as u64)?;
@@ -232,6 +234,7 @@ pub(crate) fn missing_identity_error(root: &Path) -> OpenError {
         let found = foreign_files(root).ok().flatten().unwrap_or_else(|| "no store".to_owned());
         return OpenError::NotADataDir { path: root.to_owned(), found };
     }
+
     OpenError::Incomplete(format!(
         "{} is missing or malformed, but the directory contains databases. Nothing was changed. \
          If the directory was copied, copy it again. Otherwise, restore a backup or write two \

@@ -30,6 +30,7 @@ pub(crate) fn lock(root: &Path) -> Result<DirectoryLock, OpenError> {
         io::ErrorKind::PermissionDenied => permissions::permission_error(root, root.join("LOCK")),
         _ => OpenError::Unusable { path: root.to_owned(), reason: error.to_string() },
     })?;
+
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(DirectoryLock(lock)),
         Err(error) => Err(lock_error(root, error)),
@@ -52,6 +53,7 @@ fn lock_error(root: &Path, error: Errno) -> OpenError {
     if error == Errno::WOULDBLOCK {
         return OpenError::InUse(root.to_owned());
     }
+
     let error = io::Error::from(error);
     OpenError::Unusable {
         path: root.to_owned(),

@@ -27,6 +27,7 @@ pub(crate) fn keeps_preallocated(dir: &Path) -> bool {
 pub(crate) fn supports_hard_links(dir: &Path) -> bool {
     let (file, link) = (dir.join("link-probe"), dir.join("link-probe-2"));
     let is_linked = fs::write(&file, "").and_then(|()| fs::hard_link(&file, &link)).is_ok();
+
     // Clean up on a best-effort basis.
     let _ = fs::remove_file(link);
     let _ = fs::remove_file(file);

@@ -70,6 +70,7 @@ impl FreeSpaceMonitor {
         if self.free_bytes() < threshold_bytes {
             return WriteAvailability::Low(DiskShortage::Space { min_free_bytes: threshold_bytes });
         }
+
         let free = self.free_inodes.load(Ordering::Relaxed);
         if free < FREE_INODES_MIN {
             WriteAvailability::Low(DiskShortage::Inodes { free })

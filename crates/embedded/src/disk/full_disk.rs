@@ -70,6 +70,7 @@ impl FullDisk {
                 has_space_since: has_space().then(|| since.unwrap_or(now)),
             });
         }
+
         let since = probes.as_ref().and_then(|probes| probes.has_space_since);
         let is_stuck = since.is_some_and(|since| now - since >= RECOVERY_MAX);
         if is_stuck {

@@ -69,6 +69,7 @@ pub(crate) fn has_space(root: &Path) -> bool {
             result => Ok(result?),
         }
     });
+
     // If this fails, the next probe overwrites the file.
     let _ = fs::remove_file(path);
     result.is_ok()
@@ -78,6 +79,7 @@ fn reserve_inodes(dir: &Path) -> io::Result<()> {
     if dir.join((RESERVED_INODE_COUNT - 1).to_string()).exists() {
         return Ok(());
     }
+
     fs::create_dir_all(dir)?;
     (0..RESERVED_INODE_COUNT)
         .try_for_each(|number| File::create(dir.join(number.to_string())).map(drop))
@@ -87,6 +89,7 @@ fn reserve_inodes(dir: &Path) -> io::Result<()> {
 pub(crate) fn release(root: &Path) -> io::Result<bool> {
     let (file, inodes) = (root.join(FILE), root.join(INODES));
     let existed = file.exists() || inodes.exists();
+
     remove_if_exists(&file)?;
     match fs::remove_dir_all(&inodes) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -102,6 +105,7 @@ pub(crate) fn release_if_full(root: &Path) -> io::Result<()> {
     {
         return Ok(());
     }
+
     if release(root)? {
         tracing::warn!(
             "the disk is full, so startup is using the reserved space. Free some disk space"

@@ -19,6 +19,7 @@ pub fn write_atomically(path: &Path, contents: &str) -> io::Result<()> {
     let mut file = File::create(&new)?;
     file.write_all(contents.as_bytes())?;
     file.sync_all()?;
+
     fs::rename(&new, path)?;
     let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     File::open(parent)?.sync_all()

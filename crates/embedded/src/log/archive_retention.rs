@@ -80,6 +80,7 @@ impl ArchiveRetention {
             format!("{number} {incarnation:016x}")
         });
         let text = format!("{FORMAT}record {record}\nplace {}\n", progress.location);
+
         *self.progress.lock() = Some(progress);
         write_atomically(&self.file, &text)
     }

@@ -89,6 +89,7 @@ impl WatchRegistration {
             // advance.
             return woken.map_err(|_| self.since);
         }
+
         // The watcher cannot be woken while this lock is held.
         let tail = self.feed.tail.read();
         self.woken.try_recv().map_err(|error| {
@@ -163,6 +164,7 @@ impl ChangeFeed {
         } else {
             None
         };
+
         let mut tail = self.tail.write();
         tail.end = cursor_after(before.store, id, next);
         match cached {
@@ -170,6 +172,7 @@ impl ChangeFeed {
             None if !is_wanted => tail.latest.clear(),
             None => {}
         }
+
         tail.waiters.wake(changes.keys.iter().map(|change| change.key.as_str()), before);
     }
 
@@ -198,6 +201,7 @@ impl ChangeFeed {
             tail.waiters.interrupt(before);
             tail.snapshot_record = id.number;
         }
+
         tail.end = cursor_after(tail.end.store, id, LogOffset::default());
         tail.latest.clear();
     }
@@ -227,6 +231,7 @@ impl ChangeFeed {
         if tail.end.record != query.after.record {
             return None;
         }
+
         let (id, woken) = tail.waiters.add(&query.prefix);
         Some(WatchRegistration {
             feed: Arc::clone(self),
@@ -298,6 +303,7 @@ impl ChangeFeed {
                 result => result?,
             };
         }
+
         // Use the canonical end cursor, which differs from `next` if the log continues in a new
         // file.
         let next = if next.record == end.record { end } else { next };
@@ -314,6 +320,7 @@ impl ChangeFeed {
         let needs_renewal = tail.latest.needs_renewal();
         let cached_record = tail.latest.get(number);
         drop(tail);
+
         if needs_renewal {
             self.tail.write().latest.renew();
         }

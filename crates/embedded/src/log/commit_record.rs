@@ -101,10 +101,12 @@ impl CommitRecord {
         const fn allocated<T>(list: &Vec<T>) -> usize {
             list.capacity() * size_of::<T>()
         }
+
         let recorded_items = self.idempotency_changes.iter().map(|change| match change {
             IdempotencyChange::Inserted { record, .. } => allocated(&record.items),
             IdempotencyChange::Evicted { .. } => 0,
         });
+
         size_of::<Self>()
             + allocated(&self.keys)
             + allocated(&self.idempotency_changes)

@@ -53,11 +53,13 @@ impl LocalLog {
         let mut headers =
             Vec::with_capacity(128 * (record.keys.len() + record.idempotency_changes.len()) + 64);
         record.encode_headers(&mut headers);
+
         let appended = self.wal.lock().append(&headers, record.values());
         let id = appended.map_err(|error| match error {
             AppendError::NoSpace(error) => EngineError::NoSpace(error.to_string()),
             AppendError::Failed(error) => EngineError::Write(format!("the log: {error}")),
         })?;
+
         if let Some(mark) = self.mark.get() {
             mark.advance(AppliedPosition { record: id.number, position: record.position });
         }
@@ -69,6 +71,7 @@ impl CommitLog for LocalLog {
     fn commit(&self, record: CommitRecord, state: &dyn AppliedState) -> Result<(), EngineError> {
         let id = self.append(&record)?;
         state.apply(id, &record)?;
+
         let end = self.wal.lock().end();
         self.feed.publish(id, &record, end);
         Ok(())

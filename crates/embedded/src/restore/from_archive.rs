@@ -134,12 +134,14 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
                 self.replay.insert(ArchiveReplay { storage, tip, batch: WriteSet::default() })
             }
         };
+
         if record.id.number != replay.tip.record.number + 1 {
             return Err(io::Error::other(format!(
                 "record {} follows record {}, but records must be consecutive",
                 record.id.number, replay.tip.record.number
             )));
         }
+
         replay.apply(record, &mut self.deletions).map_err(io::Error::other)
     }
 }
@@ -166,11 +168,13 @@ impl<T: StorageEngine> ArchiveReplay<T> {
         } else {
             CommitRecord::decode(headers, values.clone())?
         };
+
         self.tip = AppliedLogTip {
             position: record.position,
             record: *id,
             idempotency_bytes: record.idempotency_bytes,
         };
+
         deletions.apply(&mut record.keys);
         self.batch.add_record(&record, self.tip);
         for change in &record.keys {
@@ -181,6 +185,7 @@ impl<T: StorageEngine> ArchiveReplay<T> {
             };
             self.batch.add_key(change, Arc::new(CachedKeyState::new(id.number, entry)));
         }
+
         if self.batch.bytes() >= BATCH_BYTES { self.write_batch() } else { Ok(()) }
     }
 
@@ -193,6 +198,7 @@ impl<T: StorageEngine> ArchiveReplay<T> {
     /// running, so the result is checked.
     fn finish(mut self) -> Result<(), EngineError> {
         self.write_batch()?;
+
         for _ in 0..FLUSHES_MAX {
             self.storage.flush(true)?;
             if decode_tip(self.storage.get_flushed(Table::Meta, POSITION_KEY)?.as_deref())?.record

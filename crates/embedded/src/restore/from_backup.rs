@@ -78,6 +78,7 @@ impl RestoreDestination {
         let created_root = !root.exists();
         create_private_dir(root).map_err(unusable)?;
         let lock = lock::lock(root)?;
+
         // Check again, because a server may have written data before the lock was acquired.
         if contains_data(root).map_err(unusable)? && !is_unwritten::<T>(root) {
             return Err(not_empty_error::<T>(root));

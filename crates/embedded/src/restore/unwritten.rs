@@ -52,6 +52,7 @@ pub(super) fn not_empty_error<T: StorageEngine>(root: &Path) -> OpenError {
     } else {
         Ok(None)
     };
+
     let found = files.ok().flatten().unwrap_or_else(|| "data from an existing store".to_owned());
     OpenError::NotEmpty { path: root.to_owned(), found }
 }
@@ -73,6 +74,7 @@ fn check_unwritten<T: StorageEngine>(root: &Path) -> Option<bool> {
     let high_water_mark = StoredHighWaterMark::read(root, &store, &database).ok()?;
     let opened = ReadOnlyDatabase::<T>::open(&database, &store, CHECK_MEMORY_MB).ok()?;
     let reached = opened.applied_position().ok()?;
+
     // Every write advances the revision, and the revision never decreases. If no data is missing,
     // revision 0 therefore proves that nothing was ever written.
     let is_intact =

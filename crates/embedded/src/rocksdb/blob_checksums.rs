@@ -28,6 +28,7 @@ pub(super) fn verify(path: &Path) -> io::Result<bool> {
     if read_array(&mut reader)? != FILE_HEADER {
         return Ok(false);
     }
+
     while reader.limit() > FOOTER_BYTES {
         let fields: [[u8; 8]; 3] =
             [read_array(&mut reader)?, read_array(&mut reader)?, read_array(&mut reader)?];
@@ -43,6 +44,7 @@ pub(super) fn verify(path: &Path) -> io::Result<bool> {
             return Ok(false);
         }
     }
+
     let footer: [u8; 28] = read_array(&mut reader)?;
     Ok(read_array(&mut reader)? == masked(crc32c(&footer)))
 }

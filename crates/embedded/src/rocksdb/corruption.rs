@@ -24,6 +24,7 @@ impl CorruptionState {
         let error = error.to_string();
         let description = data_file_in_error(&error)
             .map_or_else(|| "the data".to_owned(), |file| format!("the file {file}"));
+
         if self.0.set(description).is_ok() {
             tracing::error!(
                 error,
@@ -39,6 +40,7 @@ impl CorruptionState {
             self.record(error);
             return EngineError::Corrupt(text);
         }
+
         match transient_reason(&text) {
             Some(reason) => EngineError::NoSpace(reason.to_owned()),
             None => EngineError::Write(text),

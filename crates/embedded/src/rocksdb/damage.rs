@@ -91,6 +91,7 @@ impl KnownDamage {
                  `kvstore export --skip-unreadable`, and then restore a backup"
             ));
         }
+
         (!self.values.lock().is_empty()).then(|| {
             "a large value is corrupt, so backups no longer cover new writes, and the space of other \
              large values is not fully reclaimed. Check the disk, search the log for \"found a \
@@ -121,6 +122,7 @@ impl KnownDamage {
         for key in values.iter().take_while(|key| read_value(db, key).is_ok()) {
             self.values.lock().remove(key);
         }
+
         let tables = self.tables.lock().clone();
         for name in tables.iter().filter(|name| !self.dir.join(name).exists()) {
             self.tables.lock().remove(name);
@@ -154,6 +156,7 @@ impl KnownDamage {
                 }
             }
         }
+
         self.check()
     }
 }

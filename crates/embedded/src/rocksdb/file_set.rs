@@ -31,6 +31,7 @@ impl FileSet {
     pub(super) fn read_all(db: &DB) -> [Self; 5] {
         let mut tables = db.live_files().unwrap_or_default();
         tables.sort_by(|a, b| (a.level, &a.start_key).cmp(&(b.level, &b.start_key)));
+
         COLUMN_FAMILIES.map(|family| Self {
             family,
             tables: tables.extract_if(.., |file| file.column_family_name == family).collect(),

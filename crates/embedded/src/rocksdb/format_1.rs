@@ -85,6 +85,7 @@ pub(crate) fn inspect_logs(
              {recovered}"
         ));
     }
+
     for file in log::files(database)? {
         let log::LogFileSummary { last, end, written_until } = log::read(&file, recovered)?;
         if last > recovered {
@@ -99,6 +100,7 @@ pub(crate) fn inspect_logs(
             found.torn.push(TornTail { file, from: end });
         }
     }
+
     Ok(found)
 }
 
@@ -139,6 +141,7 @@ pub(crate) fn prepare(
                  unacknowledged write; the torn write has been quarantined");
         }
     }
+
     if upgraded != identity {
         write_atomically(&root.join("IDENTITY"), &upgraded).map_err(unusable)?;
     }

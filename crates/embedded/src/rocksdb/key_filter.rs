@@ -73,6 +73,7 @@ impl KeyFilter {
     /// here, or was in the database before that filter's scan began.
     pub(super) fn add(&self, written: &WriteSet) {
         let Some(bloom) = self.bloom.read().clone() else { return };
+
         let mut new_keys = 0;
         for change in written.changes() {
             bloom.insert(change.key.as_bytes());
@@ -91,6 +92,7 @@ impl KeyFilter {
         if misses < KEY_FILTER_MISSES_MIN {
             return Ok(());
         }
+
         let table_bytes = property(db, ENTRIES, "rocksdb.live-sst-files-size");
         let keys = property(db, ENTRIES, "rocksdb.estimate-num-keys");
         let wanted = FilterSize::for_keys(keys, self.resources.block_cache.key_filter_bytes_max());
@@ -193,6 +195,7 @@ impl BloomFilter {
             options.fill_cache(false);
             let mut cursor = db.raw_iterator_opt(options);
             cursor.seek(&from);
+
             let mut bytes = 0;
             while let Some((key, record)) = cursor.item().filter(|_| bytes < SCAN_STEP_BYTES) {
                 self.insert(key);
@@ -200,6 +203,7 @@ impl BloomFilter {
                 bytes += key.len() + record.len();
                 cursor.next();
             }
+
             cursor.status()?;
             let Some(next) = cursor.key() else { return Ok(true) };
             from = next.to_vec();

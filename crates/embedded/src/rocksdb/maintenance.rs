@@ -142,6 +142,7 @@ impl Maintenance {
         if count == 0 || property(db, VALUES, BLOB_BYTES) == 0 {
             return 0;
         }
+
         let stride = count.div_ceil(DELETED_VALUE_SAMPLES_MAX);
         let lengths = changes.replaced_large_values().step_by(stride).filter_map(|key| {
             let stored = db.get_pinned(key.as_bytes()).ok()??;
@@ -179,6 +180,7 @@ fn measure(
         space.update(db, damage);
         throttle.measure(db, space.backlog_percent());
         block_cache.measure_metadata(db);
+
         // Listing the files of a large database takes a while.
         pause = (started.elapsed() * 20).clamp(TICK, 8 * TICK);
     }
@@ -195,11 +197,13 @@ fn reclaim(
             let result = reclaimer.run_fully(&reporter);
             reporter.finish(result);
         }
+
         let is_low = reclaimer.space.free_bytes() / 2 < reclaimer.space.threshold_bytes();
         let elapsed = last_round.elapsed();
         if !has_more && elapsed < if is_low { URGENT_ROUND } else { ROUND } {
             continue;
         }
+
         last_round = Instant::now();
         let rate = written_bytes.swap(0, Ordering::Relaxed) / elapsed.as_secs().max(1);
         let result = reclaimer.run_round(match rate {
@@ -211,6 +215,7 @@ fn reclaim(
         if let Ok(_) | Err(CompactionError::Failed(_)) = result {
             kvstore_storage::job_health::record("reclaim the space of deleted data", &result);
         }
+
         let has_room = result != Err(CompactionError::NoRoom);
         if !has_room {
             reclaimer.release_reserve_below(RESERVE_GROWTH_FREE_BYTES_MIN);

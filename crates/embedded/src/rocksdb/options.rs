@@ -126,6 +126,7 @@ impl SharedResources {
             block_cache.cache.clone(),
         );
         let column_family_options = Options::default().get_options_from_string(INSERT_HINT)?;
+
         let mut options = Options::default();
         if files.keep_preallocated {
             // This must come before the other settings. `get_options_from_string` returns a new
@@ -133,11 +134,13 @@ impl SharedResources {
             // manager alive if they had already been set.
             options = options.get_options_from_string("allow_fallocate=false")?;
         }
+
         options.set_env(&env);
         options.create_if_missing(true);
         options.set_manifest_preallocation_size(MANIFEST_PREALLOCATED_BYTES);
         options.create_missing_column_families(true);
         options.set_write_buffer_manager(&write_buffers);
+
         // RocksDB's own log is disabled, so all column families must be flushed up to the same
         // write.
         options.set_atomic_flush(true);
@@ -145,6 +148,7 @@ impl SharedResources {
         // Format 1 databases were written with this option and cannot be opened read-only without
         // it.
         options.set_track_and_verify_wals_in_manifest(true);
+
         // Only one thread writes.
         options.set_allow_concurrent_memtable_write(false);
         options.set_enable_write_thread_adaptive_yield(false);
@@ -186,10 +190,12 @@ impl SharedResources {
     fn column_family_options(&self, name: &str) -> Options {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&self.block_cache.cache);
+
         // Charge filters and indexes to the cache too, so that one budget covers everything.
         table.set_cache_index_and_filter_blocks(true);
         table.set_cache_index_and_filter_blocks_with_high_priority(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+
         // Partition indexes and filters into small pieces that are cached individually. Level
         // 0 and the top-level indexes stay pinned. Without partitioning, the index and filter of
         // each SST file take about a megabyte. If they did not all fit in memory, nearly every read
@@ -199,6 +205,7 @@ impl SharedResources {
         // With smaller partitions, finding the right one causes more CPU cache misses. The cost is
         // that a read which finds neither partition in the cache loads up to 32 KiB for them.
         table.set_metadata_block_size(16 << 10);
+
         table.set_bloom_filter(10.0, false);
         table.set_optimize_filters_for_memory(true);
         table.set_format_version(6);
@@ -234,9 +241,11 @@ impl SharedResources {
         if sizes.file_bytes > UPPER_FILE_BYTES_MAX {
             options.set_target_file_size_multiplier(2);
         }
+
         options.set_max_bytes_for_level_base(sizes.base_level_bytes);
         options.set_max_compaction_bytes(sizes.compaction_bytes);
         options.set_disable_auto_compactions(self.files.starts_paused);
+
         // Compact files with many tombstones early, because range scans and the expiry sweeper must
         // skip over them.
         options.add_compact_on_deletion_collector_factory(16 << 10, 8 << 10, 0.5);
@@ -279,6 +288,7 @@ fn start_compaction_threads(count: u64) -> Result<Env, rocksdb::Error> {
     // The pool belongs to the process, so opening a checkpoint must not shrink it.
     static STARTED: AtomicU64 = AtomicU64::new(0);
     let count = STARTED.fetch_max(count, Ordering::Relaxed).max(count);
+
     let mut env = Env::new()?;
     std::thread::scope(|scope| {
         // If either call fails, compaction runs at the normal priority.

@@ -70,6 +70,7 @@ impl Urgency {
             let is_small = file.live_bytes < SMALL_BLOB_FILE_BYTES;
             freed += file.garbage_bytes + if is_small { BLOB_FILE_OVERHEAD_BYTES } else { 0 };
             copied += file.live_bytes;
+
             if self.justifies(freed, copied) {
                 (count, freed, copied) = (index + 1, 0, 0);
             }
@@ -103,6 +104,7 @@ impl Reclaimer {
         if self.owner == DirectoryOwner::Cluster {
             return self.corruption.record(error);
         }
+
         let had_tables = self.damage.has_tables();
         self.damage.record(&self.db, error, value_key);
         if self.damage.has_tables() != had_tables {
@@ -115,6 +117,7 @@ impl Reclaimer {
     /// relocations cannot delay a sweep. Returns whether it relocated anything.
     pub(super) fn run_round(&self, urgency: Urgency) -> Result<bool, CompactionError> {
         self.damage.forget_removed(&self.db);
+
         let mut errors = Vec::new();
         for files in FileSet::read_all(&self.db) {
             if self.is_sweep_due(&files, urgency) {
@@ -122,11 +125,13 @@ impl Reclaimer {
                 errors.extend(self.sweep(files.family, &mut |_| ()).err());
             }
         }
+
         let files = FileSet::read(&self.db, VALUES);
         let result = match urgency.blobs_to_relocate(&files.blobs, files.table_bytes()) {
             [] => errors.first().cloned().map_or(Ok(false), Err),
             wanted => self.relocate(&files, wanted).map(|_| true),
         };
+
         // Health reports only this kind of error, so no other result may hide it.
         errors
             .into_iter()
@@ -137,17 +142,21 @@ impl Reclaimer {
     /// Reclaims the space of all data that was deleted before this call, and verifies the blob files.
     pub(super) fn run_fully(&self, reporter: &CompactionReporter) -> Result<(), CompactionError> {
         self.damage.forget_removed(&self.db);
+
         let all = FileSet::read_all(&self.db);
         let total = all.iter().map(|files| files.table_bytes() + files.live_blob_bytes()).sum();
         reporter.set_total(total);
+
         let mut result = Ok(());
         for files in all.iter().rev() {
             result = result.and(self.sweep(files.family, &mut |bytes| reporter.advance(bytes)));
         }
+
         self.check_blobs(FileSet::read(&self.db, VALUES).blobs.iter())?;
         let mut files = FileSet::read(&self.db, VALUES);
         let wanted = Urgency::Requested.blobs_to_relocate(&files.blobs, files.table_bytes());
         let last = wanted.last().map_or(0, |file| file.number);
+
         while let wanted @ [_, ..] = blobs_until(&files, last) {
             reporter.advance(self.relocate(&files, wanted)?);
             files = FileSet::read(&self.db, VALUES);
@@ -169,11 +178,13 @@ impl Reclaimer {
         let swept_blob_bytes =
             if family == VALUES { self.deleted_blob_bytes.load(Ordering::Relaxed) } else { 0 };
         self.check_may_run(&FileSet::read(&self.db, family))?;
+
         // If this flush failed, RocksDB would reject deletes until it has recovered.
         self.release_reserve_below(COMPACTION_MARGIN_BYTES);
         self.flush()?;
         let (planned, sizes) = (FileSet::read(&self.db, family), self.space.sizes);
         let files_per_step = (sizes.compaction_bytes / sizes.file_bytes) as usize;
+
         let mut from = None;
         // The empty step has no end, so it covers the keys after the last file.
         for step in planned.last_level().chunks(files_per_step).chain([&[][..]]) {
@@ -183,6 +194,7 @@ impl Reclaimer {
             advance(total_bytes(step));
             from = until;
         }
+
         self.deleted_blob_bytes.fetch_sub(swept_blob_bytes, Ordering::Relaxed);
         // A compaction does not start after an earlier failure, which only a flush reveals.
         self.flush()
@@ -201,6 +213,7 @@ impl Reclaimer {
         self.damage.check()?;
         // Once these files are empty, RocksDB may continue with as many of the following ones.
         self.check_blobs(files.blobs.iter().take(2 * blobs_until(files, last.number).len()))?;
+
         self.space.relocation_bytes.store(bytes, Ordering::Relaxed);
         let result = self.empty_blob_files_until(last.number);
         self.space.relocation_bytes.store(0, Ordering::Relaxed);
@@ -232,13 +245,16 @@ impl Reclaimer {
             let Some(&number) = blobs.iter().flat_map(|file| &file.tables).next() else {
                 return Ok(());
             };
+
             self.room(&files)?;
             if previous == Some(number) {
                 return self.flush().and(Err(CompactionError::NoRoom));
             }
+
             // The lists of SST and blob files are not read atomically.
             let Some(table) = files.table(number) else { continue };
             previous = Some(number);
+
             // The cutoff is a fraction of the number of files, and RocksDB rounds the product down.
             let cutoff = ((blobs.len() as f64 + 0.5) / files.blobs.len() as f64).min(1.0);
             set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", cutoff);
@@ -267,12 +283,14 @@ impl Reclaimer {
         if let Some(family) = self.db.cf_handle(family) {
             self.db.compact_range_cf_opt(family, from, until, &options);
         }
+
         if self.stop.is_stopped() {
             return Err(CompactionError::Interrupted);
         }
         if errors() == errors_before {
             return Ok(());
         }
+
         // A flush fails with the same error, unless the compaction only ran out of space. RocksDB
         // then demands twice the usual room for compactions until it is reopened.
         self.flush()?;
@@ -314,6 +332,7 @@ impl Reclaimer {
         if self.stop.is_stopped() {
             return Err(CompactionError::Interrupted);
         }
+
         // A checkpoint links to the current files, so rewriting them would only use more space.
         if fs::read_dir(&self.checkpoints).is_ok_and(|mut entries| entries.next().is_some()) {
             return Err(CompactionError::CheckpointInUse);

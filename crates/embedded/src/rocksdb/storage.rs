@@ -110,6 +110,7 @@ impl StorageEngine for RocksStorage {
         {
             check_manifest_exists(path)?;
         }
+
         let damage = KnownDamage::load(path);
         let resources = match predecessor {
             Some(predecessor) => Arc::clone(&predecessor.resources),
@@ -119,6 +120,7 @@ impl StorageEngine for RocksStorage {
                 Arc::new(SharedResources::new(config.memory, files).map_err(open_error)?)
             }
         };
+
         // Cluster nodes and archive restores never use format 1, which predates them.
         let may_have_format_1 =
             directory.owner() == DirectoryOwner::Standalone && !directory.is_restoring();
@@ -245,6 +247,7 @@ impl StorageEngine for RocksStorage {
         if span.is_empty() {
             return Ok(None);
         }
+
         let ScanRange { lower, upper, reverse } = span;
         let mut options = read_options(snapshot, mode);
         options.set_iterate_lower_bound(lower);
@@ -260,12 +263,14 @@ impl StorageEngine for RocksStorage {
         } else {
             cursor.seek_to_first()
         }
+
         while let Some((key, value)) = cursor.item() {
             if let ControlFlow::Break(found) = visit(key, value)? {
                 return Ok(Some(found));
             }
             if reverse { cursor.prev() } else { cursor.next() }
         }
+
         // Iteration stopped either at the end of the span or because a read failed.
         cursor.status().map(|()| None).map_err(|error| self.read_error(error, None))
     }
@@ -281,6 +286,7 @@ impl StorageEngine for RocksStorage {
         let deleted =
             maintenance.map_or(0, |maintenance| maintenance.blob_bytes_deleted_by(changes));
         self.db.write_opt(batch, &without_wal()).map_err(|error| self.write_error(&error))?;
+
         self.key_filter.add(changes);
         if let Some(maintenance) = maintenance {
             maintenance.record_write(bytes, deleted);
@@ -388,6 +394,7 @@ fn read_options(snapshot: Option<&Snapshot<'_>>, mode: ReadMode) -> ReadOptions 
         ReadMode::Cached => {}
         ReadMode::Uncached => options.fill_cache(false),
     }
+
     if let Some(snapshot) = snapshot {
         options.set_snapshot(snapshot);
     }
@@ -423,6 +430,7 @@ fn open_db(
     }
     .map_err(open_error)?;
     check_blob_files(path, || property(&db, VALUES, BLOB_BYTES))?;
+
     if let Some(entries) = db.cf_handle(ENTRIES) {
         // Tombstones in the memtable slow down scans until they are flushed and compacted away.
         let early_flush = ("memtable_op_scan_flush_trigger", "10000");

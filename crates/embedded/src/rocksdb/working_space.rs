@@ -73,6 +73,7 @@ impl WorkingSpace {
             }
             backlog = backlog.max(files.level_0_compaction_bytes());
         }
+
         // Level 0 and the base level can each reach the base size before a compaction starts.
         let backlog_max = (free / 4).max(2 * self.sizes.base_level_bytes);
         self.backlog_percent.store(100 * backlog / backlog_max, Ordering::Relaxed);

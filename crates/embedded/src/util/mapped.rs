@@ -28,6 +28,7 @@ pub(crate) fn read(length: usize, mut from: impl io::Read) -> io::Result<Bytes> 
         from.read_exact(&mut map)?;
         return Ok(Bytes::from_owner(map));
     }
+
     let mut bytes = vec![0; length];
     from.read_exact(&mut bytes)?;
     Ok(bytes.into())

@@ -39,6 +39,7 @@ impl StoppableThread {
     pub(crate) fn stop(&self) {
         self.signal.stop();
         let Some(thread) = self.thread.lock().take() else { return };
+
         let name = thread.thread().name().unwrap_or_default().to_owned();
         if thread.join().is_err() {
             tracing::error!("the {name} thread panicked");

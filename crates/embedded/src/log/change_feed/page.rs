@@ -180,6 +180,7 @@ impl<'a> FeedPageBuilder<'a> {
             // The key was recreated before its expired entry had been deleted.
             self.events.push(ChangeEvent::Expired { key: key.clone(), revision: before.revision });
         }
+
         self.events.push(match after {
             NewState::Put(header, value) => ChangeEvent::Put(Entry {
                 key: key.clone(),

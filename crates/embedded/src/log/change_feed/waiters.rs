@@ -42,6 +42,7 @@ impl MatchingRecords {
         if from.changes > 0 || from.record >= self.end.record {
             return None;
         }
+
         let next = self.cursors.partition_point(|cursor| cursor.record < from.record);
         let next = self.cursors.get(next).unwrap_or(&self.end);
         (next.record > from.record).then_some(*next)
@@ -104,6 +105,7 @@ impl FeedWaiters {
         let watchers = self.by_length.get(&prefix.len())?.get(prefix)?;
         let after = watchers.woken.get(&id)?;
         let first = watchers.cursors.partition_point(|cursor| cursor.record < *after);
+
         let mut cursors: Vec<_> =
             watchers.cursors.range(first..).take(MATCHES_MAX + 1).copied().collect();
         let end = if cursors.len() > MATCHES_MAX { cursors.pop().unwrap_or(end) } else { end };
@@ -119,10 +121,12 @@ impl FeedWaiters {
         if asleep.remove(&id).is_none() && woken.remove(&id).is_some() {
             self.woken = self.woken.saturating_sub(1);
         }
+
         let obsolete = woken.first_key_value().map_or(cursors.len(), |(_, after)| {
             cursors.partition_point(|cursor| cursor.record < *after)
         });
         cursors.drain(..obsolete);
+
         if woken.is_empty() && asleep.is_empty() {
             prefixes.remove(prefix);
         }
@@ -137,6 +141,7 @@ impl FeedWaiters {
         if self.is_empty() {
             return;
         }
+
         let now = Instant::now();
         for key in keys {
             let lengths = self.by_length.range_mut(..=key.len());
@@ -146,6 +151,7 @@ impl FeedWaiters {
                 if cursors.back().is_none_or(|last| last.record < after.record) {
                     cursors.push_back(after);
                 }
+
                 while let Some((id, wake)) = asleep.pop_first() {
                     // Each woken watcher gets the next free time slot. Limit the delay to one slot
                     // per pending watcher, so that nobody waits for the slots of watchers that have
@@ -155,6 +161,7 @@ impl FeedWaiters {
                         .next_read_at
                         .map_or(now, |next| next.clamp(now, now + WAKEUP_INTERVAL * self.woken));
                     self.next_read_at = Some(read_at + WAKEUP_INTERVAL);
+
                     woken.insert(id, after.record);
                     // Sending fails only if the watcher is no longer waiting.
                     let _ = wake.send(WatcherWakeup { after, read_at });
@@ -173,6 +180,7 @@ impl FeedWaiters {
             // Sending fails only if the watcher is no longer waiting.
             let _ = wake.send(WatcherWakeup { after, read_at });
         }
+
         self.woken = 0;
     }
 

@@ -43,6 +43,7 @@ impl CommitRecord {
         out.put_varint(self.position.revision.0);
         out.put_time(self.position.stamp);
         out.put_varint(self.idempotency_bytes);
+
         out.put_varint(self.keys.len() as u64);
         self.keys.iter().for_each(|change| change.encode(out));
         out.put_varint(self.idempotency_changes.len() as u64);
@@ -88,6 +89,7 @@ impl CommitRecord {
         let headers = &mut headers;
         let position = decode_position(headers)?;
         let idempotency_bytes = headers.take_varint()?;
+
         let keys = take_list(headers, KeyChange::decode)?;
         let idempotency_changes = take_list(headers, IdempotencyChange::decode)?;
         let meta = take_list(headers, |headers| {
@@ -116,6 +118,7 @@ pub(crate) fn add_values(changes: &mut [KeyChange], mut values: Bytes) -> Result
             *value = Value::from_stored(values.split_to(length), value.media_type.clone());
         }
     }
+
     if values.is_empty() { Ok(()) } else { Err(DecodeError::TrailingBytes) }
 }
 
@@ -137,11 +140,13 @@ impl KeyChange {
         };
         out.push(if self.before.is_some() { kind | REPLACES } else { kind });
         out.put_bytes(self.key.as_bytes());
+
         if let Some(PreviousEntry { revision, expires_at, is_out_of_line }) = self.before {
             out.put_varint(revision.0);
             out.put_time(expires_at.unwrap_or(Timestamp::ZERO));
             out.push(u8::from(is_out_of_line));
         }
+
         match &self.after {
             NewState::Put(header, value) => {
                 header.encode(out);

@@ -39,10 +39,12 @@ impl ClosedSegments {
     /// Lists all segments in `dir`, for a log that ends with record `last`.
     pub(super) fn read(dir: &Path, store: &str, mut last: u64) -> io::Result<Self> {
         let mut closed = Self { segments: VecDeque::new(), bytes: 0, retained_since: None };
+
         // Iterate backward, because each segment ends just before the first record of the next one.
         for name in segment::list(dir, store)?.into_iter().rev() {
             let file = fs::metadata(&name.path)?;
             let first = first_number(&name)?;
+
             closed.segments.push_front(ClosedSegment {
                 path: name.path,
                 last,

@@ -117,6 +117,7 @@ impl RecordReader<'_> {
             _ => self.log.open(&name, offset)?,
         };
         let Some(mut reader) = opened else { return Ok(None) };
+
         match reader.next_with(wants_values)? {
             Ok(record) => {
                 let next = LogOffset { segment: name.number, offset: reader.offset() };

@@ -125,11 +125,13 @@ impl StoredHighWaterMark {
             }
             Err(error) => return Err(format!("{} cannot be read: {error}", file.display())),
         };
+
         let (prefix, end) =
             parse(&text).ok_or_else(|| format!("{} is malformed", file.display()))?;
         if prefix != format!("{FORMAT}\nstore {store}\ndatabase {}\n", name_of(database)) {
             return Err(format!("{} belongs to another store or database", file.display()));
         }
+
         Ok(Self { root: root.to_owned(), end })
     }
 

@@ -109,14 +109,17 @@ impl WriteAheadLog {
     pub fn open(dir: &Path, store: &str, recovered: &WalRecovery) -> io::Result<Self> {
         create_private_dir(dir)?;
         segment::sync_parent(dir)?;
+
         let (last, _) = recovered.last();
         let closed = ClosedSegments::read(dir, store, last.number)?;
         let name = SegmentName::new(dir, store, recovered.next_segment());
+
         metrics::describe_histogram!(
             SYNC_METRIC,
             metrics::Unit::Seconds,
             "Time to sync the write-ahead log or the Raft log to disk."
         );
+
         let log = Self {
             store: store.to_owned(),
             last,
@@ -132,6 +135,7 @@ impl WriteAheadLog {
             stats: Arc::default(),
             sync_seconds: metrics::histogram!(SYNC_METRIC),
         };
+
         log.update_size_stats();
         Ok(log)
     }
@@ -238,6 +242,7 @@ impl WriteAheadLog {
         if end <= self.current.zeros_until {
             return Ok(());
         }
+
         // Ignore other errors. Some file systems do not support `fallocate`, and on a broken disk
         // the write itself will fail.
         if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) =
@@ -245,10 +250,12 @@ impl WriteAheadLog {
         {
             return Err(error.into());
         }
+
         if !self.zero_fills || bytes > SMALL_RECORD_BYTES {
             self.current.zeros_until = self.current.zeros_until.max(end);
             return Ok(());
         }
+
         // Zeroing is only an optimization. If it fails, the record is written past the zeroed
         // region, so advance `zeros_until` to keep later zeroing from overwriting the record.
         while self.current.zeros_until < end && self.current.add_zeros().is_ok() {}

@@ -121,6 +121,7 @@ impl Drop for Preallocator {
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the log preallocation thread panicked");
         }
+
         // Best effort, because the segment is empty and the next startup would delete it anyway.
         if let Some(Ok(PreparedSegment { name, .. })) = self.shared.0.lock().ready.take() {
             let _ = fs::remove_file(name.path);

@@ -56,9 +56,11 @@ impl SegmentReader {
     pub(super) fn open_at(name: &SegmentName, offset: u64) -> io::Result<Self> {
         let mut file = File::open(&name.path)?;
         let length = file.metadata()?.len();
+
         // An offset past the end of the file yields no record.
         let offset = offset.min(length);
         file.seek(SeekFrom::Start(offset))?;
+
         Ok(Self {
             name: name.clone(),
             file: BufReader::with_capacity(BUFFER_BYTES, file),
@@ -102,6 +104,7 @@ impl SegmentReader {
         if end > self.length {
             return Ok(Err(RecordError::Truncated));
         }
+
         let entry_headers = self.read_part(u64::from(header.entry_headers_len))?;
         let RecordHeader { id, predecessor_incarnation, values_len, .. } = header;
         let mut record = RawWalRecord {

@@ -39,6 +39,7 @@ impl RecordHeader {
             &self.entry_headers_checksum.to_le_bytes(),
             &self.values_checksum.to_le_bytes(),
         ];
+
         let mut out = [0; HEADER_BYTES];
         let (sum, rest) = out.split_at_mut(4);
         rest.iter_mut().zip(fields.into_iter().flatten()).for_each(|(slot, byte)| *slot = *byte);
@@ -52,6 +53,7 @@ impl RecordHeader {
         if u32::from_le_bytes(*sum) != crc32c::crc32c_append(seed, rest) {
             return None;
         }
+
         let rest = &mut rest;
         Some(Self {
             entry_headers_len: u32::from_le_bytes(take(rest)?),

@@ -199,6 +199,7 @@ impl WalRecovery {
         if id.number < self.applied.number || id == self.applied {
             return Ok(());
         }
+
         if id.number != self.last.number + 1 {
             return Err(format!(
                 "record {} follows record {}, so a log file is missing or was replaced",
@@ -237,6 +238,7 @@ impl WalRecovery {
     ) -> Result<(), E> {
         for segment in &self.segments {
             let Some(from) = segment.replayed_from else { continue };
+
             let mut reader = SegmentReader::open_at(&segment.name, from)?;
             while reader.offset() < segment.end {
                 apply(

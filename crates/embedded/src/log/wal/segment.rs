@@ -52,9 +52,11 @@ impl SegmentName {
     /// Creates the file, which must not exist, and makes it durable.
     pub(super) fn create(&self, store: &str) -> io::Result<File> {
         let file = OpenOptions::new().create_new(true).write(true).open(&self.path)?;
+
         let mut header = checksummed_header(store, self.number).to_vec();
         header.extend_from_slice(&self.checksum.to_le_bytes());
         header.resize(HEADER_BYTES, 0);
+
         let written = file
             .write_all_at(&header, 0)
             .and_then(|()| file.sync_all())
@@ -111,12 +113,14 @@ pub(super) fn list(dir: &Path, store: &str) -> io::Result<Vec<SegmentName>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
+
     let mut segments = Vec::new();
     for file in files {
         if let Some(number) = segment_number(&file?.path()) {
             segments.push(SegmentName::new(dir, store, number));
         }
     }
+
     segments.sort_by_key(|segment| segment.number);
     Ok(segments)
 }

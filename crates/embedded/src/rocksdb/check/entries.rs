@@ -18,10 +18,12 @@ impl IntegrityCheck<'_> {
         if let Err(error) = Key::from_stored(key) {
             self.finding(ENTRIES, Some(key), error.to_string());
         }
+
         let EntryRecord { header, inline, .. } = match EntryRecord::decode(stored) {
             Ok(record) => record,
             Err(error) => return self.finding(ENTRIES, Some(key), error.to_string()),
         };
+
         self.check_revision(ENTRIES, key, header.revision);
         let placement =
             if inline.is_some() { ValuePlacement::Inline } else { ValuePlacement::OutOfLine };
@@ -32,6 +34,7 @@ impl IntegrityCheck<'_> {
             );
             self.finding(ENTRIES, Some(key), message);
         }
+
         if header.version == 0 {
             self.finding(ENTRIES, Some(key), "it has version 0; versions begin at 1");
         }

@@ -31,6 +31,7 @@ impl IntegrityCheck<'_> {
             Ok(record) => record,
             Err(error) => return self.finding(IDEMPOTENCY, Some(key), error.to_string()),
         };
+
         self.check_revision(IDEMPOTENCY, key, record.revision);
         if record.stamp > self.limit.stamp {
             let (stamp, last) = (record.stamp.as_micros(), self.limit.stamp.as_micros());
@@ -40,6 +41,7 @@ impl IntegrityCheck<'_> {
                 format!("it has stamp {stamp}, and the store's last is {last}"),
             );
         }
+
         let Some(requests) = self.column_family(IDEMPOTENCY) else { return };
         if let Ok(None) =
             self.db.get_pinned_cf_opt(requests, queue_key(record.stamp, name), &read_options())
@@ -63,6 +65,7 @@ impl IntegrityCheck<'_> {
                 format!("the record holds {} bytes and should hold 4", value.len()),
             );
         }
+
         let Some(requests) = self.column_family(IDEMPOTENCY) else { return };
         // An unreadable record has already been reported.
         let Ok(stored) =
@@ -70,6 +73,7 @@ impl IntegrityCheck<'_> {
         else {
             return;
         };
+
         match stored.map(|stored| IdempotencyRecord::decode(&stored)) {
             None => {
                 self.finding(IDEMPOTENCY, Some(key), "the queue names a record that is not there")

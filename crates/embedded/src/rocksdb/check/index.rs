@@ -15,6 +15,7 @@ impl IntegrityCheck<'_> {
         self.walk(EXPIRY, &mut |check, key, value| {
             matched += u64::from(check.check_index_record(key, value))
         });
+
         if matched < self.expiring {
             self.walk_again(ENTRIES, &mut |check, key, stored| check.check_is_indexed(key, stored));
         }
@@ -33,6 +34,7 @@ impl IntegrityCheck<'_> {
                 return false;
             }
         };
+
         let placement = decode_expiry(value);
         if let Err(error) = &placement
             && !(self.is_format_1 && value.is_empty())

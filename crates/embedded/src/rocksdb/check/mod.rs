@@ -162,6 +162,7 @@ fn check_database_against_mark(
             return summary;
         }
     };
+
     let mut check = IntegrityCheck {
         db: &opened.storage.db,
         observer,

@@ -77,6 +77,7 @@ impl IntegrityCheck<'_> {
             return;
         };
         let Some(values) = self.column_family(VALUES) else { return };
+
         // An unreadable value has already been reported.
         if let Ok(None) =
             self.db.get_pinned_cf_opt(values, value_key(&name, header.revision), &read_options())

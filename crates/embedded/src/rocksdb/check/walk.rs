@@ -45,6 +45,7 @@ impl<'a> IntegrityCheck<'a> {
         let file_start_keys = self.file_start_keys(column_family);
         let Some(mut records) = self.iterator(column_family) else { return };
         records.seek_to_first();
+
         let mut last: Option<Vec<u8>> = None;
         loop {
             while let Some((key, value)) = records.item() {
@@ -52,11 +53,13 @@ impl<'a> IntegrityCheck<'a> {
                     return;
                 }
                 visit(self, key, value);
+
                 let last = last.get_or_insert_default();
                 last.clear();
                 last.extend_from_slice(key);
                 records.next();
             }
+
             let Err(error) = records.status() else { return };
             read_errors.push((last.clone(), error.to_string()));
             // Resume at an SST file that starts later, because its records may still be readable.
@@ -88,6 +91,7 @@ impl<'a> IntegrityCheck<'a> {
             .filter(|file| file.column_family_name == column_family)
             .filter_map(|file| file.start_key)
             .collect();
+
         file_start_keys.sort();
         file_start_keys.dedup();
         file_start_keys

@@ -33,6 +33,7 @@ pub(super) fn files(database: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         found => found?,
     };
+
     let mut files = Vec::new();
     for file in found {
         let file = file?;
@@ -42,6 +43,7 @@ pub(super) fn files(database: &Path) -> io::Result<Vec<PathBuf>> {
             files.push(file.path());
         }
     }
+
     files.sort();
     Ok(files)
 }
@@ -70,6 +72,7 @@ pub(super) fn read(file: &Path, recovered: u64) -> io::Result<LogFileSummary> {
         recovered,
         max_plausible_sequence,
     };
+
     let mut block = Vec::new();
     while file.by_ref().take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
         scan.block(&block);
@@ -110,6 +113,7 @@ impl LogScanner {
     fn fragment(&mut self, kind: u8, data: &[u8]) {
         self.offset += HEADER_BYTES + data.len() as u64;
         self.contents.written_until = self.offset;
+
         if matches!(kind, FULL | FIRST) {
             self.batch_header = Some(Vec::new());
         }
