@@ -116,17 +116,21 @@ pub fn restore_embedded(
     let end = read_only::applied_position::<RocksStorage>(&backup.data_dir())
         .map_err(corrupt_backup_error)?;
     let position = end.position;
-    if position.revision < backup.manifest().revision() {
-        let (found, expected) = (position.revision, backup.manifest().revision());
+
+    let expected = backup.manifest().revision();
+    if position.revision < expected {
         return Err(BackupError::Corrupt(format!(
-            "it ends at revision {found}, but its manifest specifies revision {expected}"
+            "it ends at revision {}, but its manifest specifies revision {expected}",
+            position.revision
         )));
     }
 
     backup.copy_to(&target.database(), progress)?;
     let access_document = read_only::access_document::<RocksStorage>(&target.database())?;
+
+    let lineage = Lineage { tokens, ..Lineage::default() };
     let identity = target
-        .finish(&backup.manifest().identity, end, &Lineage { tokens, ..Lineage::default() })
+        .finish(&backup.manifest().identity, end, &lineage)
         .map_err(|source| BackupError::Write { path: data_dir.to_owned(), source })?;
     Ok(RestoredStore { identity, position, access_document })
 }
@@ -153,7 +157,8 @@ pub fn contains_store(data_dir: &Path) -> bool {
 #[must_use]
 pub fn archive_names(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).unwrap_or_default();
-    check_identity(data_dir, &text, None).into_iter().chain(Lineage::parse(&text).origins).collect()
+    let own_name = check_identity(data_dir, &text, None).ok();
+    own_name.into_iter().chain(Lineage::parse(&text).origins).collect()
 }
 
 /// Returns the last log record of a stopped standalone node, and the store's revision once that
@@ -161,12 +166,8 @@ pub fn archive_names(data_dir: &Path) -> Vec<String> {
 /// unreadable. Blocks.
 #[must_use]
 pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
-    check_identity(
-        data_dir,
-        &std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?,
-        Some(DirectoryOwner::Standalone),
-    )
-    .ok()?;
+    let text = std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?;
+    check_identity(data_dir, &text, Some(DirectoryOwner::Standalone)).ok()?;
     read_only::last_record::<RocksStorage>(data_dir)
 }
 
@@ -176,9 +177,12 @@ pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
 #[must_use]
 pub fn restore_point(data_dir: &Path) -> Option<RestorePoint> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?;
-    let (lineage, mut point) = (Lineage::parse(&text), RestorePoint::default());
-    (point.record, point.position.revision, point.abandoned) =
-        (lineage.continued?, restored_at(&text)?, lineage.abandoned);
+    let lineage = Lineage::parse(&text);
+
+    let mut point = RestorePoint::default();
+    point.record = lineage.continued?;
+    point.position.revision = restored_at(&text)?;
+    point.abandoned = lineage.abandoned;
     Some(point)
 }
 
@@ -195,16 +199,16 @@ pub fn last_write(data_dir: &Path) -> Option<Timestamp> {
     read_only::last_write::<RocksStorage>(data_dir)
 }
 
+/// Opens an in-memory engine.
+#[must_use]
+pub fn open_memory_engine() -> Arc<dyn Engine> {
+    Arc::new(MemoryEngine::default())
+}
+
 /// Reports a corrupt database inside a backup as a corrupt backup.
 fn corrupt_backup_error(error: OpenError) -> BackupError {
     match error {
         OpenError::Corrupt(reason) | OpenError::Other(reason) => BackupError::Corrupt(reason),
         error => error.into(),
     }
-}
-
-/// Opens an in-memory engine.
-#[must_use]
-pub fn open_memory_engine() -> Arc<dyn Engine> {
-    Arc::new(MemoryEngine::default())
 }

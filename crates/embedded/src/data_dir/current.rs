@@ -14,6 +14,7 @@ use std::{fs, io, path::Path};
 
 use kvstore_storage::OpenError;
 
+use super::open_errors::unusable;
 use crate::disk::small_files::write_atomically;
 
 pub(crate) const FIRST_DATABASE: &str = "db-000001";
@@ -38,39 +39,36 @@ impl CurrentFile {
 
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines().map(str::trim_end);
-        let database = lines.next().filter(|name| database_number(name).is_some())?.to_owned();
-        let removable = lines.map(|line| {
-            Some(
-                line.strip_prefix(REMOVABLE)
-                    .filter(|name| database_number(name).is_some())?
-                    .to_owned(),
-            )
-        });
-        Some(Self { database, removable: removable.collect::<Option<_>>()? })
+        let database = parse_database_name(lines.next()?)?;
+        let removable = lines
+            .map(|line| parse_database_name(line.strip_prefix(REMOVABLE)?))
+            .collect::<Option<_>>()?;
+        Some(Self { database, removable })
     }
 
     /// Atomically replaces the file.
     pub(crate) fn write(&self, root: &Path) -> io::Result<()> {
-        let removable = self.removable.iter().map(|name| format!("{REMOVABLE}{name}\n"));
-        let text: String =
-            std::iter::once(format!("{}\n", self.database)).chain(removable).collect();
+        let mut text = format!("{}\n", self.database);
+        for name in &self.removable {
+            text += &format!("{REMOVABLE}{name}\n");
+        }
+
         write_atomically(&root.join(FILE), &text)
     }
 }
 
 /// Reads the file. Returns `None` if no database has ever been opened in this directory.
 pub(crate) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
-    let unusable =
-        |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     let text = match fs::read(root.join(FILE)) {
         Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(unusable(error)),
+        Err(error) => return Err(unusable(root, error)),
     };
     if let Some(current) = text.as_deref().and_then(CurrentFile::parse) {
         return Ok(Some(current));
     }
-    let databases = databases(root).map_err(unusable)?;
+
+    let databases = databases(root).map_err(|error| unusable(root, error))?;
     // An interrupted first startup leaves a database without this file.
     if text.is_none() && databases.iter().all(|name| name == FIRST_DATABASE) {
         return Ok(None);
@@ -107,11 +105,14 @@ fn invalid_file_message(path: &Path, state: &str, databases: &[String]) -> Strin
 
 /// Returns the names of all databases in a data directory, sorted by number.
 pub(super) fn databases(root: &Path) -> io::Result<Vec<String>> {
-    let names = fs::read_dir(root)?
-        .map(|file| Ok(file?.file_name().into_string().ok()))
-        .collect::<io::Result<Vec<_>>>()?;
-    let mut names: Vec<String> =
-        names.into_iter().flatten().filter(|name| database_number(name).is_some()).collect();
+    let mut names = Vec::new();
+    for file in fs::read_dir(root)? {
+        let file_name = file?.file_name();
+        if let Some(name) = file_name.to_str().and_then(parse_database_name) {
+            names.push(name);
+        }
+    }
+
     names.sort_by_key(|name| database_number(name));
     Ok(names)
 }
@@ -122,10 +123,14 @@ pub(super) fn next_name(root: &Path) -> io::Result<String> {
     Ok(format!("{PREFIX}{:0DIGITS_MIN$}", last + 1))
 }
 
+fn parse_database_name(text: &str) -> Option<String> {
+    database_number(text).is_some().then(|| text.to_owned())
+}
+
 fn database_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(PREFIX)?;
     let is_number = digits.len() >= DIGITS_MIN && digits.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| digits.parse().ok())?
+    if is_number { digits.parse().ok() } else { None }
 }
 
 #[cfg(test)]

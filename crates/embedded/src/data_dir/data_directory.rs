@@ -40,6 +40,7 @@ use super::{
         foreign_files, missing_identity_error, new_identity, restored_at,
     },
     lock::{DirectoryLock, check_unlocked, lock},
+    open_errors::unusable,
 };
 use crate::{
     disk::small_files::{remove_if_exists, write_atomically},
@@ -70,30 +71,28 @@ pub struct DataDirectory {
 
 impl DataDirectory {
     pub(crate) fn open(root: &Path, owner: DirectoryOwner) -> Result<Self, OpenError> {
-        let unusable = |error: io::Error| OpenError::Unusable {
-            path: root.to_owned(),
-            reason: error.to_string(),
-        };
         check_permissions(root, AccessPurpose::Serve)?;
         // Check before creating anything, so that an unrelated directory is left untouched.
         reject_foreign_directory(root)?;
-        create_private_dir(root).map_err(unusable)?;
+
+        create_private_dir(root).map_err(|error| unusable(root, error))?;
         let lock = lock(root)?;
         // Check again, because a restore may have started before the lock was acquired.
         reject_foreign_directory(root)?;
-        let identity = root.join("IDENTITY");
-        let was_used = identity.exists();
+
+        let was_used = root.join("IDENTITY").exists();
         if !was_used {
-            let (text, _) = new_identity(owner).map_err(unusable)?;
-            write_atomically(&identity, &text).map_err(unusable)?;
+            create_identity_file(root, owner).map_err(|error| unusable(root, error))?;
         }
 
         // A restore that was interrupted after writing its last file leaves this marker behind.
         // Remove it, or a later restore would assume that it may overwrite the directory.
-        remove_if_exists(&root.join(RESTORING)).map_err(unusable)?;
-        let text = fs::read_to_string(&identity).map_err(unusable)?;
-        let (identity, restored_at) =
-            (check_identity(root, &text, Some(owner))?, restored_at(&text));
+        remove_if_exists(&root.join(RESTORING)).map_err(|error| unusable(root, error))?;
+
+        let text =
+            fs::read_to_string(root.join("IDENTITY")).map_err(|error| unusable(root, error))?;
+        let identity = check_identity(root, &text, Some(owner))?;
+
         let current_file = current::read(root)?;
         let is_new = current_file.is_none();
         let current = current_file.unwrap_or_else(CurrentFile::first);
@@ -110,7 +109,7 @@ impl DataDirectory {
             root: root.to_owned(),
             owner,
             identity,
-            restored_at,
+            restored_at: restored_at(&text),
             bootstrap_record: bootstrap_record(&text),
             lineage: Lineage::parse(&text),
             current: Mutex::new(current),
@@ -208,14 +207,11 @@ impl DataDirectory {
         origin: &str,
         end: RecordId,
     ) -> io::Result<()> {
-        let lineage = Lineage {
-            origins: [&self.lineage.origins[..], &[origin.to_owned()]].concat(),
-            ..self.lineage.clone()
-        };
-        write_atomically(
-            &self.root.join("IDENTITY"),
-            &(bootstrap_identity(id, end) + &lineage.lines()),
-        )
+        let mut lineage = self.lineage.clone();
+        lineage.origins.push(origin.to_owned());
+
+        let text = bootstrap_identity(id, end) + &lineage.lines();
+        write_atomically(&self.root.join("IDENTITY"), &text)
     }
 
     /// Returns the directory for temporary checkpoints.
@@ -233,10 +229,11 @@ impl DataDirectory {
     pub(crate) fn adopt_snapshot(&self, snapshot: &Path) -> io::Result<PathBuf> {
         let name = current::next_name(&self.root)?;
         let next = self.root.join(&name);
-        let mut current = self.current.lock();
-        current.removable.push(name);
+
         // Mark the database as removable before the rename, so that the next startup cleans up
         // after a crash.
+        let mut current = self.current.lock();
+        current.removable.push(name);
         current.write(&self.root)?;
         drop(current);
 
@@ -302,22 +299,25 @@ pub(crate) fn check_permissions(root: &Path, purpose: AccessPurpose) -> Result<(
     permissions::check(root, files.into_iter().chain(databases), purpose)
 }
 
+fn create_identity_file(root: &Path, owner: DirectoryOwner) -> io::Result<()> {
+    let identity = new_identity(owner)?;
+    write_atomically(&root.join("IDENTITY"), &identity.text)
+}
+
 /// Fails if the directory contains unrelated files or an unfinished restore.
 fn reject_foreign_directory(root: &Path) -> Result<(), OpenError> {
-    let unusable = |reason: String| OpenError::Unusable { path: root.to_owned(), reason };
     if root.join("IDENTITY").exists() {
         return Ok(());
     }
     if root.join(RESTORING).exists() {
-        return Err(unusable(
-            "a restore into this directory did not finish; run the restore again".to_owned(),
-        ));
+        let reason = "a restore into this directory did not finish; run the restore again";
+        return Err(unusable(root, reason));
     }
 
     match foreign_files(root) {
         Ok(None) => Ok(()),
         Ok(Some(_)) => Err(missing_identity_error(root)),
-        Err(error) => Err(unusable(error.to_string())),
+        Err(error) => Err(unusable(root, error)),
     }
 }
 
@@ -337,19 +337,18 @@ pub fn identify(root: &Path) -> Result<String, OpenError> {
 }
 
 pub(crate) fn inspect(root: &Path) -> Result<DirectoryView, OpenError> {
-    let unusable =
-        |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     check_permissions(root, AccessPurpose::Read)?;
-    let identity = match fs::read_to_string(root.join("IDENTITY")) {
+
+    let text = match fs::read_to_string(root.join("IDENTITY")) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound && root.is_dir() => {
             return Err(missing_identity_error(root));
         }
-        Err(error) => return Err(unusable(error)),
+        Err(error) => return Err(unusable(root, error)),
     };
 
     let lock = check_unlocked(root)?;
-    let identity = check_identity(root, &identity, None)?;
+    let identity = check_identity(root, &text, None)?;
     let database = current::read(root)?.map(|current| root.join(current.database));
     Ok(DirectoryView { identity, database, _lock: lock })
 }

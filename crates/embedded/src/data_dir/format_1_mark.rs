@@ -6,7 +6,7 @@
 
 use std::{fs, path::Path};
 
-use crate::log::wal::mark::FILE;
+use crate::log::wal::mark::{FILE, checksummed_text};
 
 /// Returns the last acknowledged sequence number of a database, if it has a valid format 1
 /// high-water mark.
@@ -14,8 +14,7 @@ pub(crate) fn acknowledged_sequence(database: &Path, store: &str) -> Option<u64>
     let name = database.file_name()?.to_str()?;
     let text = fs::read_to_string(database.parent()?.join(FILE)).ok()?;
     let rest = text.strip_prefix(&format!("kvstore mark 1\nstore {store}\ndatabase {name}\n"))?;
-    let (covered, sum) = text.split_at_checked(text.rfind("sum ")?)?;
-    let sum = u32::from_str_radix(sum.strip_prefix("sum ")?.trim_end(), 16).ok()?;
-    let sequence = rest.lines().find_map(|line| line.strip_prefix("sequence "))?.parse().ok()?;
-    (sum == crc32c::crc32c(covered.as_bytes())).then_some(sequence)
+
+    checksummed_text(&text)?;
+    rest.lines().find_map(|line| line.strip_prefix("sequence "))?.parse().ok()
 }

@@ -23,7 +23,7 @@ use std::{
 use kvstore_storage::OpenError;
 use kvstore_types::Revision;
 
-use super::current;
+use super::{current, open_errors::unusable};
 use crate::log::wal::RecordId;
 
 /// The data format that a standalone node writes.
@@ -90,41 +90,41 @@ pub(crate) struct Lineage {
 
 impl Lineage {
     pub(crate) fn parse(text: &str) -> Self {
-        let origins = text.lines().filter_map(|line| {
-            line.strip_prefix(RESTORED_FROM).or(line.strip_prefix(MADE_FROM))?.split(' ').next()
-        });
+        let origins = text.lines().filter_map(parse_origin).map(str::to_owned).collect();
+        let revision_floor =
+            text.lines().find_map(|line| line.strip_prefix(REVISION_FLOOR)?.trim().parse().ok());
+        let keeps_tokens = text.lines().any(|line| line.trim() == KEEPS_TOKENS);
+
         Self {
-            origins: origins.map(str::to_owned).collect(),
+            origins,
             continued: parse_record_id(text, CONTINUES),
             abandoned: parse_record_id(text, ABANDONS),
-            revision_floor: text
-                .lines()
-                .find_map(|line| line.strip_prefix(REVISION_FLOOR)?.trim().parse().ok())
-                .map(Revision),
-            tokens: if text.lines().any(|line| line.trim() == KEEPS_TOKENS) {
-                TokenPolicy::Keep
-            } else {
-                TokenPolicy::Drop
-            },
+            revision_floor: revision_floor.map(Revision),
+            tokens: if keeps_tokens { TokenPolicy::Keep } else { TokenPolicy::Drop },
         }
     }
 
+    /// Formats the lineage as lines of an identity file.
     pub(crate) fn lines(&self) -> String {
-        let record = |label: &str, record: Option<RecordId>| {
-            record
-                .map(|RecordId { number, incarnation }| format!("{label}{number} {incarnation}\n"))
-        };
-        let optional = [
-            record(CONTINUES, self.continued),
-            record(ABANDONS, self.abandoned),
-            self.revision_floor.map(|revision| format!("{REVISION_FLOOR}{revision}\n")),
-            (self.tokens == TokenPolicy::Keep).then(|| format!("{KEEPS_TOKENS}\n")),
-        ];
-        self.origins
-            .iter()
-            .map(|origin| format!("{MADE_FROM}{origin}\n"))
-            .chain(optional.into_iter().flatten())
-            .collect()
+        let mut text = String::new();
+        for origin in &self.origins {
+            text += &format!("{MADE_FROM}{origin}\n");
+        }
+
+        if let Some(record) = self.continued {
+            text += &record_id_line(CONTINUES, record);
+        }
+        if let Some(record) = self.abandoned {
+            text += &record_id_line(ABANDONS, record);
+        }
+
+        if let Some(revision) = self.revision_floor {
+            text += &format!("{REVISION_FLOOR}{revision}\n");
+        }
+        if self.tokens == TokenPolicy::Keep {
+            text += &format!("{KEEPS_TOKENS}\n");
+        }
+        text
     }
 }
 
@@ -142,18 +142,21 @@ pub(crate) fn check_identity(
 ) -> Result<String, OpenError> {
     let format =
         text.lines().find_map(|line| line.strip_prefix(FORMAT_LABEL)?.trim().parse::<u32>().ok());
-    let unusable =
-        |reason: &str| OpenError::Unusable { path: root.to_owned(), reason: reason.to_owned() };
+
     match format {
         Some(CLUSTER_FORMAT_WITHOUT_COLLECTIONS | CLUSTER_FORMAT)
             if owner == Some(DirectoryOwner::Standalone) =>
         {
-            Err(unusable("it belongs to a cluster node, which must be started with REPLICA_NODES"))
+            Err(unusable(
+                root,
+                "it belongs to a cluster node, which must be started with REPLICA_NODES",
+            ))
         }
         Some(1 | DATA_FORMAT_WITHOUT_COLLECTIONS | DATA_FORMAT)
             if owner == Some(DirectoryOwner::Cluster) =>
         {
             Err(unusable(
+                root,
                 "it contains the data of a standalone node, but REPLICA_NODES is set. To convert \
                  it, see `kvstore cluster init`",
             ))
@@ -192,8 +195,8 @@ pub(crate) fn allow_collections(root: &Path, owner: DirectoryOwner) -> io::Resul
 
 /// Returns the identity file of a node that bootstraps a cluster from its existing data, which ends
 /// at the given record of its previous log.
-pub(crate) fn bootstrap_identity(id: &str, RecordId { number, incarnation }: RecordId) -> String {
-    format!("kvstore format {CLUSTER_FORMAT}\nid {id}\n{BOOTSTRAPPED_AT}{number} {incarnation}\n")
+pub(crate) fn bootstrap_identity(id: &str, end: RecordId) -> String {
+    format!("{FORMAT_LABEL}{CLUSTER_FORMAT}\nid {id}\n{}", record_id_line(BOOTSTRAPPED_AT, end))
 }
 
 /// Returns the last log record that the data contained when a cluster was bootstrapped from it.
@@ -201,9 +204,19 @@ pub(crate) fn bootstrap_record(text: &str) -> Option<RecordId> {
     parse_record_id(text, BOOTSTRAPPED_AT)
 }
 
+/// Returns the name of the earlier store if the line names one.
+fn parse_origin(line: &str) -> Option<&str> {
+    let rest = line.strip_prefix(RESTORED_FROM).or(line.strip_prefix(MADE_FROM))?;
+    rest.split(' ').next()
+}
+
+fn record_id_line(prefix: &str, RecordId { number, incarnation }: RecordId) -> String {
+    format!("{prefix}{number} {incarnation}\n")
+}
+
 fn parse_record_id(text: &str, prefix: &str) -> Option<RecordId> {
-    let (number, incarnation) =
-        text.lines().find_map(|line| line.strip_prefix(prefix))?.trim().split_once(' ')?;
+    let fields = text.lines().find_map(|line| line.strip_prefix(prefix))?;
+    let (number, incarnation) = fields.trim().split_once(' ')?;
     Some(RecordId { number: number.parse().ok()?, incarnation: incarnation.parse().ok()? })
 }
 
@@ -219,18 +232,27 @@ pub(crate) fn restored_line(from: &str, revision: Revision) -> String {
 
 pub(crate) fn restored_at(text: &str) -> Option<Revision> {
     let line = text.lines().find(|line| line.starts_with(RESTORED_FROM))?;
-    line.rsplit_once(AT_REVISION)?.1.trim().parse().ok().map(Revision)
+    let (_, revision) = line.rsplit_once(AT_REVISION)?;
+    revision.trim().parse().ok().map(Revision)
 }
 
-/// Returns the contents of a new identity file and the new store ID.
-pub(crate) fn new_identity(owner: DirectoryOwner) -> io::Result<(String, String)> {
+/// The identity of a new store.
+pub(crate) struct NewIdentity {
+    pub(crate) id: String,
+    /// The contents of the identity file.
+    pub(crate) text: String,
+}
+
+pub(crate) fn new_identity(owner: DirectoryOwner) -> io::Result<NewIdentity> {
     let id = new_id()?;
-    Ok((format!("kvstore format {}\nid {id}\n", owner.initial_format()), id))
+    let text = format!("{FORMAT_LABEL}{}\nid {id}\n", owner.initial_format());
+    Ok(NewIdentity { id, text })
 }
 
 /// Returns the error for a directory that has no valid identity file.
 pub(crate) fn missing_identity_error(root: &Path) -> OpenError {
-    if !current::databases(root).is_ok_and(|databases| !databases.is_empty()) {
+    let has_databases = current::databases(root).is_ok_and(|databases| !databases.is_empty());
+    if !has_databases {
         let found = foreign_files(root).ok().flatten().unwrap_or_else(|| "no store".to_owned());
         return OpenError::NotADataDir { path: root.to_owned(), found };
     }

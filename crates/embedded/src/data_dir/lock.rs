@@ -11,6 +11,9 @@ use rustix::{
     fs::{FlockOperation, flock},
     io::Errno,
 };
+
+use super::open_errors::unusable;
+
 /// A lock on a data directory, released on drop.
 #[derive(Debug)]
 pub(crate) struct DirectoryLock(File);
@@ -28,7 +31,7 @@ pub(crate) fn lock(root: &Path) -> Result<DirectoryLock, OpenError> {
         OpenOptions::new().create(true).truncate(false).write(true).open(root.join("LOCK"));
     let lock = opened.map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied => permissions::permission_error(root, root.join("LOCK")),
-        _ => OpenError::Unusable { path: root.to_owned(), reason: error.to_string() },
+        _ => unusable(root, error),
     })?;
 
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -55,10 +58,7 @@ fn lock_error(root: &Path, error: Errno) -> OpenError {
     }
 
     let error = io::Error::from(error);
-    OpenError::Unusable {
-        path: root.to_owned(),
-        reason: format!("its file system cannot lock the LOCK file (flock): {error}"),
-    }
+    unusable(root, format!("its file system cannot lock the LOCK file (flock): {error}"))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Converts file and engine errors into startup errors.
 
-use std::io;
+use std::{fmt::Display, io, path::Path};
 
 use kvstore_storage::{EngineError, OpenError};
 
@@ -16,7 +16,12 @@ pub(crate) fn startup_error(error: EngineError) -> OpenError {
 }
 
 /// Converts an I/O error. `description` identifies the file.
-pub(crate) fn file_error(description: impl std::fmt::Display, error: &io::Error) -> OpenError {
+pub(crate) fn file_error(description: impl Display, error: &io::Error) -> OpenError {
     let text = format!("{description}: {error}");
     if is_disk_full(error) { OpenError::DiskFull(text) } else { OpenError::Other(text) }
+}
+
+/// Returns the error for a data directory that cannot be used for the given reason.
+pub(crate) fn unusable(root: &Path, reason: impl Display) -> OpenError {
+    OpenError::Unusable { path: root.to_owned(), reason: reason.to_string() }
 }

@@ -25,7 +25,8 @@ pub(crate) fn keeps_preallocated(dir: &Path) -> bool {
 /// Returns whether the file system supports hard links, which FAT and exFAT do not. Deletes its
 /// probe files afterward.
 pub(crate) fn supports_hard_links(dir: &Path) -> bool {
-    let (file, link) = (dir.join("link-probe"), dir.join("link-probe-2"));
+    let file = dir.join("link-probe");
+    let link = dir.join("link-probe-2");
     let is_linked = fs::write(&file, "").and_then(|()| fs::hard_link(&file, &link)).is_ok();
 
     // Clean up on a best-effort basis.
@@ -38,10 +39,14 @@ pub(crate) fn supports_hard_links(dir: &Path) -> bool {
 /// trims freed blocks, especially without a journal. Other file systems trim in the background.
 pub fn trims_synchronously(dir: &Path) -> bool {
     let Ok(metadata) = fs::metadata(dir) else { return false };
-    let (major, minor) = (rustix::fs::major(metadata.dev()), rustix::fs::minor(metadata.dev()));
-    file_system_type(dir) == Some(EXT4)
-        && fs::read_to_string("/proc/self/mountinfo")
-            .is_ok_and(|mounts| has_discard(&mounts, &format!("{major}:{minor}")))
+    if file_system_type(dir) != Some(EXT4) {
+        return false;
+    }
+
+    let major = rustix::fs::major(metadata.dev());
+    let minor = rustix::fs::minor(metadata.dev());
+    let device = format!("{major}:{minor}");
+    fs::read_to_string("/proc/self/mountinfo").is_ok_and(|mounts| has_discard(&mounts, &device))
 }
 
 /// Parses `proc_pid_mountinfo(5)`, whose lines look like

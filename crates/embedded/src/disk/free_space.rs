@@ -92,18 +92,25 @@ impl FreeSpaceMonitor {
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
-        let now =
-            u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
+        // Adding 1 keeps 0 free to mean that nothing has been measured.
+        let elapsed_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now = elapsed_ms.saturating_add(1);
+
         let measured_at = self.measured_at.load(Ordering::Relaxed);
         let is_fresh =
             measured_at != 0 && now.saturating_sub(measured_at) < CACHE_DURATION.as_millis() as u64;
+        if is_fresh {
+            return self.free.load(Ordering::Relaxed);
+        }
+
         // If several threads find the value stale, only one refreshes it.
-        if is_fresh
-            || self
-                .measured_at
-                .compare_exchange(measured_at, now, Ordering::AcqRel, Ordering::Relaxed)
-                .is_err()
-        {
+        let claim = self.measured_at.compare_exchange(
+            measured_at,
+            now,
+            Ordering::AcqRel,
+            Ordering::Relaxed,
+        );
+        if claim.is_err() {
             return self.free.load(Ordering::Relaxed);
         }
         self.measure()
@@ -114,11 +121,9 @@ impl FreeSpaceMonitor {
         match rustix::fs::statvfs(&self.path) {
             Ok(disk) => {
                 let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+                let free_inodes = if disk.f_files == 0 { u64::MAX } else { disk.f_favail };
                 self.free.store(free, Ordering::Relaxed);
-                self.free_inodes.store(
-                    if disk.f_files == 0 { u64::MAX } else { disk.f_favail },
-                    Ordering::Relaxed,
-                );
+                self.free_inodes.store(free_inodes, Ordering::Relaxed);
                 free
             }
             Err(error) => {

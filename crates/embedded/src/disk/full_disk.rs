@@ -63,12 +63,12 @@ impl FullDisk {
     pub(crate) fn detect_stuck(&self, has_space: impl FnOnce() -> bool) -> bool {
         let mut probes = self.probes.lock();
         let now = Instant::now();
-        if probes.as_ref().is_none_or(|probes| now - probes.last >= PROBE_INTERVAL) {
+
+        let is_probe_due = probes.as_ref().is_none_or(|probes| now - probes.last >= PROBE_INTERVAL);
+        if is_probe_due {
             let since = probes.as_ref().and_then(|probes| probes.has_space_since);
-            *probes = Some(ProbeState {
-                last: now,
-                has_space_since: has_space().then(|| since.unwrap_or(now)),
-            });
+            let has_space_since = if has_space() { Some(since.unwrap_or(now)) } else { None };
+            *probes = Some(ProbeState { last: now, has_space_since });
         }
 
         let since = probes.as_ref().and_then(|probes| probes.has_space_since);

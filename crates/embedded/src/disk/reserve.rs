@@ -37,26 +37,28 @@ fn free_bytes(disk: &StatVfs) -> u64 {
 /// Grows the reserve to `bytes`, but uses at most half of the free space. Beyond its initial size, it
 /// also leaves the space that workers need.
 pub(crate) fn ensure(root: &Path, bytes: u64) {
-    let reserved = statvfs(root).map_err(io::Error::from).and_then(|disk| {
-        if disk.f_files > 0 && disk.f_favail > 2 * RESERVED_INODE_COUNT {
-            reserve_inodes(&root.join(INODES))?;
-        }
-        let file =
-            OpenOptions::new().create(true).truncate(false).write(true).open(root.join(FILE))?;
-        let reserved = file.metadata()?.len();
-        let free = free_bytes(&disk);
-        let spare = free.saturating_sub(RESERVE_GROWTH_FREE_BYTES_MIN);
-        let bytes = bytes.min(reserved + free / 2).min(STARTUP_BYTES.max(reserved + spare));
-        if bytes > reserved {
-            Ok(fallocate(&file, FallocateFlags::empty(), 0, bytes)?)
-        } else {
-            Ok(())
-        }
-    });
-    if let Err(error) = reserved {
+    if let Err(error) = grow(root, bytes) {
         // Some file systems do not support preallocation.
         tracing::debug!(%error, "could not reserve disk space");
     }
+}
+
+fn grow(root: &Path, wanted_bytes: u64) -> io::Result<()> {
+    let disk = statvfs(root)?;
+    if disk.f_files > 0 && disk.f_favail > 2 * RESERVED_INODE_COUNT {
+        reserve_inodes(&root.join(INODES))?;
+    }
+
+    let file = OpenOptions::new().create(true).truncate(false).write(true).open(root.join(FILE))?;
+    let reserved = file.metadata()?.len();
+
+    let free = free_bytes(&disk);
+    let spare = free.saturating_sub(RESERVE_GROWTH_FREE_BYTES_MIN);
+    let bytes = wanted_bytes.min(reserved + free / 2).min(STARTUP_BYTES.max(reserved + spare));
+    if bytes > reserved {
+        fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
+    }
+    Ok(())
 }
 
 /// Returns whether the disk has enough space for a startup.
@@ -76,18 +78,22 @@ pub(crate) fn has_space(root: &Path) -> bool {
 }
 
 fn reserve_inodes(dir: &Path) -> io::Result<()> {
-    if dir.join((RESERVED_INODE_COUNT - 1).to_string()).exists() {
+    let last_file = dir.join((RESERVED_INODE_COUNT - 1).to_string());
+    if last_file.exists() {
         return Ok(());
     }
 
     fs::create_dir_all(dir)?;
-    (0..RESERVED_INODE_COUNT)
-        .try_for_each(|number| File::create(dir.join(number.to_string())).map(drop))
+    for number in 0..RESERVED_INODE_COUNT {
+        File::create(dir.join(number.to_string()))?;
+    }
+    Ok(())
 }
 
 /// Deletes the reserve. Returns `false` if there was none.
 pub(crate) fn release(root: &Path) -> io::Result<bool> {
-    let (file, inodes) = (root.join(FILE), root.join(INODES));
+    let file = root.join(FILE);
+    let inodes = root.join(INODES);
     let existed = file.exists() || inodes.exists();
 
     remove_if_exists(&file)?;
@@ -100,9 +106,8 @@ pub(crate) fn release(root: &Path) -> io::Result<bool> {
 /// Deletes the reserve if the disk is too full for a startup.
 pub(crate) fn release_if_full(root: &Path) -> io::Result<()> {
     let disk = statvfs(root)?;
-    if free_bytes(&disk) >= STARTUP_BYTES
-        && (disk.f_files == 0 || disk.f_favail >= RESERVED_INODE_COUNT)
-    {
+    let has_inodes = disk.f_files == 0 || disk.f_favail >= RESERVED_INODE_COUNT;
+    if free_bytes(&disk) >= STARTUP_BYTES && has_inodes {
         return Ok(());
     }
 

@@ -13,15 +13,18 @@ pub(crate) fn free_bytes_at(path: &Path) -> u64 {
 /// Returns the allocated size of all files under `root`. A file with several hard links, as in a
 /// checkpoint, counts once. Files that disappear or cannot be read are skipped.
 pub(crate) fn used_bytes_at(root: &Path) -> u64 {
-    let (mut pending, mut seen, mut bytes) = (vec![root.to_owned()], HashSet::new(), 0);
+    let mut pending = vec![root.to_owned()];
+    let mut seen_inodes = HashSet::new();
+    let mut bytes = 0;
+
     while let Some(dir) = pending.pop() {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-            match entry.metadata() {
-                Ok(file) if file.is_dir() => pending.push(entry.path()),
-                Ok(file) if file.nlink() == 1 || seen.insert(file.ino()) => {
-                    bytes += file.blocks() * BLOCK_BYTES;
-                }
-                _ => {}
+        let Ok(entries) = fs::read_dir(dir) else { continue };
+        for entry in entries.flatten() {
+            let Ok(file) = entry.metadata() else { continue };
+            if file.is_dir() {
+                pending.push(entry.path());
+            } else if file.nlink() == 1 || seen_inodes.insert(file.ino()) {
+                bytes += file.blocks() * BLOCK_BYTES;
             }
         }
     }

@@ -61,12 +61,13 @@ impl ArchiveRetention {
     /// Returns `None` if the store has no archive. If the `ARCHIVE` file is missing or unreadable,
     /// the entire log is retained.
     pub(crate) fn open(config: &EmbeddedConfig) -> Option<Self> {
-        let (bytes_max, file) = (config.archive_retention_bytes?, config.data_dir.join(FILE));
+        let bytes_max = config.archive_retention_bytes?;
+
         let progress = read(&config.data_dir);
-        let after = progress
-            .as_ref()
-            .and_then(|progress| progress.archived)
-            .map_or(0, |archived| archived.number);
+        let archived = progress.as_ref().and_then(|progress| progress.archived);
+        let after = archived.map_or(0, |archived| archived.number);
+
+        let file = config.data_dir.join(FILE);
         let space = FreeSpaceMonitor::new(config.data_dir.clone(), config.min_free_space_bytes);
         Some(Self { file, progress: Mutex::new(progress), after: after.into(), bytes_max, space })
     }
@@ -76,9 +77,10 @@ impl ArchiveRetention {
     }
 
     pub(crate) fn write(&self, progress: ArchiveProgress) -> io::Result<()> {
-        let record = progress.archived.map_or("none".into(), |RecordId { number, incarnation }| {
-            format!("{number} {incarnation:016x}")
-        });
+        let record = match progress.archived {
+            Some(RecordId { number, incarnation }) => format!("{number} {incarnation:016x}"),
+            None => "none".to_owned(),
+        };
         let text = format!("{FORMAT}record {record}\nplace {}\n", progress.location);
 
         *self.progress.lock() = Some(progress);
@@ -96,20 +98,19 @@ impl ArchiveRetention {
     /// Returns the last record of a standalone node's log that may be purged, given that
     /// `shortfall_bytes` of disk space must be freed.
     pub(crate) fn purgeable_until(&self, segments: &[ClosedSegment], shortfall_bytes: u64) -> u64 {
-        let (retained, all_bytes) =
-            (self.retained(), segments.iter().map(|segment| segment.bytes).sum::<u64>());
-        let available_bytes = self
-            .space
-            .free_bytes()
-            .saturating_add(all_bytes)
-            .saturating_sub(self.space.floor_bytes());
-        let (mut purgeable_until, mut earlier_bytes) = (retained.after, 0);
+        let retained = self.retained();
+        let all_bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
+        let free_bytes_without_log = self.space.free_bytes().saturating_add(all_bytes);
+        let available_bytes = free_bytes_without_log.saturating_sub(self.space.floor_bytes());
+
+        let mut purgeable_until = retained.after;
+        let mut earlier_bytes = 0;
         for segment in segments {
             let must_free = earlier_bytes < shortfall_bytes;
             earlier_bytes += segment.bytes;
-            if !must_free
-                && retained.retains(segment.last, all_bytes - earlier_bytes, available_bytes)
-            {
+
+            let later_bytes = all_bytes - earlier_bytes;
+            if !must_free && retained.retains(segment.last, later_bytes, available_bytes) {
                 break;
             }
             purgeable_until = purgeable_until.max(segment.last);
@@ -129,16 +130,15 @@ pub(crate) fn remove_progress_file(root: &Path) {
 /// Reads the `ARCHIVE` file. Returns `None` if it is missing or unreadable.
 pub(crate) fn read(root: &Path) -> Option<ArchiveProgress> {
     let text = fs::read_to_string(root.join(FILE)).ok()?;
-    let (record, location) = text
-        .strip_prefix(FORMAT)?
-        .strip_prefix("record ")?
-        .strip_suffix('\n')?
-        .split_once("\nplace ")?;
+    let fields = text.strip_prefix(FORMAT)?.strip_suffix('\n')?;
+    let (record, location) = fields.strip_prefix("record ")?.split_once("\nplace ")?;
+
     let archived = match record.split_once(' ') {
         Some((number, incarnation)) => Some(RecordId {
             number: number.parse().ok()?,
             incarnation: u64::from_str_radix(incarnation, 16).ok()?,
         }),
+        // The field is `none` until the first record has been archived.
         None => None,
     };
     Some(ArchiveProgress { location: location.to_owned(), archived })

@@ -56,6 +56,20 @@ pub(crate) struct ReadableRange {
     pub(crate) end: FeedCursor,
 }
 
+impl ReadableRange {
+    /// Returns whether a cursor belongs to this store and lies within the range or exactly at its
+    /// end.
+    fn contains(&self, cursor: &FeedCursor) -> bool {
+        if cursor.store != self.end.store || cursor.record < self.after {
+            return false;
+        }
+
+        let is_end =
+            cursor.record == self.end.record && cursor.run == self.end.run && cursor.changes == 0;
+        is_end || cursor.record < self.end.record
+    }
+}
+
 /// The state at the end of the applied log.
 struct FeedTail {
     end: FeedCursor,
@@ -100,6 +114,8 @@ impl WatchRegistration {
     /// Returns the positions of the matching records after the watcher has been woken.
     pub(crate) fn matches(self) -> MatchingRecords {
         let tail = self.feed.tail.read();
+        // A restart or shutdown of the feed discards the matches, and the watcher then skips
+        // nothing.
         tail.waiters.matches(&self.prefix, self.id, tail.end).unwrap_or_default()
     }
 }
@@ -118,17 +134,11 @@ impl ChangeFeed {
         log: &WriteAheadLog,
         budget: Budget,
     ) -> Self {
-        let (last, LogOffset { segment, offset }) = (log.last(), log.end());
         // Include the database name, because replacing a store's database starts a new history.
         let name = database.file_name().unwrap_or_default().as_encoded_bytes();
         let store = crc32c::crc32c_append(crc32c::crc32c(identity.as_bytes()), name);
-        let end = FeedCursor {
-            store,
-            record: last.number,
-            run: last.incarnation,
-            changes: 0,
-            place: (segment, offset),
-        };
+
+        let end = cursor_after(store, log.last(), log.end());
         Self::new(Arc::new(log.reader()), end, budget)
     }
 
@@ -151,14 +161,12 @@ impl ChangeFeed {
     /// Publishes a record that has been applied.
     pub fn publish(&self, id: RecordId, changes: &CommitRecord, next: LogOffset) {
         // Only one thread publishes, so the end cannot move between the two lock acquisitions.
-        let (before, is_wanted, record_bytes_max) = {
-            let tail = self.tail.read();
-            (
-                tail.end,
-                tail.latest.has_recent_reader() || !tail.waiters.is_empty(),
-                tail.latest.record_bytes_max(),
-            )
-        };
+        let tail = self.tail.read();
+        let before = tail.end;
+        let is_wanted = tail.latest.has_recent_reader() || !tail.waiters.is_empty();
+        let record_bytes_max = tail.latest.record_bytes_max();
+        drop(tail);
+
         let cached = if is_wanted {
             AppliedRecord::shared_copy(id, before.run, changes, next, record_bytes_max)
         } else {
@@ -254,12 +262,8 @@ impl ChangeFeed {
         matches: &MatchingRecords,
         tier: ReadTier,
     ) -> Result<ReservedRead<FeedPage>, EngineError> {
-        self.read_until(
-            query,
-            matches,
-            tier,
-            Instant::now() + Duration::from_millis(CHANGES_SLICE_MS_MAX),
-        )
+        let deadline = Instant::now() + Duration::from_millis(CHANGES_SLICE_MS_MAX);
+        self.read_until(query, matches, tier, deadline)
     }
 
     fn read_until(
@@ -269,31 +273,27 @@ impl ChangeFeed {
         tier: ReadTier,
         deadline: Instant,
     ) -> Result<ReservedRead<FeedPage>, EngineError> {
-        let (end, snapshot_record) = {
-            let tail = self.tail.read();
-            (tail.end, tail.snapshot_record)
-        };
-        let is_end = query.after.record == end.record
-            && query.after.run == end.run
-            && query.after.changes == 0;
-        if query.after.store != end.store
-            || query.after.record < snapshot_record
-            || !is_end && query.after.record >= end.record
-        {
+        let (_, readable) = self.history();
+        if !readable.contains(&query.after) {
             return Err(EngineError::Purged);
         }
+        let end = readable.end;
+
         let mut next = query.after;
         let mut page = FeedPageBuilder::new(&*self.history, &self.budget, query, tier);
-        let has_time = |next: &FeedCursor| {
-            next.record < query.after.record + CHANGES_SLICE_RECORDS_MIN
-                || Instant::now() < deadline
-        };
-        while next.record < end.record && !page.is_full() && has_time(&next) {
+        while next.record < end.record && !page.is_full() {
+            let has_read_minimum = next.record >= query.after.record + CHANGES_SLICE_RECORDS_MIN;
+            if has_read_minimum && Instant::now() >= deadline {
+                break;
+            }
+
             if let Some(skipped_to) = matches.skip(&next) {
                 next = skipped_to;
                 continue;
             }
-            next = match page.add_record(&next, self.cached_record(next.record + 1)) {
+
+            let cached = self.cached_record(next.record + 1);
+            next = match page.add_record(&next, cached) {
                 // Return the events that were already read.
                 Err(EngineError::WouldBlock | EngineError::OutOfMemory)
                     if !page.events.is_empty() =>

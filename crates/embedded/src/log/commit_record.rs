@@ -86,13 +86,26 @@ pub enum IdempotencyChange {
     Evicted { key: IdempotencyKey, stamp: Timestamp },
 }
 
+impl KeyChange {
+    /// Returns the revision of the batch that made the change, or `None` for an expiry, which
+    /// belongs to no batch.
+    pub(crate) const fn batch_revision(&self) -> Option<Revision> {
+        match &self.after {
+            NewState::Put(header, _) => Some(header.revision),
+            NewState::Deleted(revision) => Some(*revision),
+            NewState::Expired => None,
+        }
+    }
+}
+
 impl CommitRecord {
     /// Returns the earliest expiry time among the entries that this record writes.
     pub fn first_expiry(&self) -> Option<Timestamp> {
-        let expiry = |change: &KeyChange| {
-            if let NewState::Put(header, _) = &change.after { header.expires_at } else { None }
-        };
-        self.keys.iter().filter_map(expiry).min()
+        let expiries = self.keys.iter().filter_map(|change| match &change.after {
+            NewState::Put(header, _) => header.expires_at,
+            NewState::Deleted(_) | NewState::Expired => None,
+        });
+        expiries.min()
     }
 
     /// Returns the memory that the record uses apart from the bytes of its keys, values and

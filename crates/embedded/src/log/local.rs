@@ -17,6 +17,11 @@ use super::{
 };
 use crate::{config::ChangeRetention, engine::applied_state::AppliedState};
 
+/// The capacity of the encoding buffer for each change of a record.
+const ESTIMATED_CHANGE_BYTES: usize = 128;
+/// The capacity of the encoding buffer for the rest of the entry headers.
+const ESTIMATED_FIXED_BYTES: usize = 64;
+
 /// The log of one database.
 pub(crate) struct LocalLog {
     /// Held during a sync, so code that runs on an async worker must never acquire it.
@@ -50,8 +55,9 @@ impl LocalLog {
     }
 
     fn append(&self, record: &CommitRecord) -> Result<RecordId, EngineError> {
+        let change_count = record.keys.len() + record.idempotency_changes.len();
         let mut headers =
-            Vec::with_capacity(128 * (record.keys.len() + record.idempotency_changes.len()) + 64);
+            Vec::with_capacity(ESTIMATED_CHANGE_BYTES * change_count + ESTIMATED_FIXED_BYTES);
         record.encode_headers(&mut headers);
 
         let appended = self.wal.lock().append(&headers, record.values());
@@ -87,9 +93,11 @@ impl CommitLog for LocalLog {
 
     fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
         let mut wal = self.wal.lock();
-        let purgeable = self.archive.as_ref().map_or(u64::MAX, |archive| {
-            archive.purgeable_until(&wal.closed_segments(), shortfall_bytes)
-        });
+        let purgeable = match &self.archive {
+            Some(archive) => archive.purgeable_until(&wal.closed_segments(), shortfall_bytes),
+            None => u64::MAX,
+        };
+
         wal.purge(persisted.min(purgeable), retention, shortfall_bytes);
         wal.needs_flush(persisted, retention, shortfall_bytes)
     }

@@ -38,12 +38,16 @@ impl DeletionFilter {
                 "revision {revision} deleted no key; use the `deleted_at` values from the server's log"
             ));
         }
-        match self.mixed.filter(|mixed| self.revisions.keys().any(|later| later > mixed)) {
-            Some(revision) => Err(format!(
+
+        if let Some(revision) = self.mixed
+            && self.revisions.keys().any(|later| *later > revision)
+        {
+            return Err(format!(
                 "revision {revision} was a transaction with other writes; undo it separately"
-            )),
-            None => Ok(self.keys),
+            ));
         }
+
+        Ok(self.keys)
     }
 
     pub(crate) fn restart(&mut self) {
@@ -56,38 +60,61 @@ impl DeletionFilter {
         if self.revisions.is_empty() {
             return;
         }
-        let revision_of_put = |change: &KeyChange| match &change.after {
-            NewState::Put(header, _) => Some(header.revision),
-            _ => None,
-        };
-        let with_puts: HashSet<Revision> = changes.iter().filter_map(revision_of_put).collect();
-        changes.retain(|KeyChange { key, after, .. }| {
-            if key.as_str().starts_with(PART_PREFIX) {
-                let revision = match after {
-                    NewState::Put(header, _) => Some(header.revision),
-                    NewState::Deleted(revision) => Some(*revision),
-                    NewState::Expired => None,
-                };
-                // A transaction may have changed a collection before it deleted the head.
-                if revision.is_some_and(|revision| self.revisions.contains_key(&revision)) {
-                    self.mixed = self.mixed.or(revision);
-                    return false;
-                }
-                // A change to a collection that still exists always stores its head too.
-                return match after {
-                    _ if self.keys.is_empty() => true,
-                    NewState::Put(header, _) => header.expires_at.is_none(),
-                    NewState::Deleted(revision) => with_puts.contains(revision),
-                    NewState::Expired => false,
-                };
+
+        let revisions_with_puts: HashSet<Revision> = changes
+            .iter()
+            .filter_map(|change| match &change.after {
+                NewState::Put(header, _) => Some(header.revision),
+                NewState::Deleted(_) | NewState::Expired => None,
+            })
+            .collect();
+
+        changes.retain(|change| {
+            if change.key.as_str().starts_with(PART_PREFIX) {
+                self.admit_part_change(change, &revisions_with_puts)
+            } else {
+                self.admit_key_change(change)
             }
-            if let NewState::Deleted(revision) = after
-                && let Some(has_deleted) = self.revisions.get_mut(revision)
-            {
-                *has_deleted = true;
-                self.keys.insert(key.clone());
-            }
-            !self.keys.contains(key)
         });
+    }
+
+    /// Returns whether to replay a change to a hidden entry of a collection. Records the first
+    /// deletion whose transaction made such a change.
+    fn admit_part_change(
+        &mut self,
+        change: &KeyChange,
+        revisions_with_puts: &HashSet<Revision>,
+    ) -> bool {
+        // A transaction may have changed a collection before it deleted the head.
+        if let Some(revision) = change.batch_revision()
+            && self.revisions.contains_key(&revision)
+        {
+            self.mixed.get_or_insert(revision);
+            return false;
+        }
+
+        if self.keys.is_empty() {
+            return true;
+        }
+
+        // A change to a collection that still exists always stores its head too.
+        match &change.after {
+            NewState::Put(header, _) => header.expires_at.is_none(),
+            NewState::Deleted(revision) => revisions_with_puts.contains(revision),
+            NewState::Expired => false,
+        }
+    }
+
+    /// Returns whether to replay a change to any other key. Records the key if the change is one of
+    /// the deletions.
+    fn admit_key_change(&mut self, KeyChange { key, after, .. }: &KeyChange) -> bool {
+        if let NewState::Deleted(revision) = after
+            && let Some(has_deleted) = self.revisions.get_mut(revision)
+        {
+            *has_deleted = true;
+            self.keys.insert(key.clone());
+        }
+
+        !self.keys.contains(key)
     }
 }

@@ -21,7 +21,11 @@ use kvstore_types::Revision;
 use super::from_backup::{RestoreDestination, RestoredStore};
 use crate::{
     config::{ChangeRetention, EmbeddedConfig},
-    data_dir::{TokenPolicy, identity::Lineage, open_errors::startup_error},
+    data_dir::{
+        TokenPolicy,
+        identity::Lineage,
+        open_errors::{startup_error, unusable},
+    },
     engine::{
         Engine as _,
         durable::{
@@ -80,34 +84,22 @@ impl<T: StorageEngine> ArchiveRestore<T> {
         tokens: TokenPolicy,
     ) -> Result<RestoredStore, BackupError> {
         let Self { replay, target, root, .. } = self;
-        let unwritable = |source| BackupError::Write { path: root.clone(), source };
-        replay.map_or(Ok(()), ArchiveReplay::finish).map_err(startup_error)?;
+        if let Some(replay) = replay {
+            replay.finish().map_err(startup_error)?;
+        }
         let access_document = read_only::access_document::<T>(&target.database())?;
-        // The new store continues above the highest revision in the archive. Another store that was
-        // restored from this archive, and ran without archiving, would have continued from the same
-        // revision. Add a random offset, so that the two stores are unlikely to issue the same
-        // revisions.
-        let offset = getrandom::u64().map_err(|error| unwritable(io::Error::other(error)))?
-            % RESTORED_REVISIONS_RANDOM_MAX;
-        let lineage = Lineage {
-            continued: Some(point.record),
-            abandoned: point.abandoned,
-            revision_floor: Some(Revision(point.highest_revision.0.saturating_add(offset))),
-            tokens,
-            ..Lineage::default()
-        };
+
         let end = AppliedPosition { record: point.record.number, position: point.position };
-        let identity = target.finish(&point.store, end, &lineage).map_err(unwritable)?;
+        let identity = restored_lineage(point, tokens)
+            .and_then(|lineage| target.finish(&point.store, end, &lineage))
+            .map_err(|source| BackupError::Write { path: root.clone(), source })?;
+
+        // Opening the store creates files, which must get the right owner even if it fails.
         let opened = open_once::<T>(&root);
-        chown_to_dir_owner(&root).map_err(|error| OpenError::Unusable {
-            path: root.clone(),
-            reason: error.to_string(),
-        })?;
-        Ok(opened.map(|()| RestoredStore {
-            identity,
-            position: point.position,
-            access_document,
-        })?)
+        chown_to_dir_owner(&root).map_err(|error| unusable(&root, error))?;
+        opened?;
+
+        Ok(RestoredStore { identity, position: point.position, access_document })
     }
 }
 
@@ -122,17 +114,7 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
     fn append(&mut self, record: &LogRecord) -> io::Result<()> {
         let replay = match &mut self.replay {
             Some(replay) => replay,
-            None => {
-                let storage = T::open(
-                    &self.target.database(),
-                    &self.target.directory(),
-                    &EmbeddedConfig::new(&self.root),
-                    None,
-                );
-                let storage = storage.map_err(io::Error::other)?;
-                let tip = stored_tip(&storage).map_err(io::Error::other)?;
-                self.replay.insert(ArchiveReplay { storage, tip, batch: WriteSet::default() })
-            }
+            None => self.replay.insert(ArchiveReplay::open(&self.target, &self.root)?),
         };
 
         if record.id.number != replay.tip.record.number + 1 {
@@ -154,6 +136,14 @@ struct ArchiveReplay<T> {
 }
 
 impl<T: StorageEngine> ArchiveReplay<T> {
+    fn open(target: &RestoreDestination, root: &Path) -> io::Result<Self> {
+        let config = EmbeddedConfig::new(root);
+        let storage = T::open(&target.database(), &target.directory(), &config, None)
+            .map_err(io::Error::other)?;
+        let tip = stored_tip(&storage).map_err(io::Error::other)?;
+        Ok(Self { storage, tip, batch: WriteSet::default() })
+    }
+
     fn apply(
         &mut self,
         LogRecord { id, headers, values, .. }: &LogRecord,
@@ -178,10 +168,9 @@ impl<T: StorageEngine> ArchiveReplay<T> {
         deletions.apply(&mut record.keys);
         self.batch.add_record(&record, self.tip);
         for change in &record.keys {
-            let entry = if let NewState::Put(header, value) = &change.after {
-                Some((*header, value.clone()))
-            } else {
-                None
+            let entry = match &change.after {
+                NewState::Put(header, value) => Some((*header, value.clone())),
+                NewState::Deleted(_) | NewState::Expired => None,
             };
             self.batch.add_key(change, Arc::new(CachedKeyState::new(id.number, entry)));
         }
@@ -201,14 +190,31 @@ impl<T: StorageEngine> ArchiveReplay<T> {
 
         for _ in 0..FLUSHES_MAX {
             self.storage.flush(true)?;
-            if decode_tip(self.storage.get_flushed(Table::Meta, POSITION_KEY)?.as_deref())?.record
-                == self.tip.record
-            {
+            let flushed = self.storage.get_flushed(Table::Meta, POSITION_KEY)?;
+            if decode_tip(flushed.as_deref())?.record == self.tip.record {
                 return Ok(());
             }
         }
         Err(EngineError::Write("the restored records could not be flushed to disk".into()))
     }
+}
+
+/// Returns the lineage of a store that was restored to `point`.
+fn restored_lineage(point: &RestorePoint, tokens: TokenPolicy) -> io::Result<Lineage> {
+    // The new store continues above the highest revision in the archive. Another store that was
+    // restored from this archive, and ran without archiving, would have continued from the same
+    // revision. Add a random offset, so that the two stores are unlikely to issue the same
+    // revisions.
+    let offset = getrandom::u64().map_err(io::Error::other)? % RESTORED_REVISIONS_RANDOM_MAX;
+    let revision_floor = Revision(point.highest_revision.0.saturating_add(offset));
+
+    Ok(Lineage {
+        continued: Some(point.record),
+        abandoned: point.abandoned,
+        revision_floor: Some(revision_floor),
+        tokens,
+        ..Lineage::default()
+    })
 }
 
 fn open_once<T: StorageEngine>(root: &Path) -> Result<(), OpenError> {

@@ -20,8 +20,9 @@ use crate::{
     data_dir::{
         current::{CurrentFile, FIRST_DATABASE},
         data_directory::{self, DataDirectory, RESTORING},
-        identity::{self, Lineage},
+        identity::{self, DirectoryOwner, Lineage, NewIdentity},
         lock,
+        open_errors::unusable,
     },
     disk::{
         reserve,
@@ -50,8 +51,7 @@ pub struct RestoredStore {
 /// A data directory that is being restored. Dropping it before `finish` deletes the restored files.
 pub(crate) struct RestoreDestination {
     root: PathBuf,
-    /// The contents of the new identity file, and the new store ID.
-    identity: (String, String),
+    identity: NewIdentity,
     cleanup: Cleanup,
     _lock: lock::DirectoryLock,
 }
@@ -60,12 +60,8 @@ impl RestoreDestination {
     /// Prepares a directory for a restore. The directory must be new or empty, or contain only a
     /// store that was never written to or the remains of an interrupted restore.
     pub(crate) fn begin<T: StorageEngine>(root: &Path) -> Result<Self, OpenError> {
-        let unusable = |error: io::Error| OpenError::Unusable {
-            path: root.to_owned(),
-            reason: error.to_string(),
-        };
         data_directory::check_permissions(root, AccessPurpose::Serve)?;
-        if contains_data(root).map_err(unusable)? {
+        if contains_data(root)? {
             // Check the lock first, because "the directory is in use" is a more useful error than
             // "the directory contains data".
             lock::check_unlocked(root)?;
@@ -73,14 +69,15 @@ impl RestoreDestination {
                 return Err(not_empty_error::<T>(root));
             }
         }
-        let identity =
-            identity::new_identity(identity::DirectoryOwner::Standalone).map_err(unusable)?;
+
+        let identity = identity::new_identity(DirectoryOwner::Standalone)
+            .map_err(|error| unusable(root, error))?;
         let created_root = !root.exists();
-        create_private_dir(root).map_err(unusable)?;
+        create_private_dir(root).map_err(|error| unusable(root, error))?;
         let lock = lock::lock(root)?;
 
         // Check again, because a server may have written data before the lock was acquired.
-        if contains_data(root).map_err(unusable)? && !is_unwritten::<T>(root) {
+        if contains_data(root)? && !is_unwritten::<T>(root) {
             return Err(not_empty_error::<T>(root));
         }
         remove_world_access(root);
@@ -88,15 +85,20 @@ impl RestoreDestination {
         let owned_root = root.to_owned();
         let cleanup = Cleanup::new(move || remove_restored_files(&owned_root, created_root));
         let target = Self { root: root.to_owned(), identity, cleanup, _lock: lock };
-        write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n")
-            .map_err(unusable)?;
+        target.mark_and_clear().map_err(|error| unusable(root, error))?;
+        Ok(target)
+    }
+
+    /// Marks the directory as being restored and removes the previous store, if there is one.
+    fn mark_and_clear(&self) -> io::Result<()> {
+        write_atomically(&self.root.join(RESTORING), "a restore is under way, or was cut short\n")?;
+
         // Delete the previous store's identity file before its data, because startup ignores the
         // `RESTORING` marker if an identity file exists.
-        remove_if_exists(&root.join("IDENTITY")).map_err(unusable)?;
-        reserve::release(root).map_err(unusable)?;
-        archive_retention::remove_progress_file(root);
-        target.reset_database_dir().map_err(unusable)?;
-        Ok(target)
+        remove_if_exists(&self.root.join("IDENTITY"))?;
+        reserve::release(&self.root)?;
+        archive_retention::remove_progress_file(&self.root);
+        self.reset_database_dir()
     }
 
     /// Creates the database directory, or empties it if it exists.
@@ -109,7 +111,7 @@ impl RestoreDestination {
     }
 
     pub(crate) fn directory(&self) -> DataDirectory {
-        DataDirectory::restoring(&self.root, &self.identity.1)
+        DataDirectory::restoring(&self.root, &self.identity.id)
     }
 
     pub(crate) fn database(&self) -> PathBuf {
@@ -125,10 +127,12 @@ impl RestoreDestination {
         end: AppliedPosition,
         lineage: &Lineage,
     ) -> io::Result<String> {
-        let (text, id) = self.identity.clone();
         File::open(self.database())?.sync_all()?;
 
-        let text = text + &identity::restored_line(from, end.position.revision) + &lineage.lines();
+        let id = self.identity.id.clone();
+        let source = identity::restored_line(from, end.position.revision);
+        let text = format!("{}{source}{}", self.identity.text, lineage.lines());
+
         self.cleanup.publish(|| {
             CurrentFile::first().write(&self.root)?;
             HighWaterMark::create(&self.root, &id, &self.database(), end)?;
@@ -149,9 +153,16 @@ pub(crate) fn contains_store<T: StorageEngine>(root: &Path) -> bool {
 
 /// Returns whether the directory contains anything other than the remains of an interrupted
 /// restore.
-fn contains_data(root: &Path) -> io::Result<bool> {
-    Ok(root.join("IDENTITY").exists()
-        || (!root.join(RESTORING).exists() && identity::foreign_files(root)?.is_some()))
+fn contains_data(root: &Path) -> Result<bool, OpenError> {
+    if root.join("IDENTITY").exists() {
+        return Ok(true);
+    }
+    if root.join(RESTORING).exists() {
+        return Ok(false);
+    }
+
+    let foreign_files = identity::foreign_files(root).map_err(|error| unusable(root, error))?;
+    Ok(foreign_files.is_some())
 }
 
 /// Removes an unfinished restore, and its directory if the restore created that. This is best
@@ -163,11 +174,12 @@ fn remove_restored_files(root: &Path, created_root: bool) {
     let _ = fs::remove_file(root.join("CURRENT"));
     let _ = fs::remove_file(root.join(mark::FILE));
 
-    if database_removed
-        && fs::remove_file(root.join(RESTORING)).is_ok()
-        && fs::remove_file(root.join("LOCK")).is_ok()
-        && created_root
-    {
+    if !database_removed || fs::remove_file(root.join(RESTORING)).is_err() {
+        return;
+    }
+
+    let lock_removed = fs::remove_file(root.join("LOCK")).is_ok();
+    if lock_removed && created_root {
         let _ = fs::remove_dir(root);
     }
 }

@@ -63,14 +63,13 @@ fn unknown_files(root: &Path) -> io::Result<Option<String>> {
     describe_entries(root, &[STARTUP_FILES.as_slice(), &["checkpoints", "lost+found"]].concat())
 }
 
+/// Returns whether the store was never written to, or `None` if any part of it is unreadable.
 fn check_unwritten<T: StorageEngine>(root: &Path) -> Option<bool> {
-    let store = check_identity(
-        root,
-        &fs::read_to_string(root.join("IDENTITY")).ok()?,
-        Some(DirectoryOwner::Standalone),
-    )
-    .ok()?;
-    let database = root.join(current::read(root).ok()??.database);
+    let identity = fs::read_to_string(root.join("IDENTITY")).ok()?;
+    let store = check_identity(root, &identity, Some(DirectoryOwner::Standalone)).ok()?;
+    let current = current::read(root).ok().flatten()?;
+    let database = root.join(current.database);
+
     let high_water_mark = StoredHighWaterMark::read(root, &store, &database).ok()?;
     let opened = ReadOnlyDatabase::<T>::open(&database, &store, CHECK_MEMORY_MB).ok()?;
     let reached = opened.applied_position().ok()?;

@@ -37,11 +37,13 @@ pub(crate) fn awaits_flush(buffers: &WriteBufferManager, db: &DB, bytes: u64) ->
 )]
 pub(crate) fn wait_for_capacity(buffers: &WriteBufferManager, db: &DB) {
     for _ in 0..PAUSES_MAX {
+        if buffers.get_usage() < buffers.get_buffer_size() {
+            return;
+        }
+
         // An empty write makes RocksDB check whether a flush is due. If it fails, the next real
         // write reports the error.
-        if buffers.get_usage() < buffers.get_buffer_size()
-            || db.write_opt(WriteBatch::default(), &without_wal()).is_err()
-        {
+        if db.write_opt(WriteBatch::default(), &without_wal()).is_err() {
             return;
         }
         std::thread::sleep(PAUSE);
@@ -82,9 +84,12 @@ impl CompactionThrottle {
     /// files.
     pub(crate) fn measure(&self, db: &DB, backlog_percent: u64) {
         let files = level_0_file_count(db).max(LEVEL_0_FILES_MAX * backlog_percent / 100);
+        let mut rate = allowed_rate(files);
+
         // While compactions are paused for lack of space, waiting would only delay deletes.
-        let rate =
-            allowed_rate(files).filter(|_| is_running(db, "rocksdb.num-running-compactions"));
+        if rate.is_some() && !is_running(db, "rocksdb.num-running-compactions") {
+            rate = None;
+        }
         self.set_rate(rate, Instant::now());
     }
 
@@ -164,10 +169,12 @@ fn is_running(db: &DB, property: &str) -> bool {
 }
 
 fn level_0_file_count(db: &DB) -> u64 {
-    let file_count = |name: &&str| {
-        db.property_value_cf(db.cf_handle(name)?, "rocksdb.num-files-at-level0").ok()??.parse().ok()
-    };
-    COLUMN_FAMILIES.iter().filter_map(file_count).max().unwrap_or(0)
+    let counts = COLUMN_FAMILIES.iter().filter_map(|name| {
+        let family = db.cf_handle(name)?;
+        let count = db.property_value_cf(family, "rocksdb.num-files-at-level0").ok()??;
+        count.parse().ok()
+    });
+    counts.max().unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -30,32 +30,39 @@ pub(super) fn verify(path: &Path) -> io::Result<bool> {
     }
 
     while reader.limit() > FOOTER_BYTES {
-        let fields: [[u8; 8]; 3] =
-            [read_array(&mut reader)?, read_array(&mut reader)?, read_array(&mut reader)?];
-        if read_array(&mut reader)? != masked(crc32c(fields.as_flattened())) {
-            return Ok(false);
-        }
-        let checksum = read_array(&mut reader)?;
-        let [key_bytes, value_bytes, _] = fields.map(u64::from_le_bytes);
-        let mut contents =
-            Crc32cReader::new((&mut reader).take(key_bytes.saturating_add(value_bytes)));
-        io::copy(&mut contents, &mut io::sink())?;
-        if checksum != masked(contents.crc32c()) {
+        if !verify_record(&mut reader)? {
             return Ok(false);
         }
     }
 
     let footer: [u8; 28] = read_array(&mut reader)?;
-    Ok(read_array(&mut reader)? == masked(crc32c(&footer)))
+    let footer_checksum = read_array(&mut reader)?;
+    Ok(footer_checksum == masked(crc32c(&footer)))
+}
+
+/// Reads one record and returns whether both of its checksums match.
+fn verify_record(reader: &mut impl Read) -> io::Result<bool> {
+    let fields: [[u8; 8]; 3] = [read_array(reader)?, read_array(reader)?, read_array(reader)?];
+    let fields_checksum = read_array(reader)?;
+    if fields_checksum != masked(crc32c(fields.as_flattened())) {
+        return Ok(false);
+    }
+
+    let contents_checksum = read_array(reader)?;
+    let [key_bytes, value_bytes, _expiry] = fields.map(u64::from_le_bytes);
+    let mut contents = Crc32cReader::new(reader.take(key_bytes.saturating_add(value_bytes)));
+    io::copy(&mut contents, &mut io::sink())?;
+    Ok(contents_checksum == masked(contents.crc32c()))
 }
 
 fn read_array<const N: usize>(reader: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    reader.read_exact(&mut bytes).map(|()| bytes)
+    reader.read_exact(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Returns a checksum in the form in which RocksDB stores it.
-const fn masked(checksum: u32) -> [u8; 4] {
+pub(super) const fn masked(checksum: u32) -> [u8; 4] {
     checksum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
 }
 

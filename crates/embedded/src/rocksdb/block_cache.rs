@@ -165,11 +165,16 @@ fn metadata_bytes(db: &DB, column_family: &str) -> Option<u64> {
     let family = db.cf_handle(column_family)?;
     let properties = db.property_value_cf(family, "rocksdb.aggregated-table-properties").ok()??;
 
-    let size_of = |name: &str| -> Option<u64> {
-        let property = properties.split("; ").find(|property| property.starts_with(name))?;
-        property.rsplit_once('=')?.1.parse().ok()
-    };
-    Some(size_of("index block size")? + size_of("filter block size")?)
+    let index_bytes = table_property(&properties, "index block size")?;
+    let filter_bytes = table_property(&properties, "filter block size")?;
+    Some(index_bytes + filter_bytes)
+}
+
+/// Finds a number in a list of the form `name=1; other name=2`.
+fn table_property(properties: &str, name: &str) -> Option<u64> {
+    let property = properties.split("; ").find(|property| property.starts_with(name))?;
+    let (_, value) = property.rsplit_once('=')?;
+    value.parse().ok()
 }
 
 #[cfg(test)]

@@ -60,18 +60,35 @@ impl KnownDamage {
         if !is_corruption(error) {
             return;
         }
-        if let Some(file) = data_file_in_error(error.as_ref()).filter(|file| file.ends_with(".sst"))
+
+        let file = data_file_in_error(error.as_ref());
+        if let Some(file) = file
+            && file.ends_with(".sst")
         {
-            if self.tables.lock().insert(file.to_owned()) {
-                tracing::error!(%error, "found a corrupt data file; see `kvstore health`");
-                self.save_tables();
-            }
+            self.record_table(file, error);
         } else if let Some(stored_key) = value_key {
-            let mut values = self.values.lock();
-            if values.len() < DAMAGED_VALUES_MAX && values.insert(stored_key.to_vec()) {
-                drop(values);
-                tracing::error!(key = visible_key(db, stored_key), %error, "found a corrupt value");
-            }
+            self.record_value(db, stored_key, error);
+        }
+    }
+
+    fn record_table(&self, file: &str, error: &Error) {
+        let is_new = self.tables.lock().insert(file.to_owned());
+        if is_new {
+            tracing::error!(%error, "found a corrupt data file; see `kvstore health`");
+            self.save_tables();
+        }
+    }
+
+    fn record_value(&self, db: &DB, stored_key: &[u8], error: &Error) {
+        let mut values = self.values.lock();
+        if values.len() >= DAMAGED_VALUES_MAX {
+            return;
+        }
+        let is_new = values.insert(stored_key.to_vec());
+        drop(values);
+
+        if is_new {
+            tracing::error!(key = visible_key(db, stored_key), %error, "found a corrupt value");
         }
     }
 
@@ -137,23 +154,24 @@ impl KnownDamage {
 
     /// Reads every value that is stored in a blob file, and fails if any of them is corrupt.
     pub(super) fn check_values(&self, db: &DB, stop: &StopSignal) -> Result<(), CompactionError> {
-        let failed = |error: Error| CompactionError::Failed(error.to_string());
         for row in db.iterator_opt(IteratorMode::Start, uncached()) {
             if stop.is_stopped() {
                 return Err(CompactionError::Interrupted);
             }
-            let (key, record) =
-                row.inspect_err(|error| self.record(db, error, None)).map_err(failed)?;
-            if let (Ok(key), Ok(record)) = (Key::from_stored(&key), EntryRecord::decode(&record))
-                && record.header.value_len >= BLOB_BYTES_MIN
-            {
-                let stored_key = value_key(&key, record.header.revision);
-                match read_value(db, &stored_key) {
-                    Err(error) if is_corruption(&error) => {
-                        self.record(db, &error, Some(&stored_key))
-                    }
-                    result => result.map_err(failed)?,
+
+            let (key, record) = match row {
+                Ok(row) => row,
+                Err(error) => {
+                    self.record(db, &error, None);
+                    return Err(CompactionError::Failed(error.to_string()));
                 }
+            };
+
+            let Some(stored_key) = blob_value_key(&key, &record) else { continue };
+            match read_value(db, &stored_key) {
+                Ok(()) => {}
+                Err(error) if is_corruption(&error) => self.record(db, &error, Some(&stored_key)),
+                Err(error) => return Err(CompactionError::Failed(error.to_string())),
             }
         }
 
@@ -161,12 +179,22 @@ impl KnownDamage {
     }
 }
 
+/// Returns the storage key of an entry's value if the value is large enough for a blob file. An
+/// invalid entry yields `None`, because no value can be located from it.
+fn blob_value_key(key: &[u8], record: &[u8]) -> Option<Vec<u8>> {
+    let key = Key::from_stored(key).ok()?;
+    let header = EntryRecord::decode(record).ok()?.header;
+    (header.value_len >= BLOB_BYTES_MIN).then(|| value_key(&key, header.revision))
+}
+
 /// Returns the key that a user must delete, which for an element is the key of its collection.
 fn visible_key(db: &DB, stored_key: &[u8]) -> Option<String> {
-    let key = parse_value_key(stored_key).ok()?.0.as_str().to_owned();
-    let Some(owner) = owner_record_of(&key) else { return Some(key) };
+    let (key, _) = parse_value_key(stored_key).ok()?;
+    let Some(owner) = owner_record_of(key.as_str()) else { return Some(key.as_str().to_owned()) };
+
     let record = db.get_pinned(owner).ok()??;
-    Some(String::from_utf8_lossy(EntryRecord::decode(&record).ok()?.inline?).into_owned())
+    let collection_key = EntryRecord::decode(&record).ok()?.inline?;
+    Some(String::from_utf8_lossy(collection_key).into_owned())
 }
 
 fn marker_line(dir: &Path, name: &str) -> Option<String> {

@@ -18,10 +18,12 @@ const TRANSIENT_ERRORS: [&str; 5] = [
 ];
 
 pub(crate) fn open_error(error: Error) -> OpenError {
-    match error.kind() {
-        _ if is_corruption(&error) => OpenError::Corrupt(error.to_string()),
-        _ if disk_full_reason(error.as_ref()).is_some() => OpenError::DiskFull(error.to_string()),
-        _ => OpenError::Other(error.to_string()),
+    if is_corruption(&error) {
+        OpenError::Corrupt(error.to_string())
+    } else if disk_full_reason(error.as_ref()).is_some() {
+        OpenError::DiskFull(error.to_string())
+    } else {
+        OpenError::Other(error.to_string())
     }
 }
 
@@ -30,9 +32,8 @@ pub(crate) fn is_corruption(error: &Error) -> bool {
     let text = error.as_ref();
     let is_unreadable = ["While pread", "While reading"].iter().any(|call| text.contains(call))
         && MEDIA_ERRORS.iter().any(|cause| text.contains(cause));
-    error.kind() == ErrorKind::Corruption
-        || is_unreadable
-        || text.contains("No such file or directory")
+    let is_missing = text.contains("No such file or directory");
+    error.kind() == ErrorKind::Corruption || is_unreadable || is_missing
 }
 
 /// Returns the operating system's message if a write may succeed once its cause is gone.

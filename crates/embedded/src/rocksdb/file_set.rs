@@ -72,18 +72,22 @@ impl FileSet {
     /// Returns the largest input that the next compaction could have. RocksDB adds optional files
     /// to a compaction up to `soft_limit`, but it always takes all overlapping files.
     pub(super) fn largest_compaction_bytes(&self, soft_limit: u64) -> u64 {
-        let with_overlap = |file: &LiveFile| {
-            let next = file.level + 1;
-            let first = self
-                .tables
-                .partition_point(|other| (other.level, &other.end_key) < (next, &file.start_key));
-            let overlap = self.tables.iter().skip(first);
-            let overlap =
-                overlap.take_while(|other| other.level == next && other.start_key <= file.end_key);
-            total_bytes(overlap.chain([file]))
-        };
         let at_least = self.level_0_compaction_bytes().max(soft_limit.min(self.table_bytes()));
-        self.tables.iter().filter(|file| file.level > 0).map(with_overlap).fold(at_least, u64::max)
+        let below_level_0 = self.tables.iter().filter(|file| file.level > 0);
+        below_level_0.map(|file| self.bytes_with_overlap(file)).fold(at_least, u64::max)
+    }
+
+    /// Returns the total size of a file and of the files in the next level that overlap it.
+    fn bytes_with_overlap(&self, file: &LiveFile) -> u64 {
+        let next_level = file.level + 1;
+        let first = self
+            .tables
+            .partition_point(|other| (other.level, &other.end_key) < (next_level, &file.start_key));
+
+        let candidates = self.tables.iter().skip(first);
+        let overlap = candidates
+            .take_while(|other| other.level == next_level && other.start_key <= file.end_key);
+        total_bytes(overlap.chain([file]))
     }
 
     pub(super) fn last_level(&self) -> &[LiveFile] {
@@ -101,28 +105,38 @@ impl BlobFile {
     /// The Rust binding has no list of blob files, so this parses RocksDB's description of a
     /// version. That text has one line per file, and it shows keys in hexadecimal.
     fn read_all(db: &DB, family: &str) -> Option<Vec<Self>> {
-        let handle = db.cf_handle(family).filter(|_| property(db, family, BLOB_BYTES) > 0)?;
+        let handle = db.cf_handle(family)?;
+        if property(db, family, BLOB_BYTES) == 0 {
+            return None;
+        }
+
         let text = db.property_value_cf(handle, "rocksdb.sstables").ok()??;
         Some(text.lines().filter_map(Self::parse).collect())
     }
 
+    /// Returns `None` if the line does not describe a blob file.
     fn parse(line: &str) -> Option<Self> {
-        let numbers = |label| {
-            let words = line.split_once(label).unwrap_or_default().1.split_whitespace();
-            words.map_while(|word| word.parse::<u64>().ok())
-        };
-        let garbage_bytes = numbers("garbage_blob_bytes:").next()?;
+        let garbage_bytes = numbers_after(line, "garbage_blob_bytes:").next()?;
+        let number = numbers_after(line, "blob_file_number:").next()?;
+        let total_bytes = numbers_after(line, "total_blob_bytes:").next()?;
+
         Some(Self {
-            number: numbers("blob_file_number:").next()?,
-            live_bytes: numbers("total_blob_bytes:").next()?.saturating_sub(garbage_bytes),
+            number,
+            live_bytes: total_bytes.saturating_sub(garbage_bytes),
             garbage_bytes,
-            tables: numbers("linked_ssts: {").collect(),
+            tables: numbers_after(line, "linked_ssts: {").collect(),
         })
     }
 }
 
 pub(super) fn total_bytes<'a>(files: impl IntoIterator<Item = &'a LiveFile>) -> u64 {
     files.into_iter().map(|file| file.size as u64).sum()
+}
+
+/// Returns the numbers that directly follow a label. There are none if the line lacks the label.
+fn numbers_after(line: &str, label: &str) -> impl Iterator<Item = u64> {
+    let (_, rest) = line.split_once(label).unwrap_or_default();
+    rest.split_whitespace().map_while(|word| word.parse().ok())
 }
 
 #[cfg(test)]

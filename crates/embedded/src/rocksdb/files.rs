@@ -9,17 +9,13 @@ use crate::data_dir::open_errors::file_error;
 /// Fails if the directory lacks its `CURRENT` file or manifest. RocksDB would otherwise create an
 /// empty database and delete the existing SST files.
 pub(super) fn check_manifest_exists(database: &Path) -> Result<(), OpenError> {
-    let to_open_error = |file: &Path, error: &io::Error| match error.kind() {
-        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
-            OpenError::Corrupt(format!("{} is missing", file.display()))
-        }
-        io::ErrorKind::PermissionDenied => permissions::permission_error(database, file.to_owned()),
-        _ => file_error(file.display(), error),
-    };
     let current = database.join("CURRENT");
-    let manifest_name = fs::read(&current).map_err(|error| to_open_error(&current, &error))?;
+    let manifest_name =
+        fs::read(&current).map_err(|error| required_file_error(database, &current, &error))?;
+
     let manifest = database.join(String::from_utf8_lossy(&manifest_name).trim_end());
-    fs::metadata(&manifest).map(drop).map_err(|error| to_open_error(&manifest, &error))
+    fs::metadata(&manifest).map_err(|error| required_file_error(database, &manifest, &error))?;
+    Ok(())
 }
 
 /// Returns whether a directory contains SST, blob or log files. A database whose creation never
@@ -30,11 +26,9 @@ pub(super) fn contains_data_files(database: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(error) => return Err(error),
     };
-    Ok(files.iter().any(|file| {
-        file.extension().is_some_and(|extension| {
-            extension == "sst" || extension == "blob" || extension == "log"
-        })
-    }))
+
+    let mut extensions = files.iter().filter_map(|file| file.extension()?.to_str());
+    Ok(extensions.any(|extension| matches!(extension, "sst" | "blob" | "log")))
 }
 
 /// Fails if the blob files are smaller in total than `expected`. RocksDB would not notice until the
@@ -43,23 +37,42 @@ pub(super) fn check_blob_files(
     path: &Path,
     expected: impl FnOnce() -> u64,
 ) -> Result<(), OpenError> {
-    let unreadable = |error: io::Error| file_error(path.display(), &error);
-    let mut found = 0;
-    for file in fs::read_dir(path).map_err(unreadable)? {
-        let file = file.map_err(unreadable)?;
-        if file.path().extension().is_some_and(|extension| extension == "blob") {
-            found += match file.metadata() {
-                // RocksDB may delete obsolete files concurrently.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-                file => file.map_err(unreadable)?.len(),
-            };
-        }
-    }
+    let found = blob_file_bytes(path).map_err(|error| file_error(path.display(), &error))?;
     match expected().saturating_sub(found) {
         0 => Ok(()),
         missing => Err(OpenError::Corrupt(format!(
             "{missing} bytes of blob files (*.blob), which store large values, are missing in {}",
             path.display()
         ))),
+    }
+}
+
+/// Returns the total size of the blob files in a directory.
+fn blob_file_bytes(database: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    for file in fs::read_dir(database)? {
+        let file = file?;
+        if file.path().extension().is_none_or(|extension| extension != "blob") {
+            continue;
+        }
+
+        match file.metadata() {
+            Ok(metadata) => bytes += metadata.len(),
+            // RocksDB may delete obsolete files concurrently.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(bytes)
+}
+
+/// Converts an error from reading a file that the database cannot be opened without.
+fn required_file_error(database: &Path, file: &Path, error: &io::Error) -> OpenError {
+    match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
+            OpenError::Corrupt(format!("{} is missing", file.display()))
+        }
+        io::ErrorKind::PermissionDenied => permissions::permission_error(database, file.to_owned()),
+        _ => file_error(file.display(), error),
     }
 }

@@ -77,7 +77,9 @@ impl KeyFilter {
         let mut new_keys = 0;
         for change in written.changes() {
             bloom.insert(change.key.as_bytes());
-            new_keys += u64::from(change.before.is_none());
+            if change.before.is_none() {
+                new_keys += 1;
+            }
         }
         bloom.keys.fetch_add(new_keys, Ordering::Relaxed);
     }
@@ -97,10 +99,10 @@ impl KeyFilter {
         let keys = property(db, ENTRIES, "rocksdb.estimate-num-keys");
         let wanted = FilterSize::for_keys(keys, self.resources.block_cache.key_filter_bytes_max());
         let current = self.bloom.read().as_ref().map(|bloom| bloom.size());
-        if table_bytes >= KEY_FILTER_TABLE_BYTES_MIN
-            && misses >= table_bytes / SCANNED_BYTES_PER_LOOKUP
-            && wanted.improves_on(current)
-        {
+
+        let is_worth_scan = table_bytes >= KEY_FILTER_TABLE_BYTES_MIN
+            && misses >= table_bytes / SCANNED_BYTES_PER_LOOKUP;
+        if is_worth_scan && wanted.improves_on(current) {
             self.rebuild(db, wanted.bytes, stop)?;
         }
         Ok(())
@@ -110,9 +112,16 @@ impl KeyFilter {
         self.replace(None);
         let bloom = Arc::new(BloomFilter::new(bytes));
         self.replace(Some(Arc::clone(&bloom)));
-        let scanned = bloom.insert_stored_keys(db, stop).inspect_err(|_| self.replace(None));
+
+        let scanned = bloom.insert_stored_keys(db, stop);
+        if scanned.is_err() {
+            self.replace(None);
+        }
         self.misses.store(0, Ordering::Relaxed);
-        scanned.map(|is_complete| bloom.is_complete.store(is_complete, Ordering::Release))
+
+        let is_complete = scanned?;
+        bloom.is_complete.store(is_complete, Ordering::Release);
+        Ok(())
     }
 
     fn replace(&self, bloom: Option<Arc<BloomFilter>>) {
@@ -138,11 +147,15 @@ impl FilterSize {
 
     /// Returns whether this filter is useful, and at most half as full as a crowded current one.
     fn improves_on(self, current: Option<Self>) -> bool {
-        let keys_per_kib = |size: Self| size.keys / (size.bytes >> 10).max(1);
-        self.keys < self.bytes * KEYS_PER_BYTE_MAX
-            && current.is_none_or(|current| {
-                current.keys > current.bytes && keys_per_kib(self) * 2 <= keys_per_kib(current)
-            })
+        let is_useful = self.keys < self.bytes * KEYS_PER_BYTE_MAX;
+        let Some(current) = current else { return is_useful };
+
+        let is_crowded = current.keys > current.bytes;
+        is_useful && is_crowded && self.keys_per_kib() * 2 <= current.keys_per_kib()
+    }
+
+    fn keys_per_kib(self) -> u64 {
+        self.keys / (self.bytes >> 10).max(1)
     }
 }
 
@@ -175,10 +188,10 @@ impl BloomFilter {
     }
 
     fn excludes(&self, key: &[u8]) -> bool {
-        self.is_complete.load(Ordering::Acquire)
-            && self
-                .bits(key)
-                .is_some_and(|(word, mask)| word.load(Ordering::Acquire) & mask != mask)
+        if !self.is_complete.load(Ordering::Acquire) {
+            return false;
+        }
+        self.bits(key).is_some_and(|(word, mask)| word.load(Ordering::Acquire) & mask != mask)
     }
 
     fn insert(&self, key: &[u8]) {
@@ -197,7 +210,9 @@ impl BloomFilter {
             cursor.seek(&from);
 
             let mut bytes = 0;
-            while let Some((key, record)) = cursor.item().filter(|_| bytes < SCAN_STEP_BYTES) {
+            while bytes < SCAN_STEP_BYTES
+                && let Some((key, record)) = cursor.item()
+            {
                 self.insert(key);
                 self.keys.fetch_add(1, Ordering::Relaxed);
                 bytes += key.len() + record.len();
@@ -211,7 +226,8 @@ impl BloomFilter {
         Ok(false)
     }
 
-    /// The high bits of the hash choose the word, and its low bits choose the mask.
+    /// The high bits of the hash choose the word, and its low bits choose the mask. Returns `None`
+    /// only for a filter without words, which excludes nothing.
     fn bits(&self, key: &[u8]) -> Option<(&AtomicU64, u64)> {
         let hash = self.hasher.hash_one(key);
         let index = (u128::from(hash) * self.words.len() as u128) >> 64;

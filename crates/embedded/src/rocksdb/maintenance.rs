@@ -61,11 +61,8 @@ impl Maintenance {
         resources: &Arc<SharedResources>,
     ) -> io::Result<Self> {
         space.update(db, &damage);
-        // The sizes of values that were deleted before this startup are unknown, so assume that
-        // each one frees an average blob file.
-        let values = FileSet::read(db, VALUES);
-        let blob_files = values.blobs.len().max(1) as u64;
-        let deleted = values.live_blob_bytes() / blob_files * values.tombstones().min(blob_files);
+
+        let deleted_blob_bytes = estimate_deleted_blob_bytes(db);
         let reclaimer = Arc::new(Reclaimer {
             db: Arc::clone(db),
             space,
@@ -74,33 +71,32 @@ impl Maintenance {
             owner: directory.owner(),
             root: directory.root().to_owned(),
             checkpoints: directory.checkpoints(),
-            deleted_blob_bytes: deleted.into(),
+            deleted_blob_bytes: deleted_blob_bytes.into(),
             stop: Default::default(),
         });
         let (requests, received) = mpsc::channel();
-        let (written_bytes, throttle) = <(Arc<AtomicU64>, Arc<CompactionThrottle>)>::default();
-        let mut this = Self {
+        let mut maintenance = Self {
             reclaimer,
-            written_bytes: Arc::clone(&written_bytes),
-            throttle: Arc::clone(&throttle),
+            written_bytes: Arc::default(),
+            throttle: Arc::default(),
             requests,
             threads: Vec::new(),
         };
+
+        let throttle = Arc::clone(&maintenance.throttle);
         let resources = Arc::clone(resources);
-        this.spawn("working-space", move |reclaimer| {
+        maintenance.spawn("working-space", move |reclaimer| {
             measure(reclaimer, &throttle, &resources.block_cache)
         })?;
-        this.spawn("reclaimer", move |reclaimer| reclaim(reclaimer, &written_bytes, &received))?;
+
+        let written_bytes = Arc::clone(&maintenance.written_bytes);
+        maintenance
+            .spawn("reclaimer", move |reclaimer| reclaim(reclaimer, &written_bytes, &received))?;
+
         let key_filter = Arc::clone(key_filter);
-        this.spawn("key-filter", move |reclaimer| {
-            while reclaimer.stop.wait(TICK) {
-                if let Err(error) = key_filter.refresh(&reclaimer.db, &reclaimer.stop) {
-                    tracing::warn!(%error, "could not read all keys, so writes of new keys stay slower");
-                    reclaimer.record_damage(&error, None);
-                }
-            }
-        })?;
-        Ok(this)
+        maintenance
+            .spawn("key-filter", move |reclaimer| refresh_key_filter(reclaimer, &key_filter))?;
+        Ok(maintenance)
     }
 
     fn spawn(
@@ -109,7 +105,8 @@ impl Maintenance {
         work: impl FnOnce(&Reclaimer) + Send + 'static,
     ) -> io::Result<()> {
         let reclaimer = Arc::clone(&self.reclaimer);
-        self.threads.push(Builder::new().name(name.into()).spawn(move || work(&reclaimer))?);
+        let thread = Builder::new().name(name.into()).spawn(move || work(&reclaimer))?;
+        self.threads.push(thread);
         Ok(())
     }
 
@@ -138,7 +135,8 @@ impl Maintenance {
     /// Estimates the size of the blobs that `changes` is about to delete. The log does not record
     /// their sizes, so this looks up a sample of the entries.
     pub(super) fn blob_bytes_deleted_by(&self, changes: &WriteSet) -> u64 {
-        let (db, count) = (&self.reclaimer.db, changes.replaced_large_values().count());
+        let db = &self.reclaimer.db;
+        let count = changes.replaced_large_values().count();
         if count == 0 || property(db, VALUES, BLOB_BYTES) == 0 {
             return 0;
         }
@@ -163,10 +161,24 @@ impl Drop for Maintenance {
         self.reclaimer.stop.stop();
         // This ends a manual compaction. The database is about to be closed anyway.
         self.reclaimer.db.cancel_all_background_work(false);
-        if self.threads.drain(..).filter_map(|thread| thread.join().err()).count() > 0 {
+
+        let mut has_panicked = false;
+        for thread in self.threads.drain(..) {
+            has_panicked |= thread.join().is_err();
+        }
+        if has_panicked {
             tracing::error!("a maintenance thread of the storage engine panicked");
         }
     }
+}
+
+/// The sizes of values that were deleted before this startup are unknown, so this assumes that each
+/// one frees an average blob file.
+fn estimate_deleted_blob_bytes(db: &DB) -> u64 {
+    let values = FileSet::read(db, VALUES);
+    let blob_files = values.blobs.len().max(1) as u64;
+    let average_file_bytes = values.live_blob_bytes() / blob_files;
+    average_file_bytes * values.tombstones().min(blob_files)
 }
 
 fn measure(
@@ -191,7 +203,10 @@ fn reclaim(
     written_bytes: &AtomicU64,
     requests: &mpsc::Receiver<CompactionReporter>,
 ) {
-    let (mut last_round, mut has_more, mut had_room) = (Instant::now(), false, true);
+    let mut last_round = Instant::now();
+    let mut has_more = false;
+    let mut had_room = true;
+
     while reclaimer.stop.wait(TICK) {
         if let Ok(reporter) = requests.try_recv() {
             let result = reclaimer.run_fully(&reporter);
@@ -199,18 +214,24 @@ fn reclaim(
         }
 
         let is_low = reclaimer.space.free_bytes() / 2 < reclaimer.space.threshold_bytes();
+        let interval = if is_low { URGENT_ROUND } else { ROUND };
         let elapsed = last_round.elapsed();
-        if !has_more && elapsed < if is_low { URGENT_ROUND } else { ROUND } {
+        if !has_more && elapsed < interval {
             continue;
         }
 
         last_round = Instant::now();
-        let rate = written_bytes.swap(0, Ordering::Relaxed) / elapsed.as_secs().max(1);
-        let result = reclaimer.run_round(match rate {
-            _ if is_low => Urgency::LowOnSpace,
-            ..=IDLE_WRITE_BYTES_PER_SECOND_MAX => Urgency::Idle,
-            _ => Urgency::Busy,
-        });
+        let write_rate = written_bytes.swap(0, Ordering::Relaxed) / elapsed.as_secs().max(1);
+        let urgency = if is_low {
+            Urgency::LowOnSpace
+        } else if write_rate <= IDLE_WRITE_BYTES_PER_SECOND_MAX {
+            Urgency::Idle
+        } else {
+            Urgency::Busy
+        };
+        let result = reclaimer.run_round(urgency);
+        has_more = result == Ok(true);
+
         // Low space and corruption have their own reports, and the other errors are temporary.
         if let Ok(_) | Err(CompactionError::Failed(_)) = result {
             kvstore_storage::job_health::record("reclaim the space of deleted data", &result);
@@ -223,6 +244,15 @@ fn reclaim(
         if had_room && !has_room {
             tracing::warn!("{}", CompactionError::NoRoom);
         }
-        (has_more, had_room) = (result == Ok(true), has_room);
+        had_room = has_room;
+    }
+}
+
+fn refresh_key_filter(reclaimer: &Reclaimer, key_filter: &KeyFilter) {
+    while reclaimer.stop.wait(TICK) {
+        if let Err(error) = key_filter.refresh(&reclaimer.db, &reclaimer.stop) {
+            tracing::warn!(%error, "could not read all keys, so writes of new keys stay slower");
+            reclaimer.record_damage(&error, None);
+        }
     }
 }

@@ -93,7 +93,9 @@ impl SstFileOptions {
     pub(super) fn detect(root: &Path, plan: MemoryPlan) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
         let threads = compaction_threads(cores, plan);
-        let (free, used) = (free_bytes_at(root), used_bytes_at(root));
+        let free = free_bytes_at(root);
+        let used = used_bytes_at(root);
+
         Self {
             threads,
             concurrent_compactions: threads.min(free / FREE_BYTES_PER_COMPACTION),
@@ -152,24 +154,9 @@ impl SharedResources {
         // Only one thread writes.
         options.set_allow_concurrent_memtable_write(false);
         options.set_enable_write_thread_adaptive_yield(false);
-        // One of the jobs is for flushes.
-        options.set_max_background_jobs(1 + files.sizes().concurrent as i32);
-        options.set_max_subcompactions(files.threads.max(1) as u32);
-        // Do not auto-tune the limit, because auto-tuning starts at a twentieth of the rate, and a
-        // throttled flush blocks all writes.
-        let rate = BACKGROUND_WRITE_BYTES_PER_SECOND / 4 * (3 + files.threads.max(1).cast_signed());
-        options.set_ratelimiter(rate, 10_000, 10);
-        // SST files reach the disk in chunks of this size.
-        options.set_bytes_per_sync(256 << 10);
-        options.set_writable_file_max_buffer_size(256 << 10);
-        // Each compaction input file gets a buffer of this size, and there may be dozens of them.
-        options.set_compaction_readahead_size(256 << 10);
-        options.set_avoid_unnecessary_blocking_io(true);
-        options.set_log_level(LogLevel::Warn);
-        options.set_keep_log_file_num(3);
-        options.set_max_log_file_size(1 << 20);
-        options.enable_statistics();
-        options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
+
+        configure_background_work(&mut options, files);
+        configure_diagnostics(&mut options);
         Ok(Self { block_cache, plan, files, write_buffers, options, column_family_options })
     }
 
@@ -188,6 +175,27 @@ impl SharedResources {
     }
 
     fn column_family_options(&self, name: &str) -> Options {
+        let mut options = self.column_family_options.clone();
+        options.set_block_based_table_factory(&self.table_options());
+
+        options.set_compression_type(DBCompressionType::Lz4);
+        // The main column family uses LZ4 at every level, because every write looks up its key
+        // there. zstd would have to rebuild its decoding tables for each small block that a lookup
+        // reads.
+        if name != ENTRIES {
+            options.set_bottommost_compression_type(DBCompressionType::Zstd);
+        }
+
+        self.configure_write_buffers(&mut options, name);
+        disable_write_stalls(&mut options);
+        self.configure_compaction(&mut options);
+        if name == VALUES {
+            self.configure_blob_files(&mut options);
+        }
+        options
+    }
+
+    fn table_options(&self) -> BlockBasedOptions {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&self.block_cache.cache);
 
@@ -210,32 +218,25 @@ impl SharedResources {
         table.set_optimize_filters_for_memory(true);
         table.set_format_version(6);
         table.set_block_size(4 << 10);
-        let mut options = self.column_family_options.clone();
-        options.set_block_based_table_factory(&table);
-        options.set_compression_type(DBCompressionType::Lz4);
-        // The main column family uses LZ4 at every level, because every write looks up its key
-        // there. zstd would have to rebuild its decoding tables for each small block that a lookup
-        // reads.
-        if name != ENTRIES {
-            options.set_bottommost_compression_type(DBCompressionType::Zstd);
-        }
+        table
+    }
+
+    fn configure_write_buffers(&self, options: &mut Options, name: &str) {
         // Three write buffers of the main column family fill the write buffer budget.
-        let buffer = (self.plan.write_buffers / 3).clamp(4 << 20, 64 << 20);
-        options.set_write_buffer_size(bytes(if name == ENTRIES {
-            buffer
-        } else {
-            buffer.min(16 << 20)
-        }));
+        let main_buffer = (self.plan.write_buffers / 3).clamp(4 << 20, 64 << 20);
+        let buffer = if name == ENTRIES { main_buffer } else { main_buffer.min(16 << 20) };
+        options.set_write_buffer_size(bytes(buffer));
+
         // Writes continue in another buffer while earlier ones are being flushed. The write buffer
         // manager bounds the total memory.
         options.set_max_write_buffer_number(6);
-        // With few compaction threads, files accumulate at level 0. RocksDB's own write stalls have
-        // no time limit and also delay flushes, so they are disabled, and `backpressure.rs`
-        // throttles writers instead.
-        options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_UNLIMITED);
-        options.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_UNLIMITED);
-        options.set_soft_pending_compaction_bytes_limit(0);
-        options.set_hard_pending_compaction_bytes_limit(0);
+        options.set_write_buffer_manager(&self.write_buffers);
+
+        options.set_memtable_whole_key_filtering(true);
+        options.set_memtable_prefix_bloom_ratio(0.02);
+    }
+
+    fn configure_compaction(&self, options: &mut Options) {
         let sizes = self.files.sizes();
         options.set_target_file_size_base(sizes.file_bytes.min(UPPER_FILE_BYTES_MAX));
         if sizes.file_bytes > UPPER_FILE_BYTES_MAX {
@@ -249,23 +250,21 @@ impl SharedResources {
         // Compact files with many tombstones early, because range scans and the expiry sweeper must
         // skip over them.
         options.add_compact_on_deletion_collector_factory(16 << 10, 8 << 10, 0.5);
-        if name == VALUES {
-            // Compaction holds one block of each input file in memory, and there may be dozens of
-            // files. A value is never split across blocks, so without blob files a 16 MiB value
-            // would need a 16 MiB block.
-            options.set_enable_blob_files(true);
-            options.set_min_blob_size(BLOB_BYTES_MIN);
-            options.set_blob_compression_type(DBCompressionType::Lz4);
-            options.set_blob_cache(&self.block_cache.cache);
-            options.set_enable_blob_gc(true);
-            // `reclaim.rs` raises the cutoff while it relocates blobs.
-            options.set_blob_gc_age_cutoff(0.0);
-            options.set_blob_file_size(sizes.file_bytes.max(16 << 20));
-        }
-        options.set_memtable_whole_key_filtering(true);
-        options.set_memtable_prefix_bloom_ratio(0.02);
-        options.set_write_buffer_manager(&self.write_buffers);
-        options
+    }
+
+    fn configure_blob_files(&self, options: &mut Options) {
+        // Compaction holds one block of each input file in memory, and there may be dozens of
+        // files. A value is never split across blocks, so without blob files a 16 MiB value
+        // would need a 16 MiB block.
+        options.set_enable_blob_files(true);
+        options.set_min_blob_size(BLOB_BYTES_MIN);
+        options.set_blob_compression_type(DBCompressionType::Lz4);
+        options.set_blob_cache(&self.block_cache.cache);
+        options.set_blob_file_size(self.files.sizes().file_bytes.max(16 << 20));
+
+        options.set_enable_blob_gc(true);
+        // `reclaim.rs` raises the cutoff while it relocates blobs.
+        options.set_blob_gc_age_cutoff(0.0);
     }
 }
 
@@ -274,6 +273,44 @@ pub(crate) fn without_wal() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.disable_wal(true);
     options
+}
+
+/// Sets the threads, the write rate and the buffers of flushes and compactions.
+fn configure_background_work(options: &mut Options, files: SstFileOptions) {
+    // One of the jobs is for flushes.
+    options.set_max_background_jobs(1 + files.sizes().concurrent as i32);
+    options.set_max_subcompactions(files.threads.max(1) as u32);
+
+    // Do not auto-tune the limit, because auto-tuning starts at a twentieth of the rate, and a
+    // throttled flush blocks all writes.
+    let rate = BACKGROUND_WRITE_BYTES_PER_SECOND / 4 * (3 + files.threads.max(1).cast_signed());
+    options.set_ratelimiter(rate, 10_000, 10);
+
+    // SST files reach the disk in chunks of this size.
+    options.set_bytes_per_sync(256 << 10);
+    options.set_writable_file_max_buffer_size(256 << 10);
+    // Each compaction input file gets a buffer of this size, and there may be dozens of them.
+    options.set_compaction_readahead_size(256 << 10);
+    options.set_avoid_unnecessary_blocking_io(true);
+}
+
+fn configure_diagnostics(options: &mut Options) {
+    options.set_log_level(LogLevel::Warn);
+    options.set_keep_log_file_num(3);
+    options.set_max_log_file_size(1 << 20);
+
+    options.enable_statistics();
+    options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
+}
+
+/// With few compaction threads, files accumulate at level 0. RocksDB's own write stalls have no
+/// time limit and also delay flushes, so they are disabled, and `backpressure.rs` throttles writers
+/// instead.
+fn disable_write_stalls(options: &mut Options) {
+    options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_UNLIMITED);
+    options.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_UNLIMITED);
+    options.set_soft_pending_compaction_bytes_limit(0);
+    options.set_hard_pending_compaction_bytes_limit(0);
 }
 
 /// Uses half of the cores, as far as the memory budget covers the buffers of each thread.

@@ -53,30 +53,46 @@ pub(super) enum Urgency {
 
 impl Urgency {
     fn justifies(self, freed: u64, copied: u64) -> bool {
-        freed
-            >= match self {
-                Self::Busy => (copied / 3).max(GARBAGE_BYTES_MIN),
-                Self::Idle => (copied / 32).max(GARBAGE_BYTES_MIN),
-                Self::LowOnSpace => (copied / 32).clamp(GARBAGE_BYTES_MIN, URGENT_GARBAGE_BYTES),
-                Self::Requested => (copied / 100).min(URGENT_GARBAGE_BYTES),
-            }
+        let freed_min = match self {
+            Self::Busy => (copied / 3).max(GARBAGE_BYTES_MIN),
+            Self::Idle => (copied / 32).max(GARBAGE_BYTES_MIN),
+            Self::LowOnSpace => (copied / 32).clamp(GARBAGE_BYTES_MIN, URGENT_GARBAGE_BYTES),
+            Self::Requested => (copied / 100).min(URGENT_GARBAGE_BYTES),
+        };
+        freed >= freed_min
     }
 
     /// Returns the oldest blob files, up to the last one that is worth relocating. RocksDB cannot
     /// skip a file, so the garbage in a new file must also pay for copying all older files.
     fn blobs_to_relocate(self, blobs: &[BlobFile], table_bytes: u64) -> &[BlobFile] {
-        let (mut count, mut freed, mut copied) = (0, 0, table_bytes);
+        let mut count = 0;
+        let mut freed = 0;
+        let mut copied = table_bytes;
+
         for (index, file) in blobs.iter().enumerate() {
-            let is_small = file.live_bytes < SMALL_BLOB_FILE_BYTES;
-            freed += file.garbage_bytes + if is_small { BLOB_FILE_OVERHEAD_BYTES } else { 0 };
+            freed += file.garbage_bytes;
+            if file.live_bytes < SMALL_BLOB_FILE_BYTES {
+                freed += BLOB_FILE_OVERHEAD_BYTES;
+            }
             copied += file.live_bytes;
 
             if self.justifies(freed, copied) {
-                (count, freed, copied) = (index + 1, 0, 0);
+                count = index + 1;
+                freed = 0;
+                copied = 0;
             }
         }
-        blobs.get(..count).unwrap_or_default()
+
+        let (wanted, _) = blobs.split_at(count);
+        wanted
     }
+}
+
+/// Whether a manual compaction includes the files that are already in the last level.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LastLevel {
+    Skip,
+    Rewrite,
 }
 
 pub(super) struct Reclaimer {
@@ -120,9 +136,11 @@ impl Reclaimer {
 
         let mut errors = Vec::new();
         for files in FileSet::read_all(&self.db) {
-            if self.is_sweep_due(&files, urgency) {
-                // Even if this sweep does not fit, the next column family may free space.
-                errors.extend(self.sweep(files.family, &mut |_| ()).err());
+            // Even if this sweep does not fit, the next column family may free space.
+            if self.is_sweep_due(&files, urgency)
+                && let Err(error) = self.sweep(files.family, &mut |_| ())
+            {
+                errors.push(error);
             }
         }
 
@@ -133,10 +151,8 @@ impl Reclaimer {
         };
 
         // Health reports only this kind of error, so no other result may hide it.
-        errors
-            .into_iter()
-            .find(|error| matches!(error, CompactionError::Failed(_)))
-            .map_or(result, Err)
+        let failure = errors.into_iter().find(|error| matches!(error, CompactionError::Failed(_)));
+        failure.map_or(result, Err)
     }
 
     /// Reclaims the space of all data that was deleted before this call, and verifies the blob files.
@@ -149,25 +165,35 @@ impl Reclaimer {
 
         let mut result = Ok(());
         for files in all.iter().rev() {
-            result = result.and(self.sweep(files.family, &mut |bytes| reporter.advance(bytes)));
+            let swept = self.sweep(files.family, &mut |bytes| reporter.advance(bytes));
+            result = result.and(swept);
         }
 
         self.check_blobs(FileSet::read(&self.db, VALUES).blobs.iter())?;
+        self.relocate_all(reporter)?;
+        result
+    }
+
+    /// Relocates blobs until none of the files that are worth relocating now is left.
+    fn relocate_all(&self, reporter: &CompactionReporter) -> Result<(), CompactionError> {
         let mut files = FileSet::read(&self.db, VALUES);
         let wanted = Urgency::Requested.blobs_to_relocate(&files.blobs, files.table_bytes());
         let last = wanted.last().map_or(0, |file| file.number);
 
         while let wanted @ [_, ..] = blobs_until(&files, last) {
-            reporter.advance(self.relocate(&files, wanted)?);
+            let copied_bytes = self.relocate(&files, wanted)?;
+            reporter.advance(copied_bytes);
             files = FileSet::read(&self.db, VALUES);
         }
-        result
+        Ok(())
     }
 
     fn is_sweep_due(&self, files: &FileSet, urgency: Urgency) -> bool {
         let unflushed = property(&self.db, files.family, "rocksdb.num-deletes-active-mem-table")
             + property(&self.db, files.family, "rocksdb.num-deletes-imm-mem-tables");
-        let (tombstones, bytes) = (files.tombstones() + unflushed, files.table_bytes());
+        let tombstones = files.tombstones() + unflushed;
+
+        let bytes = files.table_bytes();
         let in_tables = files.deleted_share(bytes, tombstones);
         let in_blobs = self.deleted_blob_bytes.load(Ordering::Relaxed).min(files.live_blob_bytes());
         tombstones > 0 && urgency.justifies(in_tables + in_blobs, bytes - in_tables)
@@ -182,7 +208,9 @@ impl Reclaimer {
         // If this flush failed, RocksDB would reject deletes until it has recovered.
         self.release_reserve_below(COMPACTION_MARGIN_BYTES);
         self.flush()?;
-        let (planned, sizes) = (FileSet::read(&self.db, family), self.space.sizes);
+
+        let planned = FileSet::read(&self.db, family);
+        let sizes = self.space.sizes;
         let files_per_step = (sizes.compaction_bytes / sizes.file_bytes) as usize;
 
         let mut from = None;
@@ -190,7 +218,11 @@ impl Reclaimer {
         for step in planned.last_level().chunks(files_per_step).chain([&[][..]]) {
             self.room(&FileSet::read(&self.db, family))?;
             let until = step.last().and_then(|file| file.end_key.as_deref());
-            self.compact(family, from, until, step.iter().any(|file| file.num_deletions > 0))?;
+
+            let has_tombstones = step.iter().any(|file| file.num_deletions > 0);
+            let last_level = if has_tombstones { LastLevel::Rewrite } else { LastLevel::Skip };
+            self.compact(family, from, until, last_level)?;
+
             advance(total_bytes(step));
             from = until;
         }
@@ -203,13 +235,14 @@ impl Reclaimer {
     /// Relocates as many of the `wanted` blob files as fit, and returns the bytes that it copied.
     fn relocate(&self, files: &FileSet, wanted: &[BlobFile]) -> Result<u64, CompactionError> {
         let room = self.room(files)?;
-        let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
-        // Workers keep writing below the threshold, so most of the space is left to them.
-        let limit = (spare / 3).max(RELOCATION_BYTES_MIN.min(room / 8));
-        let limit = limit.min(RELOCATION_BYTES_MAX).min(room);
-        let mut batch = wanted.iter().take(count_that_always_fits(&files.blobs, limit).max(1));
-        let bytes = batch.clone().map(|file| file.live_bytes).sum();
-        let last = batch.next_back().filter(|_| bytes <= room).ok_or(CompactionError::NoRoom)?;
+        let count = count_that_always_fits(&files.blobs, self.relocation_limit(room)).max(1);
+        let (batch, _) = wanted.split_at(count.min(wanted.len()));
+        let last = batch.last().ok_or(CompactionError::NoRoom)?;
+        let bytes = batch.iter().map(|file| file.live_bytes).sum();
+        if bytes > room {
+            return Err(CompactionError::NoRoom);
+        }
+
         self.damage.check()?;
         // Once these files are empty, RocksDB may continue with as many of the following ones.
         self.check_blobs(files.blobs.iter().take(2 * blobs_until(files, last.number).len()))?;
@@ -220,17 +253,27 @@ impl Reclaimer {
         result.map(|()| bytes)
     }
 
+    /// Returns how many bytes one relocation should copy if `room` bytes are available for blobs.
+    fn relocation_limit(&self, room: u64) -> u64 {
+        let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
+        // Workers keep writing below the threshold, so most of the space is left to them.
+        let limit = (spare / 3).max(RELOCATION_BYTES_MIN.min(room / 8));
+        limit.min(RELOCATION_BYTES_MAX).min(room)
+    }
+
     /// Makes sure that no compaction on a single node can read a corrupt value from these files.
     fn check_blobs<'a>(
         &self,
         mut files: impl Iterator<Item = &'a BlobFile>,
     ) -> Result<(), CompactionError> {
         // A cluster node has intact copies on other nodes, so it fails and is replaced.
-        if self.owner == DirectoryOwner::Cluster
-            || files.all(|file| self.stop.is_stopped() || self.damage.is_intact(file))
-        {
+        if self.owner == DirectoryOwner::Cluster {
             return Ok(());
         }
+        if files.all(|file| self.stop.is_stopped() || self.damage.is_intact(file)) {
+            return Ok(());
+        }
+
         self.damage.check_values(&self.db, &self.stop)?;
         // Only deleted values are corrupt, and a sweep drops them without reading them.
         self.sweep(VALUES, &mut |_| ())
@@ -248,7 +291,8 @@ impl Reclaimer {
 
             self.room(&files)?;
             if previous == Some(number) {
-                return self.flush().and(Err(CompactionError::NoRoom));
+                self.flush()?;
+                return Err(CompactionError::NoRoom);
             }
 
             // The lists of SST and blob files are not read atomically.
@@ -258,26 +302,30 @@ impl Reclaimer {
             // The cutoff is a fraction of the number of files, and RocksDB rounds the product down.
             let cutoff = ((blobs.len() as f64 + 0.5) / files.blobs.len() as f64).min(1.0);
             set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", cutoff);
-            let result =
-                self.compact(VALUES, table.start_key.as_deref(), table.end_key.as_deref(), true);
+            let result = self.compact(
+                VALUES,
+                table.start_key.as_deref(),
+                table.end_key.as_deref(),
+                LastLevel::Rewrite,
+            );
             set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", 0);
             result?;
         }
     }
 
-    /// Moves a range to the last level. `rewrites_all` includes the files that are already there.
+    /// Moves a range to the last level.
     fn compact(
         &self,
         family: &str,
         from: Option<&[u8]>,
         until: Option<&[u8]>,
-        rewrites_all: bool,
+        last_level: LastLevel,
     ) -> Result<(), CompactionError> {
         // The binding discards the error of a compaction, so it shows only in this counter.
-        let errors = || property(&self.db, ENTRIES, "rocksdb.background-errors");
-        let errors_before = errors();
+        let errors_before = self.background_error_count();
+
         let mut options = CompactOptions::default();
-        if rewrites_all {
+        if last_level == LastLevel::Rewrite {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
         if let Some(family) = self.db.cf_handle(family) {
@@ -287,7 +335,7 @@ impl Reclaimer {
         if self.stop.is_stopped() {
             return Err(CompactionError::Interrupted);
         }
-        if errors() == errors_before {
+        if self.background_error_count() == errors_before {
             return Ok(());
         }
 
@@ -299,6 +347,10 @@ impl Reclaimer {
              keep failing"
                 .into(),
         ))
+    }
+
+    fn background_error_count(&self) -> u64 {
+        property(&self.db, ENTRIES, "rocksdb.background-errors")
     }
 
     /// Gives the reserved space to compactions, because only they can free more.
@@ -316,13 +368,21 @@ impl Reclaimer {
     /// Checks that the next step may run, and returns the space that it may use for blobs.
     fn room(&self, files: &FileSet) -> Result<u64, CompactionError> {
         self.check_may_run(files)?;
-        let room = || {
-            let unflushed = property_sum(&self.db, MEMTABLE_BYTES);
-            self.space.room_beside(files, self.space.free_bytes().saturating_sub(unflushed))
-        };
+        if let Some(room) = self.measure_room(files) {
+            return Ok(room);
+        }
+
         // RocksDB deletes the input of the previous step in the background.
-        let retry = || self.stop.wait(Duration::from_secs(1)).then(room).flatten();
-        room().or_else(retry).ok_or(CompactionError::NoRoom)
+        let is_running = self.stop.wait(Duration::from_secs(1));
+        if !is_running {
+            return Err(CompactionError::NoRoom);
+        }
+        self.measure_room(files).ok_or(CompactionError::NoRoom)
+    }
+
+    fn measure_room(&self, files: &FileSet) -> Option<u64> {
+        let unflushed = property_sum(&self.db, MEMTABLE_BYTES);
+        self.space.room_beside(files, self.space.free_bytes().saturating_sub(unflushed))
     }
 
     fn check_may_run(&self, files: &FileSet) -> Result<(), CompactionError> {
@@ -342,7 +402,9 @@ impl Reclaimer {
 }
 
 fn blobs_until(files: &FileSet, last: u64) -> &[BlobFile] {
-    files.blobs.split_at(files.blobs.partition_point(|file| file.number <= last)).0
+    let count = files.blobs.partition_point(|file| file.number <= last);
+    let (blobs, _) = files.blobs.split_at(count);
+    blobs
 }
 
 /// Returns how many blob files fit within `limit`, even if they are the largest ones. RocksDB
@@ -350,8 +412,17 @@ fn blobs_until(files: &FileSet, last: u64) -> &[BlobFile] {
 fn count_that_always_fits(blobs: &[BlobFile], limit: u64) -> usize {
     let mut sizes: Vec<u64> = blobs.iter().map(|file| file.live_bytes).collect();
     sizes.sort_unstable();
-    let subtract = |left: &mut u64, bytes| left.checked_sub(bytes).map(|rest| *left = rest);
-    sizes.into_iter().rev().scan(limit, subtract).count()
+
+    let mut remaining = limit;
+    let mut count = 0;
+    for bytes in sizes.into_iter().rev() {
+        if bytes > remaining {
+            break;
+        }
+        remaining -= bytes;
+        count += 1;
+    }
+    count
 }
 
 #[cfg(test)]

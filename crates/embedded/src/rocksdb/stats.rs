@@ -25,34 +25,40 @@ const TICKERS: [(&str, Ticker); 4] = [
     ("engine_flush_bytes_total", Ticker::FlushWriteBytes),
 ];
 
+/// Metric names and the RocksDB properties of the whole database that they report.
+const DATABASE_PROPERTIES: [(&str, &str); 5] = [
+    ("engine_running_compactions", "rocksdb.num-running-compactions"),
+    ("engine_running_flushes", "rocksdb.num-running-flushes"),
+    ("engine_write_stopped", "rocksdb.is-write-stopped"),
+    ("engine_delayed_write_bytes_per_second", "rocksdb.actual-delayed-write-rate"),
+    ("engine_background_errors", "rocksdb.background-errors"),
+];
+
 #[expect(
     clippy::cast_precision_loss,
     reason = "gauges are floating point, and byte counts below 2^53 are exact"
 )]
 pub(super) fn collect(db: &DB, resources: &SharedResources, throttled_us: u64) -> EngineStats {
-    let mut stats: EngineStats = SUMMED_PROPERTIES
-        .iter()
-        .map(|(name, property)| (*name, property_sum(db, property) as f64))
-        .collect();
+    let mut stats = EngineStats::new();
     stats.extend(
-        TICKERS
-            .iter()
-            .map(|(name, ticker)| (*name, resources.options.get_ticker_count(*ticker) as f64)),
+        SUMMED_PROPERTIES.map(|(name, property)| (name, property_sum(db, property) as f64)),
     );
-    let db_property =
-        |property: &str| db.property_int_value(property).ok().flatten().unwrap_or(0) as f64;
+    stats.extend(
+        TICKERS.map(|(name, ticker)| (name, resources.options.get_ticker_count(ticker) as f64)),
+    );
+
     let stalled_us = resources.options.get_ticker_count(Ticker::StallMicros) + throttled_us;
     stats.extend([
         ("engine_stall_seconds_total", (stalled_us / 1_000_000) as f64),
         ("engine_stall_microseconds_total", stalled_us as f64),
         ("engine_block_cache_bytes", resources.block_cache.cache.get_usage() as f64),
         ("engine_block_cache_pinned_bytes", resources.block_cache.cache.get_pinned_usage() as f64),
-        ("engine_running_compactions", db_property("rocksdb.num-running-compactions")),
-        ("engine_running_flushes", db_property("rocksdb.num-running-flushes")),
-        ("engine_write_stopped", db_property("rocksdb.is-write-stopped")),
-        ("engine_delayed_write_bytes_per_second", db_property("rocksdb.actual-delayed-write-rate")),
-        ("engine_background_errors", db_property("rocksdb.background-errors")),
     ]);
+
+    stats.extend(DATABASE_PROPERTIES.map(|(name, property)| {
+        let value = db.property_int_value(property).ok().flatten().unwrap_or(0);
+        (name, value as f64)
+    }));
     stats
 }
 

@@ -5,8 +5,8 @@ use std::{ops::ControlFlow, path::Path, sync::Arc};
 
 use kvstore_storage::{CompactionError, CompactionReporter, EngineError, MemoryPlan, OpenError};
 use rocksdb::{
-    DB, DBPinnableSlice, Error, ErrorKind, ReadOptions, ReadTier, Snapshot, WriteBatch,
-    checkpoint::Checkpoint,
+    ColumnFamily, DB, DBPinnableSlice, Error, ErrorKind, ReadOptions, ReadTier, Snapshot,
+    WriteBatch, checkpoint::Checkpoint,
 };
 
 use super::{
@@ -49,7 +49,14 @@ pub struct RocksStorage {
 
 impl RocksStorage {
     fn healthy_maintenance(&self) -> Option<&Maintenance> {
-        self.maintenance.as_ref().filter(|_| self.corruption.description().is_none())
+        if self.corruption.description().is_some() {
+            return None;
+        }
+        self.maintenance.as_ref()
+    }
+
+    fn column_family_of(&self, table: Table) -> Result<&ColumnFamily, EngineError> {
+        column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))
     }
 
     fn lookup_options(
@@ -104,10 +111,10 @@ impl StorageEngine for RocksStorage {
         config: &EmbeddedConfig,
         predecessor: Option<&Self>,
     ) -> Result<Self, OpenError> {
-        if predecessor.is_some()
+        let must_exist = predecessor.is_some()
             || !directory.is_new()
-            || contains_data_files(path).map_err(|error| file_error(path.display(), &error))?
-        {
+            || contains_data_files(path).map_err(|error| file_error(path.display(), &error))?;
+        if must_exist {
             check_manifest_exists(path)?;
         }
 
@@ -132,43 +139,32 @@ impl StorageEngine for RocksStorage {
         if may_have_format_1 {
             format_1::convert(&db, path, directory, &resources, &corruption)?;
         }
-        let (db, files) = (Arc::new(db), resources.files);
-        let paused: &[&str] = if files.starts_paused { &COLUMN_FAMILIES } else { &[] };
-        let space =
-            WorkingSpace::new(path.into(), config.min_free_space_bytes, files.sizes(), paused);
+
+        let db = Arc::new(db);
         let key_filter = KeyFilter::new(&resources);
-        let maintenance = corruption
-            .description()
-            .is_none()
-            .then(|| {
-                Maintenance::start(
-                    &db,
-                    space,
-                    damage,
-                    &corruption,
-                    directory,
-                    &key_filter,
-                    &resources,
-                )
-            })
-            .transpose()
-            .map_err(|error| OpenError::Other(error.to_string()))?;
-        Ok(Self { maintenance, key_filter, db, resources, corruption })
+        if corruption.description().is_some() {
+            return Ok(Self { maintenance: None, key_filter, db, resources, corruption });
+        }
+
+        let space = WorkingSpace::new(path.into(), config.min_free_space_bytes, resources.files);
+        let maintenance =
+            Maintenance::start(&db, space, damage, &corruption, directory, &key_filter, &resources)
+                .map_err(|error| OpenError::Other(error.to_string()))?;
+        Ok(Self { maintenance: Some(maintenance), key_filter, db, resources, corruption })
     }
 
     fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError> {
         check_manifest_exists(path)?;
-        let resources = Arc::new(
-            SharedResources::new(MemoryPlan::from_mb(memory_mb), SstFileOptions::default())
-                .map_err(open_error)?,
-        );
-        let db = DB::open_cf_descriptors_read_only(
-            &resources.options,
-            path,
-            resources.column_family_descriptors(),
-            false,
-        )
-        .map_err(open_error)?;
+
+        let plan = MemoryPlan::from_mb(memory_mb);
+        let resources =
+            SharedResources::new(plan, SstFileOptions::default()).map_err(open_error)?;
+        let resources = Arc::new(resources);
+
+        let families = resources.column_family_descriptors();
+        let db = DB::open_cf_descriptors_read_only(&resources.options, path, families, false)
+            .map_err(open_error)?;
+
         Ok(Self {
             maintenance: None,
             key_filter: KeyFilter::new(&resources),
@@ -189,16 +185,13 @@ impl StorageEngine for RocksStorage {
         snapshot: Option<&Self::Snapshot<'_>>,
         mode: ReadMode,
     ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
-        let found = self
-            .db
-            .get_pinned_cf_opt(
-                column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?,
-                key,
-                &self.lookup_options(table, snapshot, mode),
-            )
-            .map_err(|error| {
-                self.read_error(error, matches!(table, Table::Values).then_some(key))
-            })?;
+        let family = self.column_family_of(table)?;
+        let options = self.lookup_options(table, snapshot, mode);
+        let found = self.db.get_pinned_cf_opt(family, key, &options).map_err(|error| {
+            let value_key = (table == Table::Values).then_some(key);
+            self.read_error(error, value_key)
+        })?;
+
         self.count_miss(table, snapshot, found.as_ref());
         Ok(found)
     }
@@ -219,14 +212,12 @@ impl StorageEngine for RocksStorage {
             // the disk.
             return keys.iter().map(|key| self.get(table, key, snapshot, mode)).collect();
         }
-        let family = column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?;
-        self.db
-            .batched_multi_get_cf_opt(
-                family,
-                keys,
-                false,
-                &self.lookup_options(table, snapshot, mode),
-            )
+
+        let family = self.column_family_of(table)?;
+        let options = self.lookup_options(table, snapshot, mode);
+        let results = self.db.batched_multi_get_cf_opt(family, keys, false, &options);
+
+        results
             .into_iter()
             .map(|result| {
                 let found = result.map_err(|error| self.read_error(error, None))?;
@@ -254,10 +245,8 @@ impl StorageEngine for RocksStorage {
         if let Some(upper) = upper {
             options.set_iterate_upper_bound(upper);
         }
-        let mut cursor = self.db.raw_iterator_cf_opt(
-            column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?,
-            options,
-        );
+
+        let mut cursor = self.db.raw_iterator_cf_opt(self.column_family_of(table)?, options);
         if reverse {
             cursor.seek_to_last()
         } else {
@@ -276,20 +265,23 @@ impl StorageEngine for RocksStorage {
     }
 
     fn write(&self, changes: &WriteSet) -> Result<(), EngineError> {
-        let (families, mut batch) =
-            (column_families(&self.db)?, WriteBatch::with_capacity_bytes(changes.bytes()));
+        let families = column_families(&self.db)?;
+        let mut batch = WriteBatch::with_capacity_bytes(changes.bytes());
         changes.for_each_row(|table, key, value| match value {
             Some(value) => batch.put_cf(select_for_table(table, families), key, value),
             None => batch.delete_cf(select_for_table(table, families), key),
         });
-        let (bytes, maintenance) = (batch.size_in_bytes() as u64, self.maintenance.as_ref());
-        let deleted =
+
+        // The sizes of the deleted values can be looked up only before the write.
+        let maintenance = self.maintenance.as_ref();
+        let deleted_blob_bytes =
             maintenance.map_or(0, |maintenance| maintenance.blob_bytes_deleted_by(changes));
+        let bytes = batch.size_in_bytes() as u64;
         self.db.write_opt(batch, &without_wal()).map_err(|error| self.write_error(&error))?;
 
         self.key_filter.add(changes);
         if let Some(maintenance) = maintenance {
-            maintenance.record_write(bytes, deleted);
+            maintenance.record_write(bytes, deleted_blob_bytes);
         }
         Ok(())
     }
@@ -305,12 +297,10 @@ impl StorageEngine for RocksStorage {
     ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
+
+        let family = self.column_family_of(table)?;
         self.db
-            .get_pinned_cf_opt(
-                column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?,
-                key,
-                &options,
-            )
+            .get_pinned_cf_opt(family, key, &options)
             .map_err(|error| self.read_error(error, None))
     }
 
@@ -376,7 +366,8 @@ impl StorageEngine for RocksStorage {
     }
 
     fn stats(&self) -> EngineStats {
-        let waited_us = self.maintenance.as_ref().map_or(0, |it| it.throttle().waited_us());
+        let waited_us =
+            self.maintenance.as_ref().map_or(0, |maintenance| maintenance.throttle().waited_us());
         let mut stats = stats::collect(&self.db, &self.resources, waited_us);
         stats.extend([("engine_key_filter_bytes", self.key_filter.bytes() as f64)]);
         stats
@@ -408,27 +399,17 @@ fn open_db(
     resources: &SharedResources,
     corruption: &CorruptionState,
 ) -> Result<DB, OpenError> {
-    let db = match DB::open_cf_descriptors(
-        &resources.options,
-        path,
-        resources.column_family_descriptors(),
-    ) {
-        Err(error)
-            if is_corruption(&error)
-                && data_file_in_error(error.as_ref()).is_some_and(|file| {
-                    error.kind() == ErrorKind::Corruption || path.join(file).exists()
-                }) =>
-        {
-            corruption.record(&error);
-            DB::open_cf_descriptors(
-                &resources.lenient(),
-                path,
-                resources.column_family_descriptors(),
-            )
-        }
-        opened => opened,
+    let families = resources.column_family_descriptors();
+    let mut opened = DB::open_cf_descriptors(&resources.options, path, families);
+    if let Err(error) = &opened
+        && is_corrupt_data_file(error, path)
+    {
+        corruption.record(error);
+        let families = resources.column_family_descriptors();
+        opened = DB::open_cf_descriptors(&resources.lenient(), path, families);
     }
-    .map_err(open_error)?;
+
+    let db = opened.map_err(open_error)?;
     check_blob_files(path, || property(&db, VALUES, BLOB_BYTES))?;
 
     if let Some(entries) = db.cf_handle(ENTRIES) {
@@ -439,4 +420,13 @@ fn open_db(
         db.set_options_cf(entries, &[early_flush, plain_indexes]).map_err(open_error)?;
     }
     Ok(db)
+}
+
+/// Returns whether an error reports a corrupt or unreadable SST or blob file of this database.
+fn is_corrupt_data_file(error: &Error, database: &Path) -> bool {
+    if !is_corruption(error) {
+        return false;
+    }
+    let Some(file) = data_file_in_error(error.as_ref()) else { return false };
+    error.kind() == ErrorKind::Corruption || database.join(file).exists()
 }

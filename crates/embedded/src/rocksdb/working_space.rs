@@ -20,7 +20,10 @@ use parking_lot::Mutex;
 use rocksdb::DB;
 
 use super::{
-    column_families::set_option, damage::KnownDamage, file_set::FileSet, options::CompactionSizes,
+    column_families::{COLUMN_FAMILIES, set_option},
+    damage::KnownDamage,
+    file_set::FileSet,
+    options::{CompactionSizes, SstFileOptions},
 };
 use crate::{
     disk::{free_space::threshold_bytes, usage::free_bytes_at},
@@ -40,17 +43,13 @@ pub(super) struct WorkingSpace {
 }
 
 impl WorkingSpace {
-    pub(super) fn new(
-        path: PathBuf,
-        floor_bytes: u64,
-        sizes: CompactionSizes,
-        paused: &[&'static str],
-    ) -> Self {
+    pub(super) fn new(path: PathBuf, floor_bytes: u64, files: SstFileOptions) -> Self {
+        let paused = if files.starts_paused { COLUMN_FAMILIES.to_vec() } else { Vec::new() };
         Self {
             path,
             floor_bytes,
-            sizes,
-            paused: Mutex::new(paused.to_vec()),
+            sizes: files.sizes(),
+            paused: Mutex::new(paused),
             compaction_bytes: AtomicU64::new(0),
             relocation_bytes: AtomicU64::new(0),
             backlog_percent: AtomicU64::new(0),
@@ -60,18 +59,25 @@ impl WorkingSpace {
     /// Measures the working space, and pauses or resumes the compactions of each column family.
     pub(super) fn update(&self, db: &DB, damage: &KnownDamage) {
         let mut paused = self.paused.lock();
-        let (free, mut largest, mut backlog) = (self.free_bytes(), 0, 0);
+        let free = self.free_bytes();
+        let mut largest = 0;
+        let mut backlog = 0;
+
         for files in &FileSet::read_all(db) {
             // A blob file is freed only after all of its live values have been copied.
             let blob_bytes = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
             largest = largest.max(self.input_bytes(files) + blob_bytes);
-            let may_run = self.room_beside(files, free).is_some() && !damage.affects(files);
-            if may_run == paused.contains(&files.family) {
-                set_option(db, files.family, "disable_auto_compactions", !may_run);
-                paused.retain(|family| *family != files.family);
-                paused.extend((!may_run).then_some(files.family));
-            }
             backlog = backlog.max(files.level_0_compaction_bytes());
+
+            let must_pause = self.room_beside(files, free).is_none() || damage.affects(files);
+            if must_pause != paused.contains(&files.family) {
+                set_option(db, files.family, "disable_auto_compactions", must_pause);
+                if must_pause {
+                    paused.push(files.family);
+                } else {
+                    paused.retain(|family| *family != files.family);
+                }
+            }
         }
 
         // Level 0 and the base level can each reach the base size before a compaction starts.

@@ -12,6 +12,8 @@
 //! Numbers in keys are big-endian, so they sort in numeric order. Keys never contain a zero byte,
 //! so `key, 0` is never a prefix of another key.
 
+use std::cmp::Ordering;
+
 use kvstore_storage::Position;
 use kvstore_types::{
     DecodeError, Header, Key, MediaType, Revision, Timestamp, Value,
@@ -71,48 +73,57 @@ pub(crate) struct EntryRecord<'a> {
 
 impl<'a> EntryRecord<'a> {
     pub(crate) fn encode(header: &Header, value: &Value, out: &mut Vec<u8>) {
-        let (bytes, media_type) = (&value.bytes, &value.media_type);
+        let format = if value.media_type.is_some() { TYPED_RECORD_FORMAT } else { RECORD_FORMAT };
         let placement = ValuePlacement::of(header.value_len);
         out.clear();
-        out.extend_from_slice(&[
-            if media_type.is_some() { TYPED_RECORD_FORMAT } else { RECORD_FORMAT },
-            placement as u8,
-        ]);
+        out.extend_from_slice(&[format, placement as u8]);
         header.encode(out);
-        if let Some(media_type) = media_type {
+
+        if let Some(media_type) = &value.media_type {
             // A media type has at most 255 single-byte characters.
             out.push(media_type.as_str().len() as u8);
             out.extend_from_slice(media_type.as_str().as_bytes());
         }
         if placement == ValuePlacement::Inline {
-            out.extend_from_slice(bytes);
+            out.extend_from_slice(&value.bytes);
         }
     }
 
-    /// Returns the media type of the value, if it has one.
+    /// Returns the media type of the value, if it has one. Decoding does not validate the media
+    /// type, so an invalid one counts as absent and the value stays readable.
     pub(crate) fn media_type(&self) -> Option<MediaType> {
         self.media_type.and_then(|text| MediaType::new(text).ok())
     }
 
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        let (format, placement, mut rest) = match bytes {
-            [format, placement, rest @ ..] => (*format, *placement, rest),
-            _ => return Err(DecodeError::Truncated),
-        };
-        let header = match format {
-            RECORD_FORMAT | TYPED_RECORD_FORMAT => Header::decode(&mut rest)?,
-            _ => return Err(DecodeError::UnknownFormat(format)),
-        };
+        let (&[format, placement], mut rest) =
+            bytes.split_first_chunk().ok_or(DecodeError::Truncated)?;
+        if !matches!(format, RECORD_FORMAT | TYPED_RECORD_FORMAT) {
+            return Err(DecodeError::UnknownFormat(format));
+        }
+
+        let header = Header::decode(&mut rest)?;
         let media_type =
             if format == TYPED_RECORD_FORMAT { Some(take_media_type(&mut rest)?) } else { None };
-        let inline = match placement {
-            0 if rest.len() as u64 == header.value_len => Some(rest),
-            0 if (rest.len() as u64) < header.value_len => return Err(DecodeError::Truncated),
-            1 if rest.is_empty() => None,
-            0 | 1 => return Err(DecodeError::TrailingBytes),
-            _ => return Err(DecodeError::OutOfRange),
+
+        let inline = match decode_placement(placement)? {
+            ValuePlacement::Inline => match (rest.len() as u64).cmp(&header.value_len) {
+                Ordering::Less => return Err(DecodeError::Truncated),
+                Ordering::Equal => Some(rest),
+                Ordering::Greater => return Err(DecodeError::TrailingBytes),
+            },
+            ValuePlacement::OutOfLine if rest.is_empty() => None,
+            ValuePlacement::OutOfLine => return Err(DecodeError::TrailingBytes),
         };
         Ok(Self { header, media_type, inline })
+    }
+}
+
+const fn decode_placement(byte: u8) -> Result<ValuePlacement, DecodeError> {
+    match byte {
+        0 => Ok(ValuePlacement::Inline),
+        1 => Ok(ValuePlacement::OutOfLine),
+        _ => Err(DecodeError::OutOfRange),
     }
 }
 
@@ -181,11 +192,10 @@ pub(crate) fn parse_expiry_key(bytes: &[u8]) -> Result<(Timestamp, Revision, Key
     let (time, rest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
     let (revision, key) = rest.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
     let key = Key::from_stored(key).map_err(|_| DecodeError::OutOfRange)?;
-    Ok((
-        Timestamp::from_micros(i64::from_be_bytes(*time)),
-        Revision(u64::from_be_bytes(*revision)),
-        key,
-    ))
+
+    let expires_at = Timestamp::from_micros(i64::from_be_bytes(*time));
+    let revision = Revision(u64::from_be_bytes(*revision));
+    Ok((expires_at, revision, key))
 }
 
 /// Encodes the value of an expiry index record.
@@ -196,8 +206,7 @@ pub(crate) const fn encode_expiry(placement: ValuePlacement) -> [u8; 1] {
 pub(crate) const fn decode_expiry(bytes: &[u8]) -> Result<ValuePlacement, DecodeError> {
     match bytes {
         [] => Err(DecodeError::Truncated),
-        [0] => Ok(ValuePlacement::Inline),
-        [1] => Ok(ValuePlacement::OutOfLine),
+        [byte] => decode_placement(*byte),
         _ => Err(DecodeError::OutOfRange),
     }
 }
@@ -231,28 +240,26 @@ impl AppliedLogTip {
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, DecodeError> {
         let bytes = &mut bytes;
         let tip = match bytes.take_u8()? {
-            FIRST_POSITION_FORMAT => Self {
-                position: Position {
-                    revision: Revision(u64::from_le_bytes(bytes.take_array()?)),
-                    stamp: bytes.take_time()?,
-                },
-                record: RecordId::default(),
-                idempotency_bytes: u64::from_le_bytes(bytes.take_array()?),
-            },
-            POSITION_FORMAT => Self {
-                position: Position {
-                    revision: Revision(bytes.take_varint()?),
-                    stamp: bytes.take_time()?,
-                },
-                record: RecordId {
-                    number: bytes.take_varint()?,
-                    incarnation: bytes.take_varint()?,
-                },
-                idempotency_bytes: bytes.take_varint()?,
-            },
+            FIRST_POSITION_FORMAT => Self::take_format_1(bytes)?,
+            POSITION_FORMAT => Self::take_format_2(bytes)?,
             format => return Err(DecodeError::UnknownFormat(format)),
         };
         if bytes.is_empty() { Ok(tip) } else { Err(DecodeError::TrailingBytes) }
+    }
+
+    fn take_format_1(bytes: &mut &[u8]) -> Result<Self, DecodeError> {
+        let revision = Revision(u64::from_le_bytes(bytes.take_array()?));
+        let position = Position { revision, stamp: bytes.take_time()? };
+        let idempotency_bytes = u64::from_le_bytes(bytes.take_array()?);
+        Ok(Self { position, record: RecordId::default(), idempotency_bytes })
+    }
+
+    fn take_format_2(bytes: &mut &[u8]) -> Result<Self, DecodeError> {
+        let revision = Revision(bytes.take_varint()?);
+        let position = Position { revision, stamp: bytes.take_time()? };
+        let record = RecordId { number: bytes.take_varint()?, incarnation: bytes.take_varint()? };
+        let idempotency_bytes = bytes.take_varint()?;
+        Ok(Self { position, record, idempotency_bytes })
     }
 }
 

@@ -15,11 +15,9 @@ const MAPPED_BYTES_MIN: usize = 128 << 10;
 
 /// Copies a value into memory that any thread can release immediately.
 pub(crate) fn copy(value: &[u8]) -> Bytes {
-    let mapped = map(value.len()).map(|mut map| {
-        map.copy_from_slice(value);
-        Bytes::from_owner(map)
-    });
-    mapped.unwrap_or_else(|| Bytes::copy_from_slice(value))
+    let Some(mut map) = map(value.len()) else { return Bytes::copy_from_slice(value) };
+    map.copy_from_slice(value);
+    Bytes::from_owner(map)
 }
 
 /// Like [`copy`], but reads `length` bytes from a reader.

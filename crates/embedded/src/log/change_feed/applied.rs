@@ -55,81 +55,77 @@ impl AppliedRecord {
         next: LogOffset,
         bytes_max: u64,
     ) -> Option<Self> {
-        let header_bytes: usize = CHANGE_BYTES
-            + changes
-                .keys
-                .iter()
-                .map(|change| CHANGE_BYTES + change.key.as_bytes().len())
-                .sum::<usize>();
-        let values: usize = changes.values().map(Bytes::len).sum();
-        let has_values = (header_bytes + values) as u64 <= bytes_max;
+        let key_bytes: usize =
+            changes.keys.iter().map(|change| CHANGE_BYTES + change.key.as_bytes().len()).sum();
+        let header_bytes = CHANGE_BYTES + key_bytes;
         if header_bytes as u64 > bytes_max {
             return None;
         }
-        // Copy each value, because it may be a slice that would keep a large request body alive.
-        let shared_copy = |value: &Value| {
-            Value::from_stored(
-                if has_values { Bytes::copy_from_slice(&value.bytes) } else { Bytes::new() },
-                value.media_type.clone(),
-            )
-        };
-        let keys = changes.keys.iter().map(|KeyChange { key, before, after }| KeyChange {
-            key: key.clone(),
-            before: *before,
-            after: match after {
-                NewState::Put(header, value) => NewState::Put(*header, shared_copy(value)),
-                other => other.clone(),
-            },
-        });
+
+        let value_bytes: usize = changes.values().map(Bytes::len).sum();
+        let has_values = (header_bytes + value_bytes) as u64 <= bytes_max;
+        let keys = changes.keys.iter().map(|change| copy_change(change, has_values)).collect();
+
         Some(Self {
+            id,
+            predecessor_incarnation,
+            keys,
             has_values,
+            next,
             by_key: Some(OnceLock::new()),
-            ..Self::new(id, predecessor_incarnation, keys.collect(), next)
         })
     }
 
     /// Returns the approximate memory size.
     pub(super) fn bytes(&self) -> u64 {
-        let value = |after: &NewState| {
-            if let NewState::Put(_, value) = after { value.bytes.len() } else { 0 }
-        };
-        let change =
-            |change: &KeyChange| CHANGE_BYTES + change.key.as_bytes().len() + value(&change.after);
-        (CHANGE_BYTES + self.keys.iter().map(change).sum::<usize>()) as u64
+        (CHANGE_BYTES + self.keys.iter().map(change_bytes).sum::<usize>()) as u64
     }
 
     /// Returns the indexes of the changes whose keys start with `prefix`, in commit order and
     /// starting at index `from`.
     pub(super) fn matching_indexes(&self, prefix: &str, from: usize) -> Vec<usize> {
-        let is_match = |position: &usize| {
-            self.keys.get(*position).is_some_and(|change| change.key.as_str().starts_with(prefix))
-        };
-        let index = self
-            .by_key
-            .as_ref()
-            .filter(|_| !prefix.is_empty() && self.keys.len() >= INDEXED_CHANGES_MIN);
-        let Some(index) = index else { return (from..self.keys.len()).filter(is_match).collect() };
-        let index = index.get_or_init(|| self.sorted());
-        let key = |position: &u32| {
-            self.keys.get(*position as usize).map_or("", |change| change.key.as_str())
-        };
-        let first = index.partition_point(|position| key(position) < prefix);
-        let found =
-            index.iter().skip(first).map(|position| *position as usize).take_while(is_match);
-        let mut found: Vec<_> = found.filter(|position| *position >= from).collect();
-        found.sort_unstable();
-        found
+        let is_index_faster = !prefix.is_empty() && self.keys.len() >= INDEXED_CHANGES_MIN;
+        if is_index_faster && let Some(by_key) = &self.by_key {
+            let by_key = by_key.get_or_init(|| self.indexes_by_key());
+            return self.search_index(by_key, prefix, from);
+        }
+
+        scan_for_prefix(&self.keys, prefix, from)
     }
 
-    fn sorted(&self) -> Box<[u32]> {
+    /// Like [`Self::matching_indexes`], but uses a binary search in the key index.
+    fn search_index(&self, by_key: &[u32], prefix: &str, from: usize) -> Vec<usize> {
+        let first = by_key.partition_point(|index| self.key_at(*index) < prefix);
+        let matches =
+            by_key.iter().skip(first).take_while(|index| self.key_at(**index).starts_with(prefix));
+
+        let mut unread: Vec<_> =
+            matches.map(|index| *index as usize).filter(|index| *index >= from).collect();
+        unread.sort_unstable();
+        unread
+    }
+
+    /// Returns the key that an element of the key index refers to. The lookup cannot fail, because
+    /// the index is built from `keys`, which never changes.
+    fn key_at(&self, index: u32) -> &str {
+        self.keys.get(index as usize).map_or("", |change| change.key.as_str())
+    }
+
+    fn indexes_by_key(&self) -> Box<[u32]> {
         // Indexes fit in `u32`, because the size of a group is limited and each change takes more
         // than a byte.
         let mut indexes: Vec<u32> = (0..).take(self.keys.len()).collect();
-        indexes.sort_unstable_by_key(|position| {
-            self.keys.get(*position as usize).map(|change| &change.key)
-        });
+        indexes
+            .sort_unstable_by_key(|index| self.keys.get(*index as usize).map(|change| &change.key));
         indexes.into()
     }
+}
+
+/// Like [`AppliedRecord::matching_indexes`], but examines every change from index `from` onward.
+pub(super) fn scan_for_prefix(changes: &[KeyChange], prefix: &str, from: usize) -> Vec<usize> {
+    let unread = changes.iter().enumerate().skip(from);
+    let matches = unread.filter(|(_, change)| change.key.as_str().starts_with(prefix));
+    matches.map(|(index, _)| index).collect()
 }
 
 /// Returns the cursor after the record `id`.
@@ -141,4 +137,28 @@ pub(super) const fn cursor_after(store: u32, id: RecordId, next: LogOffset) -> F
         changes: 0,
         place: (next.segment, next.offset),
     }
+}
+
+/// Copies a change. The value of the copy is empty unless `keeps_value` is set.
+fn copy_change(change: &KeyChange, keeps_value: bool) -> KeyChange {
+    let after = match &change.after {
+        NewState::Put(header, value) => {
+            // Copy the bytes, because they may be a slice that would keep a large request body
+            // alive.
+            let bytes =
+                if keeps_value { Bytes::copy_from_slice(&value.bytes) } else { Bytes::new() };
+            NewState::Put(*header, Value::from_stored(bytes, value.media_type.clone()))
+        }
+        other => other.clone(),
+    };
+    KeyChange { key: change.key.clone(), before: change.before, after }
+}
+
+/// Returns the approximate memory size of a change.
+fn change_bytes(change: &KeyChange) -> usize {
+    let value_bytes = match &change.after {
+        NewState::Put(_, value) => value.bytes.len(),
+        NewState::Deleted(_) | NewState::Expired => 0,
+    };
+    CHANGE_BYTES + change.key.as_bytes().len() + value_bytes
 }

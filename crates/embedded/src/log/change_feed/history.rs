@@ -52,6 +52,7 @@ impl HistoryReader for RecordReader<'_> {
         from: &FeedCursor,
         wants_values: &mut dyn FnMut(&RawWalRecord) -> bool,
     ) -> io::Result<Option<(RawWalRecord, LogOffset)>> {
-        self.read(LogOffset { segment: from.place.0, offset: from.place.1 }, wants_values)
+        let (segment, offset) = from.place;
+        self.read(LogOffset { segment, offset }, wants_values)
     }
 }

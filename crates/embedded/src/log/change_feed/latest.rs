@@ -16,8 +16,14 @@ const BYTES_MAX: u64 = 16 << 20;
 /// requests.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
+struct CachedRecord {
+    record: Arc<AppliedRecord>,
+    /// The approximate memory size of the record.
+    bytes: u64,
+}
+
 pub(super) struct LatestRecords {
-    records: VecDeque<(Arc<AppliedRecord>, u64)>,
+    records: VecDeque<CachedRecord>,
     bytes: u64,
     bytes_max: u64,
     reservation: Reservation,
@@ -62,22 +68,24 @@ impl LatestRecords {
     pub(super) fn push(&mut self, record: AppliedRecord) {
         let bytes = record.bytes();
         self.bytes += bytes;
-        self.records.push_back((Arc::new(record), bytes));
+        self.records.push_back(CachedRecord { record: Arc::new(record), bytes });
+
         while self.bytes > self.bytes_max || !self.reservation.resize(self.bytes) {
-            let Some((_, freed)) = self.records.pop_front() else { return };
-            self.bytes -= freed;
+            let Some(evicted) = self.records.pop_front() else { return };
+            self.bytes -= evicted.bytes;
         }
     }
 
     pub(super) fn clear(&mut self) {
-        (self.records, self.bytes) = (VecDeque::new(), 0);
+        self.records = VecDeque::new();
+        self.bytes = 0;
         // Shrinking a reservation always succeeds.
         let _ = self.reservation.resize(0);
     }
 
     pub(super) fn get(&self, number: u64) -> Option<Arc<AppliedRecord>> {
         let index =
-            self.records.binary_search_by_key(&number, |(record, _)| record.id.number).ok()?;
-        self.records.get(index).map(|(record, _)| Arc::clone(record))
+            self.records.binary_search_by_key(&number, |cached| cached.record.id.number).ok()?;
+        self.records.get(index).map(|cached| Arc::clone(&cached.record))
     }
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use kvstore_storage::{Budget, EngineError, Reservation};
 use kvstore_types::{
-    ChangeEvent, Entry, FeedCursor, FeedQuery, Header, Projection, Revision,
+    ChangeEvent, Entry, FeedCursor, FeedQuery, Header, Projection,
     limits::{ITEM_OVERHEAD_BYTES, PAGE_BYTES_MAX},
 };
 
 use super::{
-    applied::AppliedRecord,
+    applied::{AppliedRecord, scan_for_prefix},
     history::{HistoryReader, ReadableLog},
 };
 use crate::{
@@ -29,6 +29,23 @@ pub(super) struct FeedPageBuilder<'a> {
     tier: ReadTier,
     pub(super) events: Vec<ChangeEvent>,
     pub(super) reservation: Reservation,
+}
+
+/// A record and the changes in it that the page should contain.
+struct MatchedRecord {
+    record: Arc<AppliedRecord>,
+    /// The indexes of the unread changes that match the query, in commit order.
+    indexes: Vec<usize>,
+}
+
+/// The result of matching the entry headers of a record in the log files against a query.
+#[derive(Default)]
+struct MatchedHeaders {
+    /// All changes of the record, with empty values.
+    changes: Vec<KeyChange>,
+    /// The indexes of the unread changes that match the query, in commit order.
+    indexes: Vec<usize>,
+    needs_values: bool,
 }
 
 impl<'a> FeedPageBuilder<'a> {
@@ -62,33 +79,12 @@ impl<'a> FeedPageBuilder<'a> {
         from: &FeedCursor,
         in_memory: Option<Arc<AppliedRecord>>,
     ) -> Result<FeedCursor, EngineError> {
-        let (record, indexes) = match in_memory {
-            Some(record) if !is_next(from, record.id, record.predecessor_incarnation) => {
-                return Err(EngineError::Purged);
-            }
-            Some(record) => {
-                let indexes =
-                    record.matching_indexes(&self.query.prefix, changes_already_read(from));
-                if !record.has_values
-                    && indexes.iter().any(|index| {
-                        record.keys.get(*index).is_some_and(|change| self.needs_value(change))
-                    })
-                {
-                    self.read(from)?
-                } else {
-                    let changes = indexes.iter().filter_map(|index| record.keys.get(*index));
-                    let values = changes
-                        .clone()
-                        .filter(|change| self.needs_value(change))
-                        .map(value_len)
-                        .sum();
-                    reserve_memory(&mut self.reservation, self.budget_bytes, changes, values)?;
-                    (record, indexes)
-                }
-            }
-            None => self.read(from)?,
+        let MatchedRecord { record, indexes } = match in_memory {
+            Some(record) => self.match_cached(from, record)?,
+            None => self.read_from_log(from)?,
         };
-        Ok(match self.add_changes(&record.keys, &indexes) {
+
+        Ok(match self.add_changes(&record.keys, &indexes)? {
             Some(stopped_at) => {
                 FeedCursor { run: record.id.incarnation, changes: stopped_at as u64, ..*from }
             }
@@ -96,83 +92,91 @@ impl<'a> FeedPageBuilder<'a> {
         })
     }
 
-    /// Reads the record after `from` from the log files. Returns it with the indexes of its
-    /// matching changes.
-    fn read(&mut self, from: &FeedCursor) -> Result<(Arc<AppliedRecord>, Vec<usize>), EngineError> {
+    /// Finds the matching changes of a cached record and reserves memory for them. Falls back to
+    /// the log files if the query needs values that were not cached.
+    fn match_cached(
+        &mut self,
+        from: &FeedCursor,
+        record: Arc<AppliedRecord>,
+    ) -> Result<MatchedRecord, EngineError> {
+        if !is_next(from, record.id, record.predecessor_incarnation) {
+            return Err(EngineError::Purged);
+        }
+
+        let indexes = record.matching_indexes(&self.query.prefix, changes_already_read(from));
+        let size = MatchSize::measure(self.query, &record.keys, &indexes)?;
+        if size.value_bytes > 0 && !record.has_values {
+            return self.read_from_log(from);
+        }
+
+        reserve_memory(
+            &mut self.reservation,
+            self.budget_bytes,
+            size.event_bytes + size.value_bytes,
+        )?;
+        Ok(MatchedRecord { record, indexes })
+    }
+
+    /// Reads the record after `from` from the log files, finds its matching changes and reserves
+    /// memory for them.
+    fn read_from_log(&mut self, from: &FeedCursor) -> Result<MatchedRecord, EngineError> {
         if self.tier != ReadTier::Disk {
             return Err(EngineError::WouldBlock);
         }
-        let (mut changes, mut indexes, mut scan_result) = (Vec::new(), Vec::new(), Ok(()));
-        let (query, reservation, limit) = (self.query, &mut self.reservation, self.budget_bytes);
+
         // Read the values only after memory has been reserved for them.
-        let mut wants_values = |record: &RawWalRecord| {
+        let mut matched = Ok(MatchedHeaders::default());
+        let records = self.records.get_or_insert_with(|| self.history.records());
+        let found = records.record_after(from, &mut |record| {
             if !is_next(from, record.id, record.predecessor_incarnation) {
                 return false;
             }
-            let mut find_matches = || -> Result<bool, EngineError> {
-                changes = CommitRecord::decode_headers(&record.entry_headers)?.keys;
-                let is_match = |change: &KeyChange| change.key.as_str().starts_with(&*query.prefix);
-                let found = changes
-                    .iter()
-                    .enumerate()
-                    .skip(changes_already_read(from))
-                    .filter(|(_, change)| is_match(change));
-                indexes.extend(found.map(|(index, _)| index));
-                let found = indexes.iter().filter_map(|index| changes.get(*index));
-                let wants_values = found.clone().any(|change| needs_value(query, change));
-                reserve_memory(
-                    reservation,
-                    limit,
-                    found,
-                    if wants_values { record.values_len } else { 0 },
-                )?;
-                Ok(wants_values)
-            };
-            find_matches().unwrap_or_else(|error| {
-                scan_result = Err(error);
-                false
-            })
-        };
-        let read = self
-            .records
-            .get_or_insert_with(|| self.history.records())
-            .record_after(from, &mut wants_values)?;
-        scan_result?;
-        let (record, next) = read
-            .filter(|(record, _)| is_next(from, record.id, record.predecessor_incarnation))
-            .ok_or(EngineError::Purged)?;
-        if !record.values.is_empty() {
-            add_values(&mut changes, record.values)?;
-        }
-        Ok((
-            Arc::new(AppliedRecord::new(record.id, record.predecessor_incarnation, changes, next)),
-            indexes,
-        ))
-    }
+            matched =
+                match_headers(record, from, self.query, &mut self.reservation, self.budget_bytes);
+            matched.as_ref().is_ok_and(|matched| matched.needs_values)
+        })?;
+        let MatchedHeaders { mut changes, indexes, .. } = matched?;
 
-    fn needs_value(&self, change: &KeyChange) -> bool {
-        needs_value(self.query, change)
+        let (raw, next) = found.ok_or(EngineError::Purged)?;
+        if !is_next(from, raw.id, raw.predecessor_incarnation) {
+            return Err(EngineError::Purged);
+        }
+
+        if !raw.values.is_empty() {
+            add_values(&mut changes, raw.values)?;
+        }
+        let record = AppliedRecord::new(raw.id, raw.predecessor_incarnation, changes, next);
+        Ok(MatchedRecord { record: Arc::new(record), indexes })
     }
 
     /// Adds the changes at `indexes` to the page. If the page fills up, returns the index at which
     /// the next batch starts.
-    fn add_changes(&mut self, changes: &[KeyChange], indexes: &[usize]) -> Option<usize> {
+    fn add_changes(
+        &mut self,
+        changes: &[KeyChange],
+        indexes: &[usize],
+    ) -> Result<Option<usize>, EngineError> {
         let mut indexes = indexes.iter().copied().peekable();
         while let Some(index) = indexes.next() {
-            let change = changes.get(index)?;
+            let change = change_at(changes, index)?;
             self.add(change);
-            let batch = batch_revision(change);
-            let is_in_batch =
-                |other: &KeyChange| batch.is_some() && self::batch_revision(other) == batch;
-            let batch_continues =
-                indexes.peek().and_then(|next| changes.get(*next)).is_some_and(is_in_batch);
-            if self.events.len() >= self.query.limit && !batch_continues {
-                let rest =
-                    changes.iter().skip(index + 1).take_while(|change| is_in_batch(change)).count();
-                return Some(index + 1 + rest).filter(|next| *next < changes.len());
+            if self.events.len() < self.query.limit {
+                continue;
             }
+
+            // The page is full, but a batch is never split.
+            if let Some(&next) = indexes.peek()
+                && is_same_batch(change, change_at(changes, next)?)
+            {
+                continue;
+            }
+
+            let later = changes.iter().skip(index + 1);
+            let rest_of_batch = later.take_while(|other| is_same_batch(change, other)).count();
+            let next_batch = index + 1 + rest_of_batch;
+            return Ok((next_batch < changes.len()).then_some(next_batch));
         }
-        None
+        Ok(None)
     }
 
     fn add(&mut self, KeyChange { key, before, after }: &KeyChange) {
@@ -191,6 +195,8 @@ impl<'a> FeedPageBuilder<'a> {
             NewState::Deleted(revision) => {
                 ChangeEvent::Deleted { key: key.clone(), revision: *revision }
             }
+            // The record format allows an expiry without a previous entry, so that is not
+            // corruption.
             NewState::Expired => ChangeEvent::Expired {
                 key: key.clone(),
                 revision: before.map(|before| before.revision).unwrap_or_default(),
@@ -199,31 +205,76 @@ impl<'a> FeedPageBuilder<'a> {
     }
 }
 
-/// Returns the revision of the batch that made a change, or `None` for an expiry, which belongs to
-/// no batch.
-const fn batch_revision(change: &KeyChange) -> Option<Revision> {
-    match &change.after {
-        NewState::Put(header, _) => Some(header.revision),
-        NewState::Deleted(revision) => Some(*revision),
-        NewState::Expired => None,
+/// The memory that a page needs for the matching changes of a record.
+struct MatchSize {
+    /// The size of the events without their values.
+    event_bytes: u64,
+    /// The size of the values, or 0 if the query omits them.
+    value_bytes: u64,
+}
+
+impl MatchSize {
+    fn measure(
+        query: &FeedQuery,
+        changes: &[KeyChange],
+        indexes: &[usize],
+    ) -> Result<Self, EngineError> {
+        let mut size = Self { event_bytes: 0, value_bytes: 0 };
+        for &index in indexes {
+            let change = change_at(changes, index)?;
+            size.event_bytes += (change.key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64;
+            if query.projection == Projection::Full {
+                // The lengths may come from a disk and have not been checked against the values.
+                size.value_bytes = size.value_bytes.saturating_add(value_len(change));
+            }
+        }
+        Ok(size)
     }
+}
+
+/// Decodes the entry headers of a record, finds the changes after `from` that match the query, and
+/// reserves memory for them.
+fn match_headers(
+    record: &RawWalRecord,
+    from: &FeedCursor,
+    query: &FeedQuery,
+    reservation: &mut Reservation,
+    budget_bytes: u64,
+) -> Result<MatchedHeaders, EngineError> {
+    let changes = CommitRecord::decode_headers(&record.entry_headers)?.keys;
+    let indexes = scan_for_prefix(&changes, &query.prefix, changes_already_read(from));
+
+    // The values of a record are read together, even if only one of them is needed.
+    let size = MatchSize::measure(query, &changes, &indexes)?;
+    let needs_values = size.value_bytes > 0;
+    let value_bytes = if needs_values { record.values_len } else { 0 };
+    reserve_memory(reservation, budget_bytes, size.event_bytes + value_bytes)?;
+
+    Ok(MatchedHeaders { changes, indexes, needs_values })
+}
+
+/// Returns the change at an index that a search of `changes` has produced.
+fn change_at(changes: &[KeyChange], index: usize) -> Result<&KeyChange, EngineError> {
+    changes
+        .get(index)
+        .ok_or_else(|| EngineError::Read(format!("a log record has no change at index {index}")))
+}
+
+fn is_same_batch(change: &KeyChange, other: &KeyChange) -> bool {
+    change.batch_revision().is_some_and(|revision| other.batch_revision() == Some(revision))
 }
 
 /// Returns whether a record directly follows a cursor. The cursor's `run` field is the incarnation
 /// of the last record that was read, even partially. If the cursor points inside record `id`, `run`
 /// must therefore match that record. Otherwise, `run` must match the preceding record.
 const fn is_next(from: &FeedCursor, id: RecordId, predecessor_incarnation: u64) -> bool {
-    id.number == from.record + 1
-        && from.run == if from.changes > 0 { id.incarnation } else { predecessor_incarnation }
+    let incarnation = if from.changes > 0 { id.incarnation } else { predecessor_incarnation };
+    id.number == from.record + 1 && from.run == incarnation
 }
 
 /// Returns how many changes of the record after the cursor have already been read.
 fn changes_already_read(from: &FeedCursor) -> usize {
     usize::try_from(from.changes).unwrap_or(usize::MAX)
-}
-
-fn needs_value(query: &FeedQuery, change: &KeyChange) -> bool {
-    query.projection == Projection::Full && value_len(change) > 0
 }
 
 const fn value_len(change: &KeyChange) -> u64 {
@@ -232,19 +283,12 @@ const fn value_len(change: &KeyChange) -> u64 {
 
 /// Reserves memory for changes. The reservation is capped at three quarters of the budget, so that
 /// even a very large record can be read while some of the budget is in use.
-fn reserve_memory<'c>(
+fn reserve_memory(
     reservation: &mut Reservation,
     budget_bytes: u64,
-    changes: impl Iterator<Item = &'c KeyChange>,
-    value_bytes: u64,
+    bytes: u64,
 ) -> Result<(), EngineError> {
-    let bytes = value_bytes
-        + changes
-            .map(|change| (change.key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64)
-            .sum::<u64>();
     let max_bytes = budget_bytes / 4 * 3;
-    reservation
-        .grow(bytes.min(max_bytes.saturating_sub(reservation.bytes())))
-        .then_some(())
-        .ok_or(EngineError::OutOfMemory)
+    let capped_bytes = bytes.min(max_bytes.saturating_sub(reservation.bytes()));
+    if reservation.grow(capped_bytes) { Ok(()) } else { Err(EngineError::OutOfMemory) }
 }

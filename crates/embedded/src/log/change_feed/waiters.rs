@@ -83,13 +83,9 @@ impl FeedWaiters {
         let (wake, woken) = oneshot::channel();
         self.last_id += 1;
         if !self.closed {
-            self.by_length
-                .entry(prefix.len())
-                .or_default()
-                .entry(prefix.into())
-                .or_default()
-                .asleep
-                .insert(self.last_id, wake);
+            let prefixes = self.by_length.entry(prefix.len()).or_default();
+            let watchers = prefixes.entry(prefix.into()).or_default();
+            watchers.asleep.insert(self.last_id, wake);
         }
         (self.last_id, woken)
     }
@@ -108,6 +104,7 @@ impl FeedWaiters {
 
         let mut cursors: Vec<_> =
             watchers.cursors.range(first..).take(MATCHES_MAX + 1).copied().collect();
+        // If there are too many matches, the report ends before the first one that is left out.
         let end = if cursors.len() > MATCHES_MAX { cursors.pop().unwrap_or(end) } else { end };
         Some(MatchingRecords { cursors, end })
     }
@@ -118,7 +115,9 @@ impl FeedWaiters {
         let Some(PrefixWatchers { asleep, woken, cursors }) = prefixes.get_mut(prefix) else {
             return;
         };
-        if asleep.remove(&id).is_none() && woken.remove(&id).is_some() {
+
+        let was_woken = asleep.remove(&id).is_none() && woken.remove(&id).is_some();
+        if was_woken {
             self.woken = self.woken.saturating_sub(1);
         }
 
@@ -157,9 +156,10 @@ impl FeedWaiters {
                     // per pending watcher, so that nobody waits for the slots of watchers that have
                     // already left.
                     self.woken += 1;
-                    let read_at = self
-                        .next_read_at
-                        .map_or(now, |next| next.clamp(now, now + WAKEUP_INTERVAL * self.woken));
+                    let read_at = match self.next_read_at {
+                        Some(next) => next.clamp(now, now + WAKEUP_INTERVAL * self.woken),
+                        None => now,
+                    };
                     self.next_read_at = Some(read_at + WAKEUP_INTERVAL);
 
                     woken.insert(id, after.record);

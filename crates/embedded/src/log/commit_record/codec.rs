@@ -45,9 +45,15 @@ impl CommitRecord {
         out.put_varint(self.idempotency_bytes);
 
         out.put_varint(self.keys.len() as u64);
-        self.keys.iter().for_each(|change| change.encode(out));
+        for change in &self.keys {
+            change.encode(out);
+        }
+
         out.put_varint(self.idempotency_changes.len() as u64);
-        self.idempotency_changes.iter().for_each(|change| change.encode(out));
+        for change in &self.idempotency_changes {
+            change.encode(out);
+        }
+
         out.put_varint(self.meta.len() as u64);
         for (name, value) in &self.meta {
             out.put_bytes(name.as_bytes());
@@ -92,14 +98,12 @@ impl CommitRecord {
 
         let keys = take_list(headers, KeyChange::decode)?;
         let idempotency_changes = take_list(headers, IdempotencyChange::decode)?;
-        let meta = take_list(headers, |headers| {
-            Ok((text(headers.take_bytes()?)?.to_owned(), headers.take_bytes()?.to_vec()))
-        })?;
-        if headers.is_empty() {
-            Ok(Self { position, idempotency_bytes, keys, idempotency_changes, meta })
-        } else {
-            Err(DecodeError::TrailingBytes)
+        let meta = take_list(headers, decode_meta)?;
+        if !headers.is_empty() {
+            return Err(DecodeError::TrailingBytes);
         }
+
+        Ok(Self { position, idempotency_bytes, keys, idempotency_changes, meta })
     }
 }
 
@@ -123,12 +127,21 @@ pub(crate) fn add_values(changes: &mut [KeyChange], mut values: Bytes) -> Result
 }
 
 fn decode_position(headers: &mut &[u8]) -> Result<Position, DecodeError> {
-    match headers.take_u8()? {
-        FORMAT => {
-            Ok(Position { revision: Revision(headers.take_varint()?), stamp: headers.take_time()? })
-        }
-        other => Err(DecodeError::UnknownFormat(other)),
+    let format = headers.take_u8()?;
+    if format != FORMAT {
+        return Err(DecodeError::UnknownFormat(format));
     }
+
+    let revision = Revision(headers.take_varint()?);
+    let stamp = headers.take_time()?;
+    Ok(Position { revision, stamp })
+}
+
+/// Decodes the name and the value of a metadata item.
+fn decode_meta(headers: &mut &[u8]) -> Result<(String, Vec<u8>), DecodeError> {
+    let name = take_text(headers)?.to_owned();
+    let value = headers.take_bytes()?.to_vec();
+    Ok((name, value))
 }
 
 impl KeyChange {
@@ -150,7 +163,8 @@ impl KeyChange {
         match &self.after {
             NewState::Put(header, value) => {
                 header.encode(out);
-                out.put_bytes(value.media_type.as_ref().map_or("", MediaType::as_str).as_bytes());
+                let media_type = value.media_type.as_ref().map_or("", MediaType::as_str);
+                out.put_bytes(media_type.as_bytes());
             }
             NewState::Deleted(revision) => out.put_varint(revision.0),
             NewState::Expired => {}
@@ -160,32 +174,43 @@ impl KeyChange {
     fn decode(headers: &mut &[u8]) -> Result<Self, DecodeError> {
         let tag = headers.take_u8()?;
         let key = Key::from_stored(headers.take_bytes()?).map_err(|_| DecodeError::OutOfRange)?;
-        let before = if tag & REPLACES != 0 {
-            let (revision, expires_at) =
-                (Revision(headers.take_varint()?), take_optional_time(headers)?);
-            let is_out_of_line = match headers.take_u8()? {
-                0 => false,
-                1 => true,
-                _ => return Err(DecodeError::OutOfRange),
-            };
-            Some(PreviousEntry { revision, expires_at, is_out_of_line })
-        } else {
-            None
+
+        let has_previous = tag & REPLACES != 0;
+        let before = if has_previous { Some(PreviousEntry::decode(headers)?) } else { None };
+        let after = NewState::decode(tag & !REPLACES, headers)?;
+        Ok(Self { key, before, after })
+    }
+}
+
+impl PreviousEntry {
+    fn decode(headers: &mut &[u8]) -> Result<Self, DecodeError> {
+        let revision = Revision(headers.take_varint()?);
+        let expires_at = take_optional_time(headers)?;
+        let is_out_of_line = match headers.take_u8()? {
+            0 => false,
+            1 => true,
+            _ => return Err(DecodeError::OutOfRange),
         };
-        let after = match tag & !REPLACES {
+        Ok(Self { revision, expires_at, is_out_of_line })
+    }
+}
+
+impl NewState {
+    /// Decodes the state of the given kind. The value of a put is left empty.
+    fn decode(kind: u8, headers: &mut &[u8]) -> Result<Self, DecodeError> {
+        match kind {
             PUT => {
                 let header = Header::decode(headers)?;
-                let media_type = match text(headers.take_bytes()?)? {
+                let media_type = match take_text(headers)? {
                     "" => None,
                     name => Some(MediaType::new(name).map_err(|_| DecodeError::OutOfRange)?),
                 };
-                NewState::Put(header, Value::from_stored(Bytes::new(), media_type))
+                Ok(Self::Put(header, Value::from_stored(Bytes::new(), media_type)))
             }
-            DELETED => NewState::Deleted(Revision(headers.take_varint()?)),
-            EXPIRED => NewState::Expired,
-            _ => return Err(DecodeError::OutOfRange),
-        };
-        Ok(Self { key, before, after })
+            DELETED => Ok(Self::Deleted(Revision(headers.take_varint()?))),
+            EXPIRED => Ok(Self::Expired),
+            _ => Err(DecodeError::OutOfRange),
+        }
     }
 }
 
@@ -208,16 +233,13 @@ impl IdempotencyChange {
 
     fn decode(headers: &mut &[u8]) -> Result<Self, DecodeError> {
         let tag = headers.take_u8()?;
-        let key = IdempotencyKey::new(text(headers.take_bytes()?)?)
-            .map_err(|_| DecodeError::OutOfRange)?;
+        let key = IdempotencyKey::new(take_text(headers)?).map_err(|_| DecodeError::OutOfRange)?;
+
         match tag {
             INSERTED => {
-                let replaced_stamp = take_optional_time(headers)?;
-                Ok(Self::Inserted {
-                    key,
-                    replaced: replaced_stamp,
-                    record: IdempotencyRecord::decode(headers.take_bytes()?)?,
-                })
+                let replaced = take_optional_time(headers)?;
+                let record = IdempotencyRecord::decode(headers.take_bytes()?)?;
+                Ok(Self::Inserted { key, record, replaced })
             }
             EVICTED => Ok(Self::Evicted { key, stamp: headers.take_time()? }),
             _ => Err(DecodeError::OutOfRange),
@@ -228,11 +250,12 @@ impl IdempotencyChange {
 /// Zero encodes `None`, which is safe because no entry expires and no record is created at the
 /// epoch.
 fn take_optional_time(headers: &mut &[u8]) -> Result<Option<Timestamp>, DecodeError> {
-    Ok(Some(headers.take_time()?).filter(|time| *time != Timestamp::ZERO))
+    let time = headers.take_time()?;
+    Ok((time != Timestamp::ZERO).then_some(time))
 }
 
-fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
-    std::str::from_utf8(bytes).map_err(|_| DecodeError::OutOfRange)
+fn take_text<'a>(headers: &mut &'a [u8]) -> Result<&'a str, DecodeError> {
+    std::str::from_utf8(headers.take_bytes()?).map_err(|_| DecodeError::OutOfRange)
 }
 
 fn take_list<T>(

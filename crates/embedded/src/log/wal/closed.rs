@@ -53,7 +53,11 @@ impl ClosedSegments {
             });
             closed.bytes += file.len();
             closed.retained_since = file.modified().ok();
-            last = first.map_or(last, |first| first.saturating_sub(1));
+
+            // A segment without a readable first record does not move the end of the previous one.
+            if let Some(first) = first {
+                last = first.saturating_sub(1);
+            }
         }
         Ok(closed)
     }
@@ -85,7 +89,8 @@ impl ClosedSegments {
     /// Finds the first segment with records after `number`, and returns the size of the later ones.
     pub(super) fn bytes_after_first_unflushed(&self, number: u64) -> Option<u64> {
         let mut unflushed = self.segments.iter().filter(|segment| segment.last > number);
-        unflushed.next().map(|_| unflushed.map(|segment| segment.bytes).sum())
+        unflushed.next()?;
+        Some(unflushed.map(|segment| segment.bytes).sum())
     }
 
     /// Selects segments for deletion, oldest first, and returns their paths. Only segments that end
@@ -97,7 +102,9 @@ impl ClosedSegments {
         retention: &ChangeRetention,
         shortfall_bytes: u64,
     ) -> Vec<PathBuf> {
-        let (bytes_max, mut purged) = (self.bytes.saturating_sub(shortfall_bytes), Vec::new());
+        let bytes_max = self.bytes.saturating_sub(shortfall_bytes);
+
+        let mut purged = Vec::new();
         while let Some(oldest) = self.segments.pop_front_if(|oldest| {
             let is_obsolete = self.bytes > bytes_max
                 || self.bytes - oldest.bytes >= retention.bytes

@@ -50,10 +50,11 @@ impl LogReader {
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 first => first?,
             };
-            let Some(records_to_skip) = first.and_then(|first| (record + 1).checked_sub(first))
-            else {
-                continue;
-            };
+
+            // Try an earlier segment if this one has no readable record or starts too late.
+            let Some(first) = first else { continue };
+            let Some(records_to_skip) = (record + 1).checked_sub(first) else { continue };
+
             let Some(mut reader) = self.open(&name, FIRST_RECORD)? else { break };
             for _ in 0..records_to_skip {
                 if reader.next_with(&mut |_| false)?.is_err() {
@@ -90,17 +91,16 @@ impl RecordReader<'_> {
         position: LogOffset,
         wants_values: &mut dyn FnMut(&RawWalRecord) -> bool,
     ) -> io::Result<Option<(RawWalRecord, LogOffset)>> {
-        if let Some(found) = self.read_at(
-            SegmentName::new(&self.log.dir, &self.log.store, position.segment),
-            position.offset,
-            wants_values,
-        )? {
+        let name = SegmentName::new(&self.log.dir, &self.log.store, position.segment);
+        if let Some(found) = self.read_at(name, position.offset, wants_values)? {
             return Ok(Some(found));
         }
-        let next = segment::list(&self.log.dir, &self.log.store)?
-            .into_iter()
-            .find(|name| name.number > position.segment);
-        next.map_or(Ok(None), |next| self.read_at(next, FIRST_RECORD, wants_values))
+
+        let segments = segment::list(&self.log.dir, &self.log.store)?;
+        match segments.into_iter().find(|name| name.number > position.segment) {
+            Some(next) => self.read_at(next, FIRST_RECORD, wants_values),
+            None => Ok(None),
+        }
     }
 
     fn read_at(

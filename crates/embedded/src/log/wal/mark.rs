@@ -12,6 +12,7 @@ use std::{
     io::{self, Cursor, Write as _},
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
+    str::FromStr,
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -51,15 +52,15 @@ impl HighWaterMark {
         database: &Path,
         end: AppliedPosition,
     ) -> io::Result<Self> {
-        let (path, prefix) =
-            (root.join(FILE), format!("{FORMAT}\nstore {store}\ndatabase {}\n", name_of(database)));
+        let path = root.join(FILE);
+        let prefix = format_prefix(store, database);
+        let mut buffer = [0; BYTES_MAX];
+        let contents = format_contents(&prefix, end, &mut buffer)?;
+
         // Sync the first version, so that a later power loss can leave an outdated mark but never a
         // partial one.
-        write_atomically(
-            &path,
-            std::str::from_utf8(format_contents(&prefix, end, &mut [0; BYTES_MAX])?)
-                .map_err(io::Error::other)?,
-        )?;
+        write_atomically(&path, std::str::from_utf8(contents).map_err(io::Error::other)?)?;
+
         Ok(Self {
             file: OpenOptions::new().write(true).open(path)?,
             prefix,
@@ -93,18 +94,28 @@ fn format_contents<'a>(
     AppliedPosition { record, position }: AppliedPosition,
     out: &'a mut [u8],
 ) -> io::Result<&'a [u8]> {
-    let mut writer = Cursor::new(&mut *out);
-    let (revision, stamp) = (position.revision.0, position.stamp.as_micros());
+    let revision = position.revision.0;
+    let stamp = position.stamp.as_micros();
+    let mut writer = Cursor::new(out);
     write!(writer, "{prefix}revision {revision:020}\nstamp {stamp:020}\nrecord {record:020}\n")?;
-    let length = usize::try_from(writer.position()).unwrap_or(usize::MAX);
-    let sum = crc32c::crc32c(writer.get_ref().get(..length).unwrap_or_default());
+
+    let sum = crc32c::crc32c(written_part(writer.get_ref(), writer.position())?);
     writeln!(writer, "sum {sum:08x}")?;
-    let length = usize::try_from(writer.position()).unwrap_or(usize::MAX);
-    Ok(out.get(..length).unwrap_or_default())
+
+    let length = writer.position();
+    written_part(writer.into_inner(), length)
 }
 
-fn name_of(database: &Path) -> String {
-    database.file_name().unwrap_or_default().to_string_lossy().into_owned()
+/// Returns the first `length` bytes of the buffer that the contents are formatted in.
+fn written_part(buffer: &[u8], length: u64) -> io::Result<&[u8]> {
+    let written = usize::try_from(length).ok().and_then(|length| buffer.get(..length));
+    written.ok_or_else(|| io::Error::other("the high-water mark is longer than its buffer"))
+}
+
+/// Formats the constant start of the file, which identifies the store and the database.
+fn format_prefix(store: &str, database: &Path) -> String {
+    let name = database.file_name().unwrap_or_default().to_string_lossy();
+    format!("{FORMAT}\nstore {store}\ndatabase {name}\n")
 }
 
 /// A high-water mark that was read from disk.
@@ -128,7 +139,7 @@ impl StoredHighWaterMark {
 
         let (prefix, end) =
             parse(&text).ok_or_else(|| format!("{} is malformed", file.display()))?;
-        if prefix != format!("{FORMAT}\nstore {store}\ndatabase {}\n", name_of(database)) {
+        if prefix != format_prefix(store, database) {
             return Err(format!("{} belongs to another store or database", file.display()));
         }
 
@@ -155,11 +166,12 @@ impl StoredHighWaterMark {
         found: AppliedPosition,
         corruption: Option<&str>,
     ) -> Result<(), OpenError> {
-        let corruption = corruption
-            .map_or(String::new(), |corruption| format!(", and its log is corrupt ({corruption})"));
-        self.describe_missing(found).map_or(Ok(()), |missing| {
-            Err(missing_writes_error(&self.root, database, &format!("{missing}{corruption}")))
-        })
+        let Some(mut detail) = self.describe_missing(found) else { return Ok(()) };
+
+        if let Some(corruption) = corruption {
+            detail += &format!(", and its log is corrupt ({corruption})");
+        }
+        Err(missing_writes_error(&self.root, database, &detail))
     }
 
     /// Returns the position of the last missing write, if any writes are missing.
@@ -179,19 +191,26 @@ pub(crate) fn missing_writes_error(root: &Path, database: &Path, detail: &str) -
     ))
 }
 
+/// Returns the text before the final checksum line, or `None` if the checksum is missing or wrong.
+pub(crate) fn checksummed_text(text: &str) -> Option<&str> {
+    let (covered, sum) = text.rsplit_once("sum ")?;
+    let sum = u32::from_str_radix(sum.trim_end(), 16).ok()?;
+    (sum == crc32c::crc32c(covered.as_bytes())).then_some(covered)
+}
+
+/// Returns the constant start of the file and the position that the file records.
 fn parse(text: &str) -> Option<(&str, AppliedPosition)> {
-    let (covered, sum) = text.split_at_checked(text.rfind("sum ")?)?;
-    let sum = u32::from_str_radix(sum.strip_prefix("sum ")?.trim_end(), 16).ok()?;
-    if sum != crc32c::crc32c(covered.as_bytes()) {
-        return None;
-    }
-    let (prefix, _) = covered.split_at_checked(covered.find("revision ")?)?;
-    let field = |name: &str| covered.lines().find_map(|line| line.strip_prefix(name));
-    let position = Position {
-        revision: Revision(field("revision ")?.parse().ok()?),
-        stamp: Timestamp::from_micros(field("stamp ")?.parse().ok()?),
-    };
-    Some((prefix, AppliedPosition { record: field("record ")?.parse().ok()?, position }))
+    let covered = checksummed_text(text)?;
+    let (prefix, _) = covered.split_once("revision ")?;
+
+    let revision = Revision(parse_field(covered, "revision ")?);
+    let stamp = Timestamp::from_micros(parse_field(covered, "stamp ")?);
+    let record = parse_field(covered, "record ")?;
+    Some((prefix, AppliedPosition { record, position: Position { revision, stamp } }))
+}
+
+fn parse_field<T: FromStr>(text: &str, label: &str) -> Option<T> {
+    text.lines().find_map(|line| line.strip_prefix(label))?.parse().ok()
 }
 
 /// Returns whether the operator has accepted the loss of writes.

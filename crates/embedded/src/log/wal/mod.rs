@@ -31,10 +31,18 @@ mod record;
 mod recovery;
 mod segment;
 mod stats;
+mod tail;
 #[cfg(test)]
 mod tests;
 
-use std::{io, os::unix::fs::FileExt as _, path::Path, sync::Arc, time::Instant};
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Instant,
+};
 
 use bytes::Bytes;
 use kvstore_storage::create_private_dir;
@@ -85,6 +93,7 @@ pub enum AppendError {
 
 /// The write-ahead log of one database, open for appending by one thread at a time.
 pub struct WriteAheadLog {
+    dir: PathBuf,
     store: String,
     last: RecordId,
     /// The random incarnation ID that was chosen when the log was opened.
@@ -121,6 +130,7 @@ impl WriteAheadLog {
         );
 
         let log = Self {
+            dir: dir.to_owned(),
             store: store.to_owned(),
             last,
             incarnation: getrandom::u64().map_err(io::Error::other)?,
@@ -156,50 +166,18 @@ impl WriteAheadLog {
         entry_headers: &[u8],
         values: impl Iterator<Item = &'a Bytes> + Clone,
     ) -> Result<RecordId, AppendError> {
-        let no_space = |error: io::Error| AppendError::NoSpace(error);
-        let sum = |sum, value: &Bytes| crc32c::crc32c_append(sum, value);
-        let header = RecordHeader {
-            id: self.next(),
-            predecessor_incarnation: self.last.incarnation,
-            entry_headers_len: u32::try_from(entry_headers.len())
-                .map_err(|error| no_space(io::Error::other(error)))?,
-            entry_headers_checksum: crc32c::crc32c(entry_headers),
-            values_len: values.clone().map(|value| value.len() as u64).sum(),
-            values_checksum: values.clone().fold(0, sum),
-        };
+        let header =
+            self.next_header(entry_headers, values.clone()).map_err(AppendError::NoSpace)?;
         let bytes = header.record_bytes();
-        if self.offset > FIRST_RECORD && self.offset + bytes > SEGMENT_BYTES {
-            self.next_segment().map_err(no_space)?;
-        } else if self.should_end_early(bytes) {
-            // If no file can be created, the current segment may still have space.
-            let _ = self.next_segment();
-        }
-        self.allocate(bytes).map_err(no_space)?;
+        self.make_room(bytes).map_err(AppendError::NoSpace)?;
+
         if let Err(error) = self.write(&header, entry_headers, values) {
-            // On some file systems, a write can run out of space despite preallocation.
-            return Err(if is_disk_full(&error) && self.erase_partial_record().is_ok() {
-                no_space(error)
-            } else {
-                AppendError::Failed(error)
-            });
+            return Err(self.handle_write_error(error));
         }
-        let started = Instant::now();
-        self.current.file.sync_data().map_err(AppendError::Failed)?;
-        self.sync_seconds.record(started.elapsed());
-        self.offset += bytes;
-        self.stats.record_append(bytes);
-        self.update_size_stats();
-        self.large_bytes += if bytes > SMALL_RECORD_BYTES { bytes } else { 0 };
-        self.last = header.id;
-        if self.offset > SEGMENT_BYTES / 2 && !self.is_next_requested {
-            self.is_next_requested = true;
-            let zero_fill = if self.zero_fills && self.large_bytes < self.offset / 2 {
-                ZeroFill::Zeros
-            } else {
-                ZeroFill::None
-            };
-            self.preallocator.request(self.next_name(), zero_fill);
-        }
+        self.sync().map_err(AppendError::Failed)?;
+
+        self.advance(header.id, bytes);
+        self.request_next_segment_if_due();
         Ok(header.id)
     }
 
@@ -210,7 +188,85 @@ impl WriteAheadLog {
 
     /// Returns a reader that can be used concurrently with appends.
     pub fn reader(&self) -> LogReader {
-        LogReader::new(self.current.name.path.parent().unwrap_or(Path::new("")), &self.store)
+        LogReader::new(&self.dir, &self.store)
+    }
+
+    /// Returns the header for a record with these contents that follows the last record.
+    fn next_header<'a>(
+        &self,
+        entry_headers: &[u8],
+        values: impl Iterator<Item = &'a Bytes> + Clone,
+    ) -> io::Result<RecordHeader> {
+        Ok(RecordHeader {
+            id: self.next(),
+            predecessor_incarnation: self.last.incarnation,
+            entry_headers_len: u32::try_from(entry_headers.len()).map_err(io::Error::other)?,
+            entry_headers_checksum: crc32c::crc32c(entry_headers),
+            values_len: values.clone().map(|value| value.len() as u64).sum(),
+            values_checksum: values.fold(0, |sum, value| crc32c::crc32c_append(sum, value)),
+        })
+    }
+
+    /// Allocates space for a record of this size, in a new segment if necessary.
+    fn make_room(&mut self, bytes: u64) -> io::Result<()> {
+        let is_segment_full = self.offset > FIRST_RECORD && self.offset + bytes > SEGMENT_BYTES;
+        if is_segment_full {
+            self.next_segment()?;
+        } else if self.should_end_early(bytes) {
+            // If no file can be created, the current segment may still have space.
+            let _ = self.next_segment();
+        }
+
+        self.allocate(bytes)
+    }
+
+    /// Classifies a failed write. The append can be retried only if the disk is full and the
+    /// partial record could be erased.
+    fn handle_write_error(&mut self, error: io::Error) -> AppendError {
+        // On some file systems, a write can run out of space despite preallocation.
+        if !is_disk_full(&error) {
+            return AppendError::Failed(error);
+        }
+
+        match self.erase_partial_record() {
+            Ok(()) => AppendError::NoSpace(error),
+            Err(_) => AppendError::Failed(error),
+        }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let started = Instant::now();
+        self.current.file.sync_data()?;
+        self.sync_seconds.record(started.elapsed());
+        Ok(())
+    }
+
+    /// Moves the end of the log past a record that has become durable.
+    fn advance(&mut self, id: RecordId, bytes: u64) {
+        self.last = id;
+        self.offset += bytes;
+        if bytes > SMALL_RECORD_BYTES {
+            self.large_bytes += bytes;
+        }
+
+        self.stats.record_append(bytes);
+        self.update_size_stats();
+    }
+
+    /// Starts preallocating the next segment once the current one is more than half full.
+    fn request_next_segment_if_due(&mut self) {
+        if self.is_next_requested || self.offset <= SEGMENT_BYTES / 2 {
+            return;
+        }
+
+        let has_mostly_small_records = self.large_bytes < self.offset / 2;
+        let zero_fill = if self.zero_fills && has_mostly_small_records {
+            ZeroFill::Zeros
+        } else {
+            ZeroFill::None
+        };
+        self.is_next_requested = true;
+        self.preallocator.request(self.next_name(), zero_fill);
     }
 
     /// Returns whether disk space is too low to keep the segment open for a record of this size.
@@ -221,18 +277,17 @@ impl WriteAheadLog {
     }
 
     fn next_name(&self) -> SegmentName {
-        SegmentName::new(
-            self.current.name.path.parent().unwrap_or(Path::new("")),
-            &self.store,
-            self.current.name.number + 1,
-        )
+        SegmentName::new(&self.dir, &self.store, self.current.name.number + 1)
     }
 
     fn next_segment(&mut self) -> io::Result<()> {
         let next = self.preallocator.take(self.next_name())?;
         let before = std::mem::replace(&mut self.current, next);
         self.closed.push(&before.name, self.last.number, before.zeros_until.max(self.offset));
-        (self.offset, self.large_bytes, self.is_next_requested) = (FIRST_RECORD, 0, false);
+
+        self.offset = FIRST_RECORD;
+        self.large_bytes = 0;
+        self.is_next_requested = false;
         Ok(())
     }
 
@@ -282,29 +337,31 @@ impl WriteAheadLog {
         entry_headers: &[u8],
         values: impl Iterator<Item = &'a Bytes>,
     ) -> io::Result<()> {
-        let (file, mut offset) = (&self.current.file, self.offset);
-        let mut flush = |bytes: &[u8]| {
-            file.write_all_at(bytes, offset)?;
-            offset += bytes.len() as u64;
-            io::Result::Ok(())
-        };
+        let file = &self.current.file;
+        let mut offset = self.offset;
         self.buffer.clear();
-        self.buffer.extend_from_slice(&header.encode(self.current.name.seed(self.offset)));
+        self.buffer.extend_from_slice(&header.encode(self.current.name.seed(offset)));
+
         for part in std::iter::once(entry_headers).chain(values.map(|value| &value[..])) {
-            if part.len() <= COPIED_BYTES_MAX {
+            let is_copied = part.len() <= COPIED_BYTES_MAX;
+            if is_copied {
                 self.buffer.extend_from_slice(part);
             }
-            if part.len() > COPIED_BYTES_MAX || self.buffer.len() > BUFFER_BYTES_MAX {
-                flush(&self.buffer)?;
+            if !is_copied || self.buffer.len() > BUFFER_BYTES_MAX {
+                write_and_advance(file, &self.buffer, &mut offset)?;
                 self.buffer.clear();
             }
-            if part.len() > COPIED_BYTES_MAX {
-                flush(part)?;
+            if !is_copied {
+                write_and_advance(file, part, &mut offset)?;
             }
         }
-        let written = HEADER_BYTES as u64 + u64::from(header.entry_headers_len) + header.values_len;
-        self.buffer.extend((written..header.record_bytes()).map(|_| 0));
-        flush(&self.buffer)?;
+
+        let unpadded_bytes =
+            HEADER_BYTES as u64 + u64::from(header.entry_headers_len) + header.values_len;
+        let padding = (unpadded_bytes..header.record_bytes()).map(|_| 0);
+        self.buffer.extend(padding);
+        write_and_advance(file, &self.buffer, &mut offset)?;
+
         self.buffer.shrink_to(BUFFER_BYTES_MAX);
         Ok(())
     }
@@ -312,11 +369,8 @@ impl WriteAheadLog {
     /// Deletes segments that contain only records up to `number`, unless they are retained for
     /// watchers. Retained segments are also deleted as needed to free `shortfall_bytes`.
     pub fn purge(&mut self, number: u64, retention: &ChangeRetention, shortfall_bytes: u64) {
-        self.preallocator.delete(self.closed.purge(
-            number,
-            &self.for_closed(retention),
-            shortfall_bytes,
-        ));
+        let obsolete = self.closed.purge(number, &self.for_closed(retention), shortfall_bytes);
+        self.preallocator.delete(obsolete);
         self.update_size_stats();
     }
 
@@ -351,6 +405,13 @@ impl WriteAheadLog {
     fn update_size_stats(&self) {
         self.stats.record_size(self.closed.bytes() + self.offset, self.closed.retained_since());
     }
+}
+
+/// Writes `bytes` at `offset` and moves `offset` past them.
+fn write_and_advance(file: &File, bytes: &[u8], offset: &mut u64) -> io::Result<()> {
+    file.write_all_at(bytes, *offset)?;
+    *offset += bytes.len() as u64;
+    Ok(())
 }
 
 const _: () = assert!(

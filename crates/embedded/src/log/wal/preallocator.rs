@@ -40,9 +40,22 @@ pub(super) struct PreparedSegment {
     pub(super) zeros_until: u64,
 }
 
+/// The state that the writer and the preallocation thread share.
+#[derive(Default)]
+struct Shared {
+    state: Mutex<PreallocationState>,
+    changed: Condvar,
+}
+
+#[derive(Clone)]
+struct SegmentRequest {
+    name: SegmentName,
+    zero_fill: ZeroFill,
+}
+
 #[derive(Default)]
 struct PreallocationState {
-    requested: Option<(SegmentName, ZeroFill)>,
+    requested: Option<SegmentRequest>,
     ready: Option<io::Result<PreparedSegment>>,
     /// The writer is waiting for the segment, so zero-filling should stop early.
     is_urgent: bool,
@@ -62,122 +75,156 @@ pub(super) enum ZeroFill {
 impl PreallocationState {
     fn request(&mut self, name: SegmentName, zero_fill: ZeroFill) {
         if self.ready.is_none() {
-            self.requested.get_or_insert((name, zero_fill));
+            self.requested.get_or_insert(SegmentRequest { name, zero_fill });
         }
+    }
+
+    /// Returns the segment that the thread should create now, if any.
+    fn pending_request(&self) -> Option<&SegmentRequest> {
+        if self.ready.is_some() || self.is_stopping {
+            return None;
+        }
+        self.requested.as_ref()
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.is_stopping && self.deletable.is_empty() && self.pending_request().is_none()
     }
 }
 
 /// The handle of the preallocation thread.
 pub(super) struct Preallocator {
-    shared: Arc<(Mutex<PreallocationState>, Condvar)>,
+    shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Preallocator {
     pub(super) fn start(store: String) -> io::Result<Self> {
-        let shared = Arc::<(Mutex<PreallocationState>, Condvar)>::default();
-        let run = {
-            let shared = Arc::clone(&shared);
-            move || while work(&shared, &store) {}
-        };
-        Ok(Self {
-            thread: Some(std::thread::Builder::new().name("log-segments".into()).spawn(run)?),
-            shared,
-        })
+        let shared = Arc::<Shared>::default();
+        let thread_shared = Arc::clone(&shared);
+        let thread = std::thread::Builder::new()
+            .name("log-segments".into())
+            .spawn(move || run(&thread_shared, &store))?;
+        Ok(Self { shared, thread: Some(thread) })
     }
 
     /// Requests a segment, unless one is already requested or ready.
     pub(super) fn request(&self, name: SegmentName, zero_fill: ZeroFill) {
-        self.shared.0.lock().request(name, zero_fill);
-        self.shared.1.notify_all();
+        self.shared.state.lock().request(name, zero_fill);
+        self.shared.changed.notify_all();
     }
 
     /// Waits for the next segment, which may be only partly zero-filled.
     pub(super) fn take(&self, name: SegmentName) -> io::Result<PreparedSegment> {
-        let (shared, changed) = &*self.shared;
-        let mut work = shared.lock();
+        let mut state = self.shared.state.lock();
         // Discard an earlier failure and try again, because its cause may be gone.
-        work.ready = work.ready.take().filter(io::Result::is_ok);
-        work.request(name, ZeroFill::None);
-        work.is_urgent = true;
-        changed.notify_all();
-        changed.wait_while(&mut work, |work| work.ready.is_none());
-        work.is_urgent = false;
-        work.ready.take().unwrap_or_else(|| Err(io::ErrorKind::Other.into()))
+        if matches!(state.ready, Some(Err(_))) {
+            state.ready = None;
+        }
+
+        state.request(name, ZeroFill::None);
+        state.is_urgent = true;
+        self.shared.changed.notify_all();
+
+        loop {
+            if let Some(prepared) = state.ready.take() {
+                state.is_urgent = false;
+                return prepared;
+            }
+            self.shared.changed.wait(&mut state);
+        }
     }
 
     pub(super) fn delete(&self, paths: Vec<PathBuf>) {
         if !paths.is_empty() {
-            self.shared.0.lock().deletable.extend(paths);
-            self.shared.1.notify_all();
+            self.shared.state.lock().deletable.extend(paths);
+            self.shared.changed.notify_all();
         }
     }
 }
 
 impl Drop for Preallocator {
     fn drop(&mut self) {
-        self.shared.0.lock().is_stopping = true;
-        self.shared.1.notify_all();
-        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+        self.shared.state.lock().is_stopping = true;
+        self.shared.changed.notify_all();
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
             tracing::error!("the log preallocation thread panicked");
         }
 
         // Best effort, because the segment is empty and the next startup would delete it anyway.
-        if let Some(Ok(PreparedSegment { name, .. })) = self.shared.0.lock().ready.take() {
+        if let Some(Ok(PreparedSegment { name, .. })) = self.shared.state.lock().ready.take() {
             let _ = fs::remove_file(name.path);
         }
     }
 }
 
-/// Waits for work and performs it. Returns `false` when the thread should exit.
-fn work((shared, changed): &(Mutex<PreallocationState>, Condvar), store: &str) -> bool {
-    let mut work = shared.lock();
-    changed.wait_while(&mut work, |work| {
-        !work.is_stopping
-            && work.deletable.is_empty()
-            && (work.requested.is_none() || work.ready.is_some())
-    });
-    let deletable = std::mem::take(&mut work.deletable);
-    let requested = work.requested.clone().filter(|_| work.ready.is_none() && !work.is_stopping);
-    let keep_running = !work.is_stopping;
-    drop(work);
-    if let Some((name, zero_fill)) = requested {
-        let created = name.create(store).map(|file| {
-            let mut prepared = PreparedSegment { name, file, zeros_until: FIRST_RECORD };
-            if zero_fill == ZeroFill::Zeros
-                && free_bytes_at(&prepared.name.path) >= ZERO_FILL_FREE_BYTES_MIN
-            {
-                prepared.fill((shared, changed));
-            }
-            prepared
-        });
-        let mut work = shared.lock();
-        (work.requested, work.ready) = (None, Some(created));
-        changed.notify_all();
+/// Creates and deletes segments on request until the preallocator is dropped.
+fn run(shared: &Shared, store: &str) {
+    loop {
+        let mut state = shared.state.lock();
+        shared.changed.wait_while(&mut state, |state| state.is_idle());
+        let deletable = std::mem::take(&mut state.deletable);
+        let request = state.pending_request().cloned();
+        let is_stopping = state.is_stopping;
+        drop(state);
+
+        if let Some(request) = request {
+            let prepared = prepare_segment(request, store, shared);
+            let mut state = shared.state.lock();
+            state.requested = None;
+            state.ready = Some(prepared);
+            shared.changed.notify_all();
+        }
+
+        delete_segments(deletable);
+        if is_stopping {
+            return;
+        }
     }
-    for path in deletable {
+}
+
+fn prepare_segment(
+    SegmentRequest { name, zero_fill }: SegmentRequest,
+    store: &str,
+    shared: &Shared,
+) -> io::Result<PreparedSegment> {
+    let file = name.create(store)?;
+    let mut prepared = PreparedSegment { name, file, zeros_until: FIRST_RECORD };
+
+    if zero_fill == ZeroFill::Zeros
+        && free_bytes_at(&prepared.name.path) >= ZERO_FILL_FREE_BYTES_MIN
+    {
+        prepared.fill(shared);
+    }
+    Ok(prepared)
+}
+
+fn delete_segments(paths: Vec<PathBuf>) {
+    for path in paths {
         let removed = fs::remove_file(&path);
         kvstore_storage::job_health::record("delete obsolete log segments", &removed);
         if let Err(error) = removed {
             tracing::warn!(path = %path.display(), %error, "could not delete an obsolete log file");
         }
     }
-    keep_running
 }
 
 impl PreparedSegment {
-    fn fill(&mut self, (shared, changed): (&Mutex<PreallocationState>, &Condvar)) {
+    fn fill(&mut self, shared: &Shared) {
         while self.zeros_until < SEGMENT_BYTES {
             let started = Instant::now();
             if self.add_zeros().and_then(|()| self.file.sync_data()).is_err() {
                 // Zeroing is only an optimization. If the disk is full, the next append reports it.
                 return;
             }
-            let mut work = shared.lock();
-            if work.is_urgent || work.is_stopping {
+
+            let mut state = shared.state.lock();
+            if state.is_urgent || state.is_stopping {
                 return;
             }
-            changed.wait_for(&mut work, started.elapsed().max(PAUSE_MIN));
+            shared.changed.wait_for(&mut state, started.elapsed().max(PAUSE_MIN));
         }
     }
 
@@ -185,7 +232,8 @@ impl PreparedSegment {
     pub(super) fn add_zeros(&mut self) -> io::Result<()> {
         let until = (self.zeros_until + CHUNK_BYTES) / CHUNK_BYTES * CHUNK_BYTES;
         while self.zeros_until < until {
-            let zeros = ZEROS.get(self.zeros_until as usize % WRITE_BYTES..).unwrap_or(&ZEROS);
+            // Each write ends at a multiple of `WRITE_BYTES`, so the first one may be shorter.
+            let (_, zeros) = ZEROS.split_at(self.zeros_until as usize % WRITE_BYTES);
             self.file.write_all_at(zeros, self.zeros_until)?;
             self.zeros_until += zeros.len() as u64;
         }

@@ -83,10 +83,8 @@ impl SegmentReader {
     /// `RecordError`.
     pub(super) fn seek(&mut self, offset: u64) -> io::Result<()> {
         let offset = offset.min(self.length);
-        self.file.seek_relative(
-            i64::try_from(i128::from(offset) - i128::from(self.offset))
-                .map_err(io::Error::other)?,
-        )?;
+        let distance = i128::from(offset) - i128::from(self.offset);
+        self.file.seek_relative(i64::try_from(distance).map_err(io::Error::other)?)?;
         self.offset = offset;
         Ok(())
     }
@@ -106,6 +104,10 @@ impl SegmentReader {
         }
 
         let entry_headers = self.read_part(u64::from(header.entry_headers_len))?;
+        if crc32c::crc32c(&entry_headers) != header.entry_headers_checksum {
+            return Ok(Err(RecordError::ChecksumMismatch));
+        }
+
         let RecordHeader { id, predecessor_incarnation, values_len, .. } = header;
         let mut record = RawWalRecord {
             id,
@@ -114,18 +116,18 @@ impl SegmentReader {
             values: Bytes::new(),
             values_len,
         };
-        if crc32c::crc32c(&record.entry_headers) != header.entry_headers_checksum {
-            return Ok(Err(RecordError::ChecksumMismatch));
-        }
+
         if wants_values(&record) {
             record.values = self.read_part(values_len)?;
             if crc32c::crc32c(&record.values) != header.values_checksum {
                 return Ok(Err(RecordError::ChecksumMismatch));
             }
         }
-        let read =
-            self.offset + (HEADER_BYTES + record.entry_headers.len() + record.values.len()) as u64;
-        self.file.seek_relative(i64::try_from(end - read).map_err(io::Error::other)?)?;
+
+        // Skip the padding, and the values if they were not read.
+        let read_bytes = HEADER_BYTES + record.entry_headers.len() + record.values.len();
+        let unread_bytes = end - (self.offset + read_bytes as u64);
+        self.file.seek_relative(i64::try_from(unread_bytes).map_err(io::Error::other)?)?;
         self.offset = end;
         Ok(Ok(record))
     }
@@ -135,15 +137,18 @@ impl SegmentReader {
     }
 
     fn header(&mut self) -> io::Result<Result<RecordHeader, RecordError>> {
+        // The file may end inside a header after a crash. The missing bytes then count as zeros.
         let mut bytes = [0; HEADER_BYTES];
-        let left = usize::try_from(self.length.saturating_sub(self.offset)).unwrap_or(usize::MAX);
-        let available = bytes.len().min(left);
-        self.file.read_exact(bytes.get_mut(..available).unwrap_or_default())?;
+        let remaining =
+            usize::try_from(self.length.saturating_sub(self.offset)).unwrap_or(usize::MAX);
+        let (available, _) = bytes.split_at_mut(remaining.min(HEADER_BYTES));
+        self.file.read_exact(available)?;
+
         if bytes == [0; HEADER_BYTES] {
             return Ok(Err(RecordError::NoRecord));
         }
-        Ok(RecordHeader::decode(&bytes, self.name.seed(self.offset))
-            .ok_or(RecordError::CorruptHeader))
+        let seed = self.name.seed(self.offset);
+        Ok(RecordHeader::decode(&bytes, seed).ok_or(RecordError::CorruptHeader))
     }
 }
 

@@ -15,6 +15,8 @@
 pub(crate) use kvstore_storage::RecordId;
 
 pub(super) const HEADER_BYTES: usize = 48;
+/// The size of the checksum at the start of a header.
+const CHECKSUM_BYTES: usize = 4;
 /// Each record starts at a multiple of this many bytes.
 pub(super) const ALIGNMENT: u64 = 8;
 
@@ -41,15 +43,18 @@ impl RecordHeader {
         ];
 
         let mut out = [0; HEADER_BYTES];
-        let (sum, rest) = out.split_at_mut(4);
-        rest.iter_mut().zip(fields.into_iter().flatten()).for_each(|(slot, byte)| *slot = *byte);
+        let (sum, rest) = out.split_at_mut(CHECKSUM_BYTES);
+        for (slot, byte) in rest.iter_mut().zip(fields.into_iter().flatten()) {
+            *slot = *byte;
+        }
+
         sum.copy_from_slice(&crc32c::crc32c_append(seed, rest).to_le_bytes());
         out
     }
 
     /// Returns `None` unless the bytes are a valid header for the location that `seed` identifies.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES], seed: u32) -> Option<Self> {
-        let (sum, mut rest) = bytes.split_first_chunk::<4>()?;
+        let (sum, mut rest) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
         if u32::from_le_bytes(*sum) != crc32c::crc32c_append(seed, rest) {
             return None;
         }
@@ -70,11 +75,9 @@ impl RecordHeader {
 
     /// Returns the size of the record in a segment, including padding.
     pub(super) const fn record_bytes(&self) -> u64 {
-        (HEADER_BYTES as u64 + self.entry_headers_len as u64)
-            .saturating_add(self.values_len)
-            .saturating_add(ALIGNMENT - 1)
-            / ALIGNMENT
-            * ALIGNMENT
+        let headers_bytes = HEADER_BYTES as u64 + self.entry_headers_len as u64;
+        let unpadded_bytes = headers_bytes.saturating_add(self.values_len);
+        unpadded_bytes.saturating_add(ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT
     }
 }
 

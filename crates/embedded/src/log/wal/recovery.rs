@@ -12,20 +12,23 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Read as _, Seek as _, SeekFrom},
-    ops::Range,
+    io::{self, Read as _},
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
-use kvstore_storage::create_private_dir;
 
 use super::{
     reader::{RawWalRecord, RecordError, SegmentReader, first_header, first_number},
-    record::{ALIGNMENT, HEADER_BYTES, RecordHeader, RecordId},
+    record::RecordId,
     segment::{self, FIRST_RECORD, SegmentName},
+    tail::{CorruptTail, TailScan},
 };
+
+/// How far past the last valid record the number of a record behind a corrupt one may be. Random
+/// data can pass the header checksum by chance, so only plausible record numbers are accepted.
+const PLAUSIBLE_RECORDS_MAX: u64 = 1 << 32;
 
 /// The result of scanning the log for records that the state does not contain yet.
 #[derive(Debug)]
@@ -54,53 +57,42 @@ struct RecoveredSegment {
     end: u64,
 }
 
-/// The unreadable tail of a log.
-#[derive(Debug, Clone)]
-pub struct CorruptTail {
-    pub(crate) file: PathBuf,
-    pub(crate) offset: u64,
-    /// The length of the tail, up to its last nonzero byte.
-    pub(crate) bytes: u64,
-    pub(crate) reason: String,
-    /// Whether valid records follow, which means that the corrupt data had been acknowledged.
-    pub has_later_records: bool,
-    /// The segments after the corrupt one.
-    later: Vec<SegmentName>,
+/// The result of reading the records of one segment for as long as they are valid.
+struct SegmentScan {
+    /// The offset of the first record that must be replayed, if any.
+    replayed_from: Option<u64>,
+    /// The offset at which the last valid record starts, if there is one.
+    last: Option<u64>,
+    /// The offset at which reading stopped.
+    end: u64,
+    stop: StopReason,
 }
 
-impl std::fmt::Display for CorruptTail {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let after = if self.has_later_records { ", and valid records follow" } else { "" };
-        write!(f, "{} from offset {}: {}{after}", self.file.display(), self.offset, self.reason)
-    }
+/// The reason why the scan of a segment stopped.
+enum StopReason {
+    /// No record could be read. This includes the normal end of a segment and a torn write.
+    Unreadable(RecordError),
+    /// A record is intact but does not follow the previous one, for the given reason.
+    OutOfSequence(String),
 }
 
 impl WalRecovery {
     /// Scans the log from the record after `applied`, without modifying any file.
     pub(crate) fn read(dir: &Path, store: &str, applied: RecordId) -> io::Result<Self> {
-        let mut names = segment::list(dir, store)?;
-        let next_segment = names.last().map_or(1, |last| last.number + 1);
-        // Find the segment that contains the first record to replay. Earlier segments are retained
-        // only for readers.
-        let mut from = names.len();
-        while let Some(before) = from.checked_sub(1) {
-            from = before;
-            let first = names.get(from).map_or(Ok(None), first_number)?;
-            if first.is_some_and(|first| first <= applied.number + 1) {
-                break;
-            }
-        }
-        let (segments, unused) = Default::default();
+        let names = segment::list(dir, store)?;
         let mut recovery = Self {
             applied,
             last: applied,
             last_entry_headers: None,
-            segments,
-            unused,
+            segments: Vec::new(),
+            unused: Vec::new(),
             corruption: None,
-            next_segment,
+            next_segment: names.last().map_or(1, |last| last.number + 1),
         };
-        for name in names.drain(from..) {
+
+        // Earlier segments are retained only for readers.
+        let first_replayed = find_first_replayed_segment(&names, applied)?;
+        for name in names.into_iter().skip(first_replayed) {
             match &mut recovery.corruption {
                 None => recovery.read_segment(name)?,
                 Some(corruption) => {
@@ -115,66 +107,88 @@ impl WalRecovery {
     /// Scans the log from its oldest existing record. Use this if the ID of the last applied record
     /// is not known.
     pub fn read_all(dir: &Path, store: &str) -> io::Result<Self> {
-        let mut headers = segment::list(dir, store)?
-            .into_iter()
-            .filter_map(|name| first_header(&name).transpose());
-        let before = |first: RecordHeader| RecordId {
-            number: first.id.number.saturating_sub(1),
-            incarnation: first.predecessor_incarnation,
-        };
-        Self::read(dir, store, headers.next().transpose()?.map(before).unwrap_or_default())
+        Self::read(dir, store, predecessor_of_oldest_record(dir, store)?)
     }
 
     fn read_segment(&mut self, name: SegmentName) -> io::Result<()> {
-        let mut reader = SegmentReader::open(&name)?;
-        let (mut last, mut replayed_from, mut seen) = (None, None, 0);
-        let (offset, sequence_error, error) = loop {
-            let at = reader.offset();
-            match reader.next()?.map(|record| (record.id.number, self.accept_record(record))) {
-                Ok((number, Ok(()))) => {
-                    (last, seen) = (Some(at), number);
-                    if number > self.applied.number {
-                        replayed_from.get_or_insert(at);
-                    }
-                }
-                Ok((_, Err(sequence_error))) => {
-                    break (at, Some(sequence_error), RecordError::NoRecord);
-                }
-                Err(error) => match self.skip_applied_corruption(&name, at, seen)? {
-                    Some(next) => reader = SegmentReader::open_at(&name, next)?,
-                    None => break (at, None, error),
-                },
-            }
-        };
-        // Random data can pass the header checksum by chance, so accept only plausible record
-        // numbers.
-        let scan = TailScan::search(
-            &name,
-            offset,
-            self.last.number.saturating_add(1)..self.last.number.saturating_add(1 << 32),
-        )?;
-        let bytes = scan.written_until - offset;
-        if bytes > 0 {
-            let header_problem = if last.is_none() { segment_header_problem(&name)? } else { None };
-            let has_later_records =
-                scan.next_record.is_some() || sequence_error.is_some() || header_problem.is_some();
-            let reason = sequence_error.or(header_problem).unwrap_or_else(|| error.to_string());
-            self.corruption = Some(CorruptTail {
-                file: name.path.clone(),
-                offset,
-                bytes,
-                reason,
-                has_later_records,
-                later: Vec::new(),
-            });
-        }
+        let scan = self.scan_records(&name)?;
+        self.corruption = self.find_corrupt_tail(&name, &scan)?;
+
+        let SegmentScan { replayed_from, last, end, .. } = scan;
         match last {
-            Some(last) => {
-                self.segments.push(RecoveredSegment { name, replayed_from, last, end: offset })
-            }
+            Some(last) => self.segments.push(RecoveredSegment { name, replayed_from, last, end }),
             None => self.unused.push(name),
         }
         Ok(())
+    }
+
+    /// Accepts the records of a segment until one is unreadable or out of sequence.
+    fn scan_records(&mut self, name: &SegmentName) -> io::Result<SegmentScan> {
+        let mut reader = SegmentReader::open(name)?;
+        let mut replayed_from = None;
+        let mut last = None;
+        let mut last_number = 0;
+
+        let (end, stop) = loop {
+            let offset = reader.offset();
+            let record = match reader.next()? {
+                Ok(record) => record,
+                Err(error) => {
+                    let Some(next) = self.skip_applied_corruption(name, offset, last_number)?
+                    else {
+                        break (offset, StopReason::Unreadable(error));
+                    };
+                    reader = SegmentReader::open_at(name, next)?;
+                    continue;
+                }
+            };
+
+            let number = record.id.number;
+            if let Err(reason) = self.accept_record(record) {
+                break (offset, StopReason::OutOfSequence(reason));
+            }
+
+            last = Some(offset);
+            last_number = number;
+            if number > self.applied.number {
+                replayed_from.get_or_insert(offset);
+            }
+        };
+        Ok(SegmentScan { replayed_from, last, end, stop })
+    }
+
+    /// Examines the bytes after the last valid record of a segment. Returns `None` if there are
+    /// none or if all of them are zeros.
+    fn find_corrupt_tail(
+        &self,
+        name: &SegmentName,
+        scan: &SegmentScan,
+    ) -> io::Result<Option<CorruptTail>> {
+        let last = self.last.number;
+        let plausible_numbers = last.saturating_add(1)..last.saturating_add(PLAUSIBLE_RECORDS_MAX);
+        let tail = TailScan::search(name, scan.end, plausible_numbers)?;
+        let bytes = tail.written_until - scan.end;
+        if bytes == 0 {
+            return Ok(None);
+        }
+
+        let header_problem = if scan.last.is_none() { segment_header_problem(name)? } else { None };
+        let is_out_of_sequence = matches!(scan.stop, StopReason::OutOfSequence(_));
+        let has_later_records =
+            tail.next_record.is_some() || is_out_of_sequence || header_problem.is_some();
+
+        let reason = match &scan.stop {
+            StopReason::OutOfSequence(reason) => reason.clone(),
+            StopReason::Unreadable(error) => header_problem.unwrap_or_else(|| error.to_string()),
+        };
+        Ok(Some(CorruptTail {
+            file: name.path.clone(),
+            offset: scan.end,
+            bytes,
+            reason,
+            has_later_records,
+            later: Vec::new(),
+        }))
     }
 
     /// Skips corruption among records that the state already contains. Returns the offset of the
@@ -189,13 +203,14 @@ impl WalRecovery {
         if seen >= self.applied.number {
             return Ok(None);
         }
-        Ok(TailScan::search(name, from, seen + 1..self.applied.number.saturating_add(2))?
-            .next_record)
+
+        let numbers = seen + 1..self.applied.number.saturating_add(2);
+        Ok(TailScan::search(name, from, numbers)?.next_record)
     }
 
     /// Accepts the next record if it is the successor of the previous one.
     fn accept_record(&mut self, record: RawWalRecord) -> Result<(), String> {
-        let RawWalRecord { id, predecessor_incarnation, entry_headers: headers, .. } = record;
+        let RawWalRecord { id, predecessor_incarnation, entry_headers, .. } = record;
         if id.number < self.applied.number || id == self.applied {
             return Ok(());
         }
@@ -212,7 +227,9 @@ impl WalRecovery {
                 id.number
             ));
         }
-        (self.last, self.last_entry_headers) = (id, Some(headers));
+
+        self.last = id;
+        self.last_entry_headers = Some(entry_headers);
         Ok(())
     }
 
@@ -237,15 +254,15 @@ impl WalRecovery {
         mut apply: impl FnMut(RawWalRecord) -> Result<(), E>,
     ) -> Result<(), E> {
         for segment in &self.segments {
+            // The state already contains all records of a segment without this offset.
             let Some(from) = segment.replayed_from else { continue };
 
             let mut reader = SegmentReader::open_at(&segment.name, from)?;
             while reader.offset() < segment.end {
-                apply(
-                    reader
-                        .next()?
-                        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?,
-                )?;
+                let record = reader
+                    .next()?
+                    .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+                apply(record)?;
             }
         }
         Ok(())
@@ -254,57 +271,62 @@ impl WalRecovery {
     /// Durably truncates the log after its last complete record. Any remainder is moved to
     /// `quarantine_dir`, and its new path is returned.
     pub fn truncate(&self, quarantine_dir: &Path) -> io::Result<Option<PathBuf>> {
-        let quarantined = self
-            .corruption
-            .as_ref()
-            .map(|corruption| quarantine(corruption, quarantine_dir))
-            .transpose()?;
+        let quarantined = match &self.corruption {
+            Some(corruption) => Some(corruption.quarantine(quarantine_dir)?),
+            None => None,
+        };
+
         for name in &self.unused {
             fs::remove_file(&name.path)?;
         }
-        let Some(RecoveredSegment { name, last, end, .. }) = self.segments.last() else {
-            return Ok(quarantined);
-        };
-        let file = OpenOptions::new().read(true).write(true).open(&name.path)?;
-        file.set_len(*end)?;
-        // Rewrite the last record before syncing. If the process was killed, the record may exist
-        // only in the page cache. If an earlier sync failed, the kernel may have marked those pages
-        // as clean, so another sync would skip them unless they are written again.
-        let mut record = vec![0; usize::try_from(end - last).map_err(io::Error::other)?];
-        file.read_exact_at(&mut record, *last)?;
-        file.write_all_at(&record, *last)?;
-        file.sync_all()?;
-        segment::sync_parent(&name.path)?;
+        if let Some(last_segment) = self.segments.last() {
+            last_segment.truncate()?;
+        }
         Ok(quarantined)
     }
 }
 
-/// Copies the unreadable tail to `quarantine_dir` and moves the later segments there.
-fn quarantine(corruption: &CorruptTail, quarantine_dir: &Path) -> io::Result<PathBuf> {
-    create_private_dir(quarantine_dir)?;
-    let target = |path: &Path, offset| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let free = |number: &u32| {
-            let path = quarantine_dir.join(format!("{name}-from-{offset}-{number}"));
-            (!path.exists()).then_some(path)
-        };
-        (1_u32..).find_map(|number| free(&number)).unwrap_or_default()
-    };
-    let quarantined = target(&corruption.file, corruption.offset);
-    let mut from = File::open(&corruption.file)?;
-    from.seek(SeekFrom::Start(corruption.offset))?;
-    let mut to = File::create_new(&quarantined)?;
-    io::copy(&mut from.take(corruption.bytes), &mut to)?;
-    to.sync_all()?;
-    for name in &corruption.later {
-        let path = &name.path;
-        // A preallocated segment that was never used contains only zeros.
-        let is_empty = TailScan::search(name, FIRST_RECORD, 0..0)?.written_until == FIRST_RECORD;
-        if is_empty { fs::remove_file(path)? } else { fs::rename(path, target(path, 0))? }
+impl RecoveredSegment {
+    /// Removes everything after the last record, and makes that record durable.
+    fn truncate(&self) -> io::Result<()> {
+        let file = OpenOptions::new().read(true).write(true).open(&self.name.path)?;
+        file.set_len(self.end)?;
+
+        // Rewrite the last record before syncing. If the process was killed, the record may exist
+        // only in the page cache. If an earlier sync failed, the kernel may have marked those pages
+        // as clean, so another sync would skip them unless they are written again.
+        let record_bytes = usize::try_from(self.end - self.last).map_err(io::Error::other)?;
+        let mut record = vec![0; record_bytes];
+        file.read_exact_at(&mut record, self.last)?;
+        file.write_all_at(&record, self.last)?;
+
+        file.sync_all()?;
+        segment::sync_parent(&self.name.path)
     }
-    segment::sync_parent(&quarantined)?;
-    segment::sync_parent(&corruption.file)?;
-    Ok(quarantined)
+}
+
+/// Returns the index of the segment that contains the record after `applied`, or 0 if no segment
+/// starts that early.
+fn find_first_replayed_segment(names: &[SegmentName], applied: RecordId) -> io::Result<usize> {
+    for (index, name) in names.iter().enumerate().rev() {
+        if first_number(name)?.is_some_and(|first| first <= applied.number + 1) {
+            return Ok(index);
+        }
+    }
+    Ok(0)
+}
+
+/// Returns the ID that the oldest readable first record of a segment names as its predecessor.
+fn predecessor_of_oldest_record(dir: &Path, store: &str) -> io::Result<RecordId> {
+    for name in segment::list(dir, store)? {
+        if let Some(first) = first_header(&name)? {
+            let number = first.id.number.saturating_sub(1);
+            return Ok(RecordId { number, incarnation: first.predecessor_incarnation });
+        }
+    }
+
+    // A new log has no records yet.
+    Ok(RecordId::default())
 }
 
 /// Checks the file header of a segment whose first record is unreadable. Returns the problem if the
@@ -312,63 +334,7 @@ fn quarantine(corruption: &CorruptTail, quarantine_dir: &Path) -> io::Result<Pat
 fn segment_header_problem(name: &SegmentName) -> io::Result<Option<String>> {
     let mut header = Vec::new();
     File::open(&name.path)?.take(FIRST_RECORD).read_to_end(&mut header)?;
-    Ok(name.header_problem(&header).filter(|_| header.iter().any(|byte| *byte != 0)))
-}
 
-/// Returns the length without trailing zeros. Compares 4 KiB at a time, because this affects
-/// startup time.
-pub(super) fn len_without_trailing_zeros(bytes: &[u8]) -> usize {
-    let mut written = bytes;
-    while let Some((rest, last)) = written.split_last_chunk()
-        && *last == [0_u8; 4096]
-    {
-        written = rest;
-    }
-    written.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
-}
-
-/// The result of scanning past an offset at which no record could be read.
-struct TailScan {
-    written_until: u64,
-    /// The offset of the next valid record header.
-    next_record: Option<u64>,
-}
-
-impl TailScan {
-    /// Searches for the header of a record whose number is in `numbers`.
-    fn search(name: &SegmentName, from: u64, numbers: Range<u64>) -> io::Result<Self> {
-        const CHUNK_BYTES: u64 = 1 << 20;
-        let mut file = File::open(&name.path)?;
-        let mut scan = Self { written_until: from, next_record: None };
-        let mut chunk = Vec::new();
-        for at in (from..file.metadata()?.len()).step_by(CHUNK_BYTES as usize) {
-            chunk.clear();
-            file.seek(SeekFrom::Start(at))?;
-            // Chunks overlap by the size of a header.
-            file.by_ref().take(CHUNK_BYTES + HEADER_BYTES as u64).read_to_end(&mut chunk)?;
-            let written = len_without_trailing_zeros(&chunk);
-            if written == 0 {
-                continue;
-            }
-            scan.written_until = at + written as u64;
-            let header_at = |index: usize| {
-                RecordHeader::decode(
-                    chunk.get(index..)?.first_chunk()?,
-                    name.seed(at + index as u64),
-                )
-            };
-            if scan.next_record.is_none() && !numbers.is_empty() {
-                // Skip the header at `from`, because it may be valid although the rest of its
-                // record is corrupt.
-                let mut indexes = (0..chunk.len())
-                    .step_by(ALIGNMENT as usize)
-                    .filter(|index| at + *index as u64 > from);
-                let found = indexes.find(|index| {
-                    header_at(*index).is_some_and(|header| numbers.contains(&header.id.number))
-                });
-                scan.next_record = found.map(|index| at + index as u64);
-            }
-        }
-        Ok(scan)
-    }
+    let is_written = header.iter().any(|byte| *byte != 0);
+    Ok(if is_written { name.header_problem(&header) } else { None })
 }

@@ -27,6 +27,8 @@ const FORMAT: &[u8; 8] = b"kvslog 1";
 const HEADER_BYTES: usize = 64;
 const CHECKSUMMED_BYTES: usize = 48;
 const IDENTITY_BYTES: usize = 32;
+/// The number in a file name is padded with zeros to this width.
+const NAME_DIGITS: usize = 10;
 
 /// Identifies a segment file and the store that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +42,7 @@ pub(super) struct SegmentName {
 impl SegmentName {
     pub(super) fn new(dir: &Path, store: &str, number: u64) -> Self {
         let checksum = crc32c::crc32c(&checksummed_header(store, number));
-        Self { path: dir.join(format!("{number:010}.log")), number, checksum }
+        Self { path: dir.join(format!("{number:0NAME_DIGITS$}.log")), number, checksum }
     }
 
     /// Returns the checksum seed for a record at `offset`. It ensures that a copy of the record
@@ -72,37 +74,33 @@ impl SegmentName {
     /// Returns the problem if `header` is not the header of this segment. A file without a complete
     /// header was never used, which is not an error.
     pub(super) fn header_problem(&self, header: &[u8]) -> Option<String> {
-        let (checksummed_header, checksum) = header.split_at_checked(CHECKSUMMED_BYTES)?;
-        if checksum.starts_with(&self.checksum.to_le_bytes())
-            && crc32c::crc32c(checksummed_header) == self.checksum
-        {
+        let (contents, stored_checksum) = header.split_at_checked(CHECKSUMMED_BYTES)?;
+        let checksum = crc32c::crc32c(contents);
+        let is_intact = stored_checksum.starts_with(&checksum.to_le_bytes());
+        if is_intact && checksum == self.checksum {
             return None;
         }
-        Some(
-            match checksummed_header
-                .strip_prefix(FORMAT)
-                .and_then(|rest| rest.split_at_checked(IDENTITY_BYTES))
-            {
-                Some((store, _))
-                    if checksum.starts_with(&crc32c::crc32c(checksummed_header).to_le_bytes()) =>
-                {
-                    let store = String::from_utf8_lossy(store);
-                    format!(
-                        "it is a log file of the store {}, or it was renamed",
-                        store.trim_end_matches('\0').escape_debug()
-                    )
-                }
-                _ => "its header is corrupt".to_owned(),
-            },
-        )
+
+        let identity =
+            contents.strip_prefix(FORMAT).and_then(<[u8]>::first_chunk::<IDENTITY_BYTES>);
+        if is_intact && let Some(identity) = identity {
+            let store = String::from_utf8_lossy(identity);
+            let store = store.trim_end_matches('\0').escape_debug();
+            return Some(format!("it is a log file of the store {store}, or it was renamed"));
+        }
+
+        Some("its header is corrupt".to_owned())
     }
 }
 
 fn checksummed_header(store: &str, number: u64) -> [u8; CHECKSUMMED_BYTES] {
-    let mut out = [0; CHECKSUMMED_BYTES];
     let identity = store.bytes().chain(std::iter::repeat(0)).take(IDENTITY_BYTES);
     let bytes = FORMAT.iter().copied().chain(identity).chain(number.to_le_bytes());
-    out.iter_mut().zip(bytes).for_each(|(slot, byte)| *slot = byte);
+
+    let mut out = [0; CHECKSUMMED_BYTES];
+    for (slot, byte) in out.iter_mut().zip(bytes) {
+        *slot = byte;
+    }
     out
 }
 
@@ -127,8 +125,8 @@ pub(super) fn list(dir: &Path, store: &str) -> io::Result<Vec<SegmentName>> {
 
 fn segment_number(path: &Path) -> Option<u64> {
     let digits = path.file_name()?.to_str()?.strip_suffix(".log")?;
-    let is_number = digits.len() >= 10 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| digits.parse().ok())?
+    let is_number = digits.len() >= NAME_DIGITS && digits.bytes().all(|byte| byte.is_ascii_digit());
+    if is_number { digits.parse().ok() } else { None }
 }
 
 pub(super) fn sync_parent(path: &Path) -> io::Result<()> {

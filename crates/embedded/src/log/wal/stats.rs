@@ -34,12 +34,14 @@ impl LogStats {
 
     /// Returns how far back in time the log is known to be complete. Older records may also exist.
     pub(crate) fn retained_duration(&self) -> Duration {
-        match self.retained_since.load(Ordering::Relaxed) {
-            0 => Duration::ZERO,
-            retained_since => (SystemTime::UNIX_EPOCH + Duration::from_millis(retained_since))
-                .elapsed()
-                .unwrap_or_default(),
+        let retained_since = self.retained_since.load(Ordering::Relaxed);
+        if retained_since == 0 {
+            return Duration::ZERO;
         }
+
+        // The time is in the future if the system clock was set back.
+        let retained_since = SystemTime::UNIX_EPOCH + Duration::from_millis(retained_since);
+        retained_since.elapsed().unwrap_or_default()
     }
 
     pub(super) fn record_append(&self, bytes: u64) {
@@ -48,13 +50,13 @@ impl LogStats {
     }
 
     pub(super) fn record_size(&self, bytes: u64, retained_since: Option<SystemTime>) {
-        let retained_since = retained_since
-            .and_then(|retained_since| retained_since.duration_since(SystemTime::UNIX_EPOCH).ok());
+        let retained_since = retained_since.and_then(millis_since_epoch).unwrap_or(0);
         self.bytes.store(bytes, Ordering::Relaxed);
-        self.retained_since.store(
-            retained_since
-                .map_or(0, |retained_since| u64::try_from(retained_since.as_millis()).unwrap_or(0)),
-            Ordering::Relaxed,
-        );
+        self.retained_since.store(retained_since, Ordering::Relaxed);
     }
+}
+
+fn millis_since_epoch(time: SystemTime) -> Option<u64> {
+    let elapsed = time.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    u64::try_from(elapsed.as_millis()).ok()
 }

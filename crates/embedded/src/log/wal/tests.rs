@@ -9,7 +9,7 @@ use std::{
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::{recovery::len_without_trailing_zeros, *};
+use super::{tail::len_without_trailing_zeros, *};
 
 mod not_replayed;
 

@@ -1,7 +1,7 @@
 //! Checks that each entry has a valid key and record, and is in a state that the store could have
 //! written.
 
-use kvstore_types::Key;
+use kvstore_types::{Header, Key};
 
 use super::IntegrityCheck;
 use crate::{
@@ -10,11 +10,11 @@ use crate::{
 };
 
 impl IntegrityCheck<'_> {
-    pub(super) fn entries(&mut self) {
-        self.walk(ENTRIES, &mut |check, key, stored| check.entry(key, stored));
+    pub(super) fn check_entries(&mut self) {
+        self.walk(ENTRIES, &mut |check, key, stored| check.check_entry(key, stored));
     }
 
-    fn entry(&mut self, key: &[u8], stored: &[u8]) {
+    fn check_entry(&mut self, key: &[u8], stored: &[u8]) {
         if let Err(error) = Key::from_stored(key) {
             self.finding(ENTRIES, Some(key), error.to_string());
         }
@@ -38,25 +38,36 @@ impl IntegrityCheck<'_> {
         if header.version == 0 {
             self.finding(ENTRIES, Some(key), "it has version 0; versions begin at 1");
         }
-        // `created_at` can be later than `updated_at`, because the store clock can move back.
-        if header.updated_at > self.limit.stamp
-            || header.expires_at.is_some_and(|at| at <= header.updated_at)
-        {
-            let (created, updated, last) = (
-                header.created_at.as_micros(),
-                header.updated_at.as_micros(),
-                self.limit.stamp.as_micros(),
-            );
-            let expires = header
-                .expires_at
-                .map_or(String::new(), |at| format!(", expires at {}", at.as_micros()));
-            let message = format!(
-                "its times can't be: created at {created}, updated at {updated}{expires}, and the \
-                 store's last stamp is {last}"
-            );
-            self.finding(ENTRIES, Some(key), message);
+        self.check_timestamps(key, &header);
+
+        if placement == ValuePlacement::OutOfLine {
+            self.out_of_line += 1;
         }
-        self.out_of_line += u64::from(placement == ValuePlacement::OutOfLine);
-        self.expiring += u64::from(header.expires_at.is_some());
+        if header.expires_at.is_some() {
+            self.expiring += 1;
+        }
+    }
+
+    fn check_timestamps(&mut self, key: &[u8], header: &Header) {
+        // `created_at` can be later than `updated_at`, because the store clock can move back.
+        let is_from_future = header.updated_at > self.limit.stamp;
+        let was_written_expired = header.expires_at.is_some_and(|at| at <= header.updated_at);
+        if !is_from_future && !was_written_expired {
+            return;
+        }
+
+        let created = header.created_at.as_micros();
+        let updated = header.updated_at.as_micros();
+        let last = self.limit.stamp.as_micros();
+        let expires = match header.expires_at {
+            Some(at) => format!(", expires at {}", at.as_micros()),
+            None => String::new(),
+        };
+
+        let message = format!(
+            "its times can't be: created at {created}, updated at {updated}{expires}, and the \
+             store's last stamp is {last}"
+        );
+        self.finding(ENTRIES, Some(key), message);
     }
 }

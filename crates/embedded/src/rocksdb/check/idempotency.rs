@@ -34,23 +34,18 @@ impl IntegrityCheck<'_> {
 
         self.check_revision(IDEMPOTENCY, key, record.revision);
         if record.stamp > self.limit.stamp {
-            let (stamp, last) = (record.stamp.as_micros(), self.limit.stamp.as_micros());
-            self.finding(
-                IDEMPOTENCY,
-                Some(key),
-                format!("it has stamp {stamp}, and the store's last is {last}"),
-            );
+            let stamp = record.stamp.as_micros();
+            let last = self.limit.stamp.as_micros();
+            let message = format!("it has stamp {stamp}, and the store's last is {last}");
+            self.finding(IDEMPOTENCY, Some(key), message);
         }
 
         let Some(requests) = self.column_family(IDEMPOTENCY) else { return };
-        if let Ok(None) =
-            self.db.get_pinned_cf_opt(requests, queue_key(record.stamp, name), &read_options())
-        {
-            self.finding(
-                IDEMPOTENCY,
-                Some(key),
-                "it is not queued for its end, so it would be kept for ever",
-            );
+        let queued =
+            self.db.get_pinned_cf_opt(requests, queue_key(record.stamp, name), &read_options());
+        if let Ok(None) = queued {
+            let message = "it is not queued for its end, so it would be kept for ever";
+            self.finding(IDEMPOTENCY, Some(key), message);
         }
     }
 
@@ -58,12 +53,11 @@ impl IntegrityCheck<'_> {
         let Some((stamp, name)) = parse_queue_key(rest) else {
             return self.finding(IDEMPOTENCY, Some(key), "its key is not that of the queue");
         };
-        if value.len() != 4 && !(self.is_format_1 && value.is_empty()) {
-            self.finding(
-                IDEMPOTENCY,
-                Some(key),
-                format!("the record holds {} bytes and should hold 4", value.len()),
-            );
+
+        let is_format_1_entry = self.is_format_1 && value.is_empty();
+        if value.len() != size_of::<u32>() && !is_format_1_entry {
+            let message = format!("the record holds {} bytes and should hold 4", value.len());
+            self.finding(IDEMPOTENCY, Some(key), message);
         }
 
         let Some(requests) = self.column_family(IDEMPOTENCY) else { return };
@@ -81,11 +75,9 @@ impl IntegrityCheck<'_> {
             // The record may be newer than its queue entry, because a key can be reused after its
             // record has expired.
             Some(Ok(record)) if record.stamp < stamp => {
-                self.finding(
-                    IDEMPOTENCY,
-                    Some(key),
-                    "the queue names a record that is not there; the key has an earlier one",
-                );
+                let message =
+                    "the queue names a record that is not there; the key has an earlier one";
+                self.finding(IDEMPOTENCY, Some(key), message);
             }
             Some(_) => {}
         }

@@ -1,7 +1,7 @@
 //! Checks the expiry index. Each index record must match a current entry, and each entry with a TTL
 //! must be indexed.
 
-use kvstore_types::Key;
+use kvstore_types::{Header, Key, Revision, Timestamp};
 
 use super::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
@@ -10,10 +10,12 @@ use crate::{
 };
 
 impl IntegrityCheck<'_> {
-    pub(super) fn expiry(&mut self) {
+    pub(super) fn check_expiry_index(&mut self) {
         let mut matched = 0;
         self.walk(EXPIRY, &mut |check, key, value| {
-            matched += u64::from(check.check_index_record(key, value))
+            if check.check_index_record(key, value) {
+                matched += 1;
+            }
         });
 
         if matched < self.expiring {
@@ -26,76 +28,67 @@ impl IntegrityCheck<'_> {
         let (at, revision, key) = match parse_expiry_key(stored_key) {
             Ok(parsed) => parsed,
             Err(error) => {
-                self.finding(
-                    EXPIRY,
-                    Some(stored_key),
-                    format!("its key is not that of an expiry: {error}"),
-                );
+                let message = format!("its key is not that of an expiry: {error}");
+                self.finding(EXPIRY, Some(stored_key), message);
                 return false;
             }
         };
 
         let placement = decode_expiry(value);
-        if let Err(error) = &placement
-            && !(self.is_format_1 && value.is_empty())
-        {
+        let is_format_1_record = self.is_format_1 && value.is_empty();
+        if !is_format_1_record && let Err(error) = &placement {
             self.finding(EXPIRY, Some(key.as_bytes()), error.to_string());
         }
-        match self.owning_entry(&key) {
-            OwningEntry::Unreadable => false,
-            OwningEntry::Found(header)
-                if header.revision == revision && header.expires_at == Some(at) =>
-            {
-                if placement
-                    .is_ok_and(|placement| placement != ValuePlacement::of(header.value_len))
-                {
-                    self.finding(
-                        EXPIRY,
-                        Some(key.as_bytes()),
-                        "the index says wrongly where the entry's value lies",
-                    );
-                }
-                true
-            }
-            OwningEntry::Found(header) => {
-                let message = format!(
-                    "the index has revision {revision}, expiring at {}; the entry has revision {} \
-                     and {}",
-                    at.as_micros(),
-                    header.revision,
-                    header.expires_at.map_or("does not expire".to_owned(), |at| format!(
-                        "expires at {}",
-                        at.as_micros()
-                    ))
-                );
-                self.finding(EXPIRY, Some(key.as_bytes()), message);
-                false
-            }
-            OwningEntry::Missing => {
-                self.finding(
-                    EXPIRY,
-                    Some(key.as_bytes()),
-                    format!("the index names an entry of revision {revision} that is not there"),
-                );
-                false
-            }
+
+        let Some(header) = self.indexed_entry(&key, revision, at) else { return false };
+        if placement.is_ok_and(|placement| placement != ValuePlacement::of(header.value_len)) {
+            let message = "the index says wrongly where the entry's value lies";
+            self.finding(EXPIRY, Some(key.as_bytes()), message);
         }
+        true
+    }
+
+    /// Returns the header of the entry that an index record names. Reports a finding if the entry
+    /// is missing or has another revision or expiry time.
+    fn indexed_entry(&mut self, key: &Key, revision: Revision, at: Timestamp) -> Option<Header> {
+        let header = match self.owning_entry(key) {
+            OwningEntry::Found(header) => header,
+            OwningEntry::Unreadable => return None,
+            OwningEntry::Missing => {
+                let message =
+                    format!("the index names an entry of revision {revision} that is not there");
+                self.finding(EXPIRY, Some(key.as_bytes()), message);
+                return None;
+            }
+        };
+        if header.revision == revision && header.expires_at == Some(at) {
+            return Some(header);
+        }
+
+        let entry_expiry = match header.expires_at {
+            Some(at) => format!("expires at {}", at.as_micros()),
+            None => "does not expire".to_owned(),
+        };
+        let message = format!(
+            "the index has revision {revision}, expiring at {}; the entry has revision {} \
+             and {entry_expiry}",
+            at.as_micros(),
+            header.revision,
+        );
+        self.finding(EXPIRY, Some(key.as_bytes()), message);
+        None
     }
 
     fn check_is_indexed(&mut self, key: &[u8], stored: &[u8]) {
-        let (Ok(name), Ok(EntryRecord { header, .. })) =
-            (Key::from_stored(key), EntryRecord::decode(stored))
-        else {
-            return;
-        };
-        let (Some(at), Some(index)) = (header.expires_at, self.column_family(EXPIRY)) else {
-            return;
-        };
-        if let Ok(None) = self.db.get_pinned_cf_opt(
-            index,
-            expiry_key(&name, header.revision, at),
-            &read_options(),
-        ) {
+        // An invalid key or record has already been reported.
+        let Ok(name) = Key::from_stored(key) else { return };
+        let Ok(EntryRecord { header, .. }) = EntryRecord::decode(stored) else { return };
+
+        let Some(at) = header.expires_at else { return };
+        let Some(index) = self.column_family(EXPIRY) else { return };
+
+        let index_key = expiry_key(&name, header.revision, at);
+        if let Ok(None) = self.db.get_pinned_cf_opt(index, index_key, &read_options()) {
             let message = format!(
                 "it expires at {}, and the index by expiry does not name it",
                 at.as_micros()

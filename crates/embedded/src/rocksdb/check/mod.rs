@@ -13,6 +13,7 @@
 mod entries;
 mod idempotency;
 mod index;
+mod log;
 mod values;
 mod walk;
 
@@ -26,6 +27,7 @@ use rocksdb::{ColumnFamily, DB, Options, ReadOptions};
 
 use super::{
     column_families::{COLUMN_FAMILIES, ENTRIES, META, property_sum},
+    errors::open_error,
     format_1,
     storage::RocksStorage,
 };
@@ -37,10 +39,7 @@ use crate::{
     },
     expiry::clock_discipline::{CLOCK_METADATA_KEY, ClockRecord},
     limits::CHECK_MEMORY_MB,
-    log::{
-        commit_record::CommitRecord,
-        wal::{RecordId, mark::StoredHighWaterMark},
-    },
+    log::wal::{RecordId, mark::StoredHighWaterMark},
     tables::{
         StorageEngine as _,
         layout::{EntryRecord, META_PREFIX, POSITION_KEY},
@@ -63,36 +62,40 @@ pub fn check_embedded(
     observer: &mut dyn CheckObserver,
 ) -> Result<CheckSummary, OpenError> {
     let view = data_directory::inspect(root)?;
-    if let Some(database) = &view.database {
-        if root.join(RAFT_DIR).exists() {
-            let mut summary = check_database_against_mark(
-                database,
-                &view.identity,
-                None,
-                CHECK_MEMORY_MB,
-                observer,
-            );
-            check_cluster_log(root, &view.identity, database, check_log, &mut summary, observer);
-            return Ok(summary);
-        }
-        let high_water_mark = StoredHighWaterMark::read(root, &view.identity, database);
-        if let Err(reason) = &high_water_mark
-            && format_1_mark::acknowledged_sequence(database, &view.identity).is_none()
-        {
-            observer.note(format!(
-                "{reason}, so it can't be told whether acknowledged writes are missing at the end"
-            ));
-        }
-        return Ok(check_database_against_mark(
-            database,
-            &view.identity,
-            high_water_mark.ok().as_ref(),
-            CHECK_MEMORY_MB,
-            observer,
+    let Some(database) = &view.database else {
+        observer.note("no database was ever opened here, so there is nothing to read".into());
+        return Ok(CheckSummary::default());
+    };
+    let identity = &view.identity;
+
+    if root.join(RAFT_DIR).exists() {
+        let mut summary =
+            check_database_against_mark(database, identity, None, CHECK_MEMORY_MB, observer);
+        check_cluster_log(root, identity, database, check_log, &mut summary, observer);
+        return Ok(summary);
+    }
+
+    let high_water_mark = StoredHighWaterMark::read(root, identity, database);
+    if let Err(reason) = &high_water_mark
+        && format_1_mark::acknowledged_sequence(database, identity).is_none()
+    {
+        observer.note(format!(
+            "{reason}, so it can't be told whether acknowledged writes are missing at the end"
         ));
     }
-    observer.note("no database was ever opened here, so there is nothing to read".into());
-    Ok(CheckSummary::default())
+
+    let high_water_mark = high_water_mark.as_ref().ok();
+    Ok(check_database_against_mark(database, identity, high_water_mark, CHECK_MEMORY_MB, observer))
+}
+
+/// Like [`check_embedded`], but checks a single database, such as a checkpoint, using `memory_mb`
+/// MiB of memory.
+pub fn check_database(
+    path: &Path,
+    memory_mb: u64,
+    observer: &mut dyn CheckObserver,
+) -> CheckSummary {
+    check_database_against_mark(path, "", None, memory_mb, observer)
 }
 
 /// Checks the Raft log of a cluster node.
@@ -105,11 +108,10 @@ fn check_cluster_log(
     observer: &mut dyn CheckObserver,
 ) {
     // A database that cannot be opened has already been reported.
-    let Ok(Ok(tip)) =
-        RocksStorage::open_read_only(database, CHECK_MEMORY_MB).map(|storage| stored_tip(&storage))
-    else {
-        return;
-    };
+    let Ok(storage) = RocksStorage::open_read_only(database, CHECK_MEMORY_MB) else { return };
+    let Ok(tip) = stored_tip(&storage) else { return };
+    drop(storage);
+
     match check_log(&root.join(RAFT_DIR), identity, tip.record) {
         Ok(entries) => summary.items += entries,
         Err(error) => {
@@ -123,16 +125,6 @@ fn check_cluster_log(
     }
 }
 
-/// Like [`check_embedded`], but checks a single database, such as a checkpoint, using `memory_mb`
-/// MiB of memory.
-pub fn check_database(
-    path: &Path,
-    memory_mb: u64,
-    observer: &mut dyn CheckObserver,
-) -> CheckSummary {
-    check_database_against_mark(path, "", None, memory_mb, observer)
-}
-
 /// Checks a database, including that it reaches its high-water mark if it has one.
 fn check_database_against_mark(
     path: &Path,
@@ -142,12 +134,7 @@ fn check_database_against_mark(
     observer: &mut dyn CheckObserver,
 ) -> CheckSummary {
     let mut summary = CheckSummary::default();
-    let opened =
-        ReadOnlyDatabase::<RocksStorage>::open(path, identity, memory_mb).and_then(|opened| {
-            let families =
-                DB::list_cf(&Options::default(), path).map_err(super::errors::open_error)?;
-            Ok((opened, families))
-        });
+    let opened = open_with_family_names(path, identity, memory_mb);
     let (opened, families) = match opened {
         Ok(opened) => opened,
         Err(error) => {
@@ -174,16 +161,29 @@ fn check_database_against_mark(
         // If this read fails, the position check reports the problem.
         is_format_1: format_1::is_format_1(&opened.storage.db).unwrap_or_default(),
     };
-    check.families(&families);
-    check.position(&opened.storage);
-    check.log(&opened, high_water_mark);
-    check.format_1_log(path, identity);
-    check.meta();
-    check.entries();
-    check.values();
-    check.expiry();
+
+    check.check_column_families(&families);
+    check.check_position(&opened.storage);
+    check.check_log(&opened, high_water_mark);
+    check.check_format_1_log(path, identity);
+
+    check.check_meta();
+    check.check_entries();
+    check.check_values();
+    check.check_expiry_index();
     check.check_idempotency_records();
     check.summary
+}
+
+/// Opens a database read-only and lists the names of all its column families.
+fn open_with_family_names(
+    path: &Path,
+    identity: &str,
+    memory_mb: u64,
+) -> Result<(ReadOnlyDatabase<RocksStorage>, Vec<String>), OpenError> {
+    let opened = ReadOnlyDatabase::open(path, identity, memory_mb)?;
+    let families = DB::list_cf(&Options::default(), path).map_err(open_error)?;
+    Ok((opened, families))
 }
 
 /// Returns the cause of an error without the advice that is meant for server startup.
@@ -201,8 +201,9 @@ struct IntegrityCheck<'a> {
     progress: CheckProgress,
     /// No stored revision or timestamp may exceed this position.
     limit: Position,
-    /// The number of entries with an out-of-line value. `expiring` counts the entries with a TTL.
+    /// The number of entries with an out-of-line value.
     out_of_line: u64,
+    /// The number of entries with a TTL.
     expiring: u64,
     /// In format 1, index records may have empty values.
     is_format_1: bool,
@@ -230,105 +231,37 @@ impl<'a> IntegrityCheck<'a> {
         self.db.cf_handle(name)
     }
 
-    /// Checks that the log that startup would replay is intact and contains all acknowledged
-    /// writes.
-    fn log(
-        &mut self,
-        opened: &ReadOnlyDatabase<RocksStorage>,
-        high_water_mark: Option<&StoredHighWaterMark>,
-    ) {
-        // An unreadable position is reported separately.
-        let Ok(end) = opened.applied_position() else { return };
-        match (
-            high_water_mark.and_then(|high_water_mark| high_water_mark.describe_missing(end)),
-            opened.log.corruption(),
-        ) {
-            (Some(missing), None) => {
-                self.finding("the end", None, format!("acknowledged writes are missing: {missing}"))
-            }
-            (Some(missing), Some(corruption)) => {
-                self.finding("the log", None, format!("it is damaged: {corruption}; {missing}"))
-            }
-            (None, Some(corruption)) if corruption.has_later_records => {
-                self.finding("the log", None, format!("it is damaged: {corruption}"))
-            }
-            (None, Some(corruption)) => self.observer.note(format!(
-                "the log ends in a write that was cut off, as a crash leaves it before it is \
-                 acknowledged; the next start sets it aside: {corruption}"
-            )),
-            (None, None) => {}
-        }
-        let read = opened.log.replay(|record| {
-            self.summary.items += 1;
-            self.summary.bytes += (record.entry_headers.len() + record.values.len()) as u64;
-            if let Err(error) = CommitRecord::decode(&record.entry_headers, record.values) {
-                self.finding("the log", None, format!("record {}: {error}", record.id.number));
-            }
-            std::io::Result::Ok(())
-        });
-        if let Err(error) = read {
-            self.finding("the log", None, error.to_string());
-        }
-        if end.position != Position::default() {
-            self.summary.position = Some(end.position);
-        }
-    }
-
-    /// Checks RocksDB's own log in a format 1 database.
-    fn format_1_log(&mut self, database: &Path, store: &str) {
-        match format_1::inspect_logs(database, store, self.db.latest_sequence_number()) {
-            Ok(format_1::LogRemainder { missing: Some(missing), .. }) => {
-                self.finding(
-                    "the log",
-                    None,
-                    format!("acknowledged writes are missing: {missing}"),
-                );
-            }
-            Ok(format_1::LogRemainder { missing: None, torn }) => torn.iter().for_each(|torn| {
-                self.observer.note(format!(
-                    "the log ends in a write that was cut off, as a crash leaves it before it is \
-                     acknowledged; the next start sets it aside: {} from offset {} on",
-                    torn.file.display(),
-                    torn.from
-                ));
-            }),
-            Err(error) => self.finding("the log", None, error.to_string()),
-        }
-    }
-
     /// Reports unknown column families. A missing one would have prevented the database from
     /// opening.
-    fn families(&mut self, found: &[String]) {
+    fn check_column_families(&mut self, found: &[String]) {
         for name in found.iter().filter(|name| !COLUMN_FAMILIES.contains(&name.as_str())) {
             self.finding(name, None, "this version knows no such column family");
         }
         self.progress.items_expected = property_sum(self.db, "rocksdb.estimate-num-keys");
     }
 
-    fn position(&mut self, storage: &RocksStorage) {
-        match stored_tip(storage).map(|tip| tip.position) {
-            Ok(position) if position != Position::default() => {
-                self.limit =
-                    Position { stamp: position.stamp.max(latest_stamp(storage)), ..position };
-            }
-            Ok(_) => {
-                let mut entries = self.iterator(ENTRIES);
-                if let Some(entries) = &mut entries {
-                    entries.seek_to_first();
-                }
-                if entries.is_some_and(|entries| entries.valid()) {
-                    self.finding(
-                        META,
-                        Some(POSITION_KEY),
-                        "the position is missing, so revisions can't be checked against it",
-                    );
-                }
-            }
-            Err(error) => self.finding(META, Some(POSITION_KEY), error.to_string()),
+    /// Checks the stored position, which then becomes the limit for all revisions and timestamps.
+    fn check_position(&mut self, storage: &RocksStorage) {
+        let position = match stored_tip(storage) {
+            Ok(tip) => tip.position,
+            Err(error) => return self.finding(META, Some(POSITION_KEY), error.to_string()),
+        };
+
+        if position != Position::default() {
+            self.limit = Position { stamp: position.stamp.max(latest_stamp(storage)), ..position };
+        } else if self.has_entries() {
+            let message = "the position is missing, so revisions can't be checked against it";
+            self.finding(META, Some(POSITION_KEY), message);
         }
     }
 
-    fn meta(&mut self) {
+    fn has_entries(&self) -> bool {
+        let Some(mut entries) = self.iterator(ENTRIES) else { return false };
+        entries.seek_to_first();
+        entries.valid()
+    }
+
+    fn check_meta(&mut self) {
         self.walk(META, &mut |check, key, _| {
             if key != POSITION_KEY && !key.starts_with(META_PREFIX.as_bytes()) {
                 check.finding(META, Some(key), "this version knows no such record");
@@ -349,11 +282,9 @@ impl<'a> IntegrityCheck<'a> {
     fn check_revision(&mut self, location: &str, key: &[u8], revision: Revision) {
         let last = self.limit.revision;
         if revision > last || revision == Revision(0) {
-            self.finding(
-                location,
-                Some(key),
-                format!("it has revision {revision}; the store has given those from 1 to {last}"),
-            );
+            let message =
+                format!("it has revision {revision}; the store has given those from 1 to {last}");
+            self.finding(location, Some(key), message);
         }
     }
 }
@@ -361,12 +292,9 @@ impl<'a> IntegrityCheck<'a> {
 /// Returns the latest timestamp that was assigned before the store clock moved back, if it ever
 /// did.
 fn latest_stamp(storage: &RocksStorage) -> Timestamp {
-    stored_meta(storage, CLOCK_METADATA_KEY)
-        .ok()
-        .flatten()
-        .and_then(|bytes| ClockRecord::decode(&bytes).ok())
-        .unwrap_or_default()
-        .latest
+    let stored = stored_meta(storage, CLOCK_METADATA_KEY).ok().flatten();
+    let clock = stored.and_then(|bytes| ClockRecord::decode(&bytes).ok());
+    clock.unwrap_or_default().latest
 }
 
 fn read_options() -> ReadOptions {

@@ -10,9 +10,14 @@ use crate::{
 };
 
 impl IntegrityCheck<'_> {
-    pub(super) fn values(&mut self) {
+    pub(super) fn check_values(&mut self) {
         let mut matched = 0;
-        self.walk(VALUES, &mut |check, key, value| matched += u64::from(check.value(key, value)));
+        self.walk(VALUES, &mut |check, key, value| {
+            if check.check_value(key, value) {
+                matched += 1;
+            }
+        });
+
         // Values and entries correspond one to one, so equal counts mean that no value is missing.
         if matched < self.out_of_line {
             self.walk_again(ENTRIES, &mut |check, key, stored| {
@@ -22,58 +27,52 @@ impl IntegrityCheck<'_> {
     }
 
     /// Checks one value, and returns whether it belongs to an entry.
-    fn value(&mut self, stored_key: &[u8], value: &[u8]) -> bool {
+    fn check_value(&mut self, stored_key: &[u8], value: &[u8]) -> bool {
         let (key, revision) = match parse_value_key(stored_key) {
             Ok(parsed) => parsed,
             Err(error) => {
-                self.finding(
-                    VALUES,
-                    Some(stored_key),
-                    format!("its key is not that of a value: {error}"),
-                );
+                let message = format!("its key is not that of a value: {error}");
+                self.finding(VALUES, Some(stored_key), message);
                 return false;
             }
         };
         let key_bytes = Some(key.as_bytes());
-        match self.owning_entry(&key) {
-            OwningEntry::Unreadable => false,
+
+        let header = match self.owning_entry(&key) {
+            OwningEntry::Found(header) => header,
+            OwningEntry::Unreadable => return false,
             OwningEntry::Missing => {
-                self.finding(
-                    VALUES,
-                    key_bytes,
-                    format!("a value of revision {revision} belongs to no entry"),
-                );
-                false
-            }
-            OwningEntry::Found(header)
-                if header.revision != revision
-                    || ValuePlacement::of(header.value_len) == ValuePlacement::Inline =>
-            {
-                let message = format!(
-                    "a value of revision {revision} belongs to no entry: the key has revision {}",
-                    header.revision
-                );
+                let message = format!("a value of revision {revision} belongs to no entry");
                 self.finding(VALUES, key_bytes, message);
-                false
+                return false;
             }
-            OwningEntry::Found(header) => {
-                if header.value_len != value.len() as u64 {
-                    let message = format!(
-                        "the value has {} bytes, and its entry says {}",
-                        value.len(),
-                        header.value_len
-                    );
-                    self.finding(VALUES, key_bytes, message);
-                }
-                true
-            }
+        };
+
+        let is_inline = ValuePlacement::of(header.value_len) == ValuePlacement::Inline;
+        if header.revision != revision || is_inline {
+            let message = format!(
+                "a value of revision {revision} belongs to no entry: the key has revision {}",
+                header.revision
+            );
+            self.finding(VALUES, key_bytes, message);
+            return false;
         }
+
+        if header.value_len != value.len() as u64 {
+            let message = format!(
+                "the value has {} bytes, and its entry says {}",
+                value.len(),
+                header.value_len
+            );
+            self.finding(VALUES, key_bytes, message);
+        }
+        true
     }
 
     fn check_value_exists(&mut self, key: &[u8], stored: &[u8]) {
-        let (Ok(name), Ok(EntryRecord { header, inline: None, .. })) =
-            (Key::from_stored(key), EntryRecord::decode(stored))
-        else {
+        // An invalid key or record has already been reported.
+        let Ok(name) = Key::from_stored(key) else { return };
+        let Ok(EntryRecord { header, inline: None, .. }) = EntryRecord::decode(stored) else {
             return;
         };
         let Some(values) = self.column_family(VALUES) else { return };

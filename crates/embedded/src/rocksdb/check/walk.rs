@@ -8,6 +8,13 @@ use super::{IntegrityCheck, read_options};
 
 type RowVisitor<'v, 'a> = &'v mut dyn FnMut(&mut IntegrityCheck<'a>, &[u8], &[u8]);
 
+/// An error that interrupted the iteration.
+struct ReadFailure {
+    /// The last key that was visited or sought, or `None` if the first read failed.
+    after: Option<Vec<u8>>,
+    error: String,
+}
+
 impl<'a> IntegrityCheck<'a> {
     /// Visits and counts each record in order, and reports unreadable ranges.
     pub(super) fn walk(&mut self, column_family: &'static str, visit: RowVisitor<'_, 'a>) {
@@ -20,7 +27,8 @@ impl<'a> IntegrityCheck<'a> {
             check.observer.progress(check.progress);
             visit(check, key, value);
         });
-        for (after, error) in read_errors {
+
+        for ReadFailure { after, error } in read_errors {
             let key = after.as_deref().filter(|after| !after.is_empty());
             let extent = if key.is_some() {
                 "records after this one can't be read"
@@ -39,7 +47,7 @@ impl<'a> IntegrityCheck<'a> {
     fn for_each_record(
         &mut self,
         column_family: &'static str,
-        read_errors: &mut Vec<(Option<Vec<u8>>, String)>,
+        read_errors: &mut Vec<ReadFailure>,
         visit: RowVisitor<'_, 'a>,
     ) {
         let file_start_keys = self.file_start_keys(column_family);
@@ -61,15 +69,13 @@ impl<'a> IntegrityCheck<'a> {
             }
 
             let Err(error) = records.status() else { return };
-            read_errors.push((last.clone(), error.to_string()));
+            read_errors.push(ReadFailure { after: last.clone(), error: error.to_string() });
+
             // Resume at an SST file that starts later, because its records may still be readable.
-            let Some(next) =
-                file_start_keys.iter().find(|start| last.as_ref().is_none_or(|last| *start > last))
-            else {
-                return;
+            let next = match &last {
+                Some(last) => file_start_keys.iter().find(|start| *start > last),
+                None => file_start_keys.get(1),
             };
-            let is_first = last.is_none() && file_start_keys.first() == Some(next);
-            let next = if is_first { file_start_keys.get(1) } else { Some(next) };
             let Some(next) = next else { return };
             last = Some(next.clone());
             records.seek(next);

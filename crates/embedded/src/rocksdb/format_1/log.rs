@@ -16,6 +16,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::rocksdb::blob_checksums::masked;
+
 const BLOCK_BYTES: u64 = 32 << 10;
 /// The size of a fragment header: checksum, length and type.
 const HEADER_BYTES: u64 = 7;
@@ -75,7 +77,7 @@ pub(super) fn read(file: &Path, recovered: u64) -> io::Result<LogFileSummary> {
 
     let mut block = Vec::new();
     while file.by_ref().take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
-        scan.block(&block);
+        scan.scan_block(&block);
         block.clear();
     }
     Ok(scan.contents)
@@ -93,24 +95,32 @@ struct LogScanner {
 }
 
 impl LogScanner {
-    fn block(&mut self, mut block: &[u8]) {
+    fn scan_block(&mut self, mut block: &[u8]) {
         self.is_after_corruption = false;
-        while let [first, after @ ..] = block {
-            if let Some((kind, data, after)) = fragment(block) {
-                self.fragment(kind, data);
-                block = after;
-                continue;
+        while let [first, after_first @ ..] = block {
+            if let Some((fragment, rest)) = Fragment::parse(block) {
+                self.add_fragment(fragment);
+                block = rest;
+            } else {
+                self.skip_byte(*first);
+                block = after_first;
             }
-            self.offset += 1;
-            if *first != 0 {
-                self.contents.written_until = self.offset;
-            }
-            (self.batch_header, self.is_after_corruption) = (None, true);
-            block = after;
         }
     }
 
-    fn fragment(&mut self, kind: u8, data: &[u8]) {
+    /// Skips a byte at which no valid fragment starts. Padding and torn writes contain such bytes
+    /// too, so the caller of [`read`] decides from the summary whether data was lost.
+    fn skip_byte(&mut self, byte: u8) {
+        self.offset += 1;
+        if byte != 0 {
+            self.contents.written_until = self.offset;
+        }
+
+        self.batch_header = None;
+        self.is_after_corruption = true;
+    }
+
+    fn add_fragment(&mut self, Fragment { kind, data }: Fragment<'_>) {
         self.offset += HEADER_BYTES + data.len() as u64;
         self.contents.written_until = self.offset;
 
@@ -120,26 +130,45 @@ impl LogScanner {
         if let Some(batch_header) = &mut self.batch_header {
             batch_header.extend(data.iter().take(BATCH_HEADER_BYTES - batch_header.len()));
         }
-        if matches!(kind, FULL | LAST)
-            && let Some(last) = self.batch_header.take().as_deref().and_then(last_sequence)
-            && (!self.is_after_corruption
-                || (self.recovered < last && last <= self.max_plausible_sequence))
-        {
+        if matches!(kind, FULL | LAST) {
+            self.finish_record();
+        }
+    }
+
+    fn finish_record(&mut self) {
+        // There is no batch header if an earlier fragment of the record was unreadable.
+        let Some(batch_header) = self.batch_header.take() else { return };
+        let Some(last) = last_sequence(&batch_header) else { return };
+
+        let is_plausible = self.recovered < last && last <= self.max_plausible_sequence;
+        if is_plausible || !self.is_after_corruption {
             self.contents.last = self.contents.last.max(last);
             self.contents.end = self.offset;
         }
     }
 }
 
-/// Parses the fragment at the start of `block`. Returns its type, its data and the remaining bytes.
-fn fragment(block: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (sum, rest) = block.split_first_chunk::<4>()?;
-    let (length, rest) = rest.split_first_chunk::<2>()?;
-    // The checksum also covers the type byte.
-    let (covered, after) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)) + 1)?;
-    let (kind, data) = covered.split_first().filter(|(kind, _)| (FULL..=LAST).contains(*kind))?;
-    let masked = crc32c::crc32c(covered).rotate_right(15).wrapping_add(0xa282_ead8);
-    (masked == u32::from_le_bytes(*sum)).then_some((*kind, data, after))
+/// A record, or the part of a record that lies in one block.
+struct Fragment<'a> {
+    kind: u8,
+    data: &'a [u8],
+}
+
+impl<'a> Fragment<'a> {
+    /// Parses the fragment at the start of `block`, and returns it with the remaining bytes.
+    fn parse(block: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (checksum, rest) = block.split_first_chunk::<4>()?;
+        let (length, rest) = rest.split_first_chunk::<2>()?;
+        let length = usize::from(u16::from_le_bytes(*length));
+
+        // The checksum also covers the type byte.
+        let (covered, rest) = rest.split_at_checked(length + 1)?;
+        let (&kind, data) = covered.split_first()?;
+
+        let is_valid =
+            (FULL..=LAST).contains(&kind) && *checksum == masked(crc32c::crc32c(covered));
+        is_valid.then_some((Self { kind, data }, rest))
+    }
 }
 
 /// Returns the sequence number of a record's last change. An empty record has the sequence number

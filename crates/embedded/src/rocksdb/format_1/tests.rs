@@ -11,8 +11,8 @@ use rocksdb::{DB, WriteOptions};
 use self::fixture::{CorruptLog, Format1Writer, ID, START, check, header, key};
 use super::{
     super::{
-        column_families::{COLUMN_FAMILIES, ENTRIES, EXPIRY, column_family},
-        options::{SharedResources, SstFileOptions},
+        column_families::{COLUMN_FAMILIES, ENTRIES, EXPIRY, column_family, flush},
+        options::{SharedResources, SstFileOptions, without_wal},
     },
     log,
 };
@@ -66,10 +66,9 @@ fn interrupted_migration_is_completed() {
             Revision(number),
             header(number).expires_at.expect("an expiry time"),
         );
-        db.put_cf_opt(expiry, indexed, [u8::from(number == 6)], &super::without_wal())
-            .expect("written");
+        db.put_cf_opt(expiry, indexed, [u8::from(number == 6)], &without_wal()).expect("written");
     }
-    super::flush(&db, true).expect("flushed");
+    flush(&db, true).expect("flushed");
     drop(db);
     crashed.assert_opens_with(20, "with a part of the index converted");
 }

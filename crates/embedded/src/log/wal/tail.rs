@@ -1,0 +1,150 @@
+//! Examines the bytes after the last readable record of a segment, and quarantines them.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _, Seek as _, SeekFrom},
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use kvstore_storage::create_private_dir;
+
+use super::{
+    record::{ALIGNMENT, HEADER_BYTES, RecordHeader},
+    segment::{self, FIRST_RECORD, SegmentName},
+};
+
+/// A tail is read in chunks of this size.
+const CHUNK_BYTES: u64 = 1 << 20;
+
+/// The unreadable tail of a log.
+#[derive(Debug, Clone)]
+pub struct CorruptTail {
+    pub(crate) file: PathBuf,
+    pub(crate) offset: u64,
+    /// The length of the tail, up to its last nonzero byte.
+    pub(crate) bytes: u64,
+    pub(crate) reason: String,
+    /// Whether valid records follow, which means that the corrupt data had been acknowledged.
+    pub has_later_records: bool,
+    /// The segments after the corrupt one.
+    pub(super) later: Vec<SegmentName>,
+}
+
+impl std::fmt::Display for CorruptTail {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let after = if self.has_later_records { ", and valid records follow" } else { "" };
+        write!(f, "{} from offset {}: {}{after}", self.file.display(), self.offset, self.reason)
+    }
+}
+
+impl CorruptTail {
+    /// Copies the tail to `quarantine_dir` and moves the later segments there. Returns the path of
+    /// the copy.
+    pub(super) fn quarantine(&self, quarantine_dir: &Path) -> io::Result<PathBuf> {
+        create_private_dir(quarantine_dir)?;
+        let quarantined = unused_path(quarantine_dir, &self.file, self.offset)?;
+        self.copy_to(&quarantined)?;
+
+        for name in &self.later {
+            // A preallocated segment that was never used contains only zeros.
+            let scan = TailScan::search(name, FIRST_RECORD, 0..0)?;
+            if scan.written_until == FIRST_RECORD {
+                fs::remove_file(&name.path)?;
+            } else {
+                fs::rename(&name.path, unused_path(quarantine_dir, &name.path, 0)?)?;
+            }
+        }
+
+        segment::sync_parent(&quarantined)?;
+        segment::sync_parent(&self.file)?;
+        Ok(quarantined)
+    }
+
+    fn copy_to(&self, path: &Path) -> io::Result<()> {
+        let mut from = File::open(&self.file)?;
+        from.seek(SeekFrom::Start(self.offset))?;
+
+        let mut to = File::create_new(path)?;
+        io::copy(&mut from.take(self.bytes), &mut to)?;
+        to.sync_all()
+    }
+}
+
+/// The result of scanning past an offset at which no record could be read.
+pub(super) struct TailScan {
+    /// The offset after the last nonzero byte, or the start of the scan if there is no such byte.
+    pub(super) written_until: u64,
+    /// The offset of the next valid record header.
+    pub(super) next_record: Option<u64>,
+}
+
+impl TailScan {
+    /// Searches for the header of a record whose number is in `numbers`.
+    pub(super) fn search(name: &SegmentName, from: u64, numbers: Range<u64>) -> io::Result<Self> {
+        let mut file = File::open(&name.path)?;
+        let mut scan = Self { written_until: from, next_record: None };
+        let mut chunk = Vec::new();
+
+        for start in (from..file.metadata()?.len()).step_by(CHUNK_BYTES as usize) {
+            // Chunks overlap by the size of a header.
+            chunk.clear();
+            file.seek(SeekFrom::Start(start))?;
+            file.by_ref().take(CHUNK_BYTES + HEADER_BYTES as u64).read_to_end(&mut chunk)?;
+
+            let written = len_without_trailing_zeros(&chunk);
+            if written == 0 {
+                continue;
+            }
+            scan.written_until = start + written as u64;
+
+            if scan.next_record.is_none() && !numbers.is_empty() {
+                // Skip the header at `from`, because it may be valid although the rest of its
+                // record is corrupt.
+                scan.next_record = valid_headers(name, &chunk, start)
+                    .find(|(offset, header)| *offset > from && numbers.contains(&header.id.number))
+                    .map(|(offset, _)| offset);
+            }
+        }
+        Ok(scan)
+    }
+}
+
+/// Returns the length without trailing zeros. Compares 4 KiB at a time, because this affects
+/// startup time.
+pub(super) fn len_without_trailing_zeros(bytes: &[u8]) -> usize {
+    let mut written = bytes;
+    while let Some((rest, last)) = written.split_last_chunk()
+        && *last == [0_u8; 4096]
+    {
+        written = rest;
+    }
+
+    written.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+}
+
+/// Returns the valid record headers in a chunk that was read at offset `start` of a segment, each
+/// with its offset in the segment.
+fn valid_headers(
+    name: &SegmentName,
+    chunk: &[u8],
+    start: u64,
+) -> impl Iterator<Item = (u64, RecordHeader)> {
+    let candidates = (start..).zip(chunk.array_windows()).step_by(ALIGNMENT as usize);
+    candidates.filter_map(|(offset, bytes)| {
+        let header = RecordHeader::decode(bytes, name.seed(offset))?;
+        Some((offset, header))
+    })
+}
+
+/// Returns an unused path in `quarantine_dir` for the part of a segment that starts at `offset`.
+fn unused_path(quarantine_dir: &Path, segment: &Path, offset: u64) -> io::Result<PathBuf> {
+    let name = segment.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy();
+    for number in 1..=u32::MAX {
+        let path = quarantine_dir.join(format!("{name}-from-{offset}-{number}"));
+        if !path.exists() {
+            return Ok(path);
+        }
+    }
+    Err(io::ErrorKind::AlreadyExists.into())
+}
