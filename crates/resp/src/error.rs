@@ -189,7 +189,7 @@ impl CommandError {
         }
     }
 
-    /// Returns whether, after a group of pipelined commands failed with this error, the commands
+    /// Returns whether, after a run of pipelined commands failed with this error, the commands
     /// may succeed if they are retried one at a time. If so, none of them was applied.
     pub(crate) fn may_succeed_individually(&self) -> bool {
         if let Self::Remote(error) = self {

@@ -5,8 +5,8 @@
 //! stages:
 //!
 //! 1. `protocol` parses it.
-//! 2. `connection` checks it, and puts it into a group with the commands that arrived with it.
-//! 3. `execution` runs the group as a read or as a transaction.
+//! 2. `connection` checks it, and puts it into a *run* with the commands that arrived with it.
+//! 3. `execution` executes the run as a read or as a transaction.
 //! 4. `commands` has its row in the command table and its handler, whose interface is in `handler`.
 //!
 //! For commands that arrive over HTTP, `batch` replaces the first two stages.

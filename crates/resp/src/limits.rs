@@ -21,8 +21,8 @@ pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const ITERATION_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of commands that a connection processes in one iteration.
 pub(crate) const ITERATION_COMMANDS_MAX: usize = 1_000;
-/// The maximum number of keys in a group of several commands.
-pub(crate) const GROUP_KEYS_MAX: usize = 1_000;
+/// The maximum number of keys in a run of several commands.
+pub(crate) const RUN_KEYS_MAX: usize = 1_000;
 /// The size of one read from the socket.
 pub(crate) const RECEIVE_BYTES: usize = 16 << 10;
 /// The size of the input buffers that connections borrow from their async worker.
@@ -54,7 +54,7 @@ pub(crate) const READ_SLICE_TIME: Duration = Duration::from_millis(50);
 
 /// A transaction that conflicts with other writes is retried until its deadline.
 pub(crate) const RETRIES_MAX: u32 = u32::MAX;
-/// The maximum number of retries for commands that have a fallback. The fallback for a group of
+/// The maximum number of retries for commands that have a fallback. The fallback for a run of
 /// commands is to split it. The fallback for an increment or a TTL change is to let the store apply
 /// it directly.
 pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;

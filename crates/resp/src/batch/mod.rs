@@ -1,4 +1,4 @@
-//! Runs the commands of one HTTP request, as if they had arrived on a new connection.
+//! Executes the commands of one HTTP request, as if they had arrived on a new connection.
 
 mod json_replies;
 
@@ -14,7 +14,7 @@ use kvstore_service::{
 use self::json_replies::JsonReplies;
 use crate::{
     commands::COMMAND_TABLE,
-    connection::{monitor_lines::monitor_writer, slow_groups, state::RespRequest},
+    connection::{monitor_lines::monitor_writer, slow_runs, state::RespRequest},
     error::CommandError,
     execution::{
         executor::Executor,
@@ -24,7 +24,7 @@ use crate::{
         command::{CommandCall, CommandResult, CommandSpec},
         properties::{CommandFlag, CommandKind, ConnectionAction},
     },
-    limits::{FAILURE_BYTES_MAX, GROUP_KEYS_MAX},
+    limits::{FAILURE_BYTES_MAX, RUN_KEYS_MAX},
     node::client::ClientSettings,
     protocol::reply::Reply,
     server::RespServer,
@@ -43,7 +43,7 @@ impl RedisCommandRunner for RespServer {
             client.may_flush_db0 = session.check(Permission::Admin).is_ok();
             client.user = caller.name().into();
             let requests = requests_of(&batch);
-            let mut run = BatchRun {
+            let mut execution = BatchExecution {
                 server: self,
                 session,
                 caller,
@@ -52,10 +52,10 @@ impl RedisCommandRunner for RespServer {
                 unanswered: &requests,
                 replies: JsonReplies::new(&self.node.reply_budget, &batch),
             };
-            match run.run_all(&batch.errors).await {
-                Ok(()) => Ok(run.replies.finish()),
+            match execution.execute_all(&batch.errors).await {
+                Ok(()) => Ok(execution.replies.finish()),
                 Err(error) => {
-                    for request in run.unanswered {
+                    for request in execution.unanswered {
                         request.count_reply(&self.node, &Reply::Error(Bytes::new()));
                     }
                     Err(failure(error))
@@ -65,7 +65,7 @@ impl RedisCommandRunner for RespServer {
     }
 }
 
-struct BatchRun<'a> {
+struct BatchExecution<'a> {
     server: &'a RespServer,
     session: &'a Session<'a>,
     caller: &'a Arc<Caller>,
@@ -75,8 +75,8 @@ struct BatchRun<'a> {
     replies: JsonReplies,
 }
 
-impl BatchRun<'_> {
-    async fn run_all(&mut self, errors: &BTreeMap<usize, String>) -> Result<(), CommandError> {
+impl BatchExecution<'_> {
+    async fn execute_all(&mut self, errors: &BTreeMap<usize, String>) -> Result<(), CommandError> {
         let further = self.unanswered.len().saturating_sub(1);
         let (admitted, rejection) =
             match self.session.enter_group(self.caller, further, ResourceDemand::Control) {
@@ -95,26 +95,26 @@ impl BatchRun<'_> {
             let calls = calls.into_iter().collect::<Result<_, _>>()?;
             return self.execute(vec![Operation::Exec(calls, Vec::new())]).await;
         }
-        let (mut group, mut keys) = (Vec::new(), 0);
+        let (mut run, mut keys) = (Vec::new(), 0);
         for call in calls {
             let needed = match &call {
-                Ok(call) if call.spec.is_groupable() => {
+                Ok(call) if call.spec.can_share_run() => {
                     call.spec.keys_max(call.arguments.len() + 1)
                 }
-                // This separates the command from the groups before and after it.
-                _ => GROUP_KEYS_MAX + 1,
+                // This separates the command from the runs before and after it.
+                _ => RUN_KEYS_MAX + 1,
             };
             keys += needed;
-            if keys > GROUP_KEYS_MAX {
-                self.execute(std::mem::take(&mut group)).await?;
+            if keys > RUN_KEYS_MAX {
+                self.execute(std::mem::take(&mut run)).await?;
                 keys = needed;
             }
             match call {
-                Ok(call) => group.push(Operation::Command(call)),
+                Ok(call) => run.push(Operation::Command(call)),
                 Err(error) => self.answer(Err(error))?,
             }
         }
-        self.execute(group).await
+        self.execute(run).await
     }
 
     /// Rejects a command that is invalid or needs a connection.
@@ -141,7 +141,7 @@ impl BatchRun<'_> {
         Err(format!("ERR '{}' {reason}", spec.name).into())
     }
 
-    /// Runs the next unanswered commands as one group.
+    /// Executes the next unanswered commands as one run.
     async fn execute(&mut self, operations: Vec<Operation>) -> Result<(), CommandError> {
         let Some(first) = self.unanswered.first().filter(|_| !operations.is_empty()) else {
             return Ok(());
@@ -149,16 +149,15 @@ impl BatchRun<'_> {
         let count = operations.iter().flat_map(Operation::calls).count();
         let (node, started, database) = (&self.server.node, Instant::now(), self.client.database);
         let requests = self.unanswered.get(..count).unwrap_or_default();
-        let result = self.run_group(operations).await;
+        let result = self.execute_run(operations).await;
         let elapsed = started.elapsed();
         node.metrics.record_duration(first.table_index, elapsed);
-        node.service.log_if_slow(elapsed, || {
-            slow_groups::describe("http", requests, &self.client, database)
-        });
+        node.service
+            .log_if_slow(elapsed, || slow_runs::describe("http", requests, &self.client, database));
         result
     }
 
-    async fn run_group(&mut self, operations: Vec<Operation>) -> Result<(), CommandError> {
+    async fn execute_run(&mut self, operations: Vec<Operation>) -> Result<(), CommandError> {
         let node = &self.server.node;
         if node.monitors.is_active() {
             let mut show = monitor_writer(node, self.client.peer, self.client.database);

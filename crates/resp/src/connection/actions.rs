@@ -1,4 +1,4 @@
-//! The commands that change the state of a connection and form separate groups.
+//! The commands that change the state of a connection and form separate runs.
 
 use std::{io, sync::Arc};
 

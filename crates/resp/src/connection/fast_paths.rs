@@ -1,4 +1,4 @@
-//! Shortcuts for groups that consist only of `GET` commands or only of unconditional puts. They
+//! Shortcuts for runs that consist only of `GET` commands or only of unconditional puts. They
 //! need no view, and their replies are the same as those of the executor.
 
 use std::{io, sync::Arc};
@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl RespConnection<'_> {
-    /// Executes a group of `GET` commands, copying each value into the socket's buffer as it is
+    /// Executes a run of `GET` commands, copying each value into the socket's buffer as it is
     /// found.
     pub(crate) async fn get_all(
         &mut self,

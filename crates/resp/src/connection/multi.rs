@@ -8,7 +8,7 @@ use kvstore_types::{
 };
 
 use crate::{
-    connection::state::{GroupNeeds, RespConnection, RespRequest, TransactionQueue, WatchedKeys},
+    connection::state::{RespConnection, RespRequest, RunNeeds, TransactionQueue, WatchedKeys},
     error::CommandError,
     execution::operation::Operation,
     handler::{
@@ -28,7 +28,7 @@ impl RespConnection<'_> {
             calls: Vec::new(),
             reservation: self.node.service.budget().empty_reservation(),
             is_aborted: false,
-            needs: GroupNeeds::default(),
+            needs: RunNeeds::default(),
         }));
         Ok(Reply::OK)
     }
@@ -43,7 +43,7 @@ impl RespConnection<'_> {
     pub(crate) fn enqueue(
         &mut self,
         CommandCall { spec, mut arguments }: CommandCall,
-        outlives_group: bool,
+        outlives_run: bool,
     ) -> CommandResult {
         if spec.kind == CommandKind::Mode {
             return Err(CommandError::text("ERR Command not allowed inside a transaction"));
@@ -61,17 +61,17 @@ impl RespConnection<'_> {
             }
 
             // A block that has arrived as a whole is an ordinary request.
-            if outlives_group && queue.calls.is_empty() {
+            if outlives_run && queue.calls.is_empty() {
                 queue.reservation = self.node.shares.waiting_commands.empty_reservation();
             }
             if !queue.reservation.grow(bytes as u64) {
-                return Err(if outlives_group {
+                return Err(if outlives_run {
                     waiting_commands_full()
                 } else {
                     RejectionReason::MemoryFull.into()
                 });
             }
-            if outlives_group {
+            if outlives_run {
                 // Copy the arguments, because a slice would keep its whole receive buffer alive.
                 arguments
                     .iter_mut()

@@ -1,4 +1,4 @@
-//! Executes the commands that have arrived on a connection. Each group passes admission control
+//! Executes the commands that have arrived on a connection. Each run passes admission control
 //! once, and the replies are sent in command order.
 
 use std::{io, sync::Arc, time::Instant};
@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 use crate::{
     connection::{
         blocking::BlockingCall,
-        grouping::CommandGroup,
-        slow_groups,
+        runs::CommandRun,
+        slow_runs,
         state::{RespConnection, RespRequest},
     },
     data::databases::DatabaseNumber,
@@ -38,8 +38,8 @@ impl RespConnection<'_> {
             }
             let (started, database) = (Instant::now(), self.client.database);
             self.client.activity.start_command(first.name(), started);
-            let group = self.execute_group(first, requests).await?;
-            let (done, rest) = requests.split_at_checked(group.len).unwrap_or((requests, &[]));
+            let run = self.execute_run(first, requests).await?;
+            let (done, rest) = requests.split_at_checked(run.len).unwrap_or((requests, &[]));
             if let [_, .., last] = done {
                 self.client.activity.start_command(last.name(), started);
             }
@@ -47,10 +47,10 @@ impl RespConnection<'_> {
             if BlockingCall::parse(first).is_none() {
                 let node = self.node;
                 let elapsed = started.elapsed();
-                let timed_index = group.first_use_of_store.unwrap_or(first.table_index);
+                let timed_index = run.first_use_of_store.unwrap_or(first.table_index);
                 node.metrics.record_duration(timed_index, elapsed);
                 node.service.log_if_slow(elapsed, || {
-                    slow_groups::describe("redis", done, &self.client, database)
+                    slow_runs::describe("redis", done, &self.client, database)
                 });
             }
             self.is_closing |= self.client.closes_after_reply;
@@ -59,8 +59,8 @@ impl RespConnection<'_> {
         Ok(())
     }
 
-    /// Runs operations and sends the replies. A request that has no result in `replies` gets that
-    /// of the next operation.
+    /// Executes operations and sends the replies. A request that has no result in `replies` gets
+    /// that of the next operation.
     pub(crate) async fn execute(
         &mut self,
         session: &Session<'_>,
@@ -107,20 +107,19 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Executes or rejects the group that starts with `first`, and returns it.
-    async fn execute_group(
+    /// Executes or rejects the run that starts with `first`, and returns it.
+    async fn execute_run(
         &mut self,
         first: &RespRequest<'_>,
         requests: &[RespRequest<'_>],
-    ) -> io::Result<CommandGroup> {
+    ) -> io::Result<CommandRun> {
         let (node, only_first) = (self.node, std::slice::from_ref(first));
         let is_rejected = self.rejects_commands();
-        let mut group =
-            self.next_group(if is_rejected { only_first } else { requests }, usize::MAX);
+        let mut run = self.next_run(if is_rejected { only_first } else { requests }, usize::MAX);
         let error = loop {
-            let error = match self.authorize(first, group.len) {
+            let error = match self.authorize(first, run.len) {
                 // Libraries do not expect `MULTI` or `PING` to fail.
-                _ if is_rejected && group.first_use_of_store.is_some() => {
+                _ if is_rejected && run.first_use_of_store.is_some() => {
                     RejectionReason::NodeBehind.into()
                 }
                 Ok(caller)
@@ -128,44 +127,42 @@ impl RespConnection<'_> {
                         && let Some(call) = BlockingCall::parse(first) =>
                 {
                     self.show_to_monitors(only_first, self.client.database);
-                    return Box::pin(self.block(&caller, first, call)).await.map(|()| group);
+                    return Box::pin(self.block(&caller, first, call)).await.map(|()| run);
                 }
-                Ok(caller) => {
-                    match node.service.enter_group(&caller, group.metered, group.demand()) {
-                        Ok((session, admitted)) => {
-                            if admitted < group.metered {
-                                group = self.next_group(requests, admitted);
-                            }
-                            let requests = requests.get(..group.len).unwrap_or(only_first);
-                            self.dispatch(&session, &caller, &group, requests).await?;
-                            return Ok(group);
+                Ok(caller) => match node.service.enter_group(&caller, run.metered, run.demand()) {
+                    Ok((session, admitted)) => {
+                        if admitted < run.metered {
+                            run = self.next_run(requests, admitted);
                         }
-                        Err(error) => error.into(),
+                        let requests = requests.get(..run.len).unwrap_or(only_first);
+                        self.dispatch(&session, &caller, &run, requests).await?;
+                        return Ok(run);
                     }
-                }
+                    Err(error) => error.into(),
+                },
                 Err(error) => error,
             };
             // A command that does not use the store must not fail because of the ones after it.
-            let rejected = std::mem::replace(&mut group, self.next_group(only_first, usize::MAX));
-            if rejected.len == 1 || group.first_use_of_store.is_some() {
+            let rejected = std::mem::replace(&mut run, self.next_run(only_first, usize::MAX));
+            if rejected.len == 1 || run.first_use_of_store.is_some() {
                 break error;
             }
         };
         let error = self.reject(first, error);
-        Box::pin(self.send_result(first, Err(error))).await.map(|()| group)
+        Box::pin(self.send_result(first, Err(error))).await.map(|()| run)
     }
 
-    /// Checks the first command of a group, and returns the group's caller.
+    /// Checks the first command of a run, and returns the run's caller.
     fn authorize(
         &mut self,
         first: &RespRequest<'_>,
-        group_len: usize,
+        run_len: usize,
     ) -> Result<Arc<Caller>, CommandError> {
         use ConnectionAction::{Ping, Quit, Reset, Subscribe, Unsubscribe};
         let spec = first.checked_spec()?;
         let is_exempt =
             spec.has(CommandFlag::NoAuth) || spec.has(CommandFlag::Unmetered) && self.has_token();
-        let caller = if is_exempt && group_len == 1 {
+        let caller = if is_exempt && run_len == 1 {
             Arc::clone(Caller::anonymous())
         } else {
             self.caller()?
@@ -185,15 +182,15 @@ impl RespConnection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        group: &CommandGroup,
+        run: &CommandRun,
         requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
-        if self.client.reply_mode == ReplyMode::On && group.gets == group.len {
+        if self.client.reply_mode == ReplyMode::On && run.gets == run.len {
             self.show_to_monitors(requests, self.client.database);
             return self.get_all(session, caller, requests).await;
         }
         // A monitor must see each command once, but `put_all` may leave them to the executor.
-        if group.puts == group.len
+        if run.puts == run.len
             && !self.node.monitors.is_active()
             && let Some(result) = self.put_all(session, requests).await
         {
@@ -212,10 +209,10 @@ impl RespConnection<'_> {
         }
         let database = self.client.database;
         let mut plan =
-            GroupPlan { operations: SmallVec::new(), reservations: SmallVec::new(), database };
-        let mut ready = SmallVec::<[_; 4]>::with_capacity(group.len);
+            RunPlan { operations: SmallVec::new(), reservations: SmallVec::new(), database };
+        let mut ready = SmallVec::<[_; 4]>::with_capacity(run.len);
         for (index, request) in requests.iter().enumerate() {
-            ready.push(self.plan(&mut plan, request, index >= group.through_last_exec).transpose());
+            ready.push(self.plan(&mut plan, request, index >= run.through_last_exec).transpose());
         }
         self.execute(session, caller, Operations::new(plan.operations), requests, &mut ready).await
     }
@@ -224,14 +221,14 @@ impl RespConnection<'_> {
     /// operation to the plan.
     fn plan(
         &mut self,
-        plan: &mut GroupPlan,
+        plan: &mut RunPlan,
         request: &RespRequest<'_>,
-        outlives_group: bool,
+        outlives_run: bool,
     ) -> Result<Option<Reply>, CommandError> {
         let spec = request.checked_spec().map_err(|error| self.reject(request, error))?;
         let call = CommandCall { spec, arguments: request.arguments().collect() };
         if self.queue.is_some() && spec.is_queued() {
-            return self.enqueue(call, outlives_group).inspect_err(|_| self.abort()).map(Some);
+            return self.enqueue(call, outlives_run).inspect_err(|_| self.abort()).map(Some);
         }
         self.show_to_monitors(std::slice::from_ref(request), plan.database);
         plan.database = call.database_after(plan.database);
@@ -256,7 +253,7 @@ impl RespConnection<'_> {
     }
 }
 
-struct GroupPlan {
+struct RunPlan {
     operations: SmallVec<[Operation; 1]>,
     /// The memory of the commands in `MULTI` blocks.
     reservations: SmallVec<[Reservation; 1]>,

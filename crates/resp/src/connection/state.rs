@@ -130,27 +130,27 @@ impl<'a> RespRequest<'a> {
     }
 }
 
-/// The requirements that a command or a `MULTI` block places on its group.
+/// The requirements that a command or a `MULTI` block places on its run.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct GroupNeeds {
+pub(crate) struct RunNeeds {
     /// An upper bound on the number of keys.
     pub(crate) keys: usize,
-    pub(crate) own_group: bool,
+    pub(crate) is_separate_run: bool,
 }
 
-impl GroupNeeds {
+impl RunNeeds {
     /// Adds a command to a block. After a block with `SELECT`, the keys of later commands would
     /// depend on whether it succeeds.
     pub(crate) fn add_queued(&mut self, spec: &CommandSpec, arguments: usize) {
         self.keys += spec.keys_max(arguments);
-        self.own_group |= !spec.is_groupable() || spec.has(CommandFlag::Selects);
+        self.is_separate_run |= !spec.can_share_run() || spec.has(CommandFlag::Selects);
     }
 }
 
 /// The commands queued between `MULTI` and `EXEC`.
 pub(crate) struct TransactionQueue {
     pub(crate) calls: Vec<CommandCall>,
-    pub(crate) needs: GroupNeeds,
+    pub(crate) needs: RunNeeds,
     pub(crate) reservation: Reservation,
     /// Whether a command was rejected, in which case `EXEC` runs none of them.
     pub(crate) is_aborted: bool,

@@ -17,7 +17,7 @@ use crate::{
     error::{ABANDONED, CommandError},
     execution::operation::{CommandResults, Operation, Operations},
     handler::{command::CommandResult, properties::CommandKind},
-    limits::{DISCONNECT_CHECK_INTERVAL, DISCONNECT_GRACE, GROUP_KEYS_MAX},
+    limits::{DISCONNECT_CHECK_INTERVAL, DISCONNECT_GRACE, RUN_KEYS_MAX},
     node::{client::ClientSettings, state::RespNode},
 };
 
@@ -111,8 +111,8 @@ impl<'a> Executor<'a> {
         self.pending.iter().all(|(_, mode)| !matches!(mode, ExecutionMode::Transaction))
     }
 
-    /// Makes these operations the next ones to run. They must be a single operation, or groupable
-    /// ones with at most `GROUP_KEYS_MAX` keys.
+    /// Makes these operations the next ones to execute. They must be a single operation, or ones
+    /// that can share a run and have at most `RUN_KEYS_MAX` keys.
     pub(crate) fn schedule(&mut self, operations: Operations) {
         if operations.iter().any(|operation| self.needs_transaction(operation)) {
             self.pending.push((operations, ExecutionMode::Transaction));
@@ -125,8 +125,8 @@ impl<'a> Executor<'a> {
         let Operation::Exec(calls, watched) = operation else { return operation.may_write() };
         let keys =
             || calls.iter().map(|call| call.spec.keys_max(call.arguments.len())).sum::<usize>();
-        calls.iter().any(|call| call.spec.may_write() || !call.spec.is_groupable())
-            || watched.len() + keys() > GROUP_KEYS_MAX
+        calls.iter().any(|call| call.spec.may_write() || !call.spec.can_share_run())
+            || watched.len() + keys() > RUN_KEYS_MAX
             || !self.session.has_common_snapshot()
     }
 

@@ -1,4 +1,4 @@
-//! Runs a group of commands against the service, on this node or on the leader. Nothing here
+//! Executes a run of commands against the service, on this node or on the leader. Nothing here
 //! needs a socket. The entry point is `executor.rs`.
 
 pub(crate) mod bulk_delete;

@@ -18,7 +18,7 @@ use crate::{
         memory_meter::MemoryMeter,
         properties::CommandKind,
     },
-    limits::{GROUP_KEYS_MAX, PREFETCHED_COMMANDS_MAX, REPLIES_BYTES_MAX},
+    limits::{PREFETCHED_COMMANDS_MAX, REPLIES_BYTES_MAX, RUN_KEYS_MAX},
     protocol::reply::Reply,
 };
 
@@ -145,7 +145,7 @@ impl Operations {
             }
             for call in operation.calls() {
                 database = call.database_after(database);
-                keys.reserve(call.spec.keys_max(call.arguments.len()).min(GROUP_KEYS_MAX));
+                keys.reserve(call.spec.keys_max(call.arguments.len()).min(RUN_KEYS_MAX));
                 call.keys(database).for_each(|key| keys.push(key));
             }
         }

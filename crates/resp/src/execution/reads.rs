@@ -17,14 +17,14 @@ use crate::{
         operation::{CommandResults, Operation, Operations, prefetch_members},
     },
     handler::{
-        command::{CommandCall, CommandContext, GroupState},
+        command::{CommandCall, CommandContext, RunState},
         deadline::Deadline,
         memory_meter::MemoryMeter,
         properties::{CommandFlag, CommandKind},
     },
     limits::{
-        ARGUMENT_BYTES, GROUP_KEYS_MAX, INLINE_SLICE_TIME, LISTING_TIME_MAX,
-        PREFETCHED_COMMANDS_MAX, READ_SLICE_TIME, SEND_BYTES,
+        ARGUMENT_BYTES, INLINE_SLICE_TIME, LISTING_TIME_MAX, PREFETCHED_COMMANDS_MAX,
+        READ_SLICE_TIME, RUN_KEYS_MAX, SEND_BYTES,
     },
     node::{client::ClientSettings, state::RespNode},
 };
@@ -158,7 +158,7 @@ impl Executor<'_> {
         let runs_exec = failures.runs_exec(operations);
         let consistency = if runs_exec { Consistency::Linearizable } else { client.consistency };
         let keys = operations.keys(client.database, |operation| failures.of(operation).is_none());
-        let view = view.insert(session.view(caller, keys.len().min(GROUP_KEYS_MAX)));
+        let view = view.insert(session.view(caller, keys.len().min(RUN_KEYS_MAX)));
         Ok(session.load_view(view, keys, consistency, single.is_some()).await?)
     }
 }
@@ -217,7 +217,7 @@ impl ReadSlice<'_> {
             view.has_paged_heads().then_some(INLINE_SLICE_TIME)
         };
         let mut client = Arc::clone(self.client);
-        let mut state = GroupState::default();
+        let mut state = RunState::default();
         let context = &mut CommandContext {
             node: self.node,
             table: &COMMAND_TABLE,

@@ -18,7 +18,7 @@ use crate::{
         operation::{CommandResults, Operation, Operations, prefetch_members},
     },
     handler::{
-        command::{CommandContext, CommandOrigin, GroupState, RemovalBatch},
+        command::{CommandContext, CommandOrigin, RemovalBatch, RunState},
         deadline::Deadline,
     },
     limits::{
@@ -180,7 +180,7 @@ impl RespNode {
         let original_client = Arc::clone(client);
         let closure = move |view: &mut TransactionView| {
             let mut client = Arc::clone(&original_client);
-            let mut state = GroupState::default();
+            let mut state = RunState::default();
             let limits = view.time_limits();
             let time = if plan.may_end_early { limits.pipeline } else { limits.transaction };
             let end = view.started() + time;
@@ -231,7 +231,7 @@ impl RespNode {
 }
 
 /// Returns whether a receipt with the replies so far would make the log grow with reads.
-fn has_large_reads(state: &GroupState) -> bool {
+fn has_large_reads(state: &RunState) -> bool {
     state.read_reply_bytes
         > (state.writes.max(1) * LOGGED_READ_BYTES_PER_WRITE).min(LOGGED_READ_BYTES_MAX)
 }

@@ -18,7 +18,7 @@ use crate::{
         memory_meter::MemoryMeter,
         properties::{CommandFlag, CommandKind, CommandOptions, ConnectionAction, KeyPositions},
     },
-    limits::GROUP_KEYS_MAX,
+    limits::RUN_KEYS_MAX,
     node::{channels::CountedReceivers, client::ClientSettings, state::RespNode},
     protocol::{numbers::integer, reply::Reply},
 };
@@ -75,8 +75,8 @@ impl CommandSpec {
     }
 
     /// Returns whether the command can share a transaction with unrelated commands, which may be
-    /// repeated or run on the leader.
-    pub(crate) const fn is_groupable(&self) -> bool {
+    /// repeated or executed on the leader.
+    pub(crate) const fn can_share_run(&self) -> bool {
         use CommandKind::{CrossDb, Get, Plain, Read, Script, Write};
         matches!(self.kind, Plain | Get | Read | Write | CrossDb | Script)
             && !self.has(CommandFlag::NodeLocal)
@@ -147,7 +147,7 @@ impl CommandSpec {
                 while let Some(word) =
                     arguments.get(at).filter(|word| !word.eq_ignore_ascii_case(b"streams"))
                 {
-                    // A group or a consumer can be named "streams".
+                    // A consumer group or a consumer can be named "streams".
                     at += if word.eq_ignore_ascii_case(b"group") { 3 } else { 1 };
                 }
                 (at + 1, 1, arguments.len().saturating_sub(at + 1) / 2)
@@ -178,7 +178,7 @@ impl CommandCall {
     /// Returns whether the call needs several commits if it runs outside a transaction.
     pub(crate) fn deletes_in_batches(&self) -> bool {
         self.spec.kind == CommandKind::Flush
-            || self.spec.has(CommandFlag::Deletes) && self.arguments.len() > GROUP_KEYS_MAX
+            || self.spec.has(CommandFlag::Deletes) && self.arguments.len() > RUN_KEYS_MAX
     }
 
     /// Returns the database that is selected after the call.
@@ -234,10 +234,10 @@ fn pack(name: &[u8]) -> Option<(u128, usize)> {
     Some((u128::from_le_bytes(padded), name.len()))
 }
 
-/// The state that the commands of one transaction or one group of reads share, in addition to their
+/// The state that the commands of one transaction or one run of reads share, in addition to their
 /// `TransactionView`.
 #[derive(Default)]
-pub(crate) struct GroupState {
+pub(crate) struct RunState {
     pub(crate) hashes: HashCache,
     /// The memory used by the replies so far.
     pub(crate) meter: MemoryMeter,
@@ -290,7 +290,7 @@ pub(crate) struct CommandContext<'a> {
     pub(crate) table: &'static CommandTable,
     pub(crate) client: &'a mut Arc<ClientSettings>,
     pub(crate) view: &'a mut TransactionView,
-    pub(crate) state: &'a mut GroupState,
+    pub(crate) state: &'a mut RunState,
     pub(crate) deadline: &'a Deadline,
 }
 

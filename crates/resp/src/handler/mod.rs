@@ -1,4 +1,4 @@
-//! The interface between the execution of a group and the handlers of its commands.
+//! The interface between the execution of a run and the handlers of its commands.
 
 pub(crate) mod arguments;
 pub(crate) mod command;

@@ -18,14 +18,14 @@ pub(crate) struct CompiledScript {
     pub(crate) sha: String,
     /// The source code, which a follower sends to a leader that does not know the script.
     pub(crate) source: Bytes,
-    /// Whether its last run on this node called a command that depends on the node. A follower
-    /// then runs it without asking the leader first.
+    /// Whether its last execution on this node called a command that depends on the node. A
+    /// follower then runs it without asking the leader first.
     pub(crate) uses_node: AtomicBool,
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.
     pub(crate) is_read_only: bool,
-    /// How many more runs go directly to a blocking thread, because a recent run could not finish
-    /// on an async worker.
+    /// How many more times it runs directly on a blocking thread, because it recently failed to
+    /// finish on an async worker.
     pub(crate) runs_on_thread: AtomicU8,
 }
 

@@ -3,7 +3,7 @@
 //! A client joins the queue of each key before its first attempt, so no wake-up is lost. One task
 //! watches the change feed, which reports the writes of all nodes and both protocols. For each
 //! change, it wakes as many of the oldest clients as the collection has elements, so that they
-//! commit as one group. A client that leaves after it was woken passes the wake-up on.
+//! share one group commit. A client that leaves after it was woken passes the wake-up on.
 //!
 //! The runtime does not run woken tasks in order, so each client waits until the one before it has
 //! started its attempt.
@@ -158,7 +158,7 @@ impl WaitQueues {
 
 impl WaitTable {
     /// Wakes the `count` oldest clients of a key, or all readers of a stream that are not in a
-    /// group. Returns the length of the queue.
+    /// consumer group. Returns the length of the queue.
     fn wake(&self, key: &(Key, CollectionKind), count: usize) -> usize {
         let Some(queue) = self.queues.get(key) else { return 0 };
         let count = if key.1 == CollectionKind::Stream { usize::MAX } else { count };

@@ -200,7 +200,7 @@ impl From<Option<Bytes>> for Reply {
     }
 }
 
-/// Groups alternating replies into arrays of two.
+/// Combines alternating replies into arrays of two.
 pub(crate) fn nest_pairs(items: Vec<Reply>) -> Vec<Reply> {
     let mut items = items.into_iter();
     std::iter::from_fn(|| Some(Reply::Array(vec![items.next()?, items.next()?]))).collect()

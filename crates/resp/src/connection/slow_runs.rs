@@ -1,4 +1,4 @@
-//! Describes a group of commands for the slow log.
+//! Describes a run of commands for the slow log.
 
 use kvstore_service::SlowRequest;
 
@@ -9,7 +9,7 @@ use crate::{
     node::client::ClientSettings,
 };
 
-/// The commands of a group are not timed separately, so the entry names the first one of the kind
+/// The commands of a run are not timed separately, so the entry names the first one of the kind
 /// that is most likely to be slow.
 #[cold]
 pub(crate) fn describe(
