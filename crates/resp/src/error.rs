@@ -97,6 +97,7 @@ impl CommandError {
             Self::Remote(error) => return error.text,
             Self::Rejected(error) => *error,
         };
+
         match error {
             ViewError::Service(ServiceError::Rejected(pending)) => {
                 let rejection = pending.report();
@@ -122,6 +123,7 @@ impl CommandError {
             Self::Rejected(error) => &**error,
             _ => return,
         };
+
         let setting = match error {
             ViewError::TooManyKeys => return log_limit_once("transaction keys", error),
             ViewError::Service(ServiceError::InvalidCollection { .. }) => {

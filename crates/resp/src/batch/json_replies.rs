@@ -43,6 +43,7 @@ impl JsonReplies {
             self.json.truncate(start);
             // Otherwise, each further command could cause as much wasted encoding.
             self.bytes_max = self.bytes_max.min(start + SEND_BYTES);
+
             match error.kind() {
                 io::ErrorKind::OutOfMemory => RejectionReason::MemoryFull.into(),
                 _ => REPLY_TOO_LARGE,
@@ -72,6 +73,7 @@ impl JsonReplies {
             self.write_all(b"{\"result\":")?;
             self.write_value(reply)?;
         }
+
         self.write_all(b"},")
     }
 
@@ -110,6 +112,7 @@ impl JsonReplies {
         if !self.uses_base64 {
             return self.write_text(bytes);
         }
+
         self.write_all(b"\"")?;
         let mut encoder = EncoderWriter::new(self, &STANDARD);
         encoder.write_all(bytes)?;
@@ -127,6 +130,7 @@ impl Write for JsonReplies {
         if total > self.bytes_max {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
+
         // As on the Redis port, a small response needs no reservation.
         if total > SEND_BYTES
             && total as u64 > self.reservation.bytes()
@@ -134,6 +138,7 @@ impl Write for JsonReplies {
         {
             return Err(io::ErrorKind::OutOfMemory.into());
         }
+
         self.json.write(bytes)
     }
 

@@ -42,6 +42,7 @@ impl RedisCommandRunner for RespServer {
             let mut client = ClientSettings::new(rand::random(), batch.peer, Instant::now());
             client.may_flush_db0 = session.check(Permission::Admin).is_ok();
             client.user = caller.name().into();
+
             let requests = requests_of(&batch);
             let mut execution = BatchExecution {
                 server: self,
@@ -52,6 +53,7 @@ impl RedisCommandRunner for RespServer {
                 unanswered: &requests,
                 replies: JsonReplies::new(&self.node.reply_budget, &batch),
             };
+
             match execution.execute_all(&batch.errors).await {
                 Ok(()) => Ok(execution.replies.finish()),
                 Err(error) => {
@@ -104,16 +106,19 @@ impl BatchExecution<'_> {
                 // This separates the command from the runs before and after it.
                 _ => RUN_KEYS_MAX + 1,
             };
+
             keys += needed;
             if keys > RUN_KEYS_MAX {
                 self.execute(std::mem::take(&mut run)).await?;
                 keys = needed;
             }
+
             match call {
                 Ok(call) => run.push(Operation::Command(call)),
                 Err(error) => self.answer(Err(error))?,
             }
         }
+
         self.execute(run).await
     }
 
@@ -123,6 +128,7 @@ impl BatchExecution<'_> {
         let node = &self.server.node;
         let spec = request.checked_spec().inspect_err(|_| request.log_if_unsupported(node))?;
         let call = CommandCall { spec, arguments: request.arguments().collect() };
+
         let reason = match (spec.kind, spec.options.action) {
             (_, Some(Multi | Exec | Discard | Watch | Unwatch)) => {
                 "is not available over HTTP; send the transaction to /multi-exec, or use a script"
@@ -138,6 +144,7 @@ impl BatchExecution<'_> {
             }
             _ => return Ok(call),
         };
+
         Err(format!("ERR '{}' {reason}", spec.name).into())
     }
 
@@ -167,6 +174,7 @@ impl BatchExecution<'_> {
                 show(request.argument(0), call);
             }
         }
+
         let is_bulk_delete =
             matches!(&*operations, [Operation::Command(call)] if call.deletes_in_batches());
         let (client, operations) = (Arc::clone(&self.client), Operations::new(operations));
@@ -186,6 +194,7 @@ impl BatchExecution<'_> {
             }
             tokio::task::consume_budget().await;
         }
+
         self.client = Arc::clone(&executor.client);
         Ok(())
     }
@@ -193,6 +202,7 @@ impl BatchExecution<'_> {
     /// Adds the next command's result to the response, or returns an error that fails the request.
     fn answer(&mut self, result: CommandResult) -> Result<(), CommandError> {
         let Some((request, rest)) = self.unanswered.split_first() else { return Ok(()) };
+
         let reply = match (result, self.mode) {
             (Ok(Reply::Error(text)), RedisBatchMode::Single) => {
                 return Err(String::from_utf8_lossy(&text).into_owned().into());
@@ -200,8 +210,10 @@ impl BatchExecution<'_> {
             (Err(error), RedisBatchMode::Pipeline) => error.into_reply(),
             (result, _) => result?,
         };
+
         request.count_reply(&self.server.node, &reply);
         self.unanswered = rest;
+
         let Err(mut error) = self.replies.push(reply) else { return Ok(()) };
         if request.spec.is_some_and(CommandSpec::may_write) {
             error = unknown("the command may have been applied, but its reply was dropped", error);

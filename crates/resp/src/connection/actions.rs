@@ -41,6 +41,7 @@ impl RespConnection<'_> {
         {
             return Ok(false);
         }
+
         self.show_to_monitors(std::slice::from_ref(request), self.client.database);
         let results = match action {
             Subscribe(kind) => self
@@ -64,6 +65,7 @@ impl RespConnection<'_> {
         if let Some(result) = results.next() {
             self.send_result(request, result).await?;
         }
+
         for confirmation in results.flatten() {
             if let Some(confirmation) = self.defer(confirmation) {
                 self.socket.send(confirmation, self.client.version).await?;
@@ -91,6 +93,7 @@ impl RespConnection<'_> {
         self.client =
             Arc::new(ClientSettings { activity, ..ClientSettings::new(id, peer, connected_at) });
         self.register();
+
         Reply::status("RESET")
     }
 }

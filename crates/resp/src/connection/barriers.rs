@@ -52,6 +52,7 @@ impl Barriers {
         for publishers in &publishers {
             publishers.close();
         }
+
         let delivered = async move {
             for publishers in publishers {
                 publishers.wait().await;
@@ -60,6 +61,7 @@ impl Barriers {
                 node.channels.wait_until_delivered(record).await;
             }
         };
+
         let is_open = Arc::<AtomicBool>::default();
         let opens = Arc::clone(&is_open);
         let _task = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -69,6 +71,7 @@ impl Barriers {
             opens.store(true, Ordering::Release);
             mailbox.wakeup.notify_one();
         }));
+
         let barrier = Barrier { ending, replies: Vec::new(), bytes: BARRIER_BYTES, is_open, _task };
         self.waiting.push_back(barrier);
     }

@@ -123,12 +123,14 @@ impl RespConnection<'_> {
         // A cluster node that is cut off sees no pushes, so it reads once more before it reports
         // a timeout.
         let mut needs_last_attempt = node.service.is_replicated();
+
         let result = loop {
             queued.begin_attempt();
             let attempt = Box::pin(self.attempt(caller, &mut call, &mut unadmitted));
             // The first poll queues the attempt for the key's lock.
             let (attempt, ()) = tokio::join!(biased; attempt, async { drop(turn) });
             drop(permit);
+
             let failure = match attempt {
                 Ok(results) if is_empty(&results) => None,
                 // Keep waiting after a retryable error, because the workers of several job queue
@@ -137,6 +139,7 @@ impl RespConnection<'_> {
                 Err(error) if error.is_outcome_unknown() => break Err(self.close_or_reply(error)?),
                 result => break result,
             };
+
             let found_nothing = failure.is_none();
             self.client.activity.set_blocked(true);
             queued.block(&node.service, found_nothing);
@@ -172,6 +175,7 @@ impl RespConnection<'_> {
                 }
             }
         };
+
         drop(queued);
         self.client.activity.set_blocked(false);
         Ok(result)
@@ -185,6 +189,7 @@ impl RespConnection<'_> {
             self.report_unavailable();
             return Err(error.into_disconnect());
         }
+
         self.pipeline.has_new_writes |= error.is_outcome_unknown();
         Ok(error)
     }
@@ -200,12 +205,15 @@ impl RespConnection<'_> {
         let demand = ResourceDemand::Entries { bytes: 0 };
         let (session, _) = self.node.service.enter_group(caller, *unadmitted, demand)?;
         *unadmitted = 0;
+
         if call.spec.keys == KeyPositions::Streams {
             self.resolve_last_ids(&session, caller, call).await?;
         }
+
         let operations = Operations::one(call.clone());
         let mut executor = Executor::new(self.node, &session, caller, Arc::clone(&self.client));
         executor.schedule(operations);
+
         // An attempt can wait for an election, during which the client may leave.
         let withdrawn = executor.withdrawn.insert(CancellationToken::new()).clone();
         let watch_client = async {
@@ -219,6 +227,7 @@ impl RespConnection<'_> {
             results = executor.next(&|| false) => results.unwrap_or_default(),
             never = watch_client => never,
         };
+
         match results.results.first() {
             Some(Err(error)) => Err(error.clone()),
             _ => Ok(results),
@@ -244,9 +253,11 @@ impl RespConnection<'_> {
         if unresolved.is_empty() {
             return Ok(());
         }
+
         let keys = unresolved.iter().map(|(key, _)| (key.clone(), ReadRequirement::Value));
         let mut view = session.view(caller, 0);
         session.load_view(&mut view, keys.collect(), Consistency::Linearizable, false).await?;
+
         for (key, id) in unresolved {
             match Collection::open(&mut view, key, CollectionKind::Stream) {
                 Ok(stream) => *id = format_stream_id(stream.last_id()).into(),
@@ -283,6 +294,7 @@ impl RespConnection<'_> {
             };
             WaitEnd::TryAgain(turn, queued.permit_attempt().await)
         };
+
         let revocation = caller.revocation();
         let released = poll_fn(|_| {
             if self.node.outage.releases(&self.client) {
@@ -307,6 +319,7 @@ impl RespConnection<'_> {
             () = timeout => WaitEnd::TimedOut,
             end = change => end,
         };
+
         if self.socket.stream.is_closed_by_peer() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

@@ -84,6 +84,7 @@ impl RespConnection<'_> {
                 }
                 (Err(error), _) => (Err(error), 1),
             };
+
             let _paused = session.pause();
             for request in rest.split_off(..count).unwrap_or_default() {
                 self.send_result(request, result.clone()).await?;
@@ -105,6 +106,7 @@ impl RespConnection<'_> {
         let (mut puts, mut arguments) = (Vec::with_capacity(requests.len()), Vec::new());
         let mut names = Vec::new();
         let now_ms = session.store_clock().as_micros() / 1_000;
+
         for request in requests {
             arguments.clear();
             arguments.extend(request.arguments());

@@ -63,6 +63,7 @@ impl RespConnection<'_> {
         let mut show = monitor_writer(self.node, self.client.peer, database);
         for request in requests {
             let Some(call) = request.call() else { continue };
+
             // As in Redis, the commands of a transaction appear when it runs.
             if let Some(queue) = self.queue.as_ref().filter(|queue| {
                 request.action() == Some(ConnectionAction::Exec) && !queue.is_aborted
@@ -71,6 +72,7 @@ impl RespConnection<'_> {
                     show(queued.spec.name.to_ascii_uppercase().as_bytes(), queued);
                 }
             }
+
             show(request.argument(0), &call);
         }
     }
@@ -85,6 +87,7 @@ pub(crate) fn monitor_writer(
     let (monitors, micros) = (node.monitors.open(), node.service.store_clock().as_micros());
     let time = format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
     let peer = peer.map_or("?:0".into(), |peer| peer.to_string());
+
     move |name: &[u8], call: &CommandCall| {
         database = call.database_after(database);
         let mut line = None;
@@ -130,12 +133,14 @@ fn format_line(start: String, name: &[u8], call: &CommandCall) -> Bytes {
             push_quoted(&mut line, format!("... ({omitted} more arguments)").as_bytes());
             break;
         }
+
         // A client that gets the syntax wrong can put its password in any position.
         let is_version = call.spec.has(CommandFlag::Handshake)
             && matches!((index, &**argument), (0, b"2" | b"3"));
         let is_secret = call.spec.has(CommandFlag::Secret) && !is_version;
         push_quoted(&mut line, if is_secret { b"(redacted)" } else { argument });
     }
+
     line.into_boxed_slice().into()
 }
 
@@ -151,6 +156,7 @@ fn push_quoted(line: &mut Vec<u8>, text: &[u8]) {
             _ => line.extend(byte.escape_ascii()),
         }
     }
+
     if !omitted.is_empty() {
         line.extend(format!("... ({} more bytes)", omitted.len()).bytes());
     }

@@ -24,6 +24,7 @@ impl RespConnection<'_> {
         if self.queue.is_some() {
             return Err(CommandError::text("ERR MULTI calls can not be nested"));
         }
+
         self.queue = Some(Box::new(TransactionQueue {
             calls: Vec::new(),
             reservation: self.node.service.budget().empty_reservation(),
@@ -103,17 +104,21 @@ impl RespConnection<'_> {
         if self.queue.is_some() {
             return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
         }
+
         let database = self.client.database;
         let watched = self.watched();
         let had_failed = std::mem::replace(&mut watched.has_failed, true);
+
         if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
             let text = format!("ERR a connection can watch at most {BATCH_ITEMS_MAX} keys");
             return Err(CommandError::over_limit("watched keys", text));
         }
+
         let keys: Vec<Key> =
             names.iter().map(|name| database.key(name)).collect::<Result<_, _>>()?;
         let bytes: usize = keys.iter().map(|key| key.as_bytes().len() + ITEM_OVERHEAD_BYTES).sum();
         let revisions = session.revisions(&keys).await?;
+
         if !watched.reservation.grow(bytes as u64) {
             return Err(waiting_commands_full());
         }
@@ -133,6 +138,7 @@ impl RespConnection<'_> {
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         }
+
         Ok((!watch_failed).then_some((Operation::Exec(calls, watched), reservation)))
     }
 
@@ -144,6 +150,7 @@ impl RespConnection<'_> {
         error: CommandError,
     ) -> CommandError {
         self.abort();
+
         let text = if let CommandError::Text(text) = &error { Some(text) } else { None };
         match request.action() {
             Some(ConnectionAction::Watch) if text.is_none() => self.watched().has_failed = true,

@@ -39,10 +39,12 @@ impl RespConnection<'_> {
             let (started, database) = (Instant::now(), self.client.database);
             self.client.activity.start_command(first.name(), started);
             let run = self.execute_run(first, requests).await?;
+
             let (done, rest) = requests.split_at_checked(run.len).unwrap_or((requests, &[]));
             if let [_, .., last] = done {
                 self.client.activity.start_command(last.name(), started);
             }
+
             // The time that a client chooses to wait is not latency.
             if BlockingCall::parse(first).is_none() {
                 let node = self.node;
@@ -53,6 +55,7 @@ impl RespConnection<'_> {
                     slow_runs::describe("redis", done, &self.client, database)
                 });
             }
+
             self.is_closing |= self.client.closes_after_reply;
             requests = rest;
         }
@@ -71,6 +74,7 @@ impl RespConnection<'_> {
     ) -> io::Result<()> {
         let mut executor = Executor::new(self.node, session, caller, Arc::clone(&self.client));
         executor.schedule(operations);
+
         loop {
             let stream = &self.socket.stream;
             let CommandResults { results, meter: _meter } =
@@ -92,12 +96,15 @@ impl RespConnection<'_> {
                     Box::pin(self.socket.send(large, self.client.version)).await?;
                 }
             }
+
             if is_finished || requests.is_empty() {
                 self.is_closing |= executor.is_abandoned || !requests.is_empty();
                 return Ok(());
             }
+
             // Sending a reply can change the mode of `CLIENT REPLY`.
             executor.client = Arc::clone(&self.client);
+
             let _paused = session.pause();
             // Writing to a disconnected client fails, which stops the rest of its reads.
             if executor.only_reads_remain() && self.socket.stream.is_closed_by_peer() {
@@ -134,6 +141,7 @@ impl RespConnection<'_> {
                         if admitted < run.metered {
                             run = self.next_run(requests, admitted);
                         }
+
                         let requests = requests.get(..run.len).unwrap_or(only_first);
                         self.dispatch(&session, &caller, &run, requests).await?;
                         return Ok(run);
@@ -142,12 +150,14 @@ impl RespConnection<'_> {
                 },
                 Err(error) => error,
             };
+
             // A command that does not use the store must not fail because of the ones after it.
             let rejected = std::mem::replace(&mut run, self.next_run(only_first, usize::MAX));
             if rejected.len == 1 || run.first_use_of_store.is_some() {
                 break error;
             }
         };
+
         let error = self.reject(first, error);
         Box::pin(self.send_result(first, Err(error))).await.map(|()| run)
     }
@@ -160,6 +170,7 @@ impl RespConnection<'_> {
     ) -> Result<Arc<Caller>, CommandError> {
         use ConnectionAction::{Ping, Quit, Reset, Subscribe, Unsubscribe};
         let spec = first.checked_spec()?;
+
         let is_exempt =
             spec.has(CommandFlag::NoAuth) || spec.has(CommandFlag::Unmetered) && self.has_token();
         let caller = if is_exempt && run_len == 1 {
@@ -167,6 +178,7 @@ impl RespConnection<'_> {
         } else {
             self.caller()?
         };
+
         let action = &spec.options.action;
         if self.is_resp2_subscriber()
             && !matches!(action, Some(Subscribe(_) | Unsubscribe(_) | Ping | Quit | Reset))
@@ -175,6 +187,7 @@ impl RespConnection<'_> {
                 allowed in this context";
             return Err(format!("ERR Can't execute '{}': {allowed}", spec.name).into());
         }
+
         Ok(caller)
     }
 
@@ -189,6 +202,7 @@ impl RespConnection<'_> {
             self.show_to_monitors(requests, self.client.database);
             return self.get_all(session, caller, requests).await;
         }
+
         // A monitor must see each command once, but `put_all` may leave them to the executor.
         if run.puts == run.len
             && !self.node.monitors.is_active()
@@ -201,12 +215,14 @@ impl RespConnection<'_> {
             }
             return Ok(());
         }
+
         if let [request] = requests
             && request.action().is_some()
             && Box::pin(self.try_action(session, caller, request)).await?
         {
             return Ok(());
         }
+
         let database = self.client.database;
         let mut plan =
             RunPlan { operations: SmallVec::new(), reservations: SmallVec::new(), database };
@@ -214,6 +230,7 @@ impl RespConnection<'_> {
         for (index, request) in requests.iter().enumerate() {
             ready.push(self.plan(&mut plan, request, index >= run.through_last_exec).transpose());
         }
+
         self.execute(session, caller, Operations::new(plan.operations), requests, &mut ready).await
     }
 
@@ -227,11 +244,14 @@ impl RespConnection<'_> {
     ) -> Result<Option<Reply>, CommandError> {
         let spec = request.checked_spec().map_err(|error| self.reject(request, error))?;
         let call = CommandCall { spec, arguments: request.arguments().collect() };
+
         if self.queue.is_some() && spec.is_queued() {
             return self.enqueue(call, outlives_run).inspect_err(|_| self.abort()).map(Some);
         }
+
         self.show_to_monitors(std::slice::from_ref(request), plan.database);
         plan.database = call.database_after(plan.database);
+
         let operation = match spec.options.action {
             Some(ConnectionAction::Multi) => return self.multi().map(Some),
             Some(ConnectionAction::Discard) => return self.discard().map(Some),
@@ -248,6 +268,7 @@ impl RespConnection<'_> {
             }
             _ => Operation::Command(call),
         };
+
         plan.operations.push(operation);
         Ok(None)
     }

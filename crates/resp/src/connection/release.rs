@@ -64,12 +64,14 @@ impl RespConnection<'_> {
         closer: &ConnectionCloser,
     ) -> Poll<io::Result<()>> {
         self.socket.send_backlog(cx)?;
+
         if !self.must_close(closer) {
             let received = self.socket.poll_receive(cx);
             if received.is_ready() || self.release.since.is_none() || !self.pipeline.has_ended() {
                 return received;
             }
         }
+
         self.is_closing = true;
         Poll::Ready(Ok(()))
     }
@@ -109,6 +111,7 @@ impl RespConnection<'_> {
         if has_state && !withholds_error || !self.socket.input.is_empty() {
             return;
         }
+
         // A client that sends more without these replies has not finished its pipeline.
         let more_input = poll_fn(|cx| self.socket.poll_receive(cx));
         if tokio::time::timeout(PIPELINE_PAUSE, more_input).await.is_err() {

@@ -60,6 +60,7 @@ impl CommandRun {
         if spec.may_write() {
             self.arguments += request.argument_ranges.len();
         }
+
         if spec.options.action == Some(ConnectionAction::Exec) {
             self.through_last_exec = self.len;
         }
@@ -117,10 +118,12 @@ impl RespConnection<'_> {
             if !is_queued {
                 run.add_executed(request, spec, needs.keys);
             }
+
             if needs.is_separate_run || run.keys > RUN_KEYS_MAX {
                 break;
             }
         }
+
         run
     }
 }

@@ -58,6 +58,7 @@ impl RespServer {
             // the end of the restart.
             let connections = accept(listener, self, options, release).await;
             node.is_stopping.store(true, Ordering::Relaxed);
+
             let wake_clients = async {
                 loop {
                     node.wake_clients();
@@ -93,6 +94,7 @@ impl RespServer {
             pipeline: PipelineTracker::default(),
             release: Release::default(),
         });
+
         connection.register();
         connection
     }
@@ -114,6 +116,7 @@ impl ListenerProtocol for RespServer {
                 closer.reject(stream, &self.overload_response()).await;
             }));
         }
+
         let tracker = RequestTracker::new(&permit);
         let mut connection = self.connection(stream, &tracker);
         Either::Right(Box::pin(async move {
@@ -135,6 +138,7 @@ impl ListenerProtocol for RespServer {
                     return;
                 };
             }
+
             let RespConnection { socket, pipeline, .. } = &mut *connection;
             if closer.is_draining() && pipeline.may_have_written() && !pipeline.has_ended() {
                 Box::pin(close_when_silent(&mut socket.stream, PIPELINE_PAUSE)).await;
@@ -176,6 +180,7 @@ impl RespConnection<'_> {
             let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
             self.client.activity.set_task(task);
             let mut parser = RespParser::default();
+
             while !self.is_closing && !self.must_close(closer) {
                 if self.socket.input.is_empty()
                     && self.subscriptions.is_none()
@@ -190,6 +195,7 @@ impl RespConnection<'_> {
                 } else {
                     tokio::task::yield_now().await;
                 }
+
                 tracker.start_request();
                 // The future is boxed, so that an idle connection does not hold its memory.
                 // Allocating first lets the compiler build it in place.
@@ -206,6 +212,7 @@ impl RespConnection<'_> {
                 self.incomplete_since = (!made_progress && !self.socket.input.is_empty())
                     .then(|| self.incomplete_since.unwrap_or_else(Instant::now));
             }
+
             if self.release.is_rejecting {
                 self.report_unavailable();
             }
@@ -230,18 +237,21 @@ impl RespConnection<'_> {
             let woken = revocation.run_until_cancelled_owned(mailbox.wakeup.notified()).await;
             woken.ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
         };
+
         let mut monitor = self.monitor.take();
         let line = async {
             let Some(monitor) = &mut monitor else { return pending().await };
             let line = monitor.caller.revocation().run_until_cancelled_owned(monitor.lines.recv());
             line.await.ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
         };
+
         let timeout = async {
             let Some(since) = incomplete_since else { return pending().await };
             tracker.state.mark_stalled();
             tokio::time::sleep_until((since + COMMAND_TIMEOUT).into()).await;
             tracker.state.report_drop(DropReason::ReceiveTimeout);
         };
+
         let result = tokio::select! {
             received = poll_fn(|cx| self.poll_receive(cx, closer)) => received.map(|()| None),
             message = message => message.map(|()| None),
@@ -250,6 +260,7 @@ impl RespConnection<'_> {
         };
         self.monitor = monitor;
         tracker.state.clear_stalled();
+
         match result {
             Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
                 self.socket.report_drop(DropReason::MemoryFull);

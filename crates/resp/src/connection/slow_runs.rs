@@ -28,6 +28,7 @@ pub(crate) fn describe(
             _ => 4,
         });
     let (index, suspect) = suspect.unzip();
+
     let earlier = requests.iter().take(index.unwrap_or(0)).filter_map(RespRequest::call);
     let database = earlier.fold(first_database, |database, call| call.database_after(database));
     let key = suspect.and_then(RespRequest::call).and_then(|call| {

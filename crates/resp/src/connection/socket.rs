@@ -137,6 +137,7 @@ impl RespSocket {
                 }
                 self.poll_receive(cx)
             });
+
             match received.await {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
@@ -167,6 +168,7 @@ impl RespSocket {
         {
             return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
         }
+
         let mut space = [MaybeUninit::uninit(); RECEIVE_BYTES];
         let mut buffer = ReadBuf::uninit(&mut space);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
@@ -200,10 +202,12 @@ impl RespSocket {
                     spare.extend((spare.len() < SPARE_INPUTS_MAX).then_some(used))
                 });
             }
+
             self.received = self.input.len();
             let _ = self.reservation.resize(0);
         } else if self.input.len() < self.received / 2 {
             self.input = BytesMut::from(&*self.input);
+
             self.received = self.input.len();
             let needed = self.received as u64 * MEMORY_FACTOR;
             let _ = self.reservation.resize(self.reservation.bytes().min(needed));
@@ -255,6 +259,7 @@ impl RespSocket {
     pub(crate) async fn send(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
         let mut next = self.buffer(reply, version);
         let mut open_aggregates = Vec::new();
+
         loop {
             match next.map(|reply| reply.write_header(&mut self.output, version)) {
                 Some(ReplyBody::Empty) => {}
@@ -270,11 +275,13 @@ impl RespSocket {
                 }
                 None => drop(open_aggregates.pop()),
             }
+
             if self.is_full() {
                 self.flush().await?;
                 // The socket of a fast client never blocks, so this is the only pause.
                 tokio::task::yield_now().await;
             }
+
             let Some(innermost) = open_aggregates.last_mut() else { return Ok(()) };
             self.output_for(SEND_BYTES);
             next = innermost.find(|element| match element {
@@ -340,6 +347,7 @@ impl RespSocket {
             Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
         })
         .await;
+
         self.state.clear_stalled();
         done
     }
@@ -368,6 +376,7 @@ impl RespSocket {
             let reservation = budget.empty_reservation();
             Box::new(ReplyBacklog { bytes: BytesMut::new(), reservation })
         });
+
         let needed = length as u64 * MEMORY_FACTOR;
         let is_reserved = backlog.reservation.resize(backlog.reservation.bytes().max(needed));
         if is_reserved {

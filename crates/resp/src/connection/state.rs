@@ -119,12 +119,14 @@ impl<'a> RespRequest<'a> {
         if let Some(spec) = self.spec {
             return CommandError::arity(spec.name);
         }
+
         let mut preview = String::new();
         for argument in (1..self.argument_ranges.len()).map(|index| self.argument(index)) {
             let Some(remaining @ 1..) = 128_usize.checked_sub(preview.len()) else { break };
             preview +=
                 &format!("'{}' ", display_bytes(argument.get(..remaining).unwrap_or(argument)));
         }
+
         let name = display_bytes(self.argument(0));
         format!("ERR unknown command '{name}', with args beginning with: {preview}").into()
     }

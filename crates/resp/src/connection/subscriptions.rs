@@ -57,6 +57,7 @@ impl RespConnection<'_> {
                 format!("ERR a connection cannot have more than {SUBSCRIPTIONS_MAX} subscriptions"),
             ));
         }
+
         session.check(Permission::Read)?;
         for name in names {
             self.node.unsupported.log_if_missing_event(name);
@@ -154,6 +155,7 @@ impl RespConnection<'_> {
         if names.is_empty() {
             return vec![confirmation(command, None, self.reported_count(kind))];
         }
+
         let mut ending = Vec::new();
         let confirm = |name: Bytes| {
             if let Some(subscriptions) = &mut self.subscriptions
@@ -175,6 +177,7 @@ impl RespConnection<'_> {
     pub(crate) async fn wait_for_other_nodes(&mut self) {
         let Some(counts) = &self.node.channels.cluster else { return };
         let mailbox = self.mailbox();
+
         let message = async {
             let wakeup = &mailbox.as_ref()?.wakeup;
             wakeup.notified().await;
@@ -182,6 +185,7 @@ impl RespConnection<'_> {
             wakeup.notify_one();
             Some(())
         };
+
         if self.socket.input.is_empty() {
             tokio::select! {
                 () = counts.wait_until_announced() => {}
@@ -219,6 +223,7 @@ impl RespConnection<'_> {
             let Some(mailbox) = self.mailbox().filter(|_| self.has_barriers()) else {
                 return Ok(());
             };
+
             self.deliver().await?;
             mailbox.wakeup.notified().await;
         }
@@ -234,6 +239,7 @@ impl RespConnection<'_> {
             has_ended |= !barrier.ending.is_empty();
             barrier.ending.iter().for_each(|ending| self.node.channels.unsubscribe(ending));
             mailbox.release_cancelled(barriers.passed);
+
             // The mailbox only reports a missed message once its queue is empty, so request one
             // more message than it holds.
             let count = mailbox.len() + 1;
@@ -260,6 +266,7 @@ impl RespConnection<'_> {
         let Some(Subscriptions { mailbox, barriers, .. }) = self.subscriptions.as_deref() else {
             return Ok(());
         };
+
         for _ in 0..count {
             let Some(message) =
                 mailbox.take(barriers.passed).map_err(|_| io::ErrorKind::ConnectionAborted)?
@@ -268,6 +275,7 @@ impl RespConnection<'_> {
             };
             self.socket.send(message, self.client.version).await?;
         }
+
         mailbox.wakeup.notify_one();
         Ok(())
     }

@@ -29,6 +29,7 @@ pub(crate) async fn flush(
     let range = KeyRange::prefix(if is_all { "" } else { client.database.prefix() });
     let audit = DeletionAudit::new(caller, client.peer, call.spec.name, Some(&range))
         .in_database((!is_all).then_some(client.database.number()));
+
     let mut deleted = 0;
     for database in databases {
         let mut listing = KeyListing::for_flush(caller, database)?;
@@ -38,6 +39,7 @@ pub(crate) async fn flush(
             listing.advance(page.next)?;
         }
     }
+
     if deleted == 0 {
         audit.log_without_keys();
     }
@@ -61,6 +63,7 @@ pub(crate) async fn delete_all(
     for keys in keys.chunks(BATCH_ITEMS_MAX) {
         deleted += session.delete_keys(keys.to_vec(), &audit).await?;
     }
+
     if deleted == 0 {
         audit.log_without_keys();
     }

@@ -142,6 +142,7 @@ impl<'a> Executor<'a> {
             }
             tokio::time::sleep(DISCONNECT_GRACE).await;
         };
+
         tokio::select! {
             biased;
             result = work => return result.map_err(Into::into),

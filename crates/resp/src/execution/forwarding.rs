@@ -48,6 +48,7 @@ impl Executor<'_> {
         {
             return outcome;
         }
+
         self.node.transact(self.session, self.caller, &mut self.client, plan).await
     }
 
@@ -58,6 +59,7 @@ impl Executor<'_> {
     ) -> Option<TransactionOutcome> {
         plan.deadline = Some(Instant::now() + self.session.limits().time.lock_wait);
         let affinity = self.node.affinity(&plan.operations, &self.client);
+
         let mut previous = None;
         loop {
             let step = next_placement(self.session.is_follower(), affinity, previous);
@@ -72,6 +74,7 @@ impl Executor<'_> {
             if outcome.is_some() {
                 return outcome;
             }
+
             previous = Some(step);
         }
     }
@@ -133,6 +136,7 @@ impl Executor<'_> {
         else {
             return Ok(None);
         };
+
         let mut response = TransactionOutcome::decode(&body, plan.is_removal_batch)
             .map_err(|error| RejectionReason::Unspecified.outcome_unknown(error))
             .map_err(kvstore_service::ServiceError::from)?;
@@ -180,6 +184,7 @@ impl RespNode {
         if plan.operations.calls().filter(needs_script).any(|call| self.script_of(call).is_none()) {
             return Some(NotApplied(Obstacle::ScriptMissing));
         }
+
         let keys: usize =
             plan.operations.calls().map(|call| call.spec.keys_max(call.arguments.len())).sum();
         let demand = ResourceDemand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 };
@@ -236,12 +241,14 @@ impl RespNode {
             Operation::Command(call) => std::slice::from_mut(call),
             Operation::Exec(calls, _) => calls,
         });
+
         for call in calls {
             if let Some(name) = call.spec.options.with_source {
                 *call.arguments.first_mut()? = self.script_of(call)?.source.clone();
                 (_, call.spec) = COMMAND_TABLE.find(name.as_bytes())?;
             }
         }
+
         Some(Operations::new(operations))
     }
 }

@@ -51,6 +51,7 @@ pub(crate) fn encode_plan(
     out.extend([FORMAT, layout, database.number()]);
     out.put_bytes(&caller.encode());
     out.put_varint(plan.retries.into());
+
     if layout == MIXED {
         put_list(&mut out, &*plan.operations, |out, operation| {
             out.push(if operation.is_exec() { EXEC } else { COMMANDS });
@@ -59,6 +60,7 @@ pub(crate) fn encode_plan(
     } else {
         put_operations(&mut out, &plan.operations);
     }
+
     // An earlier version may neither send nor read the remaining fields.
     out.push((plan.origin == CommandOrigin::Follower).into());
     if let Some(deadline) = plan.deadline {
@@ -74,6 +76,7 @@ impl ForwardedPlan {
         let database = DatabaseNumber::all().nth(database.into()).ok_or(INVALID)?;
         let caller = Caller::decode(rest.take_bytes()?).ok_or(INVALID)?;
         let retries = rest.take_varint()?.try_into().map_err(|_| INVALID)?;
+
         let operations = match layout {
             MIXED => take_list(rest, |rest| take_operations(body, rest.take_u8()?, rest))?
                 .into_iter()
@@ -88,6 +91,7 @@ impl ForwardedPlan {
         } else {
             CommandOrigin::FollowerAfterConflict
         };
+
         let plan = TransactionPlan {
             // An earlier version expects all results.
             may_end_early: operations.len() > 1 && is_first_attempt.is_some(),
@@ -122,11 +126,13 @@ fn take_operations(
         let key = Key::from_bytes(rest.take_bytes()?).map_err(|_| INVALID)?;
         Ok((key, rest.take_varint()?.checked_sub(1).map(Revision)))
     })?;
+
     let calls = take_list(rest, |rest| {
         let (_, spec) = COMMAND_TABLE.find(rest.take_bytes()?).ok_or(INVALID)?;
         let arguments = take_list(rest, |rest| Ok(body.slice_ref(rest.take_bytes()?)))?;
         Ok(CommandCall { spec, arguments: arguments.into() })
     })?;
+
     match layout {
         COMMANDS | REMOVAL_BATCH => Ok(calls.into_iter().map(Operation::Command).collect()),
         EXEC => Ok(vec![Operation::Exec(calls, watched)]),

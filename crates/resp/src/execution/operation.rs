@@ -143,6 +143,7 @@ impl Operations {
             for (key, _) in operation.watched() {
                 keys.push((key.clone(), ReadRequirement::Header));
             }
+
             for call in operation.calls() {
                 database = call.database_after(database);
                 keys.reserve(call.spec.keys_max(call.arguments.len()).min(RUN_KEYS_MAX));
@@ -171,6 +172,7 @@ pub(super) fn prefetch_members<'a>(
     if !view.has_paged_heads() || !view.benefits_from_prefetch() {
         return;
     }
+
     let mut members: HashMap<Key, Vec<_>> = HashMap::default();
     for call in calls.take(PREFETCHED_COMMANDS_MAX) {
         if let Some((index, usage)) = call.spec.options.member
@@ -181,6 +183,7 @@ pub(super) fn prefetch_members<'a>(
             members.entry(key).or_default().push((member, usage));
         }
     }
+
     for (key, members) in members {
         if let Ok(Some(head)) = view.get(&key, Projection::Full)
             && let Some(kind) = Collection::paged_kind(&head)
@@ -208,11 +211,13 @@ fn run_call(
         context.view.take_memory_failure();
         return Err(REPLY_TOO_LARGE);
     }
+
     let reply_bytes = result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
     let sent_bytes = result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
     if context.state.writes == writes {
         context.state.read_reply_bytes += sent_bytes;
     }
+
     *wire_bytes += sent_bytes;
     if *wire_bytes > REPLIES_BYTES_MAX {
         return Err(REPLY_TOO_LARGE);

@@ -67,6 +67,7 @@ impl RespNode {
             }
             _ => return None,
         }
+
         Some(Bytes::new())
     }
 }

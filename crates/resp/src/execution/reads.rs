@@ -78,10 +78,12 @@ impl Executor<'_> {
         let arguments: usize = running().map(|call| call.arguments.len()).sum();
         let mut arguments_meter = MemoryMeter::default();
         arguments_meter.add(&self.node.reply_budget, arguments * ARGUMENT_BYTES)?;
+
         let is_shared = operations.len() > 1 || self.view.is_some();
         if self.view.is_none() {
             self.load(operations, failures).await?;
         }
+
         let Self { node, client, view: Some(view), .. } = self else { return Err(ABANDONED) };
         let pool = pool_for(running(), view);
         // Only a read that is known to be slow stops for a client that may have just half-closed.
@@ -94,6 +96,7 @@ impl Executor<'_> {
                 self.session.read_inline(view, |view| slice.run(view, None)).await?
             }
         };
+
         let (mut results, client) = match attempt {
             InlineRead::Finished(done) => done,
             InlineRead::Unfinished(obstacle) => {
@@ -136,6 +139,7 @@ impl Executor<'_> {
             let (node, client, operations, failures) = &inputs;
             ReadSlice { node, client, operations, failures }.run(view, Some(&abandoned))
         });
+
         let (done, view) = self.while_connected(is_disconnected, read).await?;
         self.view = view.map(|view| *view);
         Ok(done)
@@ -155,9 +159,11 @@ impl Executor<'_> {
         }) {
             Box::pin(node.keyspace.refresh(&node.service, caller)).await;
         }
+
         let runs_exec = failures.runs_exec(operations);
         let consistency = if runs_exec { Consistency::Linearizable } else { client.consistency };
         let keys = operations.keys(client.database, |operation| failures.of(operation).is_none());
+
         let view = view.insert(session.view(caller, keys.len().min(RUN_KEYS_MAX)));
         Ok(session.load_view(view, keys, consistency, single.is_some()).await?)
     }
@@ -188,6 +194,7 @@ fn pool_for<'a>(
             steps += call.steps();
         }
     }
+
     let pool = if view.has_paged_heads() { ReadPool::Parts } else { ReadPool::Heavy };
     (steps > 0 && view.is_heavy(steps)).then_some(pool)
 }
@@ -226,6 +233,7 @@ impl ReadSlice<'_> {
             state: &mut state,
             deadline,
         };
+
         let mut results = SmallVec::new();
         let mut slice_end = None;
         for (index, operation) in self.operations.iter().enumerate() {
@@ -241,6 +249,7 @@ impl ReadSlice<'_> {
             {
                 break;
             }
+
             if index.is_multiple_of(PREFETCHED_COMMANDS_MAX) {
                 let upcoming = self.operations.iter().skip(index).flat_map(Operation::calls);
                 prefetch_members(context, upcoming);
@@ -267,6 +276,7 @@ impl ReadSlice<'_> {
                 break;
             }
         }
+
         (CommandResults { results, meter: state.meter }, client)
     }
 }

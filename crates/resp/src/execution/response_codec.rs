@@ -25,6 +25,7 @@ impl TransactionOutcome {
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(64);
         let mut details = Vec::new();
+
         match self {
             Self::NotApplied(Obstacle::NeedsOrigin | Obstacle::Flush) => return None,
             Self::NotApplied(Obstacle::ScriptMissing) => out.push(0),
@@ -52,6 +53,7 @@ impl TransactionOutcome {
                 });
             }
         }
+
         out.append(&mut details);
         Some(out)
     }
@@ -83,6 +85,7 @@ impl TransactionOutcome {
         if !is_removal_batch || done.results.len() < 2 {
             return Ok(Self::Committed(done));
         }
+
         let Some(Ok(Reply::Array(indexes))) = done.results.pop() else { return Err(INVALID) };
         let indexes = match *indexes {
             [Reply::Integer(start), Reply::Integer(stop)] => Some([start, stop]),
@@ -99,6 +102,7 @@ impl TransactionOutcome {
         {
             return Receipt::TooLarge;
         }
+
         self.encode().map_or(Receipt::TooLarge, |response| Receipt::Response(response.into()))
     }
 }
@@ -124,8 +128,10 @@ fn with_details(mut error: RemoteError, details: &mut &[u8]) -> CommandError {
     let suffix = error.text.strip_suffix(')').and_then(|text| text.rsplit('(').next());
     let is_ordinary = details.take_u8().map(|flag| flag != 0);
     let code = details.take_bytes().ok().or(suffix.map(str::as_bytes));
+
     error.reason =
         RejectionReason::ALL.iter().copied().find(|it| Some(it.code().as_bytes()) == code);
+
     if is_ordinary.unwrap_or(error.reason.is_none() && !error.may_succeed_individually) {
         return error.text.into();
     }
@@ -203,6 +209,7 @@ pub(super) fn put_list<T>(
     mut put: impl FnMut(&mut Vec<u8>, T),
 ) {
     let items = items.into_iter();
+
     out.put_varint(items.len() as u64);
     items.for_each(|item| put(out, item));
 }

@@ -74,12 +74,14 @@ impl TransactionPlan {
         if self.is_withdrawn() {
             return Err(ABANDONED.into());
         }
+
         context.state.origin = self.origin;
         context.state.removal = self.is_removal_batch.then_some(RemovalBatch {
             elements_left: REMOVAL_BATCH_ELEMENTS,
             is_incomplete: false,
             indexes: None,
         });
+
         let mut results = SmallVec::with_capacity(self.operations.len());
         let mut wire_bytes = 0;
         let must_fit_receipt =
@@ -133,6 +135,7 @@ impl TransactionPlan {
         if !context.state.has_added {
             context.view.mark_as_removal();
         }
+
         let results = CommandResults { results, meter: std::mem::take(&mut context.state.meter) };
         let outcome = match context.state.removal.take() {
             Some(batch) if batch.is_incomplete => PartlyRemoved(results, batch.indexes),
@@ -214,6 +217,7 @@ impl RespNode {
         } else {
             session.transact(&self.transactions, transaction, closure).await
         };
+
         match result.unwrap_or_else(|error| Some(Err(error.into()))) {
             // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers cannot
             // finish unsubscribing. The transaction's messages are in the log by now.

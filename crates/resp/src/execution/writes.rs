@@ -109,6 +109,7 @@ impl Executor<'_> {
         if call.spec.has(CommandFlag::Deletes) {
             return delete_all(session, caller, &client, call).await;
         }
+
         call.spec.check_flush(&self.client)?;
         let settings = self.node.settings;
         self.while_connected(is_disconnected, flush(session, caller, &client, settings, call)).await
@@ -127,6 +128,7 @@ impl Executor<'_> {
     async fn remove_in_batches(&mut self, mut call: CommandCall) -> CommandResult {
         let mut removed = 0;
         let mut has_begun = false;
+
         let error = loop {
             let plan = TransactionPlan::new(Operations::one(call.clone()), RETRIES_MAX);
             let (mut done, rest) =
@@ -151,6 +153,7 @@ impl Executor<'_> {
             }
             has_begun = true;
         };
+
         if !has_begun {
             return Err(error);
         }

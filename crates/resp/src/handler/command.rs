@@ -304,6 +304,7 @@ impl CommandContext<'_> {
     /// because every loop over keys calls it.
     pub(crate) fn key(&self, name: &[u8]) -> Result<Key, CommandError> {
         self.check_deadline()?;
+
         let is_verbatim = self.client.database.number() == 0 && name.is_ascii();
         match self.view.next_key(name) {
             Some(key) if is_verbatim => Ok(key),
@@ -359,6 +360,7 @@ impl CommandContext<'_> {
             }
             spec.check_flush(self.client)?;
         }
+
         if spec.writes() && !spec.has(CommandFlag::Deletes) {
             let database = self.client.database;
             spec.key_names(arguments).try_for_each(|name| self.keep_name(database, name))?;
@@ -373,6 +375,7 @@ impl CommandContext<'_> {
             self.state.has_added |= may_add && spec.writes();
             return (spec.handler)(self, arguments);
         }
+
         // Write back the cached hashes before `atomically` takes its savepoint. Otherwise a failure
         // of this command would also undo the changes that earlier commands made to those hashes.
         self.write_hashes_for(spec, arguments)?;

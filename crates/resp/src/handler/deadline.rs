@@ -36,6 +36,7 @@ impl Deadline {
         if self.checks_to_skip.replace(self.checks_to_skip.get().saturating_sub(1)) > 0 {
             return Ok(());
         }
+
         let is_abandoned = self.abandoned.as_ref().is_some_and(CancellationToken::is_cancelled);
         if Instant::now() < self.at && !is_abandoned { Ok(()) } else { Err(TIMED_OUT) }
     }

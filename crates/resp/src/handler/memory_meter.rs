@@ -36,6 +36,7 @@ impl MemoryMeter {
                 });
             }
         }
+
         self.bytes = total;
         Ok(())
     }

@@ -53,6 +53,7 @@ impl Subcommands {
         if keyword(subcommand) != "help" {
             return Err(SYNTAX);
         }
+
         let heading =
             format!("{} <subcommand> [<arg> ...]. Subcommands are:", self.command.to_uppercase());
         let lines =

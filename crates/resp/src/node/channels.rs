@@ -203,6 +203,7 @@ impl Channels {
             publishers: TaskTracker::new(),
             notifications: OnceLock::new(),
         });
+
         let mut registry = self.registry.lock();
         let by_id = registry.subscribers_mut(kind).entry(name.clone()).or_default();
         by_id.insert(subscription.id, Arc::clone(&subscription));
@@ -216,10 +217,12 @@ impl Channels {
     pub(crate) fn unsubscribe(&self, subscription: &Subscription) {
         let MessageRoute { kind, name, is_cancelled, .. } = &*subscription.route;
         is_cancelled.store(true, Ordering::Relaxed);
+
         let mut registry = self.registry.lock();
         let subscribers = registry.subscribers_mut(*kind);
         let Some(by_id) = subscribers.get_mut(name) else { return };
         by_id.remove(&subscription.id);
+
         if let Some(cluster) = &self.cluster {
             cluster.set_local((*kind, name.clone()), by_id.len());
         }
@@ -322,6 +325,7 @@ impl Channels {
                 })
             })?
         };
+
         let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
         let by_name = [registry.channels.get(name), registry.shard_channels.get(name)];
         let all = by_name.into_iter().flatten().chain(by_pattern).flat_map(HashMap::values);
@@ -341,6 +345,7 @@ impl Channels {
                 .values()
                 .for_each(|subscription| subscription.mailbox.fail(DropReason::SlowPattern));
         }
+
         result.unwrap_or(false)
     }
 
@@ -350,9 +355,11 @@ impl Channels {
     async fn run_delivery(self: Arc<Self>, mut watcher: Watcher) {
         let mut awaited = self.awaited.subscribe();
         let mut last_needed = Instant::now();
+
         for round in 1.. {
             let record = watcher.cursor().feed.record;
             self.delivered.send_replace(record);
+
             // A long-polling read only reports its progress when it finds a message, so use a
             // non-blocking read if a connection is waiting for progress.
             let page = if *awaited.borrow_and_update() > record {
@@ -416,16 +423,19 @@ impl Channels {
         if receivers.is_empty() {
             return;
         }
+
         let bytes = name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
         let Some(reservation) = self.reserve(bytes).await else {
             return receivers
                 .iter()
                 .for_each(|subscription| subscription.mailbox.fail(DropReason::MemoryFull));
         };
+
         // The payload is copied, because otherwise an unread message would keep its whole page of
         // changes in memory.
         let payload = Bytes::copy_from_slice(payload);
         let message = Arc::new(PubSubMessage { channel: name, payload, reservation });
+
         for subscription in receivers {
             subscription.mailbox.put((subscription.route.clone(), Arc::clone(&message)), round);
         }
@@ -440,6 +450,7 @@ impl Channels {
             if let Some(reservation) = self.budget.reserve(bytes as u64) {
                 return Some(reservation);
             }
+
             if started.elapsed() < MEMORY_WAIT {
                 tokio::time::sleep(RETRY_DELAY).await;
             } else {

@@ -108,6 +108,7 @@ impl ClientSettings {
             ('r', self.consistency == Consistency::Stale),
             ('e', self.no_evict),
         ];
+
         let set: String =
             flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).collect();
         if set.is_empty() { "N".to_owned() } else { set }
@@ -119,6 +120,7 @@ impl ClientSettings {
         let (command, active_at) =
             self.activity.last_command().unwrap_or(("NULL", self.connected_at));
         let queued = self.activity.queued_commands().map_or(-1, i64::from);
+
         format!(
             "id={id} addr={} name={name} age={} idle={} flags={} db={} cmd={command} user={} \
              resp={} lib-name={library} lib-ver={library_version} sub={} psub={} ssub={} \

@@ -114,6 +114,7 @@ impl ClientActivity {
             let mut state = self.state.lock();
             state.is_blocked && state.unblocked.replace(interruption).is_none()
         };
+
         self.wake();
         has_effect
     }

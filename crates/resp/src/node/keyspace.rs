@@ -70,6 +70,7 @@ impl Keyspace {
     /// Starts a new count if one is due, and waits briefly for it unless it is known to be slow.
     pub(crate) async fn refresh(&self, service: &Service, caller: &Arc<Caller>) {
         let Some(estimate) = self.estimate(caller) else { return };
+
         let is_due = estimate.send_if_modified(|estimate| {
             let is_due =
                 !estimate.is_counting && estimate.next_count.is_none_or(|at| Instant::now() >= at);
@@ -79,6 +80,7 @@ impl Keyspace {
         if is_due {
             tokio::spawn(recount(service.clone(), Arc::clone(caller), estimate.clone()));
         }
+
         let mut changes = estimate.subscribe();
         let counted = changes.wait_for(|estimate| !estimate.is_counting || estimate.is_slow);
         let _ = tokio::time::timeout(WAIT_MAX, counted).await;
@@ -100,6 +102,7 @@ async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<
     let started = Instant::now();
     let counts = count(&service, &caller, &estimate, started).await;
     let duration = started.elapsed();
+
     estimate.send_modify(|estimate| {
         // `INFO` must work while the store is failing, so an error keeps the previous counts.
         estimate.counts = counts.unwrap_or(estimate.counts);
@@ -142,6 +145,7 @@ async fn count(
             }
         }
         listing.advance(page.next)?;
+
         estimate.send_modify(|estimate| {
             estimate.is_slow |= started.elapsed() > WAIT_MAX;
             if estimate.next_count.is_none() {
@@ -149,5 +153,6 @@ async fn count(
             }
         });
     }
+
     Ok(counts)
 }

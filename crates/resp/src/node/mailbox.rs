@@ -92,6 +92,7 @@ impl Mailbox {
         else {
             return if queue.has_missed_message { Err(MissedMessage) } else { Ok(None) };
         };
+
         queue.bytes -= message.reservation.bytes();
         if queue.entries.is_empty() {
             queue.entries.shrink_to(16);
@@ -129,6 +130,7 @@ impl Mailbox {
         if queue.has_missed_message || entry.0.is_cancelled.load(Ordering::Relaxed) {
             return;
         }
+
         let limit = MAILBOX_BYTES_MAX.min(self.budget.limit() / 2);
         let is_slow = std::mem::replace(&mut queue.round, round) != round && queue.bytes >= limit;
         if is_slow || queue.meter.add(&self.budget, ENTRY_BYTES).is_err() {

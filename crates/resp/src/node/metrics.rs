@@ -55,6 +55,7 @@ impl CommandMetrics {
         let CommandMetricHandles { name, succeeded, failed, successes, failures, .. } = handles;
         let (handle, total, result) =
             if has_failed { (failed, failures, "error") } else { (succeeded, successes, "ok") };
+
         total.fetch_add(commands as u64, Ordering::Relaxed);
         let register =
             || counter!("kvstore_redis_commands_total", "command" => *name, "result" => result);

@@ -63,6 +63,7 @@ impl Monitors {
     ) -> Result<MonitorReceiver, CommandError> {
         session.check(Permission::Admin)?;
         let reads_all_keys = caller.prefixes(Permission::Read)?.contains(&"");
+
         let mut list = self.list.lock();
         list.retain(|monitor| monitor.is_open());
         if Arc::strong_count(&self.slots) > MONITORS_MAX {
@@ -71,6 +72,7 @@ impl Monitors {
             )
             .into());
         }
+
         // Even if all monitors stall, half of the budget remains for subscribers.
         let queue_bytes = MONITOR_QUEUE_BYTES_MAX.min(budget.limit() / 2 / MONITORS_MAX as u64);
         let (sender, lines) = unbounded_channel();
@@ -80,6 +82,7 @@ impl Monitors {
             budget: budget.sub_budget(queue_bytes),
             lines: Mutex::new(Some(sender)),
         }));
+
         self.is_active.store(true, Ordering::Relaxed);
         Ok(MonitorReceiver { caller: Arc::clone(caller), lines, _slot: Arc::clone(&self.slots) })
     }

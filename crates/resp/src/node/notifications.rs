@@ -30,6 +30,7 @@ impl Channels {
         if let Some(task) = self.notification_task.lock().upgrade() {
             return Ok(task);
         }
+
         let watcher = service.watch_headers().await?;
         let mut current = self.notification_task.lock();
         Ok(current.upgrade().unwrap_or_else(|| {
@@ -61,6 +62,7 @@ impl Channels {
                 Err(_) => break,
             }
         }
+
         // Events have been missed. The task is aborted once its last subscriber is disconnected.
         let failed = std::mem::take(&mut *self.notification_task.lock());
         loop {
@@ -77,6 +79,7 @@ impl Channels {
     ) -> Result<(), ServiceError> {
         let keys: Vec<Key> = events.iter().map(|event| event.key().clone()).collect();
         let mut events = events.iter();
+
         while let Some(rest @ [_, ..]) = keys.get(keys.len() - events.len()..) {
             let names = match service.original_names(rest).await {
                 Err(error) if error.is_retryable() => {
@@ -85,6 +88,7 @@ impl Channels {
                 }
                 names => names?,
             };
+
             for (name, event) in names.into_iter().zip(&mut events) {
                 if !event.key().is_of_access_document() {
                     self.notify_of(event, name, round).await;

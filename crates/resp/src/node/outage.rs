@@ -31,6 +31,7 @@ impl OutageMonitor {
             tokio::time::sleep(OUTAGE_CHECK_INTERVAL).await;
             failures = if service.is_out_of_service() { failures.saturating_add(1) } else { 0 };
             self.is_out_of_service.store(failures >= OUTAGE_CHECKS_MIN, Ordering::Relaxed);
+
             if failures == OUTAGE_CHECKS_MIN {
                 tracing::warn!(
                     "closing Redis connections, because this node cannot serve them; \

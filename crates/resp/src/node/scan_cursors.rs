@@ -67,6 +67,7 @@ impl ScanCursors {
         if cursor == 0 {
             return Some(ScanPosition::default());
         }
+
         let is_marked = (FIRST_MARKED..CURSOR_LIMIT).contains(&cursor);
         if let Some(key) = self.resolve(cursor) {
             return Some(ScanPosition { after: Some(key), has_restarted: is_marked });

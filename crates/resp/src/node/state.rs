@@ -106,6 +106,7 @@ impl RespNode {
         let shares = MemoryShares::new(service.budget());
         let first_client_id =
             if service.is_replicated() { rand::random_range(1..1 << 48) } else { 1 };
+
         Self {
             transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(shares.messages.clone(), service.is_replicated())),
@@ -151,6 +152,7 @@ impl RespNode {
     pub(crate) fn find_clients(&self, filter: &ClientFilter) -> Vec<Arc<ClientSettings>> {
         let ClientFilter { user, is_subscriber, ids, except_id, address, listed_user } = filter;
         let subscribers = self.channels.subscriber_ids();
+
         let clients = self.clients.lock();
         let found = clients.values().filter(|client| {
             user.as_ref().is_none_or(|user| client.user == *user)

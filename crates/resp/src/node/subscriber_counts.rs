@@ -70,6 +70,7 @@ impl SubscriberCounts {
         } else {
             local.counts.insert(topic.clone(), count);
         }
+
         local.changed.insert(topic);
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -144,11 +145,13 @@ impl SubscriberCounts {
         out.put_varint(sender);
         out.put_varint(number);
         out.push(is_complete.into());
+
         let mut local = self.local.lock();
         let mut topics = std::mem::take(&mut local.changed);
         if is_complete {
             topics = local.counts.keys().cloned().collect();
         }
+
         for topic @ (kind, name) in &topics {
             out.push(*kind as u8);
             out.put_bytes(name);

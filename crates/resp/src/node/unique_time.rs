@@ -17,6 +17,7 @@ impl UniqueTime {
             let now = clock();
             let is_behind = (0..TIME_LEAD_MICROS_MAX).contains(&last.saturating_sub(now));
             let next = if is_behind { last + 1 } else { now };
+
             if self.0.compare_exchange(last, next, Relaxed, Relaxed).is_ok() {
                 return next;
             }

@@ -22,6 +22,7 @@ impl UnsupportedCommands {
         if !words.iter().all(is_name) {
             return;
         }
+
         let command = String::from_utf8_lossy(&words.join(&b' ')).to_ascii_uppercase();
         // Libraries send this to every server, and work without it.
         if command != "CLIENT MAINT_NOTIFICATIONS" && self.is_first(&command) {
@@ -40,6 +41,7 @@ impl UnsupportedCommands {
         let Some(event) = event.filter(|event| event.len() <= COMMAND_NAME_BYTES_MAX) else {
             return;
         };
+
         // Nothing is ever evicted, so a subscriber to `evicted` misses nothing.
         let complete_events = ["set", "del", "expired", "evicted"];
         let is_complete = complete_events.iter().any(|name| glob::matches(event, name.as_bytes()));

@@ -94,10 +94,12 @@ impl WaitQueues {
     ) -> QueuedClient<'_> {
         let keys: Vec<_> = keys.map(|key| (key, kind)).collect();
         let signal = Arc::new(WakeSignal { group, ..WakeSignal::default() });
+
         let mut table = self.table.lock();
         table.consumers += usize::from(signal.group.is_some());
         table.last_id += 1;
         let id = table.last_id;
+
         for key in &keys {
             table.queues.entry(key.clone()).or_default().insert(id, Arc::clone(&signal));
         }
@@ -124,6 +126,7 @@ impl WaitQueues {
                 }
                 Some(watcher) => watcher.next(FEED_WAIT).await.ok().flatten(),
             };
+
             match page {
                 Some(page) => self.wake_for(&service, page.events).await,
                 None => {
@@ -232,6 +235,7 @@ impl<'a> QueuedClient<'a> {
         if self.signal.is_set.load(Ordering::SeqCst) {
             return None;
         }
+
         let mut turn = wake_up.await.ok()?;
         if let Some(previous) = turn.previous.take() {
             let _ = previous.await;
@@ -244,6 +248,7 @@ impl Drop for QueuedClient<'_> {
     fn drop(&mut self) {
         let mut table = self.queues.table.lock();
         let passes_on = self.holds_wake_up || self.signal.is_set.load(Ordering::SeqCst);
+
         for key in &self.keys {
             let Some(queue) = table.queues.get_mut(key) else { continue };
             queue.remove(&self.id);

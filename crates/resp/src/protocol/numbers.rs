@@ -15,6 +15,7 @@ pub(crate) fn integer(text: &[u8]) -> Option<i64> {
     if !matches!(digits.first(), Some(b'1'..=b'9')) {
         return None;
     }
+
     digits.iter().try_fold(0_i64, |number, digit| {
         let digit = digit.is_ascii_digit().then(|| digit - b'0')?;
         number.checked_mul(10)?.checked_add(sign * i64::from(digit))
@@ -56,6 +57,7 @@ impl Float {
                 Some(self.binary + other.binary).filter(|sum| sum.is_finite())?
             ),
         };
+
         let text = text.trim_end_matches('0').trim_end_matches('.');
         Some(if text == "-0" { "0" } else { text }.to_owned())
     }
@@ -74,8 +76,10 @@ pub(crate) fn json_number(sum: &str) -> String {
 fn fixed_point(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+
     let exponent: isize = exponent.parse().ok()?;
     let shift = exponent.checked_add_unsigned(DECIMALS)?.checked_sub_unsigned(fraction.len())?;
+
     let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
     digits.checked_mul(10_i128.checked_pow(shift.try_into().ok()?)?)
 }

@@ -153,6 +153,7 @@ fn long_length(rest: &[u8], at: usize, error_message: &str) -> ParseResult<(i64,
             Err(malformed(error_message))
         };
     };
+
     match (rest.get(..digits).and_then(integer), rest.get(digits + 1)) {
         (Some(_), None) => Ok(None),
         (Some(number), Some(b'\n')) => Ok(Some((number, at + digits + 2))),
@@ -169,6 +170,7 @@ fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usi
             return Err(malformed(&format!("expected '$', got '{}'", char::from(*other))));
         }
     }
+
     let Some((bytes, start)) = length(input, at + 1, "invalid bulk length")? else {
         return Ok(None);
     };
@@ -180,6 +182,7 @@ fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usi
             limits.bytes
         )));
     }
+
     match input.get(end..end + 2) {
         None => Ok(None),
         Some(b"\r\n") => Ok(Some(start..end)),
@@ -204,6 +207,7 @@ fn inline(
         };
     };
     let words = split_inline_command(input.get(..end).unwrap_or_default().trim_ascii_end())?;
+
     // The unquoted arguments fit in place, because they are never longer than the quoted ones.
     let mut at = 0;
     for word in words {
@@ -265,6 +269,7 @@ fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
             (Some(b'\''), [b'\\', b'\'', after @ ..]) => (b'\'', after),
             (_, [byte, after @ ..]) => (*byte, after),
         };
+
         word.push(byte);
         rest = after;
     }

@@ -177,6 +177,7 @@ impl Reply {
             | Self::Pairs(items)
             | Self::PairMap(items) => (b'*', items.len(), items),
         };
+
         write_length(out, kind, count);
         ReplyBody::Elements(elements)
     }
